@@ -13,3 +13,25 @@ def decoded(content: bytes, errors: str = "strict") -> str:
     """
     is_utf16 = content.startswith((BOM_UTF16_LE, BOM_UTF16_BE))
     return content.decode("utf-16" if is_utf16 else "utf-8-sig", errors)
+
+
+def with_line_feeds(text: str) -> str:
+    """Convert Windows (CR LF) and classic Mac (CR) line endings to LF."""
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def decode_strictly(content: bytes) -> str:
+    """Decode a file like `decoded`, with an error message that is meant for its author.
+
+    Raises:
+        ValueError: The file is in another encoding. The message names the first such line.
+    """
+    try:
+        return decoded(content)
+    except UnicodeDecodeError as error:
+        before = error.object[: error.start]
+        encoding = "UTF-8"
+        if content.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+            encoding, before = "UTF-16", decoded(before, "replace").encode()
+        line = len((before + b".").splitlines())
+        raise ValueError(f"line {line} is not in {encoding}") from None
