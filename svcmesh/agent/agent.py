@@ -245,7 +245,7 @@ class Agent:
         if has_dns:
             self._dns = DnsRuntime(config, catalog, queries, remote, self.judge, self.guest)
         others = None if self._dns is None else self._dns.others
-        self._integrations = tuple(integrations(self, others, tls.grpc))
+        self._integrations = tuple(integrations(self, others, tls.grpc, self.guest))
 
         # What an operator sees.
         self.changes = catalog.change_log

@@ -14,6 +14,7 @@ from svcmesh.http.limits import ConnectionBounds
 
 if TYPE_CHECKING:
     from svcmesh.dns.remote import RemoteNames
+    from svcmesh.guest.guest import Guest
 
 
 class Integration(Protocol):
@@ -38,7 +39,10 @@ class Integration(Protocol):
 
 
 def integrations(
-    agent: AgentParts, others: "RemoteNames | None", tls: ssl.SSLContext | None
+    agent: AgentParts,
+    others: "RemoteNames | None",
+    tls: ssl.SSLContext | None,
+    guest: "Guest | None",
 ) -> Iterator[Integration]:
     """Those that the agent's configuration turns on.
 
@@ -57,9 +61,13 @@ def integrations(
         from svcmesh.xds.proxies import Proxies
         from svcmesh.xds.server import XdsServer
 
-        consul = None if agent.guest is None else agent.guest.reads
+        external = None
+        if guest is not None:
+            from svcmesh.guest.xds_catalog import ConsulXdsCatalog
+
+            external = ConsulXdsCatalog(guest.reads)
         view = agent.view
-        instances = Instances(config, view, judge, readiness, agent.queries, others, consul)
+        instances = Instances(config, view, judge, readiness, agent.queries, others, external)
         endpoints = ServiceEndpoints(config, view, instances)
         proxies = Proxies(
             agent.local.running, view, agent.mesh, judge, instances, node_name=config.node_name

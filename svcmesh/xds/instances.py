@@ -4,7 +4,7 @@ The only place of xDS where the catalog is read, and where it is asked what may 
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -29,13 +29,8 @@ from svcmesh.queries.failover import has_failover
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.rpc.behalf import ANONYMOUS, TOKEN
 
-if TYPE_CHECKING:
-    from svcmesh.guest.asking import ConsulReads
-
 REMOTE_S: Final = 1.0
 """Between two looks at a service of another data center."""
-CONSUL_QUERY_S: Final = 10.0
-"""Between two executions of a prepared query of Consul's, as by its own agents."""
 TOKEN_S: Final = 5.0
 """Between two looks at what a token may see: nobody says when that is something else."""
 
@@ -66,6 +61,50 @@ class OtherDatacenters(Protocol):
         """Instances that no critical check excludes, as far as a token may see them."""
 
 
+class ExternalQueryResult(Protocol):
+    """The result of a prepared query that an `ExternalCatalog` executed."""
+
+    @property
+    def service(self) -> str: ...
+
+    @property
+    def rows(self) -> Iterable[ServiceRow]: ...
+
+    @property
+    def datacenter(self) -> str:
+        """The datacenter of the instances. Empty means the one that was queried."""
+
+
+class ExternalCatalog(Protocol):
+    """A source of instances that replaces the built-in catalog for some datacenters.
+
+    An empty `token` means the agent's default token. The coroutines raise `SvcmeshError` if the
+    source does not respond.
+    """
+
+    query_interval_s: float
+    """Time between executions of a prepared query, whose changes the source does not report."""
+
+    def listen(self, on_change: Callable[[], None]) -> None:
+        """Call `on_change` whenever the result of `serves` may have changed."""
+
+    def serves(self, datacenter: str) -> bool:
+        """Return True if this source is currently authoritative for `datacenter`."""
+
+    async def instances(
+        self, service: ServiceName, datacenter: str, token: str, index: int
+    ) -> tuple[list[ServiceRow], int]:
+        """Return all instances of `service`, healthy or not, and the index of the result.
+
+        If `index` is that of the previous result, block until there is a change or a timeout.
+        """
+
+    async def execute_query(
+        self, query: str, datacenter: str, token: str
+    ) -> ExternalQueryResult | None:
+        """Execute a prepared query for mesh instances. Return None if it does not exist."""
+
+
 class Instances:
     """Finds them by name. A token that is empty is the agent's default one."""
 
@@ -77,29 +116,29 @@ class Instances:
         readiness: Readiness,
         queries: PreparedQueries,
         others: OtherDatacenters | None = None,
-        consul: "ConsulReads | None" = None,
+        external: ExternalCatalog | None = None,
     ) -> None:
         """`judge` knows what may be shown; None: there is no access control.
 
-        `others` None: there is no DNS. `consul`: the servers of Consul's that may know our own.
+        `others` None: there is no DNS. `external` takes precedence for the datacenters it serves.
         """
         self._view, self._judge, self._readiness = view, judge, readiness
-        self._queries, self._others, self._consul = queries, others, consul
+        self._queries, self._others, self._external = queries, others, external
         self._datacenter = view.datacenter.lower()
         self.only_passing = config.dns.only_passing
 
     def listen(self, on_change: Callable[[], None]) -> None:
         """Call `on_change` whenever something else may be found that no topic is about."""
-        for source in self._judge, self._consul:
+        for source in self._judge, self._external:
             if source is not None:
                 source.listen(on_change)
         self._readiness.when_ready(on_change)
 
     @property
     def look_s(self) -> float | None:
-        """How often to look for changes that nobody tells, of tokens and of Consul's queries."""
-        if self._consul is not None:
-            return CONSUL_QUERY_S
+        """How often to look for changes that nobody tells, of tokens and external queries."""
+        if self._external is not None:
+            return self._external.query_interval_s
         return None if self._judge is None else TOKEN_S
 
     def topics(self, name: ServiceName | QueryName) -> tuple[Topic, ...]:
@@ -112,13 +151,11 @@ class Instances:
         """The service that a prepared query is about; empty: there is no such query.
 
         Raises:
-            SvcmeshError: Consul's servers do not say.
+            SvcmeshError: The external catalog does not respond.
         """
-        if self._consul is None or not self._consul.is_consuls(self._datacenter):
+        if self._external is None or not self._external.serves(self._datacenter):
             return self._own_query(query)
-        from svcmesh.xds.consul import selected
-
-        found = await selected(self._consul, query, self._datacenter, token)
+        found = await self._external.execute_query(query, self._datacenter, token)
         return "" if found is None else found.service
 
     async def rights(self, token: str) -> Rights:
@@ -148,10 +185,8 @@ class Instances:
             SvcmeshError: Nobody can say now. Who was found last goes on to count.
         """
         datacenter = name.datacenter or self._datacenter
-        if self._consul is not None and self._consul.is_consuls(datacenter):
-            if isinstance(name, QueryName):
-                return await self._ask_query(name.query, datacenter, token, self._consul)
-            return await self._ask_consul(name, datacenter, token, index, self._consul)
+        if self._external is not None and self._external.serves(datacenter):
+            return await self._find_external(self._external, name, datacenter, token, index)
         if datacenter != self._datacenter:
             if isinstance(name, QueryName):
                 return await self._execute_there(name.query, datacenter, token)
@@ -231,28 +266,23 @@ class Instances:
             again_s = REMOTE_S
         return Found(found.datacenter, map(_instance, _sorted(found.rows)), rights, again_s)
 
-    async def _ask_consul(
-        self, service: ServiceName, datacenter: str, token: str, index: int, consul: "ConsulReads"
+    async def _find_external(
+        self,
+        external: ExternalCatalog,
+        name: ServiceName | QueryName,
+        datacenter: str,
+        token: str,
+        index: int,
     ) -> Found:
-        from svcmesh.xds.consul import instances
-
-        rows, index = await instances(consul, service, datacenter, token, index)
-        found = [_instance(row) for row in _sorted(rows) if self._is_well(row)]
-        return Found(datacenter, found, again_s=0.0, index=index)
-
-    async def _ask_query(
-        self, name: str, datacenter: str, token: str, consul: "ConsulReads"
-    ) -> Found:
-        from svcmesh.xds.consul import selected
-
-        found = await selected(consul, name, datacenter, token)
-        if found is None:
-            return Found(datacenter, (), again_s=CONSUL_QUERY_S)
-        return Found(
-            found.datacenter or datacenter,
-            map(_instance, _sorted(found.rows)),
-            again_s=CONSUL_QUERY_S,
-        )
+        if isinstance(name, ServiceName):
+            rows, index = await external.instances(name, datacenter, token, index)
+            healthy = [_instance(row) for row in _sorted(rows) if self._is_well(row)]
+            return Found(datacenter, healthy, again_s=0.0, index=index)
+        result = await external.execute_query(name.query, datacenter, token)
+        if result is None:
+            return Found(datacenter, (), again_s=external.query_interval_s)
+        instances = map(_instance, _sorted(result.rows))
+        return Found(result.datacenter or datacenter, instances, again_s=external.query_interval_s)
 
     def _own_query(self, query: str) -> str:
         try:
