@@ -243,7 +243,12 @@ class Agent:
         has_dns = config.ports.dns > 0
         self._dns = None
         if has_dns:
-            self._dns = DnsRuntime(config, catalog, queries, remote, self.judge, self.guest)
+            external = None
+            if self.guest is not None:
+                from svcmesh.guest.dns_source import ConsulDnsSource
+
+                external = ConsulDnsSource(self.guest)
+            self._dns = DnsRuntime(config, catalog, queries, remote, self.judge, external)
         others = None if self._dns is None else self._dns.others
         self._integrations = tuple(integrations(self, others, tls.grpc, self.guest))
 

@@ -1,9 +1,9 @@
 """The agent's DNS server: started, and told of changed settings."""
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from random import Random
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from dnsserver import DnsServer
 from dnsserver.directory import Directory
@@ -20,10 +20,20 @@ from svcmesh.dns.readiness import DnsReadiness
 from svcmesh.dns.remote import RemoteNames
 from svcmesh.queries.prepared import PreparedQueries
 
-if TYPE_CHECKING:
-    from svcmesh.guest.guest import Guest
-
 logger = logging.getLogger("agent")
+
+
+class ExternalSource(Protocol):
+    """A source of names that replaces the built-in catalog for some datacenters."""
+
+    def wrap_calls(self, remote: Calls) -> Calls:
+        """Return the transport to use instead of `remote` for lookups in other datacenters."""
+
+    def wrap_directory(self, local: CatalogDirectory) -> Directory:
+        """Return the directory to use instead of `local` for lookups in this datacenter."""
+
+    def listen(self, on_change: Callable[[], None]) -> None:
+        """Call `on_change` whenever cached results must be discarded."""
 
 
 class DnsRuntime:
@@ -36,7 +46,7 @@ class DnsRuntime:
         queries: PreparedQueries,
         remote: Calls,
         judge: Judge | None = None,
-        guest: "Guest | None" = None,
+        external: ExternalSource | None = None,
     ) -> None:
         """Begin.
 
@@ -46,17 +56,13 @@ class DnsRuntime:
             queries: Executes prepared queries.
             remote: The way to other data centers.
             judge: Knows what may be shown; None: there is no access control.
-            guest: In a cluster of Consul's: its servers know all names.
+            external: Resolves some names instead of the catalog.
         """
         self._config, self._judge = config, judge
         self._readiness = DnsReadiness(catalog.readiness, judge)
         token = None if judge is None else lambda: judge.tokens.default
-        if guest is not None:
-            # Imported here: only guests need them.
-            from svcmesh.dns.consul import name_methods
-            from svcmesh.guest.asking import GuestCalls
-
-            remote = GuestCalls(remote, guest.reads, name_methods(guest.reads, Random()))
+        if external is not None:
+            remote = external.wrap_calls(remote)
         self.others = RemoteNames(
             remote,
             only_passing=config.dns.only_passing,
@@ -79,12 +85,9 @@ class DnsRuntime:
             on_hidden=self._note_hidden,
         )
         directory: Directory = self._directory
-        if guest is not None:
-            from svcmesh.dns.guest import GuestDirectory
-
-            directory = GuestDirectory(self._directory, guest.reads, guest.members)
-            # Others are asked for all names once another store counts.
-            guest.counting.listen(self._look_anew)
+        if external is not None:
+            directory = external.wrap_directory(self._directory)
+            external.listen(self._look_anew)
         self._server = DnsServer(
             directory,
             config.dns_server_config(),

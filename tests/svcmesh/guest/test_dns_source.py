@@ -8,12 +8,12 @@ from typing import Any
 from dnsserver import DnsConfig, DnsCounters, Responder
 from dnsserver.responder import LookUp
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.dns.consul import name_methods
 from svcmesh.dns.directory import CatalogDirectory
-from svcmesh.dns.guest import GuestDirectory
 from svcmesh.dns.remote import RemoteNames
 from svcmesh.guest.asking import ConsulReads, GuestCalls
 from svcmesh.guest.counting import Counts
+from svcmesh.guest.dns_directory import GuestDirectory
+from svcmesh.guest.dns_lookups import name_methods
 from svcmesh.guest.servers import ConsulServers
 from tests.dnsserver.fakes import NOW_UTC, Seen, decode, query
 from tests.patience import until
