@@ -22,6 +22,7 @@ from svcmesh.acl.tokens import OwnTokens
 from svcmesh.agent.access import AccessControl
 from svcmesh.agent.access_copy import AccessOffer
 from svcmesh.agent.agent_calls import AgentCalls
+from svcmesh.agent.api_extensions import convert_consul_snapshot, cutover_routes
 from svcmesh.agent.applying import Appliers
 from svcmesh.agent.auto_reload import reload_on_change
 from svcmesh.agent.facts import FactFinder, pool_facts
@@ -89,11 +90,11 @@ from svcmesh.ui import Page
 
 if TYPE_CHECKING:
     from svcmesh.agent.store_move import StoreMove
+    from svcmesh.api.extensions import Upstream
     from svcmesh.diagnosis.doctor import Doctor
     from svcmesh.diagnosis.findings import Findings
     from svcmesh.diagnosis.instances import Explainer
     from svcmesh.guest.guest import Guest
-    from svcmesh.guest.moving.calls import MoveCalls
 
 logger = logging.getLogger("agent")
 
@@ -184,11 +185,14 @@ class Agent:
         # Who may do what, and who answers in our place in a cluster of Consul's.
         tokens = OwnTokens(config.acl, disk)
         self.guest: Guest | None = None
+        self.upstream: Upstream | None = None
         if config.consul.is_guest or config.consul.datacenters:
             # Imported here, like all that only guests need.
             from svcmesh.agent.guesthood import guest_of
+            from svcmesh.guest.api_upstream import ConsulUpstream
 
             self.guest = guest_of(lambda: self.config, tokens, tls, lan, catalog, local.running)
+            self.upstream = ConsulUpstream(self.guest, config.consul)
         self._access = access = AccessControl(
             lambda: self.config,
             disk,
@@ -291,7 +295,9 @@ class Agent:
 
         # Who asks us: by HTTP, and other agents.
         page = Page().answer if config.ui_config.enabled else None
-        self._http = HttpApi(self, tls=tls.https, page=page)
+        self.convert_snapshot = convert_consul_snapshot
+        cutover = cutover_routes(None if self.store_move is None else self.store_move.calls)
+        self._http = HttpApi(self, tls=tls.https, page=page, extra_routes=[cutover])
         names = OfferedNames(
             view, is_ready=lambda: catalog.is_ready, rng=Random(), judge=self.judge
         )
@@ -504,11 +510,6 @@ class Agent:
         while True:
             await next_tick(PICTURE_S)
             self.coordinates.refresh()
-
-    @property
-    def move_calls(self) -> "MoveCalls | None":
-        """The way to whoever moves Consul's store; None: we are in no cluster of Consul's."""
-        return None if self.store_move is None else self.store_move.calls
 
     async def _read_here(self, target: str, token: str) -> Response:
         return await self._http.read_here(target, token)

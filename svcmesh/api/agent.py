@@ -165,6 +165,7 @@ def stats(parts: AgentParts) -> Groups:
     own = parts.lan.pool.gossip.local
     is_leader = is_server(own.tags) and leader == server_address(own)
     counters, checks = parts.counters(), parts.local.running.table
+    upstream = {} if parts.upstream is None else parts.upstream.stats()
     groups: dict[str, dict[str, object]] = {
         "agent": {
             "check_monitors": checks.count(ScriptProbe),
@@ -192,7 +193,7 @@ def stats(parts: AgentParts) -> Groups:
         },
         "dns": {**counters["dns"]},
         "gossip": {**counters["gossip"]},
-        **({"guest": {**asked}} if (asked := counters["guest"]) else {}),
+        **{name: {**group} for name, group in upstream.items()},
         **({"raft": {**raft}} if (raft := parts.store.stats()) else {}),
         "rpc": {**counters["rpc"], **_callers(parts)},
         "runtime": {

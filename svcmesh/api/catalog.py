@@ -158,8 +158,10 @@ async def datacenters(call: Call) -> Response:
     # Before that, a client knows no server to ask.
     await whole_catalog(call)
     headers = CACHED if "cached" in call.params else None
-    guest = call.parts.guest
-    found = await all_places(call.parts.wan.places, () if guest is None else guest.datacenters)
+    upstream = call.parts.upstream
+    found = await all_places(
+        call.parts.wan.places, () if upstream is None else upstream.datacenters
+    )
     return await json_response(call, [place.name for place in found], headers)
 
 

@@ -91,7 +91,8 @@ def gauges(parts: AgentParts) -> dict[Series, float]:
     known = {"health_score": "memberlist.health.score", "event_queue": "serf.queue.Event",
              "intent_queue": "serf.queue.Intent", "query_queue": "serf.queue.Query"}  # fmt: skip
     values |= {known.get(name, f"serf.{name}"): value for name, value in gossip.items()}
-    if parts.guest is None or not parts.guest.asks_consul:  # Else nobody misses our leader yet.
+    # While an upstream is authoritative the local store is unused, and must not trigger alerts.
+    if parts.upstream is None or not parts.upstream.is_authoritative:
         values |= parts.store.gauges()
     shown = {Series(name): value for name, value in values.items()}
     shown |= {series: read() for series, read in parts.metrics.gauges.items()}

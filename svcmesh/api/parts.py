@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from svcmesh.acl.judge import Judge
 from svcmesh.acl.reports import DenialReports
+from svcmesh.api.extensions import SnapshotConverter, Upstream
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.view.change_log import ChangeLog
@@ -34,8 +35,6 @@ if TYPE_CHECKING:
     from svcmesh.diagnosis.doctor import Doctor
     from svcmesh.diagnosis.findings import Findings
     from svcmesh.diagnosis.instances import Explainer
-    from svcmesh.guest.guest import Guest
-    from svcmesh.guest.moving.calls import MoveCalls
 
 
 class Reloads(Protocol):
@@ -91,8 +90,11 @@ class AgentParts(Protocol):
     metrics: Metrics
     mesh: Mesh
     """Certificates of services, and who may call whom."""
-    guest: "Guest | None"
-    """What we do in a cluster of Consul's; None: there is none."""
+    upstream: Upstream | None
+    """An external system that handles some requests instead of this agent, if there is one."""
+
+    @property
+    def convert_snapshot(self) -> SnapshotConverter: ...
 
     @property
     def explainer(self) -> "Explainer": ...
@@ -102,10 +104,6 @@ class AgentParts(Protocol):
 
     @property
     def insight(self) -> "Doctor": ...
-
-    @property
-    def move_calls(self) -> "MoveCalls | None":
-        """The way to whoever moves Consul's store; None: we are in no cluster of Consul's."""
 
     denied: DenialReports | None
     """What would be refused, if access control is on."""

@@ -9,6 +9,8 @@ from importlib import import_module
 from random import Random
 from typing import Final
 
+from msgspec import Struct
+
 from svcmesh.api import (
     agent,
     agent_checks,
@@ -73,7 +75,6 @@ SELDOM: Final = {
     "overview": ("/v1/agent/changes", "/v1/agent/datacenters", "/v1/agent/overview"),
     "prepared_queries": ("/v1/query",),
     "snapshot": ("/v1/snapshot",),
-    "store_move": ("/v1/agent/store-move", "/v1/agent/store-return"),
     "txn": ("/v1/txn",),
     "why": ("/v1/agent/doctor", "/v1/agent/why/"),
 }
@@ -89,6 +90,15 @@ MINDED: Final = frozenset({"cache-control", *HEADERS_OF_OTHERS})
 """Header fields that reads of the catalog look at, besides what encodings a client takes."""
 
 
+class LazyRoutes(Struct, frozen=True):
+    """Endpoints that are added on the first request for a path with one of `prefixes`."""
+
+    prefixes: tuple[str, ...]
+    module: str
+    """Imported in a worker thread before `add_routes` is called."""
+    add_routes: Callable[[Endpoints], None]
+
+
 class HttpApi:
     """The HTTP API of one agent."""
 
@@ -99,6 +109,7 @@ class HttpApi:
         bounds: ConnectionBounds | None = None,
         tls: ssl.SSLContext | None = None,
         page: Handler | None = None,
+        extra_routes: Sequence[LazyRoutes] = (),
     ) -> None:
         """`tls` is for addresses that have it; `page` answers below `/ui/`."""
         config = parts.config
@@ -108,10 +119,10 @@ class HttpApi:
         self._reads = ReadService(parts.view, self._kept, Random())
         self._run = secrets.token_hex(6)
         """Whose the indexes are that other data centers get from us."""
-        self.endpoints = self._endpoints(page or _no_page)
+        self.endpoints = self._endpoints(page or _no_page, extra_routes)
         self._router = self.endpoints.router
         guard = guard_of(config)
-        elsewhere = None if parts.guest is None else self._elsewhere
+        elsewhere = None if parts.upstream is None else self._forward_upstream
         self._dispatcher = Dispatcher(parts, self._router, guard, parts.metrics, elsewhere)
         self._bounds = bounds or ConnectionBounds(
             per_client_max=lambda: parts.config.limits.http_max_conns_per_client
@@ -154,7 +165,7 @@ class HttpApi:
         await self._server.close()
 
     async def read_here(self, target: str, secret: str) -> Response:
-        """Answer a GET of our own by what this agent has, whoever's store counts.
+        """Handle an internal GET request locally, without forwarding it to the upstream.
 
         Raises:
             ApiError: The endpoint's.
@@ -255,44 +266,48 @@ class HttpApi:
                     raise
             await asyncio.sleep(LEADERLESS_PAUSE_S)
 
-    def _elsewhere(
+    def _forward_upstream(
         self, request: Request, path: str, params: Mapping[str, list[str]], here: Handle
     ) -> Awaitable[Answer] | None:
-        """Have Consul's servers answer what is theirs."""
-        assert self._parts.guest is not None
+        assert self._parts.upstream is not None
         secret = secret_in(request.headers, params)
-        return self._parts.guest.passing.take(request, path, params, secret, here)
+        return self._parts.upstream.forward(request, path, params, secret, here)
 
     def _recall(self, asked: Asked) -> Response | None:
         parts = self._parts
-        if not parts.readiness.is_whole or (parts.guest and parts.guest.asks_consul):
+        if not parts.readiness.is_whole or (parts.upstream and parts.upstream.is_authoritative):
             return None
         if parts.judge is None:
             return self._kept.recall(asked) or self._kept_keys.recall(asked)
         asked_by = question(parts.judge, *asked)
         return None if asked_by is None else self._kept.recall(asked_by)
 
-    def _endpoints(self, page: Handler) -> Endpoints:
+    def _endpoints(self, page: Handler, extra_routes: Sequence[LazyRoutes]) -> Endpoints:
         endpoints = Endpoints(self._reads, self._parts.judge)
         endpoints.add("GET", "/ui/", page, OPEN, Dc.OURS)
         endpoints.add("HEAD", "/ui/", page, OPEN, Dc.OURS)
         for area in AREAS:
             area.add_routes(endpoints)
         kv.add_routes(endpoints, self._kept_keys)
-        for name, beginnings in SELDOM.items():
-            module = f"svcmesh.api.{name}"
-            endpoints.router.add_later(beginnings, module, partial(_load, module, endpoints))
+        for routes in (*(_lazy_area(*area) for area in SELDOM.items()), *extra_routes):
+            load = partial(_load, routes, endpoints)
+            endpoints.router.add_later(routes.prefixes, routes.module, load)
         return endpoints
 
 
-def _load(module: str, endpoints: Endpoints) -> None:
+def _lazy_area(name: str, prefixes: tuple[str, ...]) -> LazyRoutes:
+    module = f"svcmesh.api.{name}"
+    return LazyRoutes(prefixes, module, lambda to: import_module(module).add_routes(to))
+
+
+def _load(routes: LazyRoutes, endpoints: Endpoints) -> None:
     try:
-        area = import_module(module)
+        import_module(routes.module)
     except ImportError as error:
         # An upgrade has replaced the files of a running agent.
         text = "this agent's program has changed since it was started: restart the agent"
         raise ApiError(500, text) from error
-    area.add_routes(endpoints)
+    routes.add_routes(endpoints)
 
 
 def _is_of_datacenter(endpoint: Endpoint) -> bool:

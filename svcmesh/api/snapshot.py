@@ -10,6 +10,7 @@ from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.parameters import check_datacenter, read_options
 from svcmesh.api.common.permissions import ACL_WRITE
 from svcmesh.api.common.whole import contact_headers
+from svcmesh.api.extensions import SnapshotConverter
 from svcmesh.api.parts import Call
 from svcmesh.http.encoding import BASE_HEADERS
 from svcmesh.http.messages import ApiError, Response, Stream
@@ -46,14 +47,14 @@ async def save(call: Call) -> Stream:
 async def restore(call: Call) -> Response:
     """Replace everything by what a file says, on all servers at one place in the log.
 
-    The answer has what of a snapshot of Consul's is not as it was, in lines of text.
+    If the snapshot had to be converted, the response lists what changed, one item per line.
     """
     check_datacenter(call)
     skipped, notes = call.params.get("skip", []), list[str]()
     try:
         with tempfile.TemporaryFile() as file:
             await _receive(call, file)
-            convert = partial(_convert, skipped, notes)
+            convert = partial(_convert, call.parts.convert_snapshot, skipped, notes)
             await call.parts.store.snapshots.restore(file, convert)
     except OSError as error:
         raise ApiError(500, f"failed to keep the snapshot: {error.strerror}") from error
@@ -77,12 +78,11 @@ async def _receive(call: Call, file: IO[bytes]) -> None:
     file.seek(0)
 
 
-def _convert(skipped: Collection[str], notes: list[str], given: SnapshotArchive) -> SnapshotArchive:
+def _convert(
+    convert: SnapshotConverter, skipped: Collection[str], notes: list[str], given: SnapshotArchive
+) -> SnapshotArchive:
     if given.meta.is_ours:
         if skipped:
             raise ArchiveError("skip is for snapshots of Consul's, and this is none")
         return given
-    # Imported here: most agents never see such a file.
-    from svcmesh.consulsnapshot.conversion import convert_untrusted
-
-    return convert_untrusted(given, skipped, note=notes.append)
+    return convert(given, skipped, notes.append)

@@ -5,6 +5,7 @@ Until the store moves, Consul's servers answer for keys, sessions, access contro
 | files | subject |
 | --- | --- |
 | `guest` | all of it, put together |
+| `api_upstream`, `dns_...`, `xds_catalog` | adapters for the API, DNS and xDS |
 | `counting`, `knowledge` | which store counts |
 | `passing`, `waiting`, `targets` | requests of clients that Consul's servers answer |
 | `servers`, `server`, `connection`, `shared`, `question` | how these are asked |

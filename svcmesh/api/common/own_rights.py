@@ -44,9 +44,10 @@ def demand_check(call: Call, check_id: str, new: CheckDefinition | None = None) 
 
 
 def with_token(call: Call, definition: D) -> D:
-    """A definition with the token that may write it in Consul's catalog, which may count again."""
-    is_guest = call.parts.config.consul.is_guest
-    token = given_secret(call) or definition.token if is_guest else ""
+    """Return `definition` with the registering token if the upstream needs it, else with none."""
+    upstream = call.parts.upstream
+    keeps_token = upstream is not None and upstream.needs_registration_tokens
+    token = (given_secret(call) or definition.token) if keeps_token else ""
     return replace(definition, token=token)
 
 

@@ -12,5 +12,5 @@ And back (`back.py`): `composing.py` makes a state of Consul's of everything, an
 brings it to the hosts of its servers, which start with it.
 
 `mover.py` runs either, `order.py` has what both work with, and `calls.py` brings the order to the
-leader from any agent.
+leader from any agent. `endpoints.py` is the HTTP API for both.
 """

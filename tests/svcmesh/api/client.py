@@ -9,6 +9,7 @@ from typing import Any
 import aiohttp
 from yarl import URL
 
+from svcmesh.agent.api_extensions import cutover_routes
 from svcmesh.api import HttpApi
 from svcmesh.api.common.endpoints import Endpoint
 from svcmesh.http.listeners import TcpAddress
@@ -80,7 +81,7 @@ async def waiting(client: Client, path: str) -> asyncio.Task[Answer]:
 
 @asynccontextmanager
 async def serving(agent: FakeAgent) -> AsyncIterator[Client]:
-    server = HttpApi(agent)
+    server = http_api(agent)
     ((host, port),) = await server.start([TcpAddress("127.0.0.1", 0)])
     try:
         async with aiohttp.ClientSession() as session:
@@ -104,8 +105,13 @@ def run(
     asyncio.run(main())
 
 
+def http_api(agent: FakeAgent) -> HttpApi:
+    """Build the API with the extra routes that a real agent adds."""
+    return HttpApi(agent, extra_routes=[cutover_routes(None)])
+
+
 def all_endpoints() -> Mapping[tuple[str, str], Endpoint]:
     """By method and path; also those that agents load when they are first asked for them."""
-    endpoints = HttpApi(FakeAgent()).endpoints
+    endpoints = http_api(FakeAgent()).endpoints
     endpoints.router.add_all()
     return endpoints.said

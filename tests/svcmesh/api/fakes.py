@@ -23,7 +23,9 @@ from svcmesh.acl.judge import Judge
 from svcmesh.acl.reports import DenialReports
 from svcmesh.acl.servers import OurServers
 from svcmesh.acl.sight import Sight
+from svcmesh.agent.api_extensions import convert_consul_snapshot
 from svcmesh.agent.facts import store_facts
+from svcmesh.api.extensions import Upstream
 from svcmesh.api.parts import CopyStatus
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Body, Kind, NodeId, NodeRecord
@@ -251,7 +253,8 @@ class FakeAgent:
     denied: DenialReports | None = None
     reloading: FakeReloading = field(default_factory=FakeReloading)
     guest: Guest | None = None
-    move_calls = None
+    upstream: Upstream | None = None
+    convert_snapshot = staticmethod(convert_consul_snapshot)
     copied_access: CopyStatus | None = None
 
     def __post_init__(self) -> None:
@@ -340,7 +343,6 @@ class FakeAgent:
             "catalog": {"applied": 7},
             "dns": {"udp_queries": 8},
             "gossip": {"dropped.checksum": 9},
-            "guest": {},
             "rpc": {"refused.expired": 1},
         }
 

@@ -10,11 +10,11 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from gossip import WatchedEventLoop
 from gossip.serf.events import MemberStatus
+from svcmesh.api.extensions import Upstream
 from svcmesh.api.metrics import gauges
 from svcmesh.catalog.view.topics import NODES
 from svcmesh.diagnosis.findings import Facts
 from svcmesh.diagnosis.subjects.agent import AgentFacts
-from svcmesh.guest.guest import Guest
 from svcmesh.rpc import Callers
 from svcmesh.telemetry.metrics import LONGEST_STALL, Metrics, MetricsRuntime, Series
 from tests.svcmesh.api.client import Client, serving
@@ -61,9 +61,9 @@ async def test_metrics_have_the_shape_of_consuls() -> None:
 async def test_nobody_is_alarmed_about_a_leader_while_the_store_is_consuls() -> None:
     agent = FakeAgent()
     agent.store.gauges = lambda: {"server.isLeader": 0}
-    for asks_consul in (False, True):
-        agent.guest = cast("Guest", SimpleNamespace(asks_consul=asks_consul))
-        assert (Series("server.isLeader") in gauges(agent)) is not asks_consul
+    for is_authoritative in (False, True):
+        agent.upstream = cast("Upstream", SimpleNamespace(is_authoritative=is_authoritative))
+        assert (Series("server.isLeader") in gauges(agent)) is not is_authoritative
 
 
 async def test_requests_are_measured_by_their_route_and_errors_by_status(

@@ -78,7 +78,6 @@ async def test_while_the_store_is_consuls_the_page_shows_no_servers_of_ours(
         asks_consul=True,
         is_stranded=False,
         lost_consul=AsyncMock(return_value=None),
-        passing=SimpleNamespace(take=lambda *_: None),
     )
     agent.guest = cast("Guest", guest)
     answer = (await client.get(OVERVIEW)).json

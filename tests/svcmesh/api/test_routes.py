@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from svcmesh import api
-from svcmesh.api import HttpApi, kv
+from svcmesh.api import kv
 from svcmesh.api.routes import AREAS, SELDOM
 from svcmesh.http.messages import ApiError
-from tests.svcmesh.api.client import all_endpoints, serving
+from tests.svcmesh.api.client import all_endpoints, http_api, serving
 from tests.svcmesh.api.fakes import FakeAgent
 
 # Those that Consul has, below /v1/, apart from what our own manual names.
@@ -42,7 +42,7 @@ CONSULS = """
 async def test_an_endpoint_is_found_by_the_first_request_of_all() -> None:
     agent = FakeAgent()
     for method, path in all_endpoints():
-        router = HttpApi(agent).endpoints.router
+        router = http_api(agent).endpoints.router
         try:
             route, _ = await router.find(method, f"{path}x" if path.endswith("/") else path)
         except ApiError:

@@ -5,6 +5,7 @@ Consul's servers judge the token: until the store has moved, access control is t
 """
 
 from collections.abc import Awaitable
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from svcmesh.api.common.endpoints import Dc, Endpoints
@@ -34,25 +35,27 @@ NOBODY_WAITS: Final = (
 )
 
 
-def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
-    endpoints.add("PUT", "/v1/agent/store-move", begin, OPEN, Dc.OURS)
+def add_routes(endpoints: Endpoints, calls: "MoveCalls | None") -> None:
+    """Add the endpoints. If `calls` is None, they respond with 400."""
+    endpoints.add("PUT", "/v1/agent/store-move", partial(begin, calls), OPEN, Dc.OURS)
     # By an id that only who has begun it knows.
-    endpoints.add("GET", "/v1/agent/store-move/", follow, OPEN, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/store-return", begin_return, ACL_WRITE, Dc.OURS)
-    endpoints.add("GET", "/v1/agent/store-return/offer", offer, ACL_WRITE, Dc.OURS)
-    endpoints.add("GET", "/v1/agent/store-return/state", state, ACL_WRITE, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/store-return/force", force, AGENT_WRITE, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/store-move/", partial(follow, calls), OPEN, Dc.OURS)
+    endpoints.add("PUT", "/v1/agent/store-return", partial(begin_return, calls), ACL_WRITE, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/store-return/offer", partial(offer, calls), ACL_WRITE, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/store-return/state", partial(state, calls), ACL_WRITE, Dc.OURS)
+    endpoints.add(
+        "PUT", "/v1/agent/store-return/force", partial(force, calls), AGENT_WRITE, Dc.OURS
+    )
 
 
-async def begin(call: Call) -> Response:
+async def begin(calls: "MoveCalls | None", call: Call) -> Response:
     """Have the leader of svcmesh's servers begin; `dry-run`: only see whether it could."""
-    return await json_response(call, _shown(await _asked(_calls(call).begin(_order(call)))))
+    return await json_response(call, _shown(await _asked(_required(calls).begin(_order(call)))))
 
 
-async def begin_return(call: Call) -> Response:
+async def begin_return(calls: "MoveCalls | None", call: Call) -> Response:
     """Likewise, for the way back."""
-    progress = await _asked(_calls(call).begin_return(_order(call)))
+    progress = await _asked(_required(calls).begin_return(_order(call)))
     return await json_response(call, _shown(progress))
 
 
@@ -71,19 +74,19 @@ def _order(call: Call) -> "Order":
     )
 
 
-async def follow(call: Call) -> Response:
+async def follow(calls: "MoveCalls | None", call: Call) -> Response:
     """What is new since `seen` lines."""
     check_datacenter(call)
-    progress = await _asked(_calls(call).follow(call.rest, _number(call, "seen")))
+    progress = await _asked(_required(calls).follow(call.rest, _number(call, "seen")))
     return await json_response(call, _shown(progress))
 
 
-async def offer(call: Call) -> Response:
+async def offer(calls: "MoveCalls | None", call: Call) -> Response:
     """What there is for the host of a Consul server: `node`, which `has` the state of an edition.
 
     It is answered as soon as there is something else, and after a moment in any case.
     """
-    calls = _calls(call)
+    calls = _required(calls)
     # Imported here: only guests need it.
     from svcmesh.guest.moving.calls import Host
 
@@ -103,16 +106,16 @@ async def offer(call: Call) -> Response:
     )
 
 
-async def state(call: Call) -> Response:
+async def state(calls: "MoveCalls | None", call: Call) -> Response:
     """A piece of that, from `offset` on; nothing at the end."""
-    reading = _calls(call).read_state(_number(call, "edition"), _number(call, "offset"))
+    reading = _required(calls).read_state(_number(call, "edition"), _number(call, "offset"))
     headers = {**BASE_HEADERS, "Content-Type": "application/octet-stream"}
     return Response(await _asked(reading), headers)
 
 
-async def force(call: Call) -> Response:
+async def force(calls: "MoveCalls | None", call: Call) -> Response:
     """Have Consul's store count for all who wait, while svcmesh's servers cannot say it."""
-    if not _calls(call).force():
+    if not _required(calls).force():
         raise ApiError(409, NOBODY_WAITS)
     return await json_response(call, True)
 
@@ -136,8 +139,7 @@ def _number(call: Call, name: str) -> int:
         raise ApiError(400, f"{name}: {error}") from None
 
 
-def _calls(call: Call) -> "MoveCalls":
-    calls = call.parts.move_calls
+def _required(calls: "MoveCalls | None") -> "MoveCalls":
     if calls is None:
         raise ApiError(400, NO_GUEST)
     return calls
