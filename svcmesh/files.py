@@ -38,10 +38,13 @@ class FileTooLargeError(OSError):
     This is an `OSError` so that callers report it like any other unreadable file, with its path.
     """
 
-    def __init__(self, limit: FileLimit) -> None:
+    def __init__(self, limit: FileLimit, path: str | os.PathLike[str] | None = None) -> None:
         reason = f"larger than {format_size(limit.bytes_max)}, the limit for {limit.subject}"
         super().__init__(reason)
-        self.strerror = reason
+        self.strerror, self.filename = reason, path
+
+    def __str__(self) -> str:
+        return str(self.strerror)
 
 
 def read_limited(path: str | os.PathLike[str], limit: FileLimit) -> bytes:
@@ -53,10 +56,13 @@ def read_limited(path: str | os.PathLike[str], limit: FileLimit) -> bytes:
     with open(path, "rb") as file:
         status = os.fstat(file.fileno())
         if status.st_size > limit.bytes_max:
-            raise FileTooLargeError(limit)
+            raise FileTooLargeError(limit, path)
         if not stat.S_ISREG(status.st_mode):
             limit = limit._replace(bytes_max=min(limit.bytes_max, STREAM_BYTES_MAX))
-        return read_stream(file, limit, expected_bytes=status.st_size)
+        try:
+            return read_stream(file, limit, expected_bytes=status.st_size)
+        except FileTooLargeError:
+            raise FileTooLargeError(limit, path) from None
 
 
 def read_stream(stream: BinaryIO, limit: FileLimit, *, expected_bytes: int = 0) -> bytes:
@@ -96,7 +102,7 @@ def check_size(path: str | os.PathLike[str], limit: FileLimit) -> None:
     """
     status = os.stat(path)
     if status.st_size > limit.bytes_max:
-        raise FileTooLargeError(limit)
+        raise FileTooLargeError(limit, path)
     if stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode):
         read_limited(path, limit)
 

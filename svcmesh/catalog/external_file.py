@@ -37,7 +37,8 @@ class ExternalFile:
     """Writes what changes of a replica's external records, from `start` to `close`."""
 
     def __init__(self, folder: Path, replica: Replica) -> None:
-        self._journal, self._replica = Journal(folder / FILE_NAME), replica
+        self._journal = Journal(folder / FILE_NAME, contents="copies of external records")
+        self._replica = replica
         self._refused: dict[str, bytes | None] = {}
         """What the disk did not take: it is written with the next changes."""
         self._is_changed = asyncio.Event()
@@ -58,13 +59,15 @@ class ExternalFile:
         try:
             values = self._journal.load()
         except OSError as error:
-            raise StorageError(f"cannot read {FILE_NAME}: {error.strerror}") from error
+            raise StorageError(
+                f"cannot read {error.filename or FILE_NAME}: {error.strerror}"
+            ) from error
         for warning in self._journal.warnings:
             logger.error("data_dir: %s", warning)
         records, versions, broken = unpack_untrusted(values.items())
         if broken:
             logger.error("data_dir: %s: %d values are not readable", FILE_NAME, broken)
-        if broken or self._journal.lost_lines:
+        if broken or self._journal.has_lost_data:
             # Nobody can say what is missing: the peers know.
             versions = []
         if records:

@@ -14,12 +14,14 @@ import fcntl
 import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
 from svcmesh.disk.durable import fsync_folder, is_for_want_of_room, replace_file, write_all
 from svcmesh.disk.journal import Journal, change
 from svcmesh.errors import StorageError
+from svcmesh.files import STATE_FILE, read_limited, read_stream
 
 logger = logging.getLogger("agent")
 
@@ -54,15 +56,14 @@ class DataDir:
         if root is None:
             return
         self._lock(root)
-        self._journal = Journal(root / "registrations.journal")
+        self._journal = Journal(root / "registrations.journal", contents="services and checks")
         try:
-            self._memory = self._journal.load()
+            # Every run writes `epoch`, after it has created the journal.
+            self._memory = self._journal.load(is_expected=(root / "epoch").exists())
         except OSError as error:
-            raise StorageError(
-                f"cannot open the registrations below {root}: {error.strerror}"
-            ) from error
+            raise StorageError(f"cannot open the registrations: {_failure(error, root)}") from error
         self.warnings += self._journal.warnings
-        if self._journal.lost_lines:
+        if self._journal.has_lost_data:
             self.losses += self._journal.warnings
 
     def _lock(self, root: Path) -> None:
@@ -71,11 +72,11 @@ class DataDir:
                 folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             fd = _locked(root / "lock")
         except BlockingIOError as error:
-            holder = (root / "lock").read_text().strip()
+            holder = read_limited(root / "lock", STATE_FILE).decode(errors="replace").strip()
             by = f" (process {holder})" if holder else ""
             raise StorageError(f"data_dir {root}: in use by another agent{by}") from error
         except OSError as error:
-            raise StorageError(f"data_dir {root}: {error.strerror}") from error
+            raise StorageError(f"data_dir {_failure(error, root)}") from error
         self.close()
         self._lock_fd = fd
 
@@ -163,7 +164,7 @@ class DataDir:
             if registrations or self._deleted:
                 self._journal.commit(registrations)
         except OSError as error:
-            raise StorageError(f"cannot write below {self.root}: {error.strerror}") from error
+            raise StorageError(f"cannot write {_failure(error, self.root)}") from error
         self._deleted = {}
         change(self._files, files)
 
@@ -171,7 +172,7 @@ class DataDir:
         if self.root is None or name.startswith(self._journaled):
             return self._memory.get(name)
         try:
-            return (self.root / name).read_bytes()
+            return read_limited(self.root / name, STATE_FILE)
         except FileNotFoundError:
             return None
         except OSError as error:
@@ -206,7 +207,7 @@ def lock_holder(root: Path) -> int | None:
             try:
                 fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError:
-                return int(file.read().strip() or 0)
+                return int(read_stream(file, STATE_FILE).strip() or 0)
     except FileNotFoundError:
         pass
     except OSError as error:
@@ -214,6 +215,17 @@ def lock_holder(root: Path) -> int | None:
     except ValueError as error:
         raise StorageError(f"{path}: expected the number of a process") from error
     return None
+
+
+def _failure(error: OSError, root: Path) -> str:
+    """Describe an error with the file that caused it, and that file's owner if access is denied."""
+    path = error.filename or root
+    text = f"{path}: {error.strerror}"
+    if isinstance(error, PermissionError):
+        with suppress(OSError):
+            if (owner := os.stat(path).st_uid) != os.geteuid():
+                text += f" (owned by uid {owner}, but the agent runs as uid {os.geteuid()})"
+    return text
 
 
 def _locked(path: Path) -> int:

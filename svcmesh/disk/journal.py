@@ -19,6 +19,7 @@ from typing import Final
 from zlib import crc32
 
 from svcmesh.disk.durable import fsync_folder, replace_file, write_all
+from svcmesh.files import STATE_FILE, read_limited
 
 logger = logging.getLogger("agent")
 
@@ -38,39 +39,49 @@ class Journal:
     `values`; or `_is_sound` is False, and it is written anew before the next change.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, contents: str = "values") -> None:
+        """`contents` describes the values in warnings."""
         self._path = path
+        self._all_lost = f"any {contents} that it held are lost"
         self.warnings: list[str] = []
         """What was wrong with the file when it was read."""
-        self.lost_lines = 0
-        """Damaged lines in its middle."""
+        self.has_lost_data = False
+        """Whether committed changes were lost. An unfinished last line was never committed."""
         self.values: dict[str, bytes] = {}
         """What is kept now."""
         self._lines = 0
         self._size_bytes = 0
         self._is_sound = False
 
-    def load(self) -> dict[str, bytes]:
+    def load(self, *, is_expected: bool = False) -> dict[str, bytes]:
         """Read the file, or make it; call it once, first. Gives `values`.
+
+        `is_expected` means that an earlier run created the file, so its absence is a loss.
 
         Raises:
             OSError: It cannot be read or made, or a damaged one cannot be set aside.
         """
         try:
-            content = self._path.read_bytes()
+            content = read_limited(self._path, STATE_FILE)
         except FileNotFoundError:
+            if is_expected:
+                self.has_lost_data = True
+                self.warnings.append(f"{self._path.name} is missing: {self._all_lost}")
             # Now, and not with the first change, which would wait for three fsyncs instead of one.
             self._rewrite()
             return self.values
         self.values, damaged = _parse(content)
         torn_bytes = len(content) - content.rfind(b"\n") - 1
-        self.lost_lines = damaged
+        self.has_lost_data = damaged > 0 or not content.startswith(HEADER)
         if damaged:
             aside = self._path.with_name(self._path.name + ".corrupt")
             aside.write_bytes(content)
             self.warnings.append(
                 f"{self._path.name}: {damaged} damaged lines skipped; set aside as {aside.name}"
             )
+        elif self.has_lost_data:
+            # A new journal gets its header before it gets its name, so this is not a first start.
+            self.warnings.append(f"{self._path.name} is empty or truncated: {self._all_lost}")
         elif torn_bytes:
             self.warnings.append(f"{self._path.name}: an unfinished last line was cut off")
         self._lines = content.count(b"\n")

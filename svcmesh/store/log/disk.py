@@ -36,6 +36,7 @@ from msgspec import Struct
 
 from svcmesh.disk.durable import fsync_folder, is_for_want_of_room, replace_file, write_all
 from svcmesh.errors import DecodeError, StorageError
+from svcmesh.files import RAFT_LOG, STATE_FILE, read_limited
 from svcmesh.store.log.sealing import SealedSnapshot, sealed, sealed_in_memory
 from svcmesh.store.raft.log import of_log
 from svcmesh.store.raft.types import (
@@ -122,7 +123,7 @@ class RaftDisk:
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             aside = self._move_aside()
             snapshot = self._load_meta()
-            content = self._log.read_bytes() if self._log.exists() else b""
+            content = read_limited(self._log, RAFT_LOG) if self._log.exists() else b""
             hard_state, entries, sound_bytes = self._parse(content)
             warnings = []
             if aside is not None:
@@ -132,12 +133,19 @@ class RaftDisk:
                 warnings.append(f"{self._log}: {torn_bytes} unfinished bytes cut off")
             if sound_bytes == 0 and snapshot is not None:
                 raise CorruptLogError(self._log, "it is missing, or empty, beside a snapshot")
+            if sound_bytes == 0 and self._log.exists():
+                # A new log gets its header before it gets its name, so this is not a first start.
+                warnings.append(
+                    f"{self._log} is empty or truncated: this server has lost its Raft log "
+                    "and starts without data"
+                )
             if sound_bytes == 0:
                 self._create(HardState(), ())
             else:
                 self._open(sound_bytes, is_cut=bool(torn_bytes))
         except OSError as error:
-            raise StorageError(f"cannot read {self._folder}: {error.strerror}") from error
+            path = error.filename or self._folder
+            raise StorageError(f"cannot read {path}: {error.strerror}") from error
         if snapshot is not None:
             self._snapshot_index, self._has_snapshot = snapshot.index, True
         first_index = self._snapshot_index + 1
@@ -173,7 +181,7 @@ class RaftDisk:
             return None
         with self._snapshot_lock:
             fsync_folder(self._folder)
-            aside = self._folder / self._leaving.read_text()
+            aside = self._folder / read_limited(self._leaving, STATE_FILE).decode()
             for path in (self._snapshot, self._log):
                 if path.exists():
                     path.replace(aside / path.name)
