@@ -13,7 +13,9 @@ from typing import Any, Final
 
 from dnsserver.addresses import spell_address
 from svcmesh.errors import StorageError
+from svcmesh.files import CONFIG_FILE, read_limited
 from svcmesh.golang.formats import join_host_port
+from svcmesh.jsontext import parse_json
 from svcmesh.members.servers import KnownServer
 from svcmesh.store.raft.charter import Charter
 from svcmesh.store.raft.types import Membership, ServerId
@@ -46,14 +48,17 @@ class PeersFile:
         """
         path = folder / FILE
         try:
-            listed = [_peer(one) for one in json.loads(path.read_bytes())]
+            entries = parse_json(read_limited(path, CONFIG_FILE))
+            if not isinstance(entries, list):
+                raise ValueError("the content is not a JSON array")
+            listed = [_peer(one) for one in entries]
             if not listed:
                 raise ValueError("it lists nobody")
         except FileNotFoundError:
             return None
         except OSError as error:
             raise StorageError(f"cannot read {path}: {error.strerror}") from error
-        except (ValueError, TypeError, KeyError) as error:
+        except ValueError as error:
             raise StorageError(
                 f"{path}: {error}. Expected the servers that are left, as in "
                 '[{"id": "NODE-ID", "address": "10.0.0.1:8300"}]'
@@ -109,7 +114,9 @@ def verdict(
 
 def _peer(listed: Any) -> str:  # noqa: ANN401 -- JSON
     """Id or address; before version 3 of Consul's Raft protocol an entry was an address."""
-    text = str(listed if isinstance(listed, str) else listed["id"])
+    text = listed.get("id") if isinstance(listed, dict) else listed
+    if not isinstance(text, str) or not text:
+        raise ValueError(f'the entry {json.dumps(listed):.100} has no "id" string')
     host, _, port = text.rpartition(":")
     # Servers tell their addresses in one spelling.
     spelled = spell_address(host.strip("[]"))
