@@ -17,6 +17,8 @@ from cli.errors import CommandError
 from cli.flags import Flag
 from cli.groups import LazyGroup
 from cli.printing import say
+from svcmesh.files import SYSTEM_FILE, read_limited
+from svcmesh.texts import with_line_feeds
 
 SHELL_FILES: Final = {
     ".bashrc": "complete -o default -C {program} svcmesh",
@@ -95,7 +97,7 @@ def uninstall(home: Path) -> list[Path]:
 
 def _rewrite(file: Path, *, added: str | None) -> bool:
     try:
-        before = file.read_text(encoding="utf-8", errors="surrogateescape")
+        before = with_line_feeds(read_limited(file, SYSTEM_FILE).decode(errors="surrogateescape"))
         kept = [line for line in before.splitlines() if not line.endswith(_MARK)]
         after = "\n".join([*kept, *([added] if added else [])]) + "\n"
         if after == before:

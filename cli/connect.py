@@ -1,6 +1,5 @@
 """`svcmesh connect`: the certificate authority of the service mesh, and sidecars."""
 
-import json
 import os
 from pathlib import Path
 from typing import Final
@@ -13,6 +12,7 @@ from cli.inputs import read_file
 from cli.printing import say
 from cli.tables import print_json
 from svcmesh.agentaccess import AgentAccess, Variables
+from svcmesh.jsontext import parse_json
 
 PATH: Final = "/v1/connect/ca/configuration"
 PROXY_KIND: Final = "connect-proxy"
@@ -171,7 +171,7 @@ def set_config(
     if config_file is None and not distrust_old:
         raise CommandError("One of -config-file or -distrust-old is needed")
     try:
-        body = json.loads(read_file(config_file)) if config_file is not None else {}
+        body = parse_json(read_file(config_file)) if config_file is not None else {}
     except ValueError as error:
         raise CommandError(f"Error decoding CA configuration: {error}") from None
     if distrust_old and isinstance(body, dict):

@@ -9,6 +9,7 @@ from typing import Final, NoReturn
 
 from cli.client import Json
 from cli.errors import CommandError
+from svcmesh.files import CONFIG_FILE, read_limited
 from svcmesh.golang.formats import PORT_MAX, os_reason
 
 AGENT: Final = "local_agent"
@@ -95,7 +96,7 @@ def run(program: str, bootstrap: Json) -> NoReturn:
         os.execvp(program, [program, "--config-path", str(pipe), *FLAGS])  # noqa: S606 -- the point
     except OSError as error:
         # Let go of who waits to write.
-        pipe.read_text()
+        read_limited(pipe, CONFIG_FILE)
         text = f"{program}: {os_reason(error)}. Install Envoy, or name it by -envoy-binary"
         raise CommandError(text) from None
 

@@ -2,7 +2,6 @@
 
 import base64
 import binascii
-import json
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
@@ -15,7 +14,9 @@ from cli.groups import LazyGroup
 from cli.inputs import read_input
 from cli.printing import hand_over, say
 from cli.tables import print_json
+from svcmesh.files import KV_EXPORT, KV_VALUE
 from svcmesh.golang.urls import key_path
+from svcmesh.jsontext import parse_json
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -85,7 +86,7 @@ def put(
     if len(args) > 2:
         raise CommandError(f"Error! Too many arguments (expected 1 or 2, got {len(args)})")
     key = args[0]
-    data = read_input(args[1], failure="Error!") if len(args) > 1 else b""
+    data = read_input(args[1], failure="Error!", limit=KV_VALUE) if len(args) > 1 else b""
     if base64:
         data = _from_base64(data, "Error! Cannot base 64 decode data")
     if cas and not expected:
@@ -162,7 +163,7 @@ def import_(args: tuple[str, ...], client: Client = READER) -> None:
     if not args[0]:
         raise CommandError("Error! Empty DATA argument")
     try:
-        rows = _exported(read_input(args[0], failure="Error!"))
+        rows = _exported(read_input(args[0], failure="Error!", limit=KV_EXPORT))
     except (ValueError, RecursionError) as error:
         raise CommandError(f"Cannot unmarshal data: {error}") from None
     with client.one_connection():
@@ -183,7 +184,7 @@ def _exported(text: bytes) -> list[tuple[str, int, str]]:
     # Imported here: the other commands do without.
     from svcmesh.golang.json_fields import JsonFields, json_kind
 
-    entries = json.loads(text)
+    entries = parse_json(text)
     if entries is not None and not isinstance(entries, list):
         raise ValueError(f"json: cannot unmarshal {json_kind(entries)} into a list of keys")
     rows = [JsonFields(entry) for entry in entries or []]

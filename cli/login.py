@@ -7,6 +7,7 @@ from cli.errors import CommandError
 from cli.flags import command, flag, key_value_pairs
 from cli.inputs import read_file
 from svcmesh.disk.durable import replace_file
+from svcmesh.files import CREDENTIAL_FILE
 from svcmesh.golang.formats import os_reason
 from svcmesh.texts import decoded
 
@@ -20,7 +21,7 @@ def login(
     token_sink_file: str = flag("Where the secret is written to.", "path", required=True),
 ) -> None:
     """Trade a JWT for a token, whose secret ends up in a file that only you can read."""
-    shown = decoded(read_file(bearer_token_file), "replace").strip()
+    shown = decoded(read_file(bearer_token_file, limit=CREDENTIAL_FILE), "replace").strip()
     if not shown:
         raise CommandError(f"No bearer token found in {bearer_token_file}")
     body = {

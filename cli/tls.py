@@ -12,6 +12,7 @@ from cli.flags import flag
 from cli.groups import Lazy, LazyGroup
 from cli.inputs import read_file
 from cli.printing import say
+from svcmesh.files import CREDENTIAL_FILE
 
 if TYPE_CHECKING:
     from svcmesh.tls.certificates import Pair, Purpose
@@ -116,8 +117,8 @@ def create_certificate(
     ca_path = Path(ca or CA.format(domain))
     key_path = Path(key or CA_KEY.format(domain))
     authority = Pair(
-        read_file(ca_path, failure="Error reading CA: "),
-        read_file(key_path, failure="Error reading CA key: "),
+        read_file(ca_path, failure="Error reading CA: ", limit=CREDENTIAL_FILE),
+        read_file(key_path, failure="Error reading CA key: ", limit=CREDENTIAL_FILE),
     )
     if purpose is Purpose.SERVER:
         say(SERVER_WARNING)

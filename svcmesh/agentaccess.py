@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote, urlsplit
 
 from svcmesh.errors import ConfigError
+from svcmesh.files import CREDENTIAL_FILE, check_size, read_limited
 from svcmesh.golang.formats import os_reason, parse_bool
 from svcmesh.texts import decoded
 
@@ -268,8 +269,7 @@ def _token(
 
 def _read_token(path: str) -> str:
     try:
-        with open(path, "rb") as file:
-            return _sendable(decoded(file.read()).strip())
+        return _sendable(decoded(read_limited(path, CREDENTIAL_FILE)).strip())
     except OSError as error:
         raise AccessError(f"Error loading token file: open {path}: {os_reason(error)}") from error
     except UnicodeDecodeError as error:
@@ -286,6 +286,6 @@ def _check_readable(path: str, verb: str) -> None:
     if not path:
         return
     try:
-        os.stat(path)
+        check_size(path, CREDENTIAL_FILE)
     except OSError as error:
         raise AccessError(f"{verb} {path}: {os_reason(error)}") from error

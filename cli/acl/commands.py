@@ -1,6 +1,5 @@
 """The commands that every kind of records has, each made from the kind's row in `kinds.py`."""
 
-import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
@@ -15,7 +14,8 @@ from cli.flags import GoCommand, command, only_argument
 from cli.inputs import read_input
 from cli.printing import hand_over, say
 from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
-from svcmesh.texts import decoded
+from svcmesh.jsontext import parse_json
+from svcmesh.texts import decoded, with_line_feeds
 
 FIELDS: Final = {
     "accessor": "AccessorID",
@@ -159,7 +159,7 @@ def _given(records: Records, flags: Mapping[str, object]) -> dict[str, Json]:
 def _read_config(text: str) -> Json:
     config = read_input(text, failure="Error loading configuration file:")
     try:
-        return json.loads(decoded(config, "replace"))
+        return parse_json(decoded(config, "replace"))
     except ValueError as error:
         raise CommandError(f"Error parsing JSON config: {error}") from None
 
@@ -248,7 +248,9 @@ def read_rules(text: str) -> str:
     Raises:
         CommandError: The file cannot be read.
     """
-    return decoded(read_input(text, failure="Error loading rules:"), "replace")
+    rules = decoded(read_input(text, failure="Error loading rules:"), "replace")
+    # A lone CR does not end an HCL comment, which would then swallow the rules after it.
+    return rules if rules.count("\r") == rules.count("\r\n") else with_line_feeds(rules)
 
 
 def name_unknown(made: Json) -> None:

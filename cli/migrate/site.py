@@ -15,6 +15,7 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.disk.data_dir import lock_holder
 from svcmesh.errors import ConfigError, StorageError
+from svcmesh.files import STATE_FILE, read_limited
 from svcmesh.golang.formats import join_host_port
 from svcmesh.golang.urls import path_segment
 from svcmesh.http.listeners import TcpAddress, http_listeners
@@ -160,7 +161,7 @@ class Site:
     def _last_word(self) -> Word:
         path = self.data_dir / COUNTS_FILE
         try:
-            return Word.unpack(path.read_text("ascii"))
+            return Word.unpack(read_limited(path, STATE_FILE).decode("ascii"))
         except FileNotFoundError:
             return NOTHING_SAID
         except (OSError, ValueError) as error:

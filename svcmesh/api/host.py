@@ -14,6 +14,7 @@ from typing import Final
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.permissions import OPERATOR_READ
 from svcmesh.api.parts import Call
+from svcmesh.files import SYSTEM_FILE, read_limited
 from svcmesh.http.messages import Response
 from svcmesh.http.responses import json_response
 from svcmesh.loop.threads import in_thread
@@ -65,9 +66,13 @@ def collect() -> Json:
     return {**found, "CollectionTime": time.time_ns(), "Errors": errors or None}
 
 
+def _read_proc(name: str) -> str:
+    return read_limited(PROC / name, SYSTEM_FILE).decode()
+
+
 def _memory() -> Json:
     kib = {}
-    for line in (PROC / "meminfo").read_text().splitlines():
+    for line in _read_proc("meminfo").splitlines():
         name, _, rest = line.partition(":")
         kib[name] = int(rest.split()[0])
     memory: dict[str, float] = {
@@ -80,9 +85,7 @@ def _memory() -> Json:
 
 def _processors() -> list[Json]:
     return [
-        _processor(block)
-        for block in (PROC / "cpuinfo").read_text().split("\n\n")
-        if "processor" in block
+        _processor(block) for block in _read_proc("cpuinfo").split("\n\n") if "processor" in block
     ]
 
 
@@ -110,7 +113,7 @@ def _processor(block: str) -> Json:
 
 def _system() -> Json:
     release = platform.freedesktop_os_release()
-    uptime_s = float((PROC / "uptime").read_text().split()[0])
+    uptime_s = float(_read_proc("uptime").split()[0])
     return {
         "hostname": socket.gethostname(),
         "uptime": int(uptime_s),
@@ -122,7 +125,7 @@ def _system() -> Json:
         "platformVersion": release.get("VERSION_ID", ""),
         "kernelVersion": platform.release(),
         "kernelArch": platform.machine(),
-        "hostid": (PROC / "sys/kernel/random/boot_id").read_text().strip(),
+        "hostid": _read_proc("sys/kernel/random/boot_id").strip(),
     }
 
 

@@ -12,6 +12,7 @@ from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.permissions import AGENT_READ
 from svcmesh.api.parts import AgentParts, Call
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.files import SYSTEM_FILE, read_limited
 from svcmesh.http.messages import Response
 from svcmesh.http.responses import json_response
 from svcmesh.loop.threads import imported
@@ -139,8 +140,7 @@ def _summary(series: Series, summary: Distribution) -> Json:
 
 def _resident_bytes() -> int:
     try:
-        with open(_MEMORY, "rb", buffering=0) as file:
-            return int(file.read().split()[1]) * getpagesize()
+        return int(read_limited(_MEMORY, SYSTEM_FILE).split()[1]) * getpagesize()
     except (OSError, IndexError, ValueError):
         # No /proc here: what is not known is left at zero.
         return 0

@@ -16,6 +16,7 @@ from typing import Final
 from msgspec import ValidationError, convert, to_builtins
 
 from svcmesh.client.instances import Instance, Json, ServiceQuery
+from svcmesh.files import STATE_FILE, read_limited
 
 logger = logging.getLogger("svcmesh.client")
 
@@ -43,7 +44,7 @@ class CacheFile:
     def load(self) -> Kept | None:
         """Read the instances that were saved last; None: there are none that can be read."""
         try:
-            content = json.loads(self.path.read_bytes())
+            content = json.loads(read_limited(self.path, STATE_FILE))
             if content["version"] != VERSION or content["query"] != self._query:
                 return None
             # Each field is looked at, since anybody may have edited the file.

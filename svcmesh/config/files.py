@@ -3,8 +3,8 @@
 JSON and HCL both end as decoded JSON values. What the keys mean is `sources.py`'s business.
 """
 
-import json
 import os
+import re
 from collections.abc import Iterator, Sequence
 from enum import StrEnum
 from pathlib import Path
@@ -14,9 +14,11 @@ from msgspec import Struct
 
 from svcmesh.config.folders import files_of
 from svcmesh.errors import ConfigError
+from svcmesh.files import CONFIG_FILE, read_limited
 from svcmesh.golang.formats import os_reason
 from svcmesh.golang.json_fields import with_marks
-from svcmesh.texts import decoded
+from svcmesh.jsontext import parse_json
+from svcmesh.texts import decode_strictly, with_line_feeds
 
 
 class Format(StrEnum):
@@ -82,10 +84,10 @@ def decode_hcl(text: str, *, name: str) -> Document:
     # Imported here: most configurations are JSON.
     from svcmesh.golang.hcl import HclError, parse_hcl
 
-    if text.lstrip().startswith("{"):
+    if _is_json(text):
         return _decode_json(text, name=name)
     try:
-        return Document(name, _unwrapped(parse_hcl(text)))
+        return Document(name, _unwrapped(parse_hcl(with_line_feeds(text))))
     except HclError as error:
         raise ConfigError(f"failed to parse {name}: {error}") from None
 
@@ -99,11 +101,16 @@ def decode_entry(text: str) -> dict[str, object]:
     from svcmesh.golang.hcl import parse_hcl
 
     try:
-        if text.lstrip().startswith("{"):
-            return dict(json.loads(text))
-        return _unwrapped(parse_hcl(text), f"{_ENTRIES}.")
+        if _is_json(text):
+            return dict(parse_json(text))
+        return _unwrapped(parse_hcl(with_line_feeds(text)), f"{_ENTRIES}.")
     except ValueError as error:
         raise ConfigError(str(error)) from None
+
+
+def _is_json(text: str) -> bool:
+    """Return whether the text begins with a brace, after any comments. HCL never does."""
+    return re.match(r"(?:\s|(?:#|//)[^\r\n]*|/\*.*?\*/)*+\{", text, re.DOTALL) is not None
 
 
 def _format(path: Path) -> Format | None:
@@ -119,7 +126,7 @@ def _folder(path: Path) -> list[Path]:
 
 def _content(path: Path) -> bytes:
     try:
-        return path.read_bytes()
+        return read_limited(path, CONFIG_FILE)
     except OSError as error:
         raise _open_failed(path, error) from error
 
@@ -130,10 +137,9 @@ def _read(path: Path, language: Format) -> Document:
         # As in Consul: an empty file says nothing.
         return Document(name, {})
     try:
-        text = decoded(content)
-    except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
-        raise ConfigError(f"failed to parse {name}: line {line} is not in UTF-8") from None
+        text = decode_strictly(content)
+    except ValueError as error:
+        raise ConfigError(f"failed to parse {name}: {error}") from None
     return _decode_json(text, name=name) if language is Format.JSON else decode_hcl(text, name=name)
 
 
@@ -148,12 +154,8 @@ def _decode_json(text: str, *, name: str) -> Document:
         return found
 
     try:
-        obj = json.loads(text, object_pairs_hook=as_object)
-    except json.JSONDecodeError as error:
-        is_cut = error.pos >= len(error.doc.rstrip())
-        why = "unexpected end of JSON input" if is_cut else str(error)
-        raise ConfigError(f"failed to parse {name}: {why}") from None
-    except (ValueError, RecursionError) as error:
+        obj = parse_json(text, object_pairs_hook=as_object)
+    except ValueError as error:
         raise ConfigError(f"failed to parse {name}: {error}") from None
     if "\\ud" in text.lower():
         obj = with_marks(obj)

@@ -7,6 +7,8 @@ from typing import Final
 
 from msgspec import Struct
 
+from svcmesh.files import SYSTEM_FILE, read_limited
+
 IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 IpNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
 
@@ -73,7 +75,7 @@ def _default_interfaces() -> Iterator[str]:
     """Names of interfaces with a default route (Linux)."""
     for path, destination, name in ((_IPV4_ROUTES, 1, 0), (_IPV6_ROUTES, 0, 9)):
         try:
-            lines = path.read_text().splitlines()
+            lines = read_limited(path, SYSTEM_FILE).decode().splitlines()
         except OSError:
             continue  # No such protocol here.
         for line in lines:

@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from svcmesh.catalog.view.change_log import Change
 from svcmesh.disk.durable import fsync_folder, replace_file, write_all
+from svcmesh.files import STATE_FILE, read_limited
 from svcmesh.history.tallies import Tallies, applied
 
 FILE_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -58,7 +59,7 @@ class Diary:
             OSError: The disk refuses.
         """
         try:
-            content = self._path.read_bytes()
+            content = read_limited(self._path, STATE_FILE)
         except FileNotFoundError:
             return None
         head, lines = content[:_SIZE], content[_SIZE:].split(b"\n")

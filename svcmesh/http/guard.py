@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 
 from svcmesh.config import AgentConfig
 from svcmesh.config.settings.listeners import HttpConfig
+from svcmesh.files import SYSTEM_FILE, read_limited
 from svcmesh.http.messages import ApiError
 
 READING_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -143,7 +144,7 @@ def names_of_host(hosts_file: Path = HOSTS_FILE) -> set[str]:
     own = platform.node()
     names = {own}
     try:
-        lines = hosts_file.read_text(errors="replace").splitlines()
+        lines = read_limited(hosts_file, SYSTEM_FILE).decode(errors="replace").splitlines()
     except OSError:
         return names
     for line in lines:

@@ -16,6 +16,7 @@ from msgspec import Struct, field
 from svcmesh.agentaccess import AccessError, TlsFiles
 from svcmesh.config.join_sources import Pods, Program, parse_join_source
 from svcmesh.errors import ConfigError, JoinError
+from svcmesh.files import CREDENTIAL_FILE, read_limited
 from svcmesh.golang.formats import PORT_MAX, join_host_port
 from svcmesh.loop.children import running
 from svcmesh.loop.threads import in_thread
@@ -139,7 +140,7 @@ def _ask_kubernetes(pods: Pods) -> list[str]:
     query = urlencode({key: value for key, value in selectors.items() if value})
     path = f"/api/v1/namespaces/{quote(pods.namespace, safe='')}/pods?{query}"
     try:
-        token = SERVICE_ACCOUNT.joinpath("token").read_text().strip()
+        token = read_limited(SERVICE_ACCOUNT / "token", CREDENTIAL_FILE).decode().strip()
         tls = TlsFiles(ca_file=str(SERVICE_ACCOUNT / "ca.crt")).context()
         connection = HTTPSConnection(host, int(port or 443), timeout=TIMEOUT_S, context=tls)
         try:

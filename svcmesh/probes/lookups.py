@@ -15,6 +15,7 @@ from math import inf
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 
+from svcmesh.files import SYSTEM_FILE, read_limited
 from svcmesh.loop.outcomes import seen
 from svcmesh.loop.threads import in_thread
 
@@ -123,7 +124,7 @@ def _read_hosts() -> dict[str, Addresses]:
     """What the hosts file says (hosts(5)), by name in lower case."""
     listed: dict[str, Addresses] = {}
     try:
-        lines = HOSTS_FILE.read_text("utf-8", "replace").splitlines()
+        lines = read_limited(HOSTS_FILE, SYSTEM_FILE).decode(errors="replace").splitlines()
     except OSError:
         lines = []
     for line in lines:

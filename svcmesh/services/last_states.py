@@ -15,6 +15,7 @@ from svcmesh.definitions.checks import Maintenance, Ttl
 from svcmesh.disk.data_dir import Plan
 from svcmesh.disk.group_commit import GroupCommitter
 from svcmesh.errors import StorageError
+from svcmesh.files import SYSTEM_FILE, read_limited
 from svcmesh.services.checks.table import CheckTable
 from svcmesh.services.persistence import LastState, last_state_plan
 
@@ -116,6 +117,6 @@ class LastStateKeeper:
 def boot_id() -> str:
     """Name the time since this host was started; empty where nobody knows."""
     try:
-        return BOOT_ID.read_text().strip()
+        return read_limited(BOOT_ID, SYSTEM_FILE).decode().strip()
     except OSError:
         return ""

@@ -4,7 +4,6 @@ Unknown keys are errors, with the keys that are known: a setting that is spelled
 otherwise be one that was never tried.
 """
 
-import json
 import tomllib
 from collections.abc import Callable, Mapping
 from dataclasses import fields, replace
@@ -16,6 +15,8 @@ from typing import Any, Final, TypeVar, get_type_hints
 from gossip.config import GossipConfig, SerfConfig, SwimConfig, lan, local, wan
 from gossip.errors import ConfigError as GossipConfigError
 from svcmesh.errors import ConfigError
+from svcmesh.files import SCENARIO_FILE, read_limited
+from svcmesh.jsontext import parse_json
 from svcmesh.simulate.network import Link
 from svcmesh.simulate.scenario import (
     Action,
@@ -26,11 +27,11 @@ from svcmesh.simulate.scenario import (
     Start,
     Write,
 )
+from svcmesh.texts import decode_strictly, with_line_feeds
 
 E = TypeVar("E", Start, Action, Write)
 T = TypeVar("T", Fault, CatalogWrite)
 
-FILE_BYTES_MAX: Final = 1 << 20
 
 PROFILES: Final = {"lan": lan, "wan": wan, "local": local}
 _SCENARIO_KEYS: Final = (
@@ -71,10 +72,8 @@ def load(name_or_path: str) -> Scenario:
         return parse(tomllib.loads(text), name=name_or_path)
     path = Path(name_or_path)
     try:
-        if path.stat().st_size > FILE_BYTES_MAX:
-            raise ConfigError(f"{path}: larger than {FILE_BYTES_MAX} bytes")
-        text = path.read_text(encoding="utf-8-sig")  # some editors begin a file with a mark
-        table = json.loads(text) if path.suffix.lower() == ".json" else tomllib.loads(text)
+        text = with_line_feeds(decode_strictly(read_limited(path, SCENARIO_FILE)))
+        table = parse_json(text) if path.suffix.lower() == ".json" else tomllib.loads(text)
     except FileNotFoundError:
         names = ", ".join(builtin_names())
         raise ConfigError(f"no scenario and no file {path}; there are {names}") from None

@@ -28,6 +28,7 @@ from svcmesh.definitions.check_forms import parse_check_definition
 from svcmesh.definitions.checks import CheckDefinition
 from svcmesh.definitions.services import ServiceDefinition, parse_service_definition
 from svcmesh.errors import ConfigError, StorageError
+from svcmesh.files import STATE_FILE, read_limited
 from svcmesh.services.checks.maintenance import maintenance_check, maintenance_id
 from svcmesh.services.persistence import IS_SIDECAR, LastState
 
@@ -125,7 +126,7 @@ def copied_files(folder: Path) -> dict[str, bytes]:
 
 def _read(path: Path) -> bytes | None:
     try:
-        return path.read_bytes()
+        return read_limited(path, STATE_FILE)
     except FileNotFoundError:
         return None
     except OSError as error:

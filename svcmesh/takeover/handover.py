@@ -28,6 +28,7 @@ from msgspec import Struct
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.disk.durable import fsync_folder, replace_file
 from svcmesh.errors import StorageError
+from svcmesh.files import STATE_FILE, read_limited
 
 FOLDER: Final = "takeover"
 GO_S: Final = 120.0
@@ -175,7 +176,7 @@ class Handover:
 
     def _read(self, name: str, form: Any) -> Any:  # noqa: ANN401 -- as `form` says
         try:
-            return msgspec.json.decode((self._folder / name).read_bytes(), type=form)
+            return msgspec.json.decode(read_limited(self._folder / name, STATE_FILE), type=form)
         except FileNotFoundError:
             return None
         except (OSError, msgspec.DecodeError) as error:

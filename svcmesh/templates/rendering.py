@@ -15,9 +15,11 @@ from msgspec.structs import replace
 from dnsserver.addresses import spell_address
 from svcmesh.client.instances import Health, Instance, ServiceQuery
 from svcmesh.errors import SvcmeshError
+from svcmesh.files import TEMPLATE_FILE, read_limited
 from svcmesh.golang.formats import PORT_MAX, join_host_port
 from svcmesh.golang.urls import key_path, path_segment
 from svcmesh.templates.questions import Answers, Question
+from svcmesh.texts import decode_strictly
 
 logger = logging.getLogger("svcmesh.template")
 
@@ -98,14 +100,14 @@ class Template:
             env=os.environ,
         )
         try:
-            text = path.read_text(encoding="utf-8-sig")
+            text = decode_strictly(read_limited(path, TEMPLATE_FILE))
             if found := _GO.search(text):
                 raise TemplateError(
                     f"{path}: {found[0]} is of Go's templates: consul-template takes them, "
                     "this takes Jinja2"
                 )
             self._template = environment.from_string(text)
-        except (OSError, UnicodeDecodeError) as error:
+        except (OSError, ValueError) as error:
             raise TemplateError(f"{path}: {getattr(error, 'strerror', None) or error}") from error
         except jinja2.TemplateSyntaxError as error:
             raise TemplateError(f"{path}:{error.lineno}: {error.message}") from error

@@ -24,6 +24,7 @@ from svcmesh.config.setting import settings_of
 from svcmesh.config.settings.listeners import LimitsConfig
 from svcmesh.config.settings.tls import TlsConfig, TlsFiles
 from svcmesh.errors import ConfigError
+from svcmesh.files import CREDENTIAL_FILE, read_limited
 from svcmesh.rpc import AcceptRules, Callers, DialRules
 from svcmesh.rpc.security import server_names
 from svcmesh.tls.certificate import Certificate
@@ -327,7 +328,7 @@ def _authorities(tls: TlsFiles) -> list[bytes]:
 
 def _read(path: str, setting: str) -> bytes:
     try:
-        return Path(path).read_bytes() if path else b""
+        return read_limited(path, CREDENTIAL_FILE) if path else b""
     except OSError as error:
         raise ConfigError(f"{setting}: {path}: {_why(error)}") from error
 

@@ -11,6 +11,7 @@ from svcmesh.acl.records import GLOBAL_MANAGEMENT, Token, encode_record
 from svcmesh.api.acl.tokens import made
 from svcmesh.api.common.parameters import check_datacenter
 from svcmesh.api.parts import Call
+from svcmesh.files import STATE_FILE, read_limited
 from svcmesh.http.messages import ApiError, Response
 from svcmesh.loop.threads import in_thread
 from svcmesh.store.state import CommandKind
@@ -59,7 +60,7 @@ async def bootstrap(call: Call) -> Response:
 def _reset_index(path: Path) -> int:
     """The index that an operator has written into the file; 0: there is none."""
     try:
-        return int(path.read_text(encoding="utf-8-sig"))
+        return int(read_limited(path, STATE_FILE).decode("utf-8-sig"))
     except FileNotFoundError:
         return 0
     except (OSError, ValueError) as error:

@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.disk.durable import replace_file
+from svcmesh.files import STATE_FILE, read_limited
 from svcmesh.loop.threads import in_thread
 from svcmesh.members.servers import KnownServer, Presence
 from svcmesh.rpc import Address, RpcPool
@@ -111,7 +112,9 @@ class Lookout:
 
 def _load(path: Path) -> dict[ServerId, _Place]:
     try:
-        return {ServerId(place.id): place for place in _PLACES.decode(path.read_bytes())}
+        return {
+            ServerId(place.id): place for place in _PLACES.decode(read_limited(path, STATE_FILE))
+        }
     except (OSError, msgspec.DecodeError) as error:
         if not isinstance(error, FileNotFoundError):
             logger.warning("%s: where the other servers were is not known: %s", path, error)
