@@ -11,7 +11,6 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from svcmesh.acl.judge import Judge
@@ -24,7 +23,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.copy import WAIT_S, unpack_news_untrusted
 from svcmesh.mesh.known import wait_for
 from svcmesh.mesh.records import AUTHORITY, Authority, Key, Record, key_of, unpack_records_untrusted
-from svcmesh.mesh.serving import MeshOffer, MeshStore, news
+from svcmesh.mesh.serving import MeshOffer, MeshStore, packed_news
 from svcmesh.mesh.table import MeshTable
 from svcmesh.rpc import Body, RpcError
 from svcmesh.rpc.bodies import read_call_untrusted, read_untrusted
@@ -65,7 +64,7 @@ class PrimaryMesh:
         except SvcmeshError as error:
             raise RpcError("unsigned", str(error)) from error
         await wait_for(self._store, lambda table: table.edition != edition, wait_s=WAIT_S)
-        return msgspec.msgpack.encode(news(self._store.table, edition))
+        return await packed_news(self._store, edition)
 
     async def _certify(self, body: Body, _: float) -> Body:
         secret, datacenter, key = read_call_untrusted(body, tuple[str, str, bytes], CERTIFY)

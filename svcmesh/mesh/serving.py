@@ -113,7 +113,7 @@ class MeshOffer:
         Raises:
             SvcmeshError: It cannot be made now.
         """
-        if (found := self._store.table.authority) is not None:
+        if (found := (await self._store.use()).authority) is not None:
             return found
         if not self.is_enabled:
             raise NotEnabledError
@@ -211,7 +211,7 @@ class MeshOffer:
                 raise RpcError("unsigned", str(error)) from error
         await wait_for(self._store, _is_other(edition), wait_s=copy.WAIT_S)
         await asyncio.sleep(GATHER_S)
-        return msgspec.msgpack.encode(news(self._store.table, edition))
+        return await packed_news(self._store, edition)
 
 
 class NotEnabledError(SvcmeshError):
@@ -223,6 +223,21 @@ class NotEnabledError(SvcmeshError):
 
 def _is_other(edition: tuple[int, int]) -> Callable[[MeshTable], bool]:
     return lambda table: table.edition != edition
+
+
+async def packed_news(store: MeshStore, edition: tuple[int, int]) -> bytes:
+    """Encode the update for a replica at `edition`, without taking it back to an older state.
+
+    Raises:
+        RpcError: This server may be behind, and cannot confirm its state with a leader.
+    """
+    try:
+        table = await store.use()
+        if edition[0] > table.index:
+            table = await store.read()
+    except SvcmeshError as error:
+        raise RpcError("no-leader", str(error)) from error
+    return msgspec.msgpack.encode(news(table, edition))
 
 
 def news(table: MeshTable, edition: tuple[int, int]) -> copy.News:

@@ -88,7 +88,7 @@ class BookOffer:
     def begin(self, body: Body, reply: Reply) -> bool:
         """Reply when there is news, or after `WAIT_S`; False: `_handle` has to look for it."""
         edition = _edition_untrusted(body)
-        if edition is None:
+        if edition is None or not self._server.consensus.has_caught_up:
             return False
         if not self._part.is_urgent_since(edition):
             self._waiting.append(_Waiting(self._loop.time(), edition, reply))
@@ -107,7 +107,8 @@ class BookOffer:
         edition = _edition_untrusted(body)
         if edition is None:
             raise RpcError(REFUSED, f"{METHOD}: expected [node, index, milliseconds]")
-        if edition not in self._answers and self._part.changed_since(edition) is None:
+        is_unknown = edition not in self._answers and self._part.changed_since(edition) is None
+        if is_unknown or not self._server.consensus.has_caught_up:
             # It may be we who do not know yet.
             try:
                 await be_fresh(self._server, ReadMode.DEFAULT)
@@ -124,7 +125,7 @@ class BookOffer:
                 now = self._loop.time()
                 if self._server.consensus.leader is not None:
                     led_at = now
-                is_led = now - led_at < LEADERLESS_S
+                is_led = now - led_at < LEADERLESS_S and self._server.consensus.has_caught_up
                 told = 0
                 while self._waiting and (not is_led or self._is_due(self._waiting[0], now)):
                     _, edition, reply = self._waiting.popleft()

@@ -119,6 +119,8 @@ class StoreClient:
         """The answer if it is short, and what is here as fresh as it has to be."""
         if self._reads is None or mode is ReadMode.CONSISTENT:
             return None
+        if mode is ReadMode.STALE and not self._is_loaded:
+            return None
         if mode is ReadMode.DEFAULT:
             if not self.is_fresh:
                 return None
@@ -168,6 +170,10 @@ class StoreClient:
         if not isinstance(verdicts, list):
             raise formless()
         return verdicts
+
+    @property
+    def _is_loaded(self) -> bool:
+        return self._server is not None and self._server.is_loaded
 
     @property
     def _leads(self) -> bool:
@@ -246,7 +252,9 @@ class StoreClient:
         if (
             server is not None
             and self._reads is not None
-            and (mode is ReadMode.STALE or self._reads_here(server.consensus))
+            and (
+                (mode is ReadMode.STALE and server.is_loaded) or self._reads_here(server.consensus)
+            )
         ):
             consensus = server.consensus
             try:

@@ -19,8 +19,9 @@ from svcmesh.finding.words import WHOLE, WITHIN, place_in
 from svcmesh.loop.turns import in_turns
 from svcmesh.rpc import Body
 from svcmesh.rpc.bodies import read_call_untrusted, read_untrusted
-from svcmesh.store.answers import StoreError
+from svcmesh.store.answers import ReadMode, StoreError
 from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc
+from svcmesh.store.forwarding.local_reads import be_fresh
 from svcmesh.store.state import AccessPart, StoreState
 
 if TYPE_CHECKING:
@@ -92,6 +93,7 @@ class StoreSearch:
         return found
 
     async def _find(self, server: "StoreServer", asked: Asked, rights: Rights) -> StoreFound:
+        await be_fresh(server, ReadMode.STALE)
         best: Best[StoreMatch] = Best(asked.most)
         steps = search(server.state, asked, rights, best)
         await in_turns(steps, before=server.consensus.whole)

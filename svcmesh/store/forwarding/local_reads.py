@@ -224,15 +224,18 @@ class LocalReads:
 async def be_fresh(server: "StoreServer", mode: ReadMode) -> None:
     """Wait until what is here is as fresh as a read wants it.
 
+    A stale read is treated as a default read until the state is loaded. Otherwise it would report
+    existing data as missing.
+
     Raises:
         NoLeaderError: Nobody can say that it is.
     """
-    if mode is ReadMode.STALE:
+    if mode is ReadMode.STALE and server.is_loaded:
         return
     consensus = server.consensus
     if consensus.is_leader:
         await server.keeper.settle()
-    by_lease = mode is ReadMode.DEFAULT
+    by_lease = mode is not ReadMode.CONSISTENT
     if not by_lease or not consensus.has_lease:
         await consensus.barrier(by_lease=by_lease)
 

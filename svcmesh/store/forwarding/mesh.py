@@ -4,10 +4,13 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING
 
+from svcmesh.mesh.known import MeshUnknownError
 from svcmesh.mesh.records import Key, Record, pack_records
 from svcmesh.mesh.table import MeshTable
+from svcmesh.store.answers import NoLeaderError, ReadMode
 from svcmesh.store.forwarding.client import StoreClient
-from svcmesh.store.forwarding.local_reads import wait_for_news
+from svcmesh.store.forwarding.local_reads import be_fresh, wait_for_news
+from svcmesh.store.forwarding.patience import Patience
 from svcmesh.store.state import MESH, CommandKind, MeshPart
 
 if TYPE_CHECKING:
@@ -20,6 +23,7 @@ class StoredMesh:
     def __init__(self, server: "StoreServer", client: StoreClient) -> None:
         self._server, self._client = server, client
         self._part = server.state.part(MeshPart)
+        self._patience = Patience()
 
     @property
     def table(self) -> MeshTable:
@@ -38,7 +42,17 @@ class StoredMesh:
         return self._server.consensus.is_leader
 
     async def use(self, service: str = "", token: str = "") -> MeshTable:
-        """All records."""
+        """Return all records, once the state is loaded.
+
+        Raises:
+            MeshUnknownError: It is not loaded, and there is no leader.
+        """
+        if not self._server.is_loaded:
+            try:
+                await self._patience.ask(partial(be_fresh, self._server, ReadMode.STALE))
+            except NoLeaderError as error:
+                text = f"this server has not loaded the service mesh configuration yet: {error}"
+                raise MeshUnknownError(text) from error
         return self._part.table
 
     def watch(self, on_change: Callable[[], None]) -> Callable[[], object]:

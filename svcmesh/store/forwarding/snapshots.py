@@ -112,11 +112,12 @@ class SnapshotService:
             StoreError: The server refused.
         """
         own = self._server
-        if own is not None and (mode is ReadMode.STALE or own.consensus.is_leader):
+        if own is not None and (
+            (mode is ReadMode.STALE and own.is_loaded) or own.consensus.is_leader
+        ):
             file, found = await self._make(mode)
             return _saved(found, _pieces(file))
-        server = await self._whom_to_ask(mode)
-        found = await self._call(server.address, OPEN, mode.value, timeout_s=MAKING_S_MAX)
+        server, found = await self._open(mode)
         try:
             pieces = self._fetch(server.address, str(found["id"]), int(found["bytes"]))
             return _saved(found, pieces)
@@ -205,7 +206,7 @@ class SnapshotService:
             raise NoLeaderError
         consensus, state = server.consensus, server.state
         external = await external_records.pack(self._catalog.external_records())
-        if mode is not ReadMode.STALE:
+        if mode is not ReadMode.STALE or not server.is_loaded:
             await consensus.barrier()
         await consensus.whole()
         meta = consensus.raft.snapshot_meta(consensus.applied)
@@ -290,14 +291,16 @@ class SnapshotService:
 
     # -- on another agent -------------------------------------------------------------------------
 
-    async def _whom_to_ask(self, mode: ReadMode) -> KnownServer:
+    async def _open(self, mode: ReadMode) -> tuple[KnownServer, Any]:
+        """Create a snapshot on the leader, or if it may be stale on the first server that can."""
         servers = self._servers()
-        if mode is ReadMode.STALE and servers:
-            return servers[0]
-        leader = await self._find_leader()
+        if mode is not ReadMode.STALE:
+            leader = await self._find_leader()
+            servers = [server for server in servers if server.id == leader]
         for server in servers:
-            if server.id == leader:
-                return server
+            with suppress(NoLeaderError):
+                found = await self._call(server.address, OPEN, mode.value, timeout_s=MAKING_S_MAX)
+                return server, found
         raise NoLeaderError
 
     async def _fetch(

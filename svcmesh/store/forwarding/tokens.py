@@ -62,7 +62,20 @@ class StoredTokens:
         }
 
     def known(self, secret: str) -> Bearer | None:
-        """Who it is by what is applied here."""
+        """Resolve a token from the local state. Return None if the leader must be asked."""
+        bearer = self._applied(secret)
+        consensus = self._server.consensus
+        if bearer is None or consensus.has_caught_up:
+            return bearer
+        # The state is that of the last snapshot, or empty. Outdated rules would hide data or admit
+        # a deleted token, so use them only without a leader, and if the log on disk confirms them.
+        if consensus.leader is not None or not consensus.has_state:
+            return None
+        logged = self._logged(secret)
+        is_current = logged is not None and [*logged.rights.rules()] == [*bearer.rights.rules()]
+        return bearer if is_current else None
+
+    def _applied(self, secret: str) -> Bearer | None:
         if self._version != self._part.version:
             self._version, self._known = self._part.version, {}
         wall_ns = time.time_ns()
@@ -84,8 +97,10 @@ class StoredTokens:
         That may be old: a token that was revoked elsewhere is still in it. So it is good for
         looking around, and for what is refused as long as anybody else is alive (`recovery.py`).
         """
-        if not self._server.group.is_leaderless:
-            return None
+        return self._logged(secret) if self._server.group.is_leaderless else None
+
+    def _logged(self, secret: str) -> Bearer | None:
+        """Resolve a token as if the whole log on disk were applied."""
         consensus = self._server.consensus
         log = consensus.raft.log
         key = self._part.version, log.last_term, log.last_index
@@ -123,7 +138,12 @@ class StoredTokens:
         return left_ms(expires_ns) / 1000 if expires_ns else None
 
     async def find_secrets(self, accessors: Collection[str]) -> Mapping[str, str]:
-        """The secrets of those that are there."""
+        """Return the secrets of the tokens that exist, by accessor.
+
+        Raises:
+            NotKnownNowError: The state is not loaded, and there is no leader.
+        """
+        await self._be_fresh(ReadMode.STALE)
         return {one: secret for one in accessors if (secret := self.secret_of(one)) is not None}
 
     def guessable(self) -> list[str]:
@@ -149,7 +169,7 @@ class StoredTokens:
             raise NotKnownNowError from error
         if keeper.will_make(secret):
             raise NotKnownNowError
-        return self.known(secret)
+        return self._applied(secret)
 
     async def find_accessor(self, accessor: str) -> Bearer | None:
         """The same for a token that is known by its accessor.
@@ -159,12 +179,13 @@ class StoredTokens:
         """
         if (bearer := self.known_accessor(accessor)) is not None:
             return bearer
-        await self._be_fresh()
-        return self.known_accessor(accessor)
+        await self._be_fresh(ReadMode.DEFAULT)
+        token = self._part.get(Token, accessor)
+        return None if token is None else self._applied(token.secret)
 
-    async def _be_fresh(self) -> None:
+    async def _be_fresh(self, mode: ReadMode) -> None:
         try:
-            await be_fresh(self._server, ReadMode.DEFAULT)
+            await be_fresh(self._server, mode)
         except NoLeaderError as error:
             raise NotKnownNowError from error
 
@@ -190,4 +211,9 @@ class StoredTokens:
         return [token.id, pack_rules(rules), left_ms(token.expires_ns_utc)]
 
     async def _tell_secrets(self, body: Body, _: float) -> Body:
-        return [self.secret_of(one) for one in read_call_untrusted(body, list[str], SECRETS)]
+        accessors = read_call_untrusted(body, list[str], SECRETS)
+        try:
+            secrets = await self.find_secrets(accessors)
+        except NotKnownNowError as error:
+            raise RpcError(NOT_KNOWN, str(error)) from error
+        return [secrets.get(one) for one in accessors]

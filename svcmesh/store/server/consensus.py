@@ -8,7 +8,7 @@ the leader's come by `log/receiving.py`. Who is reached where is the transport's
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from math import inf
 from random import Random
@@ -178,6 +178,14 @@ class Consensus:
             for by_lease in (False, True)
         }
         self._reads: dict[ReadId, asyncio.Future[None]] = {}
+        self.has_caught_up = False
+        """Whether the state has included every committed entry at some time since the start.
+
+        Until then it may lack data that was acknowledged long ago, because the commit index is not
+        stored: only a leader can say how much of the log to apply. Losing the leader afterwards
+        does not clear the flag.
+        """
+        self._catch_up_read: asyncio.Future[None] | None = None
         self._received: Any = None
         """What the machine has loaded from a snapshot of the leader's."""
         self._tasks = BackgroundTasks()
@@ -245,6 +253,7 @@ class Consensus:
             where = f"replaced-{self.raft.charter.group or 'unnamed'}-{self.raft.log.last_index}"
             await self._writer.run(lambda: self._disk.set_aside(where))
             logger.warning("this server starts over; what it had is in raft/%s", where)
+            self.has_caught_up, self._catch_up_read = False, None
             self._machine.restore(self._machine.load(self._empty_state))
             self._applier.restored(LogIndex(0))
             self._begin_anew(HardState(), NOTHING, ())
@@ -388,6 +397,20 @@ class Consensus:
         self._reads[read] = waiting
         self._act(effects)
         return waiting
+
+    def _catch_up(self) -> None:
+        """Ask the leader for its commit index, and set `has_caught_up` once that is applied.
+
+        The read has no timeout. It fails if the leader changes, and is repeated with the next one.
+        """
+
+        def finish(read: "asyncio.Future[None]") -> None:
+            if read.exception() is None and read is self._catch_up_read:
+                self.has_caught_up = True
+
+        with suppress(NoLeaderError):
+            self._catch_up_read = self._begin_read(by_lease=True)
+            self._catch_up_read.add_done_callback(finish)
 
     def change_members(self, members: Membership) -> str | None:
         """Put another membership in force; why not, or None.
@@ -551,6 +574,8 @@ class Consensus:
             # What is in our log may be committed yet, by another leader.
             # What is committed is answered when it is applied.
             self._proposals.fail_logged("leadership was lost", after=self.raft.log.commit)
+        if change.leader is not None and not self.has_caught_up:
+            self._loop.call_soon(self._catch_up)
         self._on_role(change)
 
     def _handle_saved(self, token: SaveToken) -> None:

@@ -33,6 +33,7 @@ from svcmesh.store.server.token_keeper import TokenKeeper
 from svcmesh.store.server.transport import SNAPSHOT, PeerTransport
 from svcmesh.store.server.twins import Twins
 from svcmesh.store.state import AccessPart, StoreState
+from svcmesh.store.state.counting_part import CountingPart, Phase
 
 LAST_ANSWERS_S: Final = 0.25
 """What a leader that has a successor gets to answer what it was asked."""
@@ -83,6 +84,7 @@ class StoreServer:
         self._tasks = BackgroundTasks()
         self.state = StoreState()
         self.state.part(AccessPart).judge_as(view.datacenter, settings.default_access)
+        self._cutover = self.state.part(CountingPart)
         folder = settings.data_dir
         self.consensus = Consensus(
             own_id,
@@ -128,6 +130,14 @@ class StoreServer:
         self._autopilot = InitialAutopilot(
             self.consensus, self.state, self.commands.propose, settings.autopilot
         )
+
+    @property
+    def is_loaded(self) -> bool:
+        """Whether the state may be read without asking the leader, as for a stale read.
+
+        During a cutover from Consul, other agents may already use data that has not arrived here.
+        """
+        return self.consensus.has_caught_up and self._cutover.phase is not Phase.MOVING
 
     def start(self) -> None:
         """Look after the group and its sessions."""

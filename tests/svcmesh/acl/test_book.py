@@ -47,7 +47,9 @@ class Server:
 
     def __init__(self) -> None:
         self.state = StoreState()
-        self.consensus = SimpleNamespace(is_leader=False, has_lease=True, leader="s1")
+        self.consensus = SimpleNamespace(
+            is_leader=False, has_lease=True, leader="s1", has_caught_up=True
+        )
         self.offer = BookOffer(self)
         self.write(Policy("p", "p", text='key "k" { policy = "read" }'))
 
@@ -165,6 +167,7 @@ class LaggingServer:
     """Applies the log when it is asked to be fresh."""
 
     is_leader = has_lease = False
+    has_caught_up = True
 
     def __init__(self, log: Log) -> None:
         self.log, self.state = log, StoreState()

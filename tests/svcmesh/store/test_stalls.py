@@ -54,7 +54,10 @@ class Server:
             on_role=lambda change: self.leads.set() if change.role is Role.LEADER else None,
         )
         self.reads = LocalReads(
-            cast("StoreServer", SimpleNamespace(state=self.store, consensus=self.consensus))
+            cast(
+                "StoreServer",
+                SimpleNamespace(state=self.store, consensus=self.consensus, is_loaded=True),
+            )
         )
 
     async def ask(self, name: str, *arguments: object, index: int = 0) -> QueryAnswer:

@@ -1,20 +1,27 @@
 """What the consistent store makes of whoever calls its methods."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import cast
+from typing import Any, cast
 
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from gossip.serf.events import MemberStatus
+from svcmesh.acl.news import NOTHING
 from svcmesh.acl.offers import Offer
+from svcmesh.acl.rights import EVERYTHING
 from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.errors import SvcmeshError
 from svcmesh.members.servers import Servers
+from svcmesh.mesh.serving import packed_news
 from svcmesh.rpc import RpcError, RpcPool, RpcRefusedError
 from svcmesh.store.answers import ReadMode
+from svcmesh.store.forwarding.finding import Asked
+from svcmesh.store.forwarding.patience import Patience
 from svcmesh.store.server.group_rules import AutopilotSettings
 from svcmesh.store.server.server import ServerSettings
 from svcmesh.store.state import CommandKind, encode_command
@@ -74,6 +81,7 @@ def test_whoever_watches_an_empty_store_waits_for_the_first_write(
     async def scenario() -> None:
         store = server_store()
         assert store.server is not None
+        await store.server.consensus.found()
         ask = partial(store.service.query, *question, mode=ReadMode.STALE)
         first = await ask()
         watching = asyncio.ensure_future(ask(index=first.index, wait_s=60.0))
@@ -82,6 +90,38 @@ def test_whoever_watches_an_empty_store_waits_for_the_first_write(
         command = encode_command(CommandKind.SET, ["app/color", b"red", 0], wall_ms=1)
         store.server.state.apply(5, command)
         assert (await watching).index == 5
+        await store.close()
+
+    asyncio.run(scenario())
+
+
+UNLOADED_READS: dict[str, Callable[[Any], Awaitable[object]]] = {
+    "key": lambda store: store.service.query("kv.get", "k", mode=ReadMode.STALE),
+    "blocking": lambda store: store.service.query(
+        "kv.list", "", mode=ReadMode.STALE, index=9, wait_s=1.0
+    ),
+    "session": lambda store: store.service.query("session.get", "id", mode=ReadMode.STALE),
+    "transaction": lambda store: store.service.query("txn.read", [], mode=ReadMode.STALE),
+    "snapshot": lambda store: store.snapshots.save(ReadMode.STALE),
+    "snapshot-rpc": lambda store: store.snapshots.handle_open("stale", 1.0),
+    "search": lambda store: store.search.find(Asked(("k",), 5), EVERYTHING),
+    "mesh": lambda store: store.mesh.use(),
+    "mesh-replica": lambda store: packed_news(store.mesh, NOTHING),
+    "token-secrets": lambda store: store.tokens.find_secrets(["accessor"]),
+    "token-replica": lambda store: store.methods["acl.book"].handler(["n2", 0, 0], 1.0),
+}
+
+
+@pytest.mark.parametrize("read", UNLOADED_READS)
+def test_server_rejects_reads_until_its_state_is_loaded(
+    read: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Patience, "is_left", lambda _: False)
+
+    async def scenario() -> None:
+        store = server_store()
+        with pytest.raises(SvcmeshError, match=r"No cluster leader|No server can be asked"):
+            await UNLOADED_READS[read](store)
         await store.close()
 
     asyncio.run(scenario())

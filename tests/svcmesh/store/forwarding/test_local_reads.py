@@ -30,7 +30,7 @@ class Local:
             is_leader=False, has_lease=False, leader="other", last_contact_ms=0,
             whole=self._whole, barrier=self._barrier,
         )  # fmt: skip
-        server = SimpleNamespace(state=self.store, consensus=consensus)
+        server = SimpleNamespace(state=self.store, consensus=consensus, is_loaded=True)
         self.reads = LocalReads(cast("StoreServer", server))
 
     async def _whole(self) -> None:

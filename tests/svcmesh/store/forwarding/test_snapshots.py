@@ -158,7 +158,9 @@ def serving(catalog: Catalog) -> SnapshotService:
         applied=7, leader="s1", is_leader=True, barrier=nothing, whole=nothing,
         on_loop=SimpleNamespace(parts=iter),
     )  # fmt: skip
-    server = cast("StoreServer", SimpleNamespace(consensus=consensus, state=StoreState()))
+    server = cast(
+        "StoreServer", SimpleNamespace(consensus=consensus, state=StoreState(), is_loaded=True)
+    )
     service, pool = cast("StoreClient", None), cast("RpcPool", None)
     return SnapshotService(service, pool, lambda: (), no_leader, server, catalog)
 

@@ -42,7 +42,13 @@ class Restarted:
         log_of_it = SimpleNamespace(
             last_term=1, last_index=1 + len(log), between=lambda after, _: entries[after - 1 :]
         )
-        self.consensus = SimpleNamespace(applied=1, raft=SimpleNamespace(log=log_of_it))
+        self.consensus = SimpleNamespace(
+            applied=1,
+            has_caught_up=False,
+            has_state=True,
+            leader=None,
+            raft=SimpleNamespace(log=log_of_it),
+        )
         self.group = SimpleNamespace(is_leaderless=True)
 
     def tokens(self, *named: str) -> StoredTokens:
@@ -61,6 +67,15 @@ def test_without_a_leader_tokens_count_as_at_the_end_of_the_log() -> None:
     # As soon as somebody leads he is asked.
     server.group.is_leaderless = False
     assert tokens.recall("root") is None
+
+
+def test_token_from_snapshot_is_used_only_while_the_unapplied_log_confirms_it() -> None:
+    deleted = command(CommandKind.ACCESS_DELETE, ["token", ["of-revoked"]])
+    assert Restarted(deleted).tokens().known("revoked") is None
+    server = Restarted(made("other"))
+    assert server.tokens().known("revoked") is not None
+    server.consensus.leader = "s2"
+    assert server.tokens().known("revoked") is None
 
 
 def test_what_a_token_may_do_is_told_by_its_accessor_only_if_a_query_names_it() -> None:
@@ -85,7 +100,7 @@ def test_the_configured_token_is_not_unknown_before_a_new_group_has_made_it() ->
             return state.apply(state.index + 1, encode_command(kind, body, wall_ms=1))
 
         raft = SimpleNamespace(term=1, charter=Charter(GroupId("g"), LATEST))
-        leader = SimpleNamespace(is_leader=True, has_lease=True, raft=raft)
+        leader = SimpleNamespace(is_leader=True, has_lease=True, has_caught_up=True, raft=raft)
         keeper = TokenKeeper(cast("Consensus", leader), state, propose, management_secret="root")
         settling = SimpleNamespace(settle=nothing)
         server = SimpleNamespace(state=state, consensus=leader, keeper=settling, tokens=keeper)

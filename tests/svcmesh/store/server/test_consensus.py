@@ -18,7 +18,7 @@ from svcmesh.store.log.disk import MemoryDisk, RaftDisk
 from svcmesh.store.raft.charter import GroupId, Heading
 from svcmesh.store.raft.codec import pack_message, unpack_message_untrusted
 from svcmesh.store.raft.config import RaftConfig
-from svcmesh.store.raft.effects import SendSnapshot
+from svcmesh.store.raft.effects import Role, SendSnapshot
 from svcmesh.store.raft.messages import Message
 from svcmesh.store.raft.types import (
     HardState,
@@ -197,6 +197,25 @@ def test_all_of_it_is_there_after_a_restart_of_all(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+def test_restarted_server_catches_up_only_with_a_leader_and_stays_so(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with group(tmp_path, QUICK) as servers:
+            await (await servers.grow()).propose(put("k", 1))
+            for server in IDS:
+                await servers.stop(server)
+            restarted = servers.start(IDS[0])
+            await until(lambda: restarted.raft.role is Role.PRE_CANDIDATE)
+            assert not restarted.has_caught_up
+            other = servers.start(IDS[1])
+            await until(lambda: restarted.has_caught_up and other.has_caught_up)
+            assert servers.machines[IDS[0]].values == servers.machines[IDS[1]].values == {"k": 1}
+            await servers.stop(IDS[1])
+            await until(lambda: restarted.leader is None)
+            assert restarted.has_caught_up
+
+    asyncio.run(main())
+
+
 def test_what_is_left_of_a_group_goes_on_alone_also_after_a_restart(tmp_path: Path) -> None:
     async def main() -> None:
         async with group(tmp_path, QUICK) as servers:
@@ -227,6 +246,7 @@ def test_who_starts_over_has_nothing_any_more_and_its_former_log_beside(tmp_path
                 await servers.stop(server)
             await other.start_over()
             assert not other.has_state
+            assert not other.has_caught_up
             assert servers.machines[other.id].values == {}
             await servers.stop(other.id)
             assert not servers.start(other.id).has_state
