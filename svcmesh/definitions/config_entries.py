@@ -10,10 +10,11 @@ from svcmesh.golang.json_fields import FieldError, JsonFields
 DEFAULTS: Final = "service-defaults"
 PROXY: Final = "proxy-defaults"
 INTENTIONS: Final = "service-intentions"
+RESOLVER: Final = "service-resolver"
 GLOBAL: Final = "global"
 KINDS: Final = (DEFAULTS, PROXY, INTENTIONS)
 NOT_BUILT: Final = (
-    "service-router", "service-splitter", "service-resolver", "ingress-gateway",
+    "service-router", "service-splitter", RESOLVER, "ingress-gateway",
     "terminating-gateway", "mesh", "exported-services", "sameness-group", "api-gateway",
     "http-route", "tcp-route", "inline-certificate", "file-system-certificate", "jwt-provider",
     "control-plane-request-limit",
@@ -99,7 +100,7 @@ def _sources(fields: JsonFields) -> list[dict[str, Any]]:
         one.finish()
         check_intention(source["Name"], "any", source["Action"], kind)
         sources.append(source)
-    names = [source["Name"] for source in sources]
+    names = [source["Name"].lower() for source in sources]
     if twice := next((name for name in names if names.count(name) > 1), None):
         raise FieldError(f"Sources: {twice!r} is there twice")
     return sources
@@ -121,7 +122,8 @@ def kind_problem(kind: str) -> str:
     if kind in KINDS:
         return ""
     if kind in NOT_BUILT:
-        return f"config entries of kind {kind!r} are not built"
+        hint = ": for failover to another datacenter, use a prepared query as the upstream"
+        return f"config entries of kind {kind!r} are not built{hint if kind == RESOLVER else ''}"
     return f"invalid config entry kind: {kind!r}"
 
 

@@ -25,7 +25,7 @@ class Concerns:
 
     def watch(self, service: str, on_change: Callable[[], None]) -> Callable[[], object]:
         """Call `on_change` once, at the next change that may concern calls to a service."""
-        return self._watches.watch((service, _EVERYBODY), on_change)
+        return self._watches.watch((service.lower(), _EVERYBODY), on_change)
 
     def _look(self) -> None:
         self._known.watch(self._look)
@@ -52,4 +52,4 @@ class Concerns:
                 concerned[_EVERYBODY] = None
             if before is not None:
                 concerned[before] = None
-        self._watches.fire(concerned)
+        self._watches.fire(dict.fromkeys(map(str.lower, concerned)))

@@ -17,8 +17,10 @@ def as_kept(
 ) -> tuple[list[Record], list[Key]]:
     """What to write and to delete for an entry."""
     if entry.kind != INTENTIONS:
-        return [Entry(entry.kind, entry.name, entry.fields)], []
-    written = list[Record]()
+        stored = table.entry_spellings(entry.kind, entry.name)
+        replaced = [key_of(one) for one in stored if one.name != entry.name]
+        return [Entry(entry.kind, entry.name, entry.fields)], replaced
+    written, kept = list[Record](), set[str]()
     for source in entry.fields["Sources"]:
         before = table.between(source["Name"], entry.name)
         made = Intention(
@@ -31,23 +33,23 @@ def as_kept(
             created_ns_utc=now_ns if before is None else before.created_ns_utc,
             updated_ns_utc=now_ns,
         )
+        kept.add(made.id)
         is_same = before is not None and made == replace(
             before, updated_ns_utc=now_ns, create_index=0, modify_index=0
         )
         if not is_same:
             written.append(made)
-    kept = {source["Name"] for source in entry.fields["Sources"]}
-    return written, [key_of(one) for one in to(table, entry.name) if one.source not in kept]
+    return written, [key_of(one) for one in to(table, entry.name) if one.id not in kept]
 
 
 def kept_as(table: MeshTable, kind: str, name: str) -> list[Key]:
     """The records that are an entry."""
     if kind == INTENTIONS:
         return [key_of(one) for one in to(table, name)]
-    found = table.entry(kind, name)
-    return [] if found is None else [key_of(found)]
+    return [key_of(one) for one in table.entry_spellings(kind, name)]
 
 
 def to(table: MeshTable, destination: str) -> list[Intention]:
     """The intentions of exactly one destination."""
-    return [one for one in table.about(destination=destination) if one.destination == destination]
+    found = table.about(destination=destination)
+    return [one for one in found if one.destination.lower() == destination.lower()]

@@ -5,6 +5,7 @@ from typing import Any, Final
 
 import msgspec
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from svcmesh.loop.latest import Latest
 from svcmesh.rpc.bodies import decoded_untrusted
@@ -48,7 +49,7 @@ class Seen(Struct, array_like=True):
             mine = self.refused.get(why)
             if mine is None:
                 if len(self.refused) < REFUSALS_MAX:
-                    self.refused[why] = one
+                    self.refused[why] = replace(one)
                 continue
             mine.count += one.count
             if one.last_s_utc > mine.last_s_utc:
@@ -86,6 +87,14 @@ class SeenCalls:
         """Those with a call after a time, by name."""
         found = [(pair, one) for pair, one in self._pairs.items() if one.latest_s_utc > at_s_utc]
         return sorted(found, key=lambda row: row[0])
+
+    def between(self, source: str, destination: str, *, since_s_utc: float) -> Seen:
+        """Return the total of the calls between two services, ignoring the case of their names."""
+        total, wanted = Seen(), (source.lower(), destination.lower())
+        for (caller, callee), one in self._pairs.items():
+            if (caller.lower(), callee.lower()) == wanted and one.latest_s_utc > since_s_utc:
+                total.add(one)
+        return total
 
     def pack(self, *, now_utc: float) -> bytes:
         """All that are not too old, for a file or another agent."""

@@ -1,11 +1,17 @@
 """All records of the mesh in memory, and which intention decides. No I/O.
 
 Servers have one as a part of their store, other agents as a copy.
+
+Service names are case-insensitive, as in DNS and the catalog; records keep their original spelling.
+The API rejects a second spelling of the same names, but earlier releases stored both. If two such
+intentions conflict, the denial takes precedence.
 """
 
+from bisect import insort
 from collections.abc import Iterable
-from itertools import takewhile
-from typing import Final
+from itertools import chain, takewhile
+from operator import attrgetter
+from typing import Final, TypeVar
 
 from msgspec import Struct
 
@@ -25,6 +31,8 @@ from svcmesh.mesh.records import (
 CHANGES_MAX: Final = 1000
 """The latest that are remembered."""
 
+_R = TypeVar("_R", Intention, Entry)
+
 
 class Decision(Struct, frozen=True):
     """Whether a service may call another, and why."""
@@ -40,8 +48,10 @@ class MeshTable:
     def __init__(self, edition: Edition = (0, 0), records: Iterable[Record] = ()) -> None:
         self.edition = edition
         self._records: dict[Key, Record] = {}
-        self._by_pair: dict[str, dict[str, Intention]] = {}
-        """By destination and source."""
+        self._by_pair: dict[str, dict[str, list[Intention]]] = {}
+        """By lowercase destination and source: every spelling, in order of precedence."""
+        self._entries: dict[str, list[Entry]] = {}
+        """By lowercase ID: every spelling, sorted by name."""
         self._changes: Latest[Edition, list[Key]] = Latest(CHANGES_MAX)
         """By the edition that came of them; first, where we began."""
         self._changes[edition] = []
@@ -75,38 +85,45 @@ class MeshTable:
         return found if isinstance(found, Intention) else None
 
     def between(self, source: str, destination: str) -> Intention | None:
-        """The one for exactly these names."""
-        return self._by_pair.get(destination, {}).get(source)
+        """Return the intention for two names, preferring their exact spelling.
+
+        `*` matches only itself.
+        """
+        found = self._by_pair.get(destination.lower(), {}).get(source.lower(), ())
+        exact = (one for one in found if (one.source, one.destination) == (source, destination))
+        return next(chain(exact, found), None)
 
     def intentions(self) -> list[Intention]:
         """All of them, the one that decides first."""
-        return _ordered(one for sources in self._by_pair.values() for one in sources.values())
+        return _ordered(found for sources in self._by_pair.values() for found in sources.values())
 
     def about(self, *, source: str = "", destination: str = "") -> list[Intention]:
         """Those that may decide about calls of one service or to it, the one that does first."""
         if destination:
-            both = (self._by_pair.get(name, {}) for name in {destination, ALL})
-            return _ordered(one for sources in both for one in sources.values())
+            both = (self._by_pair.get(name, {}) for name in {destination.lower(), ALL})
+            return _ordered(found for sources in both for found in sources.values())
+        names = {source.lower(), ALL}
         return _ordered(
-            one
-            for sources in self._by_pair.values()
-            for name in {source, ALL}
-            if (one := sources.get(name)) is not None
+            sources.get(name, ()) for sources in self._by_pair.values() for name in names
         )
 
     def decide(self, source: str, destination: str, *, default: bool) -> Decision:
         """Whether one service may call another; `default` is what counts without an intention."""
-        for target in (destination, ALL):
+        for target in (destination.lower(), ALL):
             sources = self._by_pair.get(target)
-            found = sources and (sources.get(source) or sources.get(ALL))
+            found = sources and (sources.get(source.lower()) or sources.get(ALL))
             if found:
-                return Decision(found.action == ALLOW, found)
+                return Decision(found[0].action == ALLOW, found[0])
         return Decision(default, None)
 
     def entry(self, kind: str, name: str) -> Entry | None:
-        """Settings by kind and name."""
-        found = self._records.get(("entry", f"{kind}/{name}"))
-        return found if isinstance(found, Entry) else None
+        """Return the configuration entry that applies to `name`."""
+        return next(iter(self.entry_spellings(kind, name)), None)
+
+    def entry_spellings(self, kind: str, name: str) -> list[Entry]:
+        """Return the entries for every spelling of `name`, an exact match first."""
+        found = self._entries.get(f"{kind}/{name}".lower(), ())
+        return sorted(found, key=lambda one: one.name != name)
 
     def entries(self, kind: str) -> list[Entry]:
         """All settings of a kind, by name."""
@@ -138,16 +155,32 @@ class MeshTable:
         self._drop(key)
         self._records[key] = record
         if isinstance(record, Intention):
-            self._by_pair.setdefault(record.destination, {})[record.source] = record
+            sources = self._by_pair.setdefault(record.destination.lower(), {})
+            insort(sources.setdefault(record.source.lower(), []), record, key=_rank)
+        elif isinstance(record, Entry):
+            insort(self._entries.setdefault(record.id.lower(), []), record, key=attrgetter("name"))
 
     def _drop(self, key: Key) -> None:
         before = self._records.pop(key, None)
         if isinstance(before, Intention):
-            sources = self._by_pair[before.destination]
-            del sources[before.source]
+            sources = self._by_pair[before.destination.lower()]
+            _remove(sources, before.source.lower(), before)
             if not sources:
-                del self._by_pair[before.destination]
+                del self._by_pair[before.destination.lower()]
+        elif isinstance(before, Entry):
+            _remove(self._entries, before.id.lower(), before)
 
 
-def _ordered(found: Iterable[Intention]) -> list[Intention]:
-    return sorted(found, key=lambda one: (-one.precedence, one.destination, one.source))
+def _remove(index: dict[str, list[_R]], name: str, record: _R) -> None:
+    index[name].remove(record)
+    if not index[name]:
+        del index[name]
+
+
+def _rank(one: Intention) -> tuple[int, str, str, bool, str]:
+    """Return a sort key that puts the intention that takes precedence first."""
+    return -one.precedence, one.destination.lower(), one.source.lower(), one.action == ALLOW, one.id
+
+
+def _ordered(groups: Iterable[Iterable[Intention]]) -> list[Intention]:
+    return sorted(chain.from_iterable(groups), key=_rank)

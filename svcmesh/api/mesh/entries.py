@@ -43,6 +43,7 @@ async def put(call: Call) -> Response:
     entry = parse_entry(fields)
     demand(call, *_to_write(entry.kind, entry.name))
     table = await records.read(call)
+    _demand_stored(call, table, entry.kind, entry.name)
     if cas is not None and _number(cas) != _modify_index(table, entry.kind, entry.name):
         return await json_response(call, False)
     written, gone = as_kept(entry, table, now_ns=time.time_ns())
@@ -68,7 +69,7 @@ async def get(call: Call) -> Response:
             raise ApiError(404, text, from_leader(table.index))
         return await json_response(call, found, from_leader(table.index))
     names = (
-        sorted({one.destination for one in table.every() if isinstance(one, Intention)})
+        sorted({one.destination.lower(): one.destination for one in table.intentions()}.values())
         if kind == INTENTIONS
         else [one.name for one in table.entries(kind)]
     )
@@ -88,6 +89,7 @@ async def delete(call: Call) -> Response:
         raise ApiError(400, "Bad request: Must provide both a kind and name to delete")
     demand(call, *_to_write(kind, name))
     table = await records.read(call)
+    _demand_stored(call, table, kind, name)
     gone = kept_as(table, kind, name)
     if gone and not await records.write(call, [], gone, gone, table):
         raise ApiError(500, records.CHANGED)
@@ -103,12 +105,14 @@ def _shown(table: MeshTable, kind: str, name: str) -> dict[str, Any] | None:
         if (meta := intentions[0].meta) and all(one.meta == meta for one in intentions):
             fields["Meta"] = meta
         created = min(one.create_index for one in intentions)
+        name = intentions[0].destination
     else:
         found = table.entry(kind, name)
         if found is None:
             return None
         # As Consul has them, for who compares what he sent.
         fields, created = {**found.fields, "MeshGateway": {}, "Expose": {}}, found.create_index
+        name = found.name
     changed = _modify_index(table, kind, name)
     return {"Kind": kind, "Name": name, **fields, "CreateIndex": created, "ModifyIndex": changed}
 
@@ -141,6 +145,16 @@ def _to_write(kind: str, name: str) -> Need:
         return Need(Resource.OPERATOR, Access.WRITE)
     resource = Resource.INTENTION if kind == INTENTIONS else Resource.SERVICE
     return Need(resource, Access.WRITE, name)
+
+
+def _demand_stored(call: Call, table: MeshTable, kind: str, name: str) -> None:
+    """Require write permission for the stored spellings of `name`: ACL rules are case-sensitive."""
+    if kind == INTENTIONS:
+        stored = {one.destination for one in to(table, name)}
+    else:
+        stored = {one.name for one in table.entry_spellings(kind, name)}
+    for spelling in sorted(stored - {name}):
+        demand(call, *_to_write(kind, spelling))
 
 
 def _number(cas: str) -> int:

@@ -76,7 +76,9 @@ async def create(call: Call) -> Response:
         raise ApiError(400, "Bad request: ID must be empty when creating a new intention")
     _demand_write(call, given)
     made = replace(given, id=str(uuid4()))
-    await records.put(call, await records.read(call), made)
+    table = await records.read(call)
+    _reject_duplicate(table, made)
+    await records.put(call, table, made)
     return await json_response(call, {"ID": made.id})
 
 
@@ -98,6 +100,7 @@ async def update(call: Call) -> Response:
     _demand_write(call, before)
     _demand_write(call, given)
     changed = replace(given, id=id_, created_ns_utc=before.created_ns_utc)
+    _reject_duplicate(table, changed)
     await records.put(call, table, changed)
     return await json_response(call, {"ID": id_})
 
@@ -129,6 +132,7 @@ async def put_exact(call: Call) -> Response:
     if before is None:
         changed = replace(given, id=str(uuid4()))
     else:
+        _demand_write(call, before)
         changed = replace(given, id=before.id, created_ns_utc=before.created_ns_utc)
     await records.put(call, table, changed)
     return await json_response(call, True)
@@ -231,6 +235,13 @@ async def _delete(call: Call, table: MeshTable, one: Intention) -> Response:
     if not await records.write(call, [], [key], [key], table):
         raise ApiError(500, records.CHANGED)
     return await json_response(call, True)
+
+
+def _reject_duplicate(table: MeshTable, one: Intention) -> None:
+    """Raise an error if another intention has the same names, ignoring case."""
+    other = table.between(one.source, one.destination)
+    if other is not None and other.id != one.id:
+        raise ApiError(500, f"duplicate intention found: {other}")
 
 
 def _id(call: Call) -> str:

@@ -62,7 +62,7 @@ async def why(call: Call) -> Response:
     table = await records.read(call)
     decision = table.decide(source, destination, default=call.parts.mesh.allows_by_default)
     calls = await call.parts.mesh.seen.all()
-    one = dict(calls.since(time.time() - KEPT_S)).get((source, destination), Seen())
+    one = calls.between(source, destination, since_s_utc=time.time() - KEPT_S)
     decides = None if decision.intention is None else intention_json(decision.intention)
     shown = {"Allowed": decision.is_allowed, "Intention": decides, **_json(one)}
     return await json_response(call, shown)

@@ -61,7 +61,11 @@ class MeshPart:
         for record in written:
             if isinstance(record, Intention):
                 other = self.table.between(record.source, record.destination)
-                if other is not None and other.id != record.id and key_of(other) not in going:
+                if other is None or other.id == record.id or key_of(other) in going:
+                    continue
+                # Every release must apply the log identically, so only the same spelling is a
+                # duplicate here. The API rejects other spellings before they reach the log.
+                if (other.source, other.destination) == (record.source, record.destination):
                     raise CommandError(f"duplicate intention found: {other}")
         self.table.change((index, wall_ms), written, gone)
         self._fire((MESH,))

@@ -173,3 +173,43 @@ async def test_a_caller_of_another_kind_is_not_judged_as_a_service(client: Clien
     assert (await client.get(f"{asked}consul")).json == {"Allowed": True}
     refused = await client.get(f"{asked}vm")
     assert (refused.status, refused.text) == (500, 'unsupported SourceType: "vm"')
+
+
+async def test_denial_applies_to_service_names_in_any_case(
+    client: Client, agent: FakeAgent
+) -> None:
+    denial = {"SourceName": "web", "DestinationName": "orders", "Action": "deny"}
+    await client.call("POST", INTENTIONS, json=denial)
+    uri = (await client.get("/v1/agent/connect/ca/leaf/Web")).json["ServiceURI"]
+    body = {"Target": "Orders", "ClientCertURI": uri}
+    verdict = await client.call("POST", "/v1/agent/connect/authorize", json=body)
+    assert verdict.json["Authorized"] is False
+    agent.mesh.seen.own.note("Web", "Orders", Seen(3, time.time()))
+    why = (await client.get(f"{INTENTIONS}/why?source=web&destination=ORDERS")).json
+    assert (why["Allowed"], why["Calls"]) == (False, 3)
+
+
+async def test_second_spelling_of_an_intention_is_a_duplicate(client: Client) -> None:
+    denial = {"SourceName": "web", "DestinationName": "orders", "Action": "deny"}
+    await client.call("POST", INTENTIONS, json=denial)
+    again = await client.call("POST", INTENTIONS, json=denial | {"DestinationName": "Orders"})
+    assert (again.status, again.text.split(":")[0]) == (500, "duplicate intention found")
+    sources = [{"Name": "Web", "Action": "allow"}]
+    entry = {"Kind": "service-intentions", "Name": "Orders", "Sources": sources}
+    await client.put("/v1/config", json=entry)
+    assert [one["Action"] for one in (await client.get(INTENTIONS)).json] == ["allow"]
+
+
+async def test_configuration_entry_replaces_another_spelling_of_its_name(client: Client) -> None:
+    for name, protocol in (("orders", "tcp"), ("Orders", "http")):
+        entry = {"Kind": "service-defaults", "Name": name, "Protocol": protocol}
+        await client.put("/v1/config", json=entry)
+    (stored,) = (await client.get("/v1/config/service-defaults")).json
+    assert (stored["Name"], stored["Protocol"]) == ("Orders", "http")
+    await client.call("DELETE", "/v1/config/service-defaults/ORDERS")
+    assert (await client.get("/v1/config/service-defaults")).json == []
+
+
+async def test_service_resolver_error_suggests_prepared_queries(client: Client) -> None:
+    answer = await client.put("/v1/config", json={"Kind": "service-resolver", "Name": "db"})
+    assert (answer.status, "prepared query" in answer.text) == (400, True)

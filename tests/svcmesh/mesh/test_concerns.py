@@ -41,6 +41,7 @@ class Known:
         (lambda it: it.change([Intention("3", "api", "other", "deny")]), set()),
         (lambda it: it.change(gone=[("intention", "2")]), {"web", "db"}),
         (lambda it: it.change([Entry("service-defaults", "db", {})]), {"web", "db"}),
+        (lambda it: it.change([Intention("3", "api", "DB", "deny")]), {"db"}),
         (Known.restore, {"web", "db"}),
     ],
 )

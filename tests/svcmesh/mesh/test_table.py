@@ -62,3 +62,28 @@ def test_changes_are_told_since_each_edition_that_is_remembered():
 
 def test_the_key_of_the_authority_is_in_no_text():
     assert "secret" not in repr(Authority("id", (), "secret"))
+
+
+def test_intentions_match_service_names_in_any_case():
+    table = MeshTable(records=[intention("Web", "orders", "deny")])
+    assert not table.decide("wEB", "Orders", default=True).is_allowed
+    assert table.about(destination="ORDERS") == table.about(source="web") == table.intentions()
+    assert table.between("web", "Orders") == table.intentions()[0]
+
+
+def test_denial_takes_precedence_over_another_spelling_until_it_is_deleted():
+    allow, deny = intention("web", "Orders", "allow"), intention("web", "orders", "deny")
+    table = MeshTable(records=[allow, deny])
+    assert table.decide("web", "Orders", default=True).intention == deny
+    assert table.about(destination="Orders") == [deny, allow]
+    assert table.between("web", "Orders") == allow
+    table.change((1, 1), [], [key_of(deny)])
+    assert table.decide("web", "orders", default=False).intention == allow
+
+
+def test_configuration_entry_applies_to_its_service_in_any_case():
+    entry = Entry("service-defaults", "Orders")
+    table = MeshTable(records=[entry])
+    assert table.entry("service-defaults", "orders") == entry
+    table.change((1, 1), [], [key_of(entry)])
+    assert table.entry("service-defaults", "orders") is None
