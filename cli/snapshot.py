@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -49,15 +50,17 @@ def save_archive(client: Client, name: str) -> int:
         unverified.unlink(missing_ok=True)
         raise CommandError(f"Error saving snapshot: {error}") from None
     except OSError as error:
+        with suppress(OSError):
+            unverified.unlink()
         text = f"Error writing unverified snapshot file: open {unverified}: {os_reason(error)}"
         raise CommandError(text) from None
     # Imported here: nothing else of the command line needs it.
-    from svcmesh.store.forwarding.archive import ArchiveError, read_archive_untrusted
+    from svcmesh.store.forwarding.archive import ArchiveError, verify_archive_untrusted
 
     try:
-        with unverified.open("rb") as saved, read_archive_untrusted(saved):
-            pass
-    except ArchiveError as error:
+        with unverified.open("rb") as saved:
+            verify_archive_untrusted(saved)
+    except (ArchiveError, OSError) as error:
         raise CommandError(f"Error verifying snapshot file: {error}") from None
     try:
         unverified.replace(name)

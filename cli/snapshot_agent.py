@@ -1,22 +1,23 @@
 """`svcmesh snapshot agent`: backups in intervals, by one host at a time."""
 
 import asyncio
+import socket
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
-from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 
+from cli.backup_directory import BackupDirectory
 from cli.children import ENDING_SIGNALS, GRACE_S, how_ended
 from cli.client import ACCESS, Client
 from cli.errors import CommandError, FlagError
 from cli.flags import command, flag
 from cli.printing import say
-from cli.snapshot import UNVERIFIED, save_archive
+from cli.snapshot import save_archive
 from svcmesh.agentaccess import AgentAccess
 from svcmesh.client.asynchronous import AsyncClient
 from svcmesh.client.errors import ClientError
@@ -24,12 +25,16 @@ from svcmesh.client.holding import LockConfig
 from svcmesh.client.instances import HealthStatus
 from svcmesh.client.registrations import Registration, ServiceRegistration
 from svcmesh.diagnosis.subjects.backups import SERVICE
+from svcmesh.golang.formats import os_reason
 from svcmesh.loop.children import running
 
 LOCK_KEY: Final = "svcmesh-snapshot/lock"
 RETRY_S: Final = 10.0
 """After a failure, unless the interval is shorter."""
-NAMES: Final = "svcmesh-*.snap"
+COMMAND_TIMEOUT_S: Final = 3600.0
+"""COMMAND is killed after this long, or after the interval if that is longer."""
+OVERDUE_S_MIN: Final = 10.0
+"""An attempt is overdue after this long, or after the interval if that is longer."""
 TTL_S: Final = 300.0
 """A host may start again in that time, and nobody is told."""
 
@@ -37,7 +42,7 @@ TTL_S: Final = 300.0
 class Job(Struct, frozen=True):
     """What to save, how often, and how much of it to keep."""
 
-    folder: Path
+    directory: BackupDirectory
     interval_s: float
     retained: int
     command: Sequence[str]
@@ -63,9 +68,12 @@ def agent(
     Run it on every server: whoever holds a lock in the store saves, and when that host fails
     another goes on. A file is checked before it counts, and older ones go only after that.
 
+    -retain counts and deletes only backups that the snapshot agent saved from the current cluster
+    with the same -lock-key. Other files, such as the backups of a lost cluster, are kept.
+
     COMMAND is run after each with the file's name as its last argument, to bring it elsewhere.
     Whatever fails is told on standard error, and tried again. COMMAND gets the same file until the
-    next one is due.
+    next one is due. It is killed after an hour, or after -interval if that is longer.
 
     It registers itself as a service, whose check fails when a backup does, or when this is not run
     any more: `svcmesh doctor`, the web page and alerts tell of it then.
@@ -77,7 +85,8 @@ def agent(
     folder = Path(local_path or ".").absolute()
     if not folder.is_dir():
         raise CommandError(f"-local-path {folder}: there is no such folder")
-    job = Job(folder, interval, retain, args)
+    writer = f"{socket.gethostname()} {access.base_url}"
+    job = Job(BackupDirectory(folder, lock_key=lock_key, writer=writer), interval, retain, args)
     with suppress(asyncio.CancelledError):
         asyncio.run(_run(job, lock_key, service, access))
 
@@ -103,7 +112,7 @@ async def _run(job: Job, key: str, service: str, access: AgentAccess) -> None:
             try:
                 async with client.lock(key, config=LockConfig(name="snapshot agent")) as lock:
                     waiting.cancel()
-                    say(f"Saving a snapshot every {job.interval_s:g} s to {job.folder}")
+                    say(f"Saving a snapshot every {job.interval_s:g} s to {job.directory.path}")
                     await save_in_turn(job, Client(access), lock.lost, tell)
             except ClientError as error:
                 waiting.cancel()
@@ -131,53 +140,72 @@ async def save_in_turn(
     job: Job, client: Client, lost: asyncio.Event, tell: Tell = _tell_nobody
 ) -> None:
     """Save until the lock is lost."""
-    pause_s = _due_in_s(job)
+    job.directory.remove_partial_files()
+    last = job.directory.last_backup()
+    pause_s = 0.0 if last is None else max(0.0, job.interval_s - last.age_s)
     unsent: Path | None = None
     due_at = 0.0
-    last = max(job.folder.glob(NAMES), default=None)
-    known = "" if last is None else f", the last one is {last}"
+    prune_error = ""
+    known = "" if last is None else f", the last one is {last.file}"
     await tell(f"the next one is due in {pause_s:.0f} s{known}", True)
     while True:
         with suppress(TimeoutError):
             async with asyncio.timeout(pause_s):
                 await lost.wait()
                 return
+        overdue = asyncio.create_task(_report_overdue(job, tell))
         try:
             # A new file at each attempt to hand one on would soon have replaced all older ones.
             if unsent is None or time.monotonic() >= due_at:
                 unsent = await asyncio.to_thread(_save, job, client)
                 due_at = time.monotonic() + job.interval_s
+                prune_error = await asyncio.to_thread(_prune, job, unsent)
             await _hand_on(job, unsent)
-            await tell(f"saved {unsent}", True)
+            await tell(prune_error or f"saved {unsent}", not prune_error)
             unsent, pause_s = None, max(0.0, due_at - time.monotonic())
         except CommandError as error:
             say(error.text, err=True)
             await tell(error.text, False)
             pause_s = min(job.interval_s, RETRY_S)
+        finally:
+            overdue.cancel()
 
 
-def _due_in_s(job: Job) -> float:
-    """An interval after the last file, which may be from before a restart."""
-    last = max((file.stat().st_mtime for file in job.folder.glob(NAMES)), default=0.0)
-    return min(max(0.0, last + job.interval_s - time.time()), job.interval_s)
+async def _report_overdue(job: Job, tell: Tell) -> None:
+    """Fail the check if an attempt hangs. The TTL cannot show that: it is still being renewed."""
+    limit_s = max(job.interval_s, OVERDUE_S_MIN)
+    await asyncio.sleep(limit_s)
+    text = f"Error: saving the backup or running the command has taken more than {limit_s:g} s"
+    say(text, err=True)
+    await tell(text, False)
 
 
 def _save(job: Job, client: Client) -> Path:
-    """Save one, and remove the oldest.
+    """Save a backup and return its path.
 
     Raises:
-        CommandError: There is none to be had, or the disk refuses.
+        CommandError: The snapshot cannot be fetched or written.
     """
-    for cut_short in job.folder.glob(NAMES + UNVERIFIED):
-        # Else each attempt on a full disk would leave it fuller.
-        cut_short.unlink(missing_ok=True)
-    file = job.folder / f"svcmesh-{datetime.now(UTC):%Y-%m-%dT%H%M%S}Z.snap"
-    index = save_archive(client, str(file))
-    say(f"Saved {file}, index {index}")
-    files = sorted(job.folder.glob(NAMES))
-    for old in files[: len(files) - job.retained] if job.retained else ():
-        old.unlink(missing_ok=True)
-    return file
+
+    def save(name: str) -> None:
+        index = save_archive(client, name)
+        say(f"Saved {name}, index {index}")
+
+    try:
+        return job.directory.add(save)
+    except OSError as error:
+        raise CommandError(f"Error writing to {job.directory.path}: {os_reason(error)}") from error
+
+
+def _prune(job: Job, newest: Path) -> str:
+    """Delete old backups. Return the error message, if any: the new backup is still usable."""
+    try:
+        job.directory.rotate(newest, job.retained)
+    except OSError as error:
+        text = f"Error rotating backups: {error.filename or newest.parent}: {os_reason(error)}"
+        say(text, err=True)
+        return text
+    return ""
 
 
 async def _hand_on(job: Job, file: Path) -> None:
@@ -187,9 +215,13 @@ async def _hand_on(job: Job, file: Path) -> None:
         CommandError: It failed.
     """
     if job.command:
+        timeout_s = max(job.interval_s, COMMAND_TIMEOUT_S)
         try:
             async with running([*job.command, str(file)], grace_s=GRACE_S) as child:
-                status = await child.wait()
+                status = await asyncio.wait_for(child.wait(), timeout_s)
+        except TimeoutError:
+            text = f"Error running {job.command[0]}: killed after {timeout_s:g} s"
+            raise CommandError(text) from None
         except (OSError, ValueError) as error:
             raise CommandError(f"Error running {job.command[0]}: {error}") from error
         if status:

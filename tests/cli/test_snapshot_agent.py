@@ -1,12 +1,12 @@
 """When `svcmesh snapshot agent` saves; `tests/interop` has it with a server."""
 
 import asyncio
-import os
 from pathlib import Path
 
 import pytest
 
 from cli import snapshot_agent
+from cli.backup_directory import BackupDirectory
 from cli.client import Client
 from svcmesh.agentaccess import AgentAccess
 
@@ -14,9 +14,6 @@ from svcmesh.agentaccess import AgentAccess
 def test_a_command_that_fails_gets_the_same_file_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    older = tmp_path / "svcmesh-2026-01-01T000000Z.snap"
-    older.touch()
-    os.utime(older, (0, 0))
     saved = []
 
     def save(client, name):
@@ -28,7 +25,8 @@ def test_a_command_that_fails_gets_the_same_file_again(
     monkeypatch.setattr(snapshot_agent, "save_archive", save)
     attempts = tmp_path / "attempts"
     command = ["sh", "-c", f'echo "$0" >>"{attempts}"; [ $(wc -l <"{attempts}") = 3 ]']
-    job = snapshot_agent.Job(tmp_path, interval_s=3600, retained=2, command=command)
+    directory = BackupDirectory(tmp_path, lock_key="lock", writer="host")
+    job = snapshot_agent.Job(directory, interval_s=3600, retained=2, command=command)
 
     told = []
 
@@ -48,5 +46,26 @@ def test_a_command_that_fails_gets_the_same_file_again(
 
     asyncio.run(run())
     assert attempts.read_text().splitlines() == saved * 3
-    assert older.exists()
     assert told == [True, False, False, True]
+
+
+def test_hanging_command_fails_the_check_and_is_killed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshot_agent, "OVERDUE_S_MIN", 0.05)
+    monkeypatch.setattr(snapshot_agent, "COMMAND_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(snapshot_agent, "save_archive", lambda _, name: Path(name).touch())
+    directory = BackupDirectory(tmp_path, lock_key="lock", writer="host")
+    job = snapshot_agent.Job(directory, 0.01, retained=2, command=["sh", "-c", "exec sleep 600"])
+    lost, failures = asyncio.Event(), []
+
+    async def tell(text: str, is_well: bool) -> None:
+        if not is_well:
+            failures.append(text)
+        if "killed" in text:
+            lost.set()
+
+    saving = snapshot_agent.save_in_turn(job, Client(AgentAccess()), lost, tell)
+    asyncio.run(asyncio.wait_for(saving, 30))
+    assert "has taken more than 0.05 s" in failures[0]
+    assert failures[1] == "Error running sh: killed after 0.2 s"

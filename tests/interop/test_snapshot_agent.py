@@ -38,7 +38,7 @@ def test_one_agent_saves_again_and_again_what_can_be_restored(tmp_path: Path) ->
             saving = ["Saved " in one.output() for one in savers]
             assert sorted(saving) == [False, True], "one at a time"
             assert [one.terminate() for one in savers] == [0, 0]
-        kept = sorted(backups.iterdir())
+        kept = sorted(backups.glob("svcmesh-*"))
         assert len(kept) == 2
         server.http("/v1/kv/a", method="DELETE")
         subprocess.run([*COMMAND, "restore", WHERE, kept[-1]], check=True)

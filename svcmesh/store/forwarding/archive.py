@@ -70,6 +70,8 @@ class ArchiveMeta(Struct, frozen=True):
     """Of the state."""
     is_ours: bool
     """Whether the state is one of ours; Consul's is another."""
+    cluster_id: str = ""
+    """Of the Raft cluster that made the snapshot. Empty if the file does not record it."""
 
 
 class SnapshotArchive:
@@ -169,6 +171,7 @@ def write_archive(
             },
             "Size": size_bytes,
             "Program": PROGRAM,
+            "ClusterID": meta.charter.group,
         }
         packed = json.dumps(about, separators=(",", ":")).encode()
         sums = "".join(
@@ -205,6 +208,17 @@ def read_archive_untrusted(file: IO[bytes], convert: Convert | None = None) -> S
         ArchiveError: It is none, or damaged, or cannot be converted.
         OSError: The disk refuses.
     """
+    return _read_untrusted(file, convert, tempfile.TemporaryFile)
+
+
+def verify_archive_untrusted(file: IO[bytes]) -> None:
+    """Check a snapshot file like `read_archive_untrusted`, but without a temporary file."""
+    _read_untrusted(file, None, lambda: open(os.devnull, "wb")).close()  # noqa: SIM115
+
+
+def _read_untrusted(
+    file: IO[bytes], convert: Convert | None, open_spool: Callable[[], BinaryIO]
+) -> SnapshotArchive:
     header = file.read(GZIP_HEADER_BYTES)
     if len(header) < GZIP_HEADER_BYTES:
         what = "unexpected EOF" if header else "EOF"
@@ -213,24 +227,33 @@ def read_archive_untrusted(file: IO[bytes], convert: Convert | None = None) -> S
         raise ArchiveError("failed to decompress snapshot: gzip: invalid header")
     file.seek(-len(header), os.SEEK_CUR)
     with ExitStack() as opened:
-        archive = _read_tar_untrusted(_Unzipped(file), convert, opened)
+        archive = _read_tar_untrusted(_Unzipped(file), convert, open_spool, opened)
         opened.pop_all()
         return archive
 
 
 def is_consuls_untrusted(file: IO[bytes]) -> bool:
     """Whether a file is a snapshot of Consul's own, by its meta data; damaged ones are not."""
+    meta = read_meta_untrusted(file)
+    return meta is not None and not meta.is_ours
+
+
+def read_meta_untrusted(file: IO[bytes]) -> ArchiveMeta | None:
+    """Return a snapshot file's metadata without verifying the rest, or None if it has none."""
     try:
         for name, size_bytes, pieces in _files_untrusted(_Unzipped(file)):
             if name == META:
-                return size_bytes <= META_BYTES_MAX and not _meta(b"".join(pieces)).is_ours
+                return _meta(b"".join(pieces)) if size_bytes <= META_BYTES_MAX else None
     except (ArchiveError, *_DAMAGE):
         pass
-    return False
+    return None
 
 
 def _read_tar_untrusted(
-    zipped: "_Unzipped", convert: Convert | None, opened: ExitStack
+    zipped: "_Unzipped",
+    convert: Convert | None,
+    open_spool: Callable[[], BinaryIO],
+    opened: ExitStack,
 ) -> SnapshotArchive:
     """Read it whole; `opened` has what is to be closed when that fails."""
     meta, listed, state = BytesIO(), BytesIO(), cast("BinaryIO", BytesIO())
@@ -249,7 +272,7 @@ def _read_tar_untrusted(
             if name != STATE:
                 (meta if name == META else listed).writelines(content)
             elif convert is None or META not in sums or (about := _meta(meta.getvalue())).is_ours:
-                state = opened.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # it is one
+                state = opened.enter_context(open_spool())
                 state.writelines(content)
             else:
                 content = ahead(content)
@@ -396,6 +419,7 @@ def _meta(packed: bytes) -> ArchiveMeta:
             int(about["Version"]),
             int(about["Size"]),
             is_ours=about.get("Program") == PROGRAM,
+            cluster_id=str(about.get("ClusterID", "")),
         )
     except (ValueError, TypeError, KeyError, AttributeError) as error:
         raise _unreadable(f"failed to decode snapshot metadata: {error!r}") from error
