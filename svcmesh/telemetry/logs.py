@@ -9,6 +9,7 @@ import os
 import socket
 import sys
 import time
+from collections import deque
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -237,6 +238,8 @@ def set_log_level(level: str) -> None:
 
 DEFAULT_NAME: Final = "svcmesh"
 DEFAULT_SUFFIX: Final = ".log"
+STAMP_DIGITS: Final = 19
+"""Of the nanoseconds in a name. Files with other numbers, such as dates, are not rotated."""
 
 
 class LogFiles:
@@ -262,6 +265,8 @@ class LogFiles:
         self._fd: int | None = None
         self._size_bytes = 0
         self._begun_at = 0.0
+        self._written: deque[Path] = deque(maxlen=max(files_max, 0) + 1)
+        """The last files that this process created, the current one at the end."""
         self._begin()
 
     def write(self, text: str) -> None:
@@ -301,22 +306,30 @@ class LogFiles:
             self._path.unlink(missing_ok=True)
 
     def _begin(self) -> None:
-        self._path = self._folder / f"{self._stem}-{time.time_ns()}{self._suffix}"
+        self._path = self._folder / f"{self._stem}-{time.time_ns():0{STAMP_DIGITS}}{self._suffix}"
         fd = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o640)
         self.close()
         self._fd, self._size_bytes, self._begun_at = fd, 0, time.monotonic()
+        self._written.append(self._path)
         self._remove_old()
 
     def _remove_old(self) -> None:
         if not self._files_max:
             return
-        mine = f"{self._stem}-"
-        old = sorted(
-            path
-            for path in self._folder.iterdir()
-            if path.name.startswith(mine)
-            and path.suffix == self._suffix
-            and path.stem.removeprefix(mine).isdecimal()
-        )[:-1]
+        written = {path: position for position, path in enumerate(self._written)}
+
+        def oldest_first(path: Path) -> tuple[int, bool, str]:
+            # A file dated after the current one was written before the clock was set back.
+            return written.get(path, -1), path.name < self._path.name, path.name
+
+        old = sorted(filter(self._is_rotated, self._folder.iterdir()), key=oldest_first)
         for path in old[: max(len(old) - max(self._files_max, 0), 0)]:
             path.unlink(missing_ok=True)
+
+    def _is_rotated(self, path: Path) -> bool:
+        """Return whether `path` is a file of this log other than the current one."""
+        stem, _, stamp = path.stem.rpartition("-")
+        is_stamped = len(stamp) == STAMP_DIGITS and stamp.isdecimal()
+        return (
+            is_stamped and (stem, path.suffix) == (self._stem, self._suffix) and path != self._path
+        )

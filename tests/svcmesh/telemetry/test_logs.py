@@ -230,3 +230,15 @@ def test_lines_for_the_journal_carry_their_priority(
             root_logger.error("it broke")
             (line,) = out.text().splitlines()
             assert line.startswith(f"{mark}    2")
+
+
+def test_rotation_keeps_the_latest_files_after_the_clock_was_ahead(tmp_path: Path) -> None:
+    for number in range(4):
+        (tmp_path / f"a-{9 * 10**18 + number}.log").write_text("dated ahead\n")
+    (tmp_path / "a-20260101.log").write_text("foreign\n")
+    for run in range(3):
+        files = LogFiles(f"{tmp_path}/a", files_max=2)
+        files.write(f"run {run}\n")
+        files.close()
+    kept = sorted(path.read_text() for path in tmp_path.iterdir())
+    assert kept == ["foreign\n", "run 0\n", "run 1\n", "run 2\n"]
