@@ -7,9 +7,9 @@ Aliases are kept up to date with this node's checks, and by the catalog with tho
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import CheckRecord, HealthStatus
@@ -18,9 +18,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.definitions.checks import Alias, CheckDefinition
 from svcmesh.probes.kind import ProbeResult
 from svcmesh.services.checks.runner import CheckRunner
-
-if TYPE_CHECKING:
-    from svcmesh.services.running import Running
+from svcmesh.services.checks.table import CheckTable
 
 
 def alias_result(checks: Iterable[CheckRecord]) -> ProbeResult:
@@ -89,14 +87,30 @@ class OtherNodes(Protocol):
         """Call `on_change` once, when the node or its checks change; returns how to forget it."""
 
 
+class LocalChecks(Protocol):
+    """The services and checks of this node."""
+
+    @property
+    def services(self) -> Container[str]:
+        """The IDs of the registered services."""
+
+    @property
+    def table(self) -> CheckTable: ...
+
+    def check_ids(self, service_id: str) -> Iterable[str]:
+        """Return the IDs of a service's checks, or of the node's if `service_id` is empty."""
+
+    def check_record(self, check_id: str) -> CheckRecord: ...
+
+
 class AliasFollower:
     """Sets the state of every alias whenever what it follows has changed.
 
     Changes are gathered for one turn of the event loop, and looked at together.
     """
 
-    def __init__(self, running: "Running", runner: CheckRunner, nodes: OtherNodes) -> None:
-        self._running, self._runner, self._nodes = running, runner, nodes
+    def __init__(self, local: LocalChecks, runner: CheckRunner, nodes: OtherNodes) -> None:
+        self._local, self._runner, self._nodes = local, runner, nodes
         self._loop = asyncio.get_running_loop()
         self._aliases: dict[str, Alias] = {}
         self._followed: dict[str, list[str]] = {}
@@ -118,7 +132,7 @@ class AliasFollower:
         self._nodes = nodes
         self._refresh(self._aliases)
 
-    # -- what `Running` tells --------------------------------------------------------------
+    # -- local changes ---------------------------------------------------------------------
 
     def services_changed(self) -> None:
         """A service came, changed or went."""
@@ -166,7 +180,7 @@ class AliasFollower:
         return followed
 
     def _aliases_of(self, service_id: str) -> Iterable[Alias]:
-        for check_id in self._running.check_ids(service_id):
+        for check_id in self._local.check_ids(service_id):
             alias = self._aliases.get(check_id)
             if alias is not None and self._is_local(alias):
                 yield alias
@@ -199,19 +213,19 @@ class AliasFollower:
                 except NotKnownYetError:
                     continue  # the last state counts
             self._runner.carry_out(
-                self._running.table.follow(
+                self._local.table.follow(
                     alias_id, result.status, result.output, now=self._loop.time()
                 )
             )
 
     def _local_result(self, alias_id: str, alias: Alias) -> ProbeResult:
-        running = self._running
-        if alias.service_id and alias.service_id not in running.services:
+        local = self._local
+        if alias.service_id and alias.service_id not in local.services:
             return missing_service(alias.service_id, self._nodes.own_name)
         return alias_result(
-            running.check_record(check_id)
+            local.check_record(check_id)
             for service_id in self._followed_by(alias_id)
-            for check_id in running.check_ids(service_id)
+            for check_id in local.check_ids(service_id)
             if check_id not in self._aliases
         )
 
