@@ -33,8 +33,9 @@ from svcmesh.loop.children import running
 from svcmesh.loop.tasks import BackgroundTasks
 from svcmesh.loop.turns import collect
 from svcmesh.probes.dialing import Dialer
+from svcmesh.probes.errors import ProbeError
 from svcmesh.probes.http import HttpProbe
-from svcmesh.probes.kind import ProbeContext, ProbeError
+from svcmesh.probes.kind import ProbeContext
 
 logger = logging.getLogger("agent.watch")
 

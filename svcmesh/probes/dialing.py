@@ -14,7 +14,7 @@ from dnsserver.addresses import pack_address
 from svcmesh.agentaccess import TlsFiles
 from svcmesh.golang.formats import join_host_port, os_reason
 from svcmesh.loop.threads import in_thread
-from svcmesh.probes.kind import ProbeError
+from svcmesh.probes.errors import ProbeError
 from svcmesh.probes.lookups import Lookups
 
 P = TypeVar("P", bound=asyncio.BaseProtocol)

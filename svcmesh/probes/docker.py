@@ -5,7 +5,8 @@ from typing import ClassVar
 
 from msgspec import Struct, field
 
-from svcmesh.probes.kind import ProbeContext, ProbeError, ProbeResult, Texts
+from svcmesh.probes.errors import ProbeError
+from svcmesh.probes.kind import ProbeContext, ProbeResult, Texts
 from svcmesh.probes.script import command_result, command_timed_out
 
 

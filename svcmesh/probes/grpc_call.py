@@ -16,8 +16,9 @@ import h2.exceptions
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.golang.protobuf import MessageError, fields_untrusted, text
 from svcmesh.probes.dialing import Dialer
+from svcmesh.probes.errors import ProbeError
 from svcmesh.probes.grpc import GrpcProbe
-from svcmesh.probes.kind import ProbeError, ProbeResult
+from svcmesh.probes.kind import ProbeResult
 
 METHOD: Final = "/grpc.health.v1.Health/Check"
 ANSWER_BYTES_MAX: Final = 64 * 1024

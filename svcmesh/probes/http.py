@@ -23,9 +23,17 @@ class HttpProbe(Struct, frozen=True):
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
         """Send the request, and judge by the status code."""
-        from svcmesh.probes.http_exchange import probe_http
+        from svcmesh.probes.http_exchange import HttpTarget, probe_http
 
-        return await probe_http(self, context)
+        target = HttpTarget(
+            self.url,
+            self.method,
+            self.header,
+            self.body,
+            self.tls_server_name,
+            self.tls_skip_verify,
+        )
+        return await probe_http(target, context)
 
     def timed_out(self, timeout_s: float) -> str:
         verb = self.method[:1].upper() + self.method[1:].lower()

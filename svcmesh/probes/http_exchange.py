@@ -13,8 +13,8 @@ from msgspec import Struct
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.golang.urls import ascii_host, check_url, escaped_path, escaped_query
 from svcmesh.httpanswers import AnswerReader, NoAnswerError
-from svcmesh.probes.http import HttpProbe
-from svcmesh.probes.kind import Header, ProbeContext, ProbeError, ProbeResult
+from svcmesh.probes.errors import ProbeError
+from svcmesh.probes.kind import Header, ProbeContext, ProbeResult
 
 REDIRECTS_MAX: Final = 10
 READ_BYTES_MAX: Final = 256 * 1024
@@ -34,24 +34,35 @@ _SECRETS: Final = frozenset({"authorization", "www-authenticate", "cookie", "coo
 """Headers that do not follow a redirect to another host."""
 
 
-async def probe_http(probe: HttpProbe, context: ProbeContext) -> ProbeResult:
+class HttpTarget(Struct, frozen=True):
+    """The request to send, and how to verify the server's certificate."""
+
+    url: str
+    method: str
+    header: Header
+    body: str
+    tls_server_name: str
+    tls_skip_verify: bool
+
+
+async def probe_http(target: HttpTarget, context: ProbeContext) -> ProbeResult:
     """Send the request, follow redirects, judge by the status code.
 
     Raises:
         ProbeError: There was no answer; the text says why.
     """
-    verb = probe.method[:1].upper() + probe.method[1:].lower()
-    method, url = probe.method, probe.url
-    body, header = probe.body.encode(), probe.header
+    verb = target.method[:1].upper() + target.method[1:].lower()
+    method, url = target.method, target.url
+    body, header = target.body.encode(), target.header
     body_until = asyncio.get_running_loop().time() + BODY_SHARE * context.timeout_s
     for _ in range(REDIRECTS_MAX + 1):
         request = _request(method, url, header, len(body))
         try:
-            answer = await _exchange(request, body, probe, context, body_until)
+            answer = await _exchange(request, body, target, context, body_until)
         except ProbeError as error:
             raise ProbeError(f'{verb} "{request.shown_url}": {error}') from error
         if answer.status not in _REDIRECTS:
-            return _result(probe, answer, context.output_bytes_max)
+            return _result(target, answer, context.output_bytes_max)
         named = (value for name, value in answer.fields if name.lower() == b"location")
         location = next(named, b"").decode("utf-8", "replace")
         if not location:
@@ -64,14 +75,14 @@ async def probe_http(probe: HttpProbe, context: ProbeContext) -> ProbeResult:
     raise ProbeError(f'{verb} "{url}": stopped after {REDIRECTS_MAX} redirects')
 
 
-def _result(probe: HttpProbe, answer: AnswerReader, output_bytes_max: int) -> ProbeResult:
+def _result(target: HttpTarget, answer: AnswerReader, output_bytes_max: int) -> ProbeResult:
     status = HealthStatus.CRITICAL
     if 200 <= answer.status < 300:
         status = HealthStatus.PASSING
     elif answer.status == 429:
         status = HealthStatus.WARNING
     reason = answer.reason.decode("utf-8", "replace")
-    line = f"HTTP {probe.method} {probe.url}: {answer.status} {reason} Output: "
+    line = f"HTTP {target.method} {target.url}: {answer.status} {reason} Output: "
     # The end of the output is what counts, as in Consul.
     return ProbeResult(status, line + answer.body[-output_bytes_max:].decode("utf-8", "replace"))
 
@@ -101,7 +112,7 @@ def _request(method: str, url: str, header: Header, body_bytes: int) -> _Request
         check_url(url)
         parts = urlsplit(url)
         host, port = ascii_host(parts.hostname or ""), parts.port
-        target = escaped_path(parts.path or "/")
+        path = escaped_path(parts.path or "/")
     except ValueError as error:
         raise ProbeError(f'parse "{url}": {error}') from error
     if parts.scheme not in ("http", "https"):
@@ -109,10 +120,10 @@ def _request(method: str, url: str, header: Header, body_bytes: int) -> _Request
     if not host:
         raise ProbeError(f'{verb} "{url}": http: no Host in request URL')
     if parts.query:
-        target += f"?{escaped_query(parts.query)}"
+        path += f"?{escaped_query(parts.query)}"
     bracketed = f"[{host}]" if ":" in host else host
     address = f"{bracketed}:{port or (443 if parts.scheme == 'https' else 80)}"
-    lines = [f"{method} {target} HTTP/1.1"]
+    lines = [f"{method} {path} HTTP/1.1"]
     given = {name.lower() for name, _ in header}
     defaults = [
         ("Host", bracketed if port is None else f"{bracketed}:{port}"),
@@ -148,16 +159,16 @@ def _header_lines(header: Header, verb: str, url: str) -> Iterable[str]:
 
 
 async def _exchange(
-    request: _Request, body: bytes, probe: HttpProbe, context: ProbeContext, body_until: float
+    request: _Request, body: bytes, target: HttpTarget, context: ProbeContext, body_until: float
 ) -> AnswerReader:
     tls = None
     if request.uses_tls:
-        tls = await context.dialer.tls_context(skip_verify=probe.tls_skip_verify)
+        tls = await context.dialer.tls_context(skip_verify=target.tls_skip_verify)
     exchange = await context.dialer.connect(
         lambda: _Exchange(request.raw + body, is_head=request.is_head, body_until=body_until),
         request.address,
         tls=tls,
-        server_name=probe.tls_server_name,
+        server_name=target.tls_server_name,
     )
     try:
         return await exchange.done

@@ -21,10 +21,6 @@ class ProbeResult(Struct, frozen=True):
     output: str
 
 
-class ProbeError(Exception):
-    """A probe failed for a reason that its output gives."""
-
-
 class ProbeContext(NamedTuple):
     """What a probe works with."""
 

@@ -7,7 +7,8 @@ from msgspec import Struct, field
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.golang.formats import duration_string, os_reason
-from svcmesh.probes.kind import ProbeContext, ProbeError, ProbeResult, Texts
+from svcmesh.probes.errors import ProbeError
+from svcmesh.probes.kind import ProbeContext, ProbeResult, Texts
 
 READ_BYTES: Final = 4096
 

@@ -11,7 +11,8 @@ from svcmesh.definitions.checks import CheckDefinition
 from svcmesh.loop.alarm import Alarm
 from svcmesh.loop.tasks import end_all
 from svcmesh.probes.dialing import Dialer
-from svcmesh.probes.kind import ProbeContext, ProbeError, ProbeResult
+from svcmesh.probes.errors import ProbeError
+from svcmesh.probes.kind import ProbeContext, ProbeResult
 from svcmesh.services.checks.table import (
     CancelProbe,
     CheckChanged,
