@@ -8,7 +8,7 @@
 
 Whatever fails or takes too long leads to `GIVE_UP`: the old one counts again. What came of a step
 is seen in the log and nowhere else, so a proposal whose outcome is unknown does no harm. No I/O.
-"""  # noqa: E501 -- a table
+"""
 
 from collections.abc import Iterable, Mapping
 from enum import Enum, auto

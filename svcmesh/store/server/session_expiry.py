@@ -63,6 +63,8 @@ class Wellness:
         self._node, self.stamp, self.silent_s = node, stamp, silent_s
         self._seen: set[tuple[str, str]] = set()
         """(node in lower case, check id)."""
+        self._agent_nodes: set[str] = set()
+        """Nodes, in lower case, that had an agent when they were last seen."""
 
     def judge(self, session: Session, *, has_moved: bool = False) -> Verdict:
         """How a session's node and checks are now.
@@ -72,6 +74,13 @@ class Wellness:
         """
         name = session.node.lower()
         found = self._node(session.node)
+        if found is not None and found.is_own:
+            self._agent_nodes.add(name)
+        elif found is not None:
+            self._agent_nodes.discard(name)
+        elif session.ttl and not session.check_ids and name in self._agent_nodes:
+            # The agent has left, perhaps to restart. Only the TTL limits such a session.
+            return Verdict.WELL
         statuses = (
             {} if found is None else {c.record.id: c.record.status for c in found.all_checks()}
         )
@@ -105,6 +114,7 @@ class Wellness:
         """Forget what is of none of these nodes (in lower case)."""
         if len({node for node, _ in self._seen}) > 2 * len(nodes):
             self._seen = {seen for seen in self._seen if seen[0] in nodes}
+            self._agent_nodes.intersection_update(nodes)
 
 
 def _parts(session: Session) -> tuple[str, ...]:

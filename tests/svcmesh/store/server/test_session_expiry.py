@@ -411,3 +411,26 @@ def test_all_sessions_of_a_node_that_has_gone_have_ended_when_it_is_settled(
         assert leader.keeper.is_settled
 
     run(scenario())
+
+
+@pytest.mark.parametrize(("has_agent", "survivors"), [(True, {"ttl"}), (False, set())])
+def test_session_with_only_a_ttl_survives_when_its_agent_leaves(
+    monkeypatch: pytest.MonkeyPatch, has_agent: bool, survivors: set[str]
+) -> None:
+    async def scenario() -> None:
+        leader = Leader(monkeypatch)
+        leader.nodes["n1"] = Checked(dict(AGENT), is_own=has_agent)
+        leader.create("ttl", ttl="60s")
+        leader.create("ttl and check", ttl="60s", checks=("serfHealth",))
+        leader.create("neither")
+        leader.nodes.clear()
+        leader.catalog_index += 1
+        await leader.look()
+        leader.now += 119.0
+        await leader.look()
+        assert leader.ids == survivors
+        leader.now += 2.0
+        await leader.look()
+        assert leader.ids == set()
+
+    run(scenario())
