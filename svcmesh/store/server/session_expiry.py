@@ -137,8 +137,14 @@ UNSEEN_S: Final = 30.0
 """After so long a session without a TTL is over whose node or check this leader has never seen."""
 MOVED_UNSEEN_S: Final = 600.0
 """Likewise for one that came with a snapshot: its node's agent may be on its way."""
+PAUSE_S: Final = 1.0
+"""Time between two expiry scans beyond this is a pause of the server, and does not count."""
 ENDING_MAX: Final = 100
 """Sessions that are ended at a time: more would keep the event loop for long."""
+
+
+def _lifetime_s(session: Session) -> float:
+    return TTL_MULTIPLIER * _seconds(session.ttl)
 
 
 class SessionKeeper:
@@ -172,6 +178,8 @@ class SessionKeeper:
         self._absent_until: dict[str, float] = {}
         self._none_late_until = 0.0
         """Sooner no session can be late, as long as there are the same."""
+        self._scanned_at = self._loop.time()
+        """When deadlines were last compared with the clock."""
         self._looked_index = -1
         """Of the sessions, when all were looked at."""
         self._ending: set[str] = set()
@@ -195,11 +203,14 @@ class SessionKeeper:
 
     async def run(self) -> None:
         """Look after the sessions, until cancelled."""
+        self._scanned_at = self._loop.time()
         while True:
             if self._consensus.is_leader:
                 await self.settle()
                 await self._end(self._late(), "has not been renewed in time")
                 await self._end(self._too_long_absent(), "ends: its node has not come back")
+            else:
+                self._scanned_at = self._loop.time()
             await asyncio.sleep(LOOK_S)
 
     @property
@@ -271,17 +282,34 @@ class SessionKeeper:
             self._absent_until[session.id] = self._loop.time() + left_s
         return verdict
 
-    def _too_long_absent(self) -> list[str]:
+    def _begin_scan(self) -> float:
+        """Extend all deadlines by any pause since the last scan, and return the current time.
+
+        No client can renew while this process is not running, as during a VM snapshot. A deadline
+        that was set after the pause is not extended beyond its full duration.
+        """
         self._look_at_term()
-        now, known = self._loop.time(), self._store.sessions.get
+        now = self._loop.time()
+        paused_s, self._scanned_at = now - self._scanned_at - PAUSE_S, now
+        if paused_s > 0:
+            for id_, at in self._ends_at.items():
+                if (session := self._store.sessions.get(id_)) is not None:
+                    self._ends_at[id_] = min(at + paused_s, now + _lifetime_s(session))
+            for id_, at in self._absent_until.items():
+                self._absent_until[id_] = min(at + paused_s, now + ABSENCE_S)
+            for id_, at in self._unseen_since.items():
+                self._unseen_since[id_] = min(at + paused_s, now)
+        return now
+
+    def _too_long_absent(self) -> list[str]:
+        now, known = self._begin_scan(), self._store.sessions.get
         self._absent_until = {
             id_: at for id_, at in self._absent_until.items() if known(id_) is not None
         }
         return [id_ for id_, at in self._absent_until.items() if at <= now]
 
     def _late(self) -> list[str]:
-        now = self._loop.time()
-        self._look_at_term()
+        now = self._begin_scan()
         index = self._store.sessions.index
         if now < self._none_late_until and index == self._looked_index:
             return []
@@ -319,8 +347,7 @@ class SessionKeeper:
 
     def _count_from_now(self, session: Session) -> None:
         if session.ttl:
-            time_s = TTL_MULTIPLIER * _seconds(session.ttl)
-            self._ends_at[session.id] = ends_at = self._loop.time() + time_s
+            self._ends_at[session.id] = ends_at = self._loop.time() + _lifetime_s(session)
             self._none_late_until = min(self._none_late_until, ends_at)
 
     async def _end(self, session_ids: Collection[str], why: str) -> bool:

@@ -434,3 +434,33 @@ def test_session_with_only_a_ttl_survives_when_its_agent_leaves(
         assert leader.ids == set()
 
     run(scenario())
+
+
+def test_pause_of_the_server_does_not_count_against_sessions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario() -> None:
+        leader = Leader(monkeypatch)
+
+        async def advance(seconds: float) -> None:
+            leader.now += seconds
+            for _ in range(20):
+                await asyncio.sleep(0)
+
+        leader.nodes["n1"] = Checked({"serfHealth": "critical"})
+        leader.create("ttl", ttl="10s")
+        leader.create("renewed", ttl="10s")
+        leader.create("absent", checks=("serfHealth",))
+        leader.create("unseen", checks=("unknown",))
+        running = asyncio.create_task(leader.keeper.run())
+        await advance(0.0)
+        leader.now += 300.0
+        leader.keeper.renew("renewed")
+        await advance(0.0)
+        assert leader.ids == {"ttl", "renewed", "absent", "unseen"}
+        for _ in range(62):
+            await advance(0.5)
+        assert leader.ids == set()
+        running.cancel()
+
+    run(scenario())
