@@ -9,7 +9,7 @@ from svcmesh.loop.outcomes import Done, awaited
 from svcmesh.members.servers import KnownServer, levels_read
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.state import CommandAnswer, CommandKind, StoreState, encode_command
-from svcmesh.store.state.levels import MARKS, NOVELTIES, Novelty, new_in, refusal
+from svcmesh.store.state.levels import MARKS, NOVELTIES, SEQUENCE_PRUNING, Novelty, new_in, refusal
 
 MEASURED: Final = {
     **{kind: "kvs.apply" for kind in CommandKind if kind.startswith("kv.")},
@@ -68,6 +68,10 @@ class Commands:
             if why is not None:
                 done(["error", why])
                 return
+        if level >= SEQUENCE_PRUNING and self._state.sequences.needs_pruning_enabled:
+            # The command is idempotent. If it is lost, the next write proposes it again.
+            prune = encode_command(CommandKind.PRUNE_SEQUENCES, [], wall_ms=self._wall_ms())
+            self._consensus.begin(prune, lambda _: None)
         accessor = self.accessor() if level >= MARKS else None
         command = encode_command(kind, body, wall_ms=self._wall_ms(), accessor=accessor)
         self._consensus.begin(command, done, MEASURED.get(kind, ""))

@@ -34,6 +34,8 @@ class CommandKind(StrEnum):
     """key, value, flags, expected index (0: not there); answers whether it was written"""
     SEQUENCE = "kv.sequence"
     """prefix, value, flags, session or empty; answers the key that was made"""
+    PRUNE_SEQUENCES = "sequences.prune"
+    """empty; from now on, counters of deleted keys are dropped (`sequences.py`)"""
     LOCK = "kv.lock"
     """key, value, flags, session; answers whether it holds the lock now"""
     UNLOCK = "kv.unlock"
@@ -111,6 +113,7 @@ _READERS: Final[dict[str, tuple[CommandKind, Callable[[msgspec.Raw], Decoded]]]]
         CommandKind.SET: tuple[str, bytes, int],
         CommandKind.CAS: tuple[str, bytes, int, int],
         CommandKind.SEQUENCE: tuple[str, bytes, int, str],
+        CommandKind.PRUNE_SEQUENCES: tuple[()],
         CommandKind.LOCK: tuple[str, bytes, int, str],
         CommandKind.UNLOCK: tuple[str, bytes, int, str],
         CommandKind.DELETE: tuple[str],

@@ -1,15 +1,14 @@
 """Commands on keys: plain and compared writes, locks, sequences, transactions."""
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
 from svcmesh.store.state.commands import CommandKind, Decoded
 from svcmesh.store.state.locking import KeyWriter
 from svcmesh.store.state.part import Apply, Head, Shared
+from svcmesh.store.state.sequences import SequenceCounters, sequence_key
 from svcmesh.store.state.steps import Steps
 from svcmesh.store.state.transactions import run_transaction
-
-SEQUENCE_DIGITS: Final = 10
 
 
 class KeyPart:
@@ -17,7 +16,7 @@ class KeyPart:
 
     def __init__(self, shared: Shared) -> None:
         self._shared = shared
-        self._sequences: dict[str, int] = {}
+        self.sequences = SequenceCounters()
 
     @property
     def commands(self) -> Mapping[CommandKind, Apply]:
@@ -26,6 +25,7 @@ class KeyPart:
             CommandKind.SET: self._set,
             CommandKind.CAS: self._cas,
             CommandKind.SEQUENCE: self._sequence,
+            CommandKind.PRUNE_SEQUENCES: self._prune_sequences,
             CommandKind.LOCK: self._lock,
             CommandKind.UNLOCK: self._unlock,
             CommandKind.DELETE: self._delete,
@@ -41,7 +41,7 @@ class KeyPart:
             "key_index": keys.index,
             "history_floor": keys.history_floor,
             "forgotten_index": keys.forgotten_index,
-            "sequences": dict(self._sequences),
+            **self.sequences.head(),
         }
 
     @staticmethod
@@ -51,12 +51,11 @@ class KeyPart:
         for name in ("key_index", "history_floor", "forgotten_index"):
             if type(head.get(name, number)) is not int:
                 raise ValueError(f"{name} is no number")
-        if any((type(k), type(v)) != (str, int) for k, v in dict(head["sequences"]).items()):
-            raise ValueError("sequences of another shape")
+        SequenceCounters.check_untrusted(head)
 
     def take(self, head: Head) -> None:
         """Go on with the numbers of its sequences."""
-        self._sequences = dict(head["sequences"])
+        self.sequences.restore(head)
 
     def _set(self, body: Decoded, index: int, wall_ms: int) -> bool:
         key, value, flags = body
@@ -70,9 +69,9 @@ class KeyPart:
 
     def _sequence(self, body: Decoded, index: int, wall_ms: int) -> str:
         prefix, value, flags, session = body
-        number = self._sequences.get(prefix, 0)
+        number = self.sequences.next_number(prefix)
         # Somebody may have written such a key by hand: it stays.
-        while self._shared.keys.get(key := f"{prefix}{number:0{SEQUENCE_DIGITS}d}") is not None or (
+        while self._shared.keys.get(key := sequence_key(prefix, number)) is not None or (
             session and self._shared.sessions.is_delayed(key, wall_ms=wall_ms)
         ):
             number += 1
@@ -81,8 +80,12 @@ class KeyPart:
             writer.lock(key, value, flags, session)
         else:
             writer.put(key, value, flags)
-        self._sequences[prefix] = number + 1
+        self.sequences.record(prefix, number)
         return key
+
+    def _prune_sequences(self, _: Decoded, __: int, ___: int) -> bool:
+        self.sequences.enable_pruning(self._shared.keys)
+        return True
 
     def _lock(self, body: Decoded, index: int, wall_ms: int) -> bool:
         key, value, flags, session = body

@@ -39,7 +39,10 @@ MESH: Final = 5
 RAW_NAMES: Final = 6
 """Names that are no UTF-8 (`rpc/packing.py`): in commands and in snapshots."""
 
-LATEST: Final = RAW_NAMES
+SEQUENCE_PRUNING: Final = 7
+"""Counters of deleted sequential keys are replaced by one high-water mark (`sequences.py`)."""
+
+LATEST: Final = SEQUENCE_PRUNING
 """What this release can read."""
 
 
@@ -66,6 +69,8 @@ MESH_KEY: Final = "mesh-records"
 """Likewise, of the service mesh."""
 RAW_NAMES_KEY: Final = "raw-names"
 """Likewise, that there may be names which are no UTF-8."""
+SEQUENCE_FLOOR_KEY: Final = "sequence-floor"
+"""Likewise, the high-water mark of dropped sequence counters."""
 
 SMALL_BYTES_MAX: Final = 512 * 1024
 _WITH_VALUE: Final = frozenset(
@@ -129,6 +134,11 @@ NOVELTIES: Final[tuple[Novelty, ...]] = (
         RAW_NAMES,
         "a name that is no UTF-8",
         lambda kind, body: _restores_raw_names(kind, body) or has_raw_text(body),
+    ),
+    Novelty(
+        SEQUENCE_PRUNING,
+        "a high-water mark for sequential keys",
+        _is(CommandKind.PRUNE_SEQUENCES, restores=SEQUENCE_FLOOR_KEY),
     ),
 )
 

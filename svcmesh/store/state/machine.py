@@ -27,6 +27,7 @@ from svcmesh.store.state.counting_part import (
     CountingPart,
     Phase,
 )
+from svcmesh.store.state.key_part import KeyPart
 from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.levels import MARKS_KEY
 from svcmesh.store.state.marks import Marks
@@ -75,6 +76,7 @@ class StoreState:
         self._shared = Shared(KeySpace(), SessionTable(), self._watches.fire)
         self._parts = [make(self._shared) for make in PARTS]
         self._counting = self.part(CountingPart)
+        self.sequences = self.part(KeyPart).sequences
         self._restoring: _Restoration | None = None
         self._author: tuple[int, str] | None = None
         """Of the present command: its time, and whose it is."""
@@ -157,6 +159,7 @@ class StoreState:
     def _take_changed(self) -> list[str]:
         keys = self._shared.keys
         changed = keys.take_changed()
+        self.sequences.handle_changes(changed, keys)
         if self._author is not None and (changed or not keys.is_tidy):
             self._shared.marks.note(changed, self.index, *self._author)
         return changed

@@ -26,7 +26,7 @@ class Server:
         patch.setattr(commands_module, "time", clock)
         self._commands = Commands(cast("Consensus", self), store, servers=tuple)
 
-    def begin(self, command: bytes, done: Callable[[object], None], _: str) -> None:
+    def begin(self, command: bytes, done: Callable[[object], None], _: str = "") -> None:
         done(self.store.apply(self.store.index + 1, command))
 
     def do(self, kind: CommandKind, *body: object) -> object:
@@ -70,3 +70,14 @@ def test_a_lock_delay_ends_though_the_next_leader_has_an_earlier_clock(
     assert not leader.may_lock()
     leader.wait(2 * DELAY_S + 1)
     assert leader.may_lock()
+
+
+@pytest.mark.parametrize(("level", "counters"), [(6, {"job/": 1}), (7, {})])
+def test_leader_enables_sequence_pruning_only_at_level_7(
+    monkeypatch: pytest.MonkeyPatch, level: int, counters: dict[str, int]
+) -> None:
+    leader = Server(monkeypatch, StoreState(), wall_s=HOUR_S)
+    leader.raft.log.charter.level = level
+    leader.do(CommandKind.SEQUENCE, "job/", b"", 0, "")
+    leader.do(CommandKind.DELETE_TREE, "job/")
+    assert leader.store.sequences.head()["sequences"] == counters
