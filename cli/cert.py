@@ -9,8 +9,8 @@ from typing import Final
 
 from cli.children import how_ended, start_failure
 from cli.client import Client, Json
-from cli.connect import grpc_address
 from cli.errors import ApiError, CommandError
+from cli.grpc_address import grpc_address
 from cli.printing import say
 from svcmesh.disk.durable import replace_file
 from svcmesh.golang.formats import os_reason

@@ -4,10 +4,11 @@ import os
 from pathlib import Path
 from typing import Final
 
-from cli.client import ACCESS, READER, Client, ForbiddenError, Json, failing
+from cli.client import ACCESS, READER, Client, Json, failing
 from cli.errors import ApiError, CommandError
 from cli.flags import flag
 from cli.groups import Lazy, LazyGroup
+from cli.grpc_address import grpc_address
 from cli.inputs import read_file
 from cli.printing import say
 from cli.tables import print_json
@@ -16,8 +17,6 @@ from svcmesh.jsontext import parse_json
 
 PATH: Final = "/v1/connect/ca/configuration"
 PROXY_KIND: Final = "connect-proxy"
-GRPC_PORT: Final = 8502
-"""The usual one, for who is not told."""
 SHARED_S: Final = 2.0
 """So long a sidecar's start waits for the settings of all."""
 
@@ -132,19 +131,6 @@ def _metrics_address(client: Client, proxy: Json) -> str:
         shared = {}  # None are there, or no server answers: a sidecar starts all the same.
     config = shared | (proxy["Proxy"].get("Config") or {})
     return str(config.get("envoy_prometheus_bind_addr") or "")
-
-
-def grpc_address(client: Client) -> str:
-    """Where the agent answers by gRPC; empty: nowhere.
-
-    Raises:
-        ApiError: It does not say.
-    """
-    try:
-        port = client.get("/v1/agent/self")["DebugConfig"].get("GRPCPort", 0)
-    except ForbiddenError:
-        port = GRPC_PORT  # Who may have a certificate need not see the agent's settings.
-    return f"{client.host}:{port}" if port > 0 else ""
 
 
 @ca.subcommand("Show what the authority works by")
