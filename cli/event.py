@@ -2,7 +2,7 @@
 
 from cli.client import CLIENT, Client, agent_itself, failing
 from cli.errors import CommandError, FlagError
-from cli.flags import HTTP_OPTIONS, command, flag
+from cli.flags import HTTP_OPTIONS, command, flag, reject_empty
 from cli.printing import say
 from svcmesh.golang.regex import compile_go_regex
 from svcmesh.golang.urls import path_segment
@@ -27,6 +27,7 @@ def event(
     """
     if not name:
         raise FlagError("Event name must be specified")
+    reject_empty(node=node, service=service, tag=tag)
     if tag and not service:
         raise CommandError("Cannot provide tag filter without service filter.")
     query = []

@@ -341,3 +341,16 @@ def check_arguments(args: Sequence[str], *, most: int) -> None:
     """
     if len(args) > most:
         raise CommandError(f"Too many arguments (expected {most}, got {len(args)})")
+
+
+def reject_empty(**flags: str | None) -> None:
+    """Reject an empty value for flags that narrow what a command changes.
+
+    An unset shell variable must not widen the command to a whole node or cluster.
+
+    Raises:
+        CommandError: A flag was given with an empty value.
+    """
+    for name, value in flags.items():
+        if value == "":
+            raise CommandError(f"-{name} must not be empty: give a value or omit the flag")

@@ -118,10 +118,15 @@ def delete(
     modify_index: str | None = flag("The index that -cas expects.", "uint"),
     recurse: bool = flag("Delete all keys that begin so."),
 ) -> None:
-    """Delete a key, or all below a prefix. One that is not there is no error."""
+    """Delete a key, or all below a prefix. One that is not there is no error.
+
+    An empty prefix is rejected. To delete all keys, use `-recurse /`.
+    """
     expected = _unsigned("modify-index", modify_index)
     check_arguments(args, most=1)
     key = _without_slash(args[0] if args else "")
+    if recurse and args == ("",):
+        raise CommandError('Error! KEY must not be empty. To delete all keys, pass "/"')
     if not key and not (recurse and args):
         raise CommandError("Error! Missing KEY argument")
     if cas and not expected:

@@ -4,7 +4,7 @@ from typing import Final
 
 from cli.client import CLIENT, Client, Json, agent_itself, failing
 from cli.errors import CommandError
-from cli.flags import command, flag
+from cli.flags import command, flag, reject_empty
 from cli.printing import say
 from cli.tables import FORMAT, print_json
 from svcmesh.golang.urls import path_segment
@@ -31,6 +31,8 @@ def maint(
     It is a critical check, which is kept over restarts of the agent until it is taken away. Without
     -enable or -disable, list what is in maintenance.
     """
+    if enable or disable:
+        reject_empty(service=service, node=node)
     if enable and disable:
         raise CommandError("Only one of -enable or -disable may be provided")
     if not enable and reason:

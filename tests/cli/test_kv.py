@@ -128,6 +128,7 @@ def test_a_write_that_is_refused_fails(
         (("delete", "-cas", "a"), "Must specify -modify-index with -cas!"),
         (("delete", "-cas", "-recurse", "a"), "Must specify -modify-index with -cas!"),
         # Consul takes a forgotten argument for the empty prefix and deletes everything.
+        (("delete", "-recurse", ""), 'Error! KEY must not be empty. To delete all keys, pass "/"'),
         (("delete", "-recurse"), "Error! Missing KEY argument"),
         (
             ("delete", "-cas", "-recurse", "-modify-index=3", "a"),
@@ -150,6 +151,7 @@ def test_command_lines_that_make_no_sense(
     ("args", "path", "text"),
     [
         (("a/b",), "/v1/kv/a/b", "Deleted key: a/b"),
+        (("-recurse", "/"), "/v1/kv/?recurse=", "Deleted keys with prefix: "),
         (("-recurse", "a/"), "/v1/kv/a/?recurse=", "Deleted keys with prefix: a/"),
         (("-cas", "-modify-index=3", "a"), "/v1/kv/a?cas=3", "Deleted key: a"),
     ],

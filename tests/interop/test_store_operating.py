@@ -109,7 +109,7 @@ def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
 
 def test_what_is_saved_is_what_every_server_has_after_it_is_restored(trio: Trio) -> None:
     file = str(trio.folder / "s.snap")
-    trio.do("kv", "delete", "-recurse", "")
+    trio.do("kv", "delete", "-recurse", "/")
     for number in range(20):
         trio.do("kv", "put", f"a/{number}", f"v{number}")
     before = trio.client.http("/v1/kv/?recurse")
