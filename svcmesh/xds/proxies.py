@@ -5,6 +5,7 @@ Those are sidecars of this host, and programs that need none.
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
@@ -34,6 +35,7 @@ from svcmesh.xds.calls import PERMISSION_DENIED, CallError, Telling
 from svcmesh.xds.grpc_mesh import SERVER, client_tls, is_of_mesh, server_listener
 from svcmesh.xds.instances import Instances
 from svcmesh.xds.messages import CLUSTER, LISTENER, Request, cluster, listener, response
+from svcmesh.xds.sidecar_failures import SidecarFailures
 from svcmesh.xds.sidecars import (
     SECRET,
     Resources,
@@ -79,6 +81,7 @@ class Proxies:
         self._instances, self._concerns = instances, Concerns(mesh.known)
         self._topics = node_topic(node_name), QUERIES
         self._tasks = BackgroundTasks()
+        self.failures = SidecarFailures(lambda id_: self.find(id_) is not None, time.monotonic)
 
     @property
     def look_s(self) -> float | None:
@@ -167,6 +170,8 @@ class Proxies:
                 return
             raise
         except UnknownTokenError as error:
+            sidecar = f"a sidecar of {service:.200}"
+            self._judge.refusals.note_unknown(sidecar, f"refused {sidecar}", str(error))
             raise CallError(PERMISSION_DENIED, str(error)) from None
         if not is_allowed:
             why = self._judge.refuse(bearer, need, f"a sidecar of {service}")
@@ -237,7 +242,12 @@ class SidecarMaker:
         record = self._proxies.find(self._proxy_id)
         if record is None:
             raise CallError(PERMISSION_DENIED, f"{self._proxy_id} is not registered any more")
-        await self._proxies.check(record.stands_for, token)
+        try:
+            await self._proxies.check(record.stands_for, token)
+        except CallError as error:
+            self._proxies.failures.note_denied(self._proxy_id, str(error))
+            raise
+        self._proxies.failures.note_authorized(self._proxy_id)
         leaves = self._proxies.mesh.leaves
         leaf = leaves.get(record.stands_for)
         if leaf is None or self._made_of is None or leaf.index != self._made_of[1].index:
@@ -332,7 +342,9 @@ class MeshStream:
                     wait_s = RETRY_S
                     if str(error) != complaint:
                         complaint = str(error)
-                        logger.warning("a client of the mesh is told nothing new: %s", complaint)
+                        logger.warning(
+                            "xDS client %.100s receives no updates: %s", self._node, complaint
+                        )
                 await is_set_within(self._changed, wait_s)
             await asyncio.sleep(BURST_S)
 

@@ -49,7 +49,7 @@ class XdsServer:
         self._tls, self._handshake_timeout_s = tls, config.limits.https_handshake_timeout_s
         self._listeners: list[asyncio.Server] = []
         self._connections: set[Connection] = set()
-        self.failures: dict[str, str] = {}
+        self._failures: dict[str, str] = {}
         methods: dict[str, GrpcAnswer] = {
             METHOD: lambda call: DiscoveryStream(call, endpoints, proxies),
             delta.METHOD: lambda call: DeltaStream(call, endpoints, proxies),
@@ -57,12 +57,17 @@ class XdsServer:
         if proxies is not None:
             calls = proxies.mesh.seen.own
             methods[seen.METHOD] = lambda call: SeenStream(call, proxies, calls)
-            methods |= older.answers(endpoints, proxies, self.failures)
+            methods |= older.answers(endpoints, proxies, self._failures)
 
         def count_refused(bound: str) -> None:
             meter.count("xds.refused", (("reason", bound),))
 
         self._accept = partial(Connection, methods, bounds, self._connections, count_refused)
+
+    @property
+    def failures(self) -> dict[str, str]:
+        """Listeners and sidecars that do not work, each with the reason."""
+        return self._failures | ({} if self._proxies is None else self._proxies.failures.current())
 
     async def start(self) -> None:
         """Listen.
@@ -77,7 +82,7 @@ class XdsServer:
                 name = "ports.grpc_tls" if address.is_tls else "ports.grpc"
                 why = error.strerror or str(error)
                 logger.error("%s: no xDS at %s: %s", name, address, why)
-                self.failures[name] = f"no xDS at {address}: {why}"
+                self._failures[name] = f"no xDS at {address}: {why}"
                 continue
             listener = await take_connections(
                 self._accept,

@@ -53,6 +53,8 @@ class DiscoveryStream:
         """What it is told of the service mesh, if it has a part in that."""
         self._asked: dict[str, frozenset[str]] = {}
         """The names by type."""
+        self._node = ""
+        """The client's node ID, which for a sidecar is its proxy ID."""
         self._answers = 0
         self._followed: dict[str, Followed] = {}
         self._due: dict[Followed, None] = {}
@@ -69,8 +71,8 @@ class DiscoveryStream:
             CallError: To end the call.
         """
         check_count(request.names)
-        if request.refusal:
-            logger.warning("a client refuses %.100s: %.500s", request.type_url, request.refusal)
+        self._node = self._node or request.node
+        self._note_reply(request)
         if self._asked.get(request.type_url) == request.names:
             return
         if self._proxies is not None and self._in_mesh is None:
@@ -101,7 +103,19 @@ class DiscoveryStream:
         """Follow nothing more."""
         if self._in_mesh is not None:
             self._in_mesh.close()
+        if self._proxies is not None:
+            self._proxies.failures.note_closed(self)
         self._follow(frozenset())
+
+    def _note_reply(self, request: Request) -> None:
+        """Log a NACK, and track it until the client accepts a response of the same type."""
+        type_url, error = request.type_url, request.refusal
+        if error:
+            node = self._node or "without a node ID"
+            logger.warning("xDS client %.100s rejects %.100s: %.500s", node, type_url, error)
+        names = self._asked.get(type_url)
+        if self._proxies is not None and names is not None and (error or names == request.names):
+            self._proxies.failures.note_reply(self, self._node, type_url, error)
 
     def _answer(self, request: Request, make: Callable[[str], bytes]) -> None:
         """Give all listeners or clusters that are asked for: any that is left out is taken back."""
