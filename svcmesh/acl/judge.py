@@ -286,6 +286,15 @@ class Judge:
         if self.default.bearer is not None:
             self.hide(self.default.bearer, need, what)
 
+    async def hide_from_token(self, secret: str, need: Need, what: str) -> None:
+        """Like `hide`, for a client that is known by its token's secret."""
+        try:
+            self.hide(await self.find(secret), need, what)
+        except UnknownTokenError as error:
+            self.refusals.note_unknown(what, f"found nothing for {what}", str(error))
+        except NotKnownNowError:
+            pass  # It is not known which token to attribute this to.
+
     async def callers_sight(self) -> Sight:
         """What of the catalog is seen by whoever has made the call that is being worked on.
 

@@ -3,8 +3,9 @@
 An instance is seen by who may read its service and its node, and so is a check.
 """
 
-from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterable, Mapping
+from itertools import islice
+from typing import Any, Final, TypeVar
 
 from svcmesh.acl.rights import Access, Need, Resource, Rights
 from svcmesh.catalog.view.change_log import Change
@@ -12,6 +13,8 @@ from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 
 T = TypeVar("T")
+
+_SAMPLE_ROWS: Final = 1000
 
 
 class Sight:
@@ -85,6 +88,20 @@ class Sight:
         if not self.service(row.record.name):
             return Need(Resource.SERVICE, Access.READ, row.record.name)
         return Need(Resource.NODE, Access.READ, row.node.name)
+
+    def missing_for_all(self, rows: Iterable[ServiceRow]) -> Need | None:
+        """Return a missing permission if ACLs hide all of these instances, else None.
+
+        The result is only used for diagnostics, so a sample of the rows is enough.
+        """
+        if (sees := self.instances) is None:
+            return None
+        hidden = None
+        for row in islice((row for row in rows if row.node.is_shown), _SAMPLE_ROWS):
+            if sees(row):
+                return None
+            hidden = row
+        return None if hidden is None else self.missing_for(hidden)
 
     def may_read(self, resource: Resource, name: str = "") -> bool:
         """Whether anything else is; what is not counts as left out."""

@@ -25,6 +25,7 @@ from svcmesh.dns.remote_codec import (
 from svcmesh.loop.events import holds_within
 from svcmesh.loop.turns import collect
 from svcmesh.rpc import Body, RpcError, seconds_untrusted
+from svcmesh.rpc.behalf import TOKEN
 
 WAIT_S_MAX: Final = 600.0
 NAME_LENGTH_MAX: Final = 255
@@ -73,7 +74,13 @@ class OfferedNames:
 
     async def _instances(self, name: str, tag: str | None, prefers_wan: bool) -> list[Body]:
         wanted = () if tag is None else (tag.lower(),)
-        sees = None if self._judge is None else (await self._judge.callers_sight()).instances
+        sees = None
+        if self._judge is not None:
+            sight = await self._judge.callers_sight()
+            sees = sight.instances
+            if need := sight.missing_for_all(self._view.service_rows(name.lower())):
+                what = f"a lookup of {name} from another datacenter"
+                await self._judge.hide_from_token(TOKEN.get() or "", need, what)
         found = await collect(
             tuple(self._view.service_rows(name.lower())),
             lambda row: row.node.is_shown and (sees is None or sees(row)) and has_tags(row, wanted),

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from dnsserver.names import CONNECT
 from svcmesh.acl.judge import UNKNOWN, Bearer, Judge, NotKnownNowError, UnknownTokenError
-from svcmesh.acl.rights import Rights
+from svcmesh.acl.rights import Need, Rights
 from svcmesh.acl.sight import Sight
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import Kind, QueryRecord
@@ -228,11 +228,16 @@ class PreparedQueries:
     ) -> QueryResult:
         """Execute a query that is rendered, in our data center only."""
         engine, selection = self.engine, Selection.of(query)
-        sees = await self._sight(query, asker)
+        sight = await self._sight(query, asker)
+        sees = None if sight is None else sight.instances
         rows = await collect(
             tuple(engine.view.service_rows(selection.service)),
             lambda row: row.node.is_shown and (sees is None or sees(row)) and selection.takes(row),
         )
+        if sight is not None and not rows:
+            need = sight.missing_for_all(engine.view.service_rows(selection.service))
+            if need is not None:
+                await self._note_hidden(query, need)
         rows = engine.drawn(rows, len(rows))
         if near := engine.near_node(query, asker):
             rows = await self._nearest_first(rows, near)
@@ -240,7 +245,7 @@ class PreparedQueries:
             rows = rows[:limit]
         return QueryResult(query, engine.view.datacenter, rows)
 
-    async def _sight(self, query: QueryRecord, asker: Asker) -> Callable[[ServiceRow], bool] | None:
+    async def _sight(self, query: QueryRecord, asker: Asker) -> Sight | None:
         """Which instances are seen: by the token in the query, else by whoever asks.
 
         Raises:
@@ -261,7 +266,17 @@ class PreparedQueries:
             rights = Rights(())
         except NotKnownNowError as error:
             raise QueryError(str(error)) from error
-        return Sight(rights).instances
+        return Sight(rights)
+
+    async def _note_hidden(self, query: QueryRecord, need: Need) -> None:
+        """Record the missing permission for the token that `_sight` used."""
+        judge, what = self._judge, f"the prepared query {query.name or query.service}"
+        assert judge is not None
+        if query.token:
+            with suppress(UnknownTokenError, NotKnownNowError):  # `_sight` has reported these.
+                judge.hide(await bearer_inside(query, judge), need, what)
+        else:
+            await judge.hide_from_token(TOKEN.get() or "", need, what)
 
     async def _nearest_first(self, rows: list[ServiceRow], near: str) -> list[ServiceRow]:
         distance = self.engine.distance(near)

@@ -197,24 +197,27 @@ class Instances:
         rights = await self.rights(token)
         if isinstance(name, QueryName):
             return await self._execute(name.query, token, rights)
-        return Found(self._view.datacenter, self._in_catalog(name, token, rights), rights)
+        await self._note_hidden(name, token, rights)
+        return Found(self._view.datacenter, self._in_catalog(name, rights), rights)
 
-    def _in_catalog(
-        self, service: ServiceName, token: str, rights: Rights
-    ) -> Iterator[Instance | None]:
+    async def _note_hidden(self, service: ServiceName, token: str, rights: Rights) -> None:
+        """Record the missing permission if ACLs make a service look empty."""
+        need = Sight(rights).missing_for_all(self._view.service(service.service))
+        if need is None or self._judge is None:
+            return
+        what = f"an xDS client of {service.service.removeprefix(CONNECT)}"
+        if token:
+            await self._judge.hide_from_token(token, need, what)
+        else:
+            self._judge.hide_by_default(need, what)
+
+    def _in_catalog(self, service: ServiceName, rights: Rights) -> Iterator[Instance | None]:
         tags = () if service.tag is None else (service.tag,)
-        sight = Sight(rights)
-        sees, hidden, sees_some = sight.instances, None, False
+        sees = Sight(rights).instances
         for row in self._view.service(service.service):
             # It may have gone since.
-            is_there = row.node.is_shown and has_tags(row, tags)
-            if is_there and sees and not sees(row):
-                hidden, is_there = row, False
-            sees_some |= is_there
+            is_there = row.node.is_shown and has_tags(row, tags) and (sees is None or sees(row))
             yield _instance(row) if is_there and self._is_well(row) else None
-        if hidden is not None and not sees_some and self._judge and not token:
-            need = sight.missing_for(hidden)
-            self._judge.hide_by_default(need, f"who follows {service.service} by xDS")
 
     async def _ask_others(self, service: ServiceName, datacenter: str, token: str) -> Found:
         """Ask as DNS does, which follows the service there."""

@@ -6,6 +6,7 @@ from itertools import count
 from random import Random
 from types import SimpleNamespace
 from typing import Any, ClassVar
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -309,7 +310,9 @@ async def test_who_has_a_token_of_his_own_is_shown_what_that_may_read(
         assert token == "of-api"
         return Bearer("api", rights)
 
-    judge: Any = SimpleNamespace(by_default=EVERYTHING, listen=lambda _: None, find=find)
+    judge: Any = SimpleNamespace(
+        by_default=EVERYTHING, listen=lambda _: None, find=find, hide_from_token=AsyncMock()
+    )
     subject = following(judge=judge)
     news: asyncio.Queue[bytes] = asyncio.Queue()
     subject.follow("web", lambda it: news.put_nowait(it.packed), "of-api")
