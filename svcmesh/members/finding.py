@@ -19,6 +19,7 @@ from svcmesh.errors import ConfigError, JoinError
 from svcmesh.files import CREDENTIAL_FILE, read_limited
 from svcmesh.golang.formats import PORT_MAX, join_host_port
 from svcmesh.loop.children import running
+from svcmesh.loop.sandbox import with_sandbox_hint
 from svcmesh.loop.threads import in_thread
 
 logger = logging.getLogger("agent.join")
@@ -120,11 +121,11 @@ async def _run(command: Sequence[str]) -> list[str]:
     except TimeoutError:
         raise JoinError(f"{command[0]}: no answer in {TIMEOUT_S:g}s") from None
     except OSError as error:
-        raise JoinError(f"{command[0]}: {error.strerror}") from error
+        raise JoinError(with_sandbox_hint(f"{command[0]}: {error.strerror}")) from error
     addresses = out.decode(errors="replace").split()
     if child.returncode or not addresses:
         why = " ".join(err.decode(errors="replace").split()) or "it printed no address"
-        raise JoinError(f"{command[0]}: exit status {child.returncode}: {why}")
+        raise JoinError(with_sandbox_hint(f"{command[0]}: exit status {child.returncode}: {why}"))
     return addresses
 
 

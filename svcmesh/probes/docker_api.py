@@ -5,6 +5,7 @@ a check names, becomes a part of a path.
 """
 
 import asyncio
+import errno
 import json
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
@@ -111,6 +112,8 @@ class Docker:
             # It may be another release when it is back.
             self._prefix = ""
             reason = str(error) or type(error).__name__
+            if isinstance(error, OSError) and error.errno == errno.EACCES:
+                reason += ". Under systemd, set SupplementaryGroups=docker in a drop-in"
             raise DockerError(f"{self.socket}: {reason}") from error
 
     async def _find_version(self, session: aiohttp.ClientSession) -> str:

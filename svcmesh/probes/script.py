@@ -1,20 +1,16 @@
 """Script checks: a command in a process group of its own, which ends with its time."""
 
-import os
 from typing import ClassVar, Final
 
 from msgspec import Struct, field
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.golang.formats import duration_string, os_reason
+from svcmesh.loop.sandbox import with_sandbox_hint
 from svcmesh.probes.errors import ProbeError
 from svcmesh.probes.kind import ProbeContext, ProbeResult, Texts
 
 READ_BYTES: Final = 4096
-
-SANDBOX: Final = "SVCMESH_SANDBOX"
-"""Set by a service unit that confines what the agent runs: the file that says how to loosen it."""
-_REFUSALS: Final = ("Operation not permitted", "Permission denied", "Read-only file system")
 
 _STATUSES: Final = {0: HealthStatus.PASSING, 1: HealthStatus.WARNING}
 
@@ -44,12 +40,9 @@ class ScriptProbe(Struct, frozen=True):
                     del kept[: -context.output_bytes_max]
                 code = await process.wait()
         except (OSError, ValueError) as error:
-            raise ProbeError(_start_failure(self.args[0], error)) from error
+            raise ProbeError(with_sandbox_hint(_start_failure(self.args[0], error))) from error
         result = command_result(code, kept, total_bytes=total)
-        output, way_out = result.output, os.environ.get(SANDBOX)
-        if code and way_out and any(map(output.__contains__, _REFUSALS)):
-            output += f"\n(the agent's service is confined: if that is why, see {way_out})"
-        return ProbeResult(result.status, output)
+        return ProbeResult(result.status, with_sandbox_hint(result.output)) if code else result
 
     def timed_out(self, timeout_s: float) -> str:
         return command_timed_out(timeout_s)
