@@ -24,6 +24,7 @@ from svcmesh.config.network import (
     resolve_ports,
     tagged_addresses,
 )
+from svcmesh.config.security import server_tls_gaps
 from svcmesh.config.setting import build, settings_of
 from svcmesh.config.settings.agent import BY_PATH, LOG_LEVELS, AgentConfig, Origin
 from svcmesh.config.settings.dns import TTL
@@ -195,6 +196,8 @@ class Resolver:
         config: AgentConfig = build(
             AgentConfig, self._values.all, known | {"warnings": (*warnings, *self._warnings)}
         )
+        if gaps := tuple(server_tls_gaps(config)):
+            config = replace(config, warnings=(*config.warnings, *gaps))
         self._check_copying(config)
         # The libraries know best what their own settings may be.
         config.swim_config()

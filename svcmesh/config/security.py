@@ -1,0 +1,47 @@
+"""Finds security settings that are missing although the rest of the configuration implies them."""
+
+from collections.abc import Iterator
+
+from svcmesh.config.settings.agent import AgentConfig
+
+
+def server_tls_gaps(config: AgentConfig) -> Iterator[str]:
+    """Yield a warning for each way in which a server with certificates fails to enforce TLS."""
+    rpc = config.tls.internal_rpc
+    if not (config.server and rpc.cert_file and (rpc.ca_file or rpc.ca_path)):
+        return
+    if not rpc.verify_incoming:
+        yield (
+            "verify_incoming is not set: this server has a certificate, but port "
+            f"{config.ports.server} accepts plaintext connections and agents without a "
+            "certificate. Set verify_incoming_rpc = true once all agents use TLS"
+        )
+    if not config.tls.verify_server_hostname:
+        yield (
+            "verify_server_hostname is not set: any agent with a certificate from the CA can "
+            "impersonate a server. Set it once all servers have server certificates"
+        )
+
+
+def gossip_gaps(config: AgentConfig, *, has_gossip_key: bool) -> Iterator[str]:
+    """Yield a warning for each way in which gossip is less protected than intended.
+
+    `has_gossip_key` is not derived from `config` because the keyring can come from `data_dir`.
+    """
+    if not has_gossip_key:
+        if config.tls.verifies_outgoing:
+            yield (
+                "encrypt is not set: RPC uses TLS, but gossip, which carries the catalog, is "
+                "neither encrypted nor authenticated. Set encrypt on all agents"
+            )
+        return
+    if not config.encrypt_verify_incoming:
+        yield (
+            "encrypt_verify_incoming is false: hosts without the gossip key can join. "
+            "Remove the setting once all agents encrypt gossip"
+        )
+    if not config.encrypt_verify_outgoing:
+        yield (
+            "encrypt_verify_outgoing is false: gossip is sent in plaintext. "
+            "Remove the setting once all agents have the gossip key"
+        )
