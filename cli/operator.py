@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from cli.client import CLIENT, READER, Client, Json, failing
+from cli.client import CLIENT, READER, Client, Json, NotFoundError, failing
 from cli.errors import ApiError, CommandError, FlagError
 from cli.flags import Flag, flag
 from cli.groups import Lazy, LazyGroup
@@ -205,7 +205,15 @@ def set_config(args: tuple[str, ...], client: Client = READER, **flags: object) 
 def state(args: tuple[str, ...], client: Client = READER, as_json: bool = FORMAT) -> None:
     """Show how each server does, as the leader sees it."""
     with failing("Error querying Autopilot state"):
-        show(client.get("/v1/operator/autopilot/state"), _show_state, as_json=as_json)
+        try:
+            found = client.get("/v1/operator/autopilot/state")
+        except NotFoundError:
+            raise CommandError(
+                "Error querying Autopilot state: Consul servers before 1.9 do not have this "
+                "endpoint (404). Until `svcmesh migrate store` has run, Consul's servers handle "
+                "the request: use `svcmesh migrate status` or `svcmesh operator raft list-peers`"
+            ) from None
+        show(found, _show_state, as_json=as_json)
 
 
 def _settings(client: Client) -> dict[str, Json]:

@@ -151,3 +151,10 @@ def test_a_server_that_goes_on_alone_is_no_failure(run: Run, api: StubApi) -> No
     result = run("operator", "raft", "recover")
     assert (result.status, result.err) == (0, "")
     assert "goes on alone" in result.out
+
+
+def test_autopilot_state_explains_a_404_from_consul_servers(run: Run, api: StubApi) -> None:
+    api.answer("/v1/operator/autopilot/state", "", status=404)
+    result = run("operator", "autopilot", "state", f"-http-addr={api.address}")
+    assert result.status == 1
+    assert "use `svcmesh migrate status`" in result.err
