@@ -38,6 +38,7 @@ SHAPES: Final[dict[str, Shape]] = {
     "GET /v1/agent/host": OBJECT,
     "GET /v1/agent/members": [{"Name": str, "Status": int}],
     "GET /v1/agent/metrics": {"Gauges": list},
+    "GET /v1/agent/check-results": {str: (None, str)},
     "GET /v1/agent/self": {"Config": {"NodeName": str}},
     "GET /v1/agent/services": {str: {"ID": str}},
     "GET /v1/agent/store-move/": {"Lines": list},

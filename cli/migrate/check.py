@@ -26,11 +26,15 @@ from svcmesh.takeover.advice import (
     OPEN_HTTP,
     advice,
     differences,
+    expired_certificates,
     from_command_line,
     own_settings,
+    security_advice,
 )
 from svcmesh.takeover.consul_dir import ConsulState, read_consul_dir
+from svcmesh.takeover.sandbox import sandbox_risks
 from svcmesh.takeover.sidecars import sidecar_losses, to_start_anew
+from svcmesh.tls.contexts import TlsMaterial
 
 _IGNORED: Final = re.compile("is ignored|has no effect")
 
@@ -82,7 +86,7 @@ def check(
         to_do.append(f"Consul's servers have to answer this host. {OPEN_HTTP}")
     services = _services(agent, kept)
     if config is not None:
-        to_do += advice(config)
+        to_do += [*advice(config), *_expired(config)]
         chains = {} if agent is None else chains_of(agent, services)
         to_do += sidecar_losses(config, services, {}, chains)
         changes += differences(config)
@@ -93,6 +97,9 @@ def check(
     _list("Has to be done first", to_do)
     _list("Write differently in svcmesh's configuration", changes)
     _list("Write into svcmesh's configuration, as Consul's agent has it on its command line", flags)
+    if config is not None:
+        _list("May fail in svcmesh's systemd sandbox", sandbox_risks(config, kept.checks))
+        _list("Security settings to carry over", security_advice(config))
     _list("Has no effect in svcmesh", notes)
     _list("Has to be done afterwards", to_start_anew(services.values()))
     _list("Comes along", [*_taken(config, files.given), _registered(kept, unread)])
@@ -112,6 +119,13 @@ def _examine(paths: Sequence[Path], data_dir: object, flags: Iterable[str]) -> E
         return examine_files(paths, before=before)
     except ConfigError as error:
         raise CommandError(str(error)) from None
+
+
+def _expired(config: AgentConfig) -> list[str]:
+    try:
+        return expired_certificates(TlsMaterial(config).certificates)
+    except ConfigError:
+        return []  # This user may be unable to read the key. `migrate host` checks again as root.
 
 
 def _list(title: str, lines: Iterable[str]) -> None:

@@ -10,11 +10,14 @@ from cli.migrate.programs import SVCMESH_UNIT, ConsulProgram, Unit, undisturbed
 from cli.migrate.site import NodePicture, Site, picture_of
 from cli.printing import say
 from svcmesh.catalog.records import PROXY_KIND, HealthStatus
-from svcmesh.errors import StorageError
+from svcmesh.errors import ConfigError, StorageError
+from svcmesh.takeover.advice import expired_certificates
 from svcmesh.takeover.consul_dir import copied_files
 from svcmesh.takeover.handover import CheckSaid, Go
 from svcmesh.takeover.losses import RunningConsul, losses
+from svcmesh.takeover.sandbox import sandbox_risks
 from svcmesh.takeover.sidecars import to_start_anew
+from svcmesh.tls.contexts import TlsMaterial
 
 STARTS_S: Final = 10.0
 """So long an agent may take that is just being started, until it has its data directory ..."""
@@ -22,6 +25,8 @@ READY_S: Final = 60.0
 """... and until it is ready."""
 COMPLETE_S: Final = 30.0
 """So long everything may take to be there again."""
+FIRST_PROBE_S: Final = 120.0
+"""How long to wait for the first probe of every check, which may have to time out."""
 LOOK_S: Final = 0.05
 QUICK_LOOK_S: Final = 0.005
 """While nobody has the ports."""
@@ -69,8 +74,25 @@ def judge(site: Site) -> RunningConsul:
     if found := [*losses(site.config, running, kept)]:
         lines = "".join(f"\n  {one}" for one in found)
         raise CommandError(f"This host stays with Consul, as something would be lost:{lines}")
+    _check_certificates(site)
     site.check_servers()
     return running
+
+
+def _check_certificates(site: Site) -> None:
+    try:
+        expired = expired_certificates(TlsMaterial(site.config).certificates)
+    except ConfigError as error:
+        raise CommandError(f"This host stays with Consul: {error}") from None
+    if expired:
+        raise CommandError(f"This host stays with Consul: {'; '.join(expired)}")
+
+
+def warn_of_sandbox(site: Site) -> None:
+    """Print what may stop working if systemd runs the agent in the unmodified sandbox."""
+    if Unit(SVCMESH_UNIT).is_sandboxed():
+        for risk in sandbox_risks(site.config, site.consul_on_disk().checks):
+            say(f"Warning: svcmesh runs in a systemd sandbox. {risk}", err=True)
 
 
 @undisturbed()
@@ -145,29 +167,37 @@ def _goes_on(site: Site) -> bool:
 
 
 @undisturbed()
-def compare(site: Site, consul: ConsulProgram, before: NodePicture, *, can_return: bool) -> None:
-    """Wait until this node is what it was.
+def compare(site: Site, consul: ConsulProgram, before: NodePicture, *, can_return: bool) -> bool:
+    """Wait until the node has all its services and checks, and svcmesh has run every check.
+
+    Return False if a check got worse and the host cannot be rolled back.
 
     Raises:
-        CommandError: Something is missing. Consul's agent has this host again, if it `can_return`.
+        CommandError: Something is missing, or a check got worse. If `can_return`, the host has been
+            rolled back to Consul.
     """
-    complete_by = time.monotonic() + COMPLETE_S
+    began_at = time.monotonic()
     while True:
         now = site.picture()
         missing = ["an answer of svcmesh's agent"] if now is None else before.missing_in(now)
         worse = [] if now is None else before.worse_in(now)
-        if not missing and not worse:
-            return
-        if time.monotonic() > complete_by or not site.has_agent():
+        unconfirmed = [] if now is None else before.unconfirmed_in(now)
+        if not (missing or worse or unconfirmed):
+            return True
+        patience_s = COMPLETE_S if missing or worse else FIRST_PROBE_S
+        if time.monotonic() - began_at > patience_s or not site.has_agent():
             break
         time.sleep(LOOK_S)
+    if not (missing or worse):
+        say(f"Warning: no result yet from {', '.join(unconfirmed)}: run `svcmesh doctor`", err=True)
+        return True
+    why = f"missing on this host: {', '.join(missing)}" if missing else "; ".join(worse)
+    if can_return:
+        _return(site, consul, why)
     if missing:
-        why = f"missing on this host: {', '.join(missing)}"
-        if can_return:
-            _return(site, consul, why)
         raise CommandError(why)
-    for one in worse:
-        say(f"{one}, still after {COMPLETE_S:.0f} s: the service may have failed", err=True)
+    say(f"{why}. The store has moved, so this host is not rolled back", err=True)
+    return False
 
 
 def settle(site: Site, consul: ConsulProgram) -> None:

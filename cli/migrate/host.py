@@ -5,8 +5,16 @@ from cli.errors import CommandError
 from cli.flags import command, flag
 from cli.migrate.back_with_store import go_back_with_store
 from cli.migrate.going_back import go_back
-from cli.migrate.going_over import await_own, change_agents, compare, judge, settle, take_vacant
-from cli.migrate.programs import ConsulProgram, consul_program
+from cli.migrate.going_over import (
+    await_own,
+    change_agents,
+    compare,
+    judge,
+    settle,
+    take_vacant,
+    warn_of_sandbox,
+)
+from cli.migrate.programs import ConsulProgram, Unit, consul_program
 from cli.migrate.site import Site, site_from_flags, unusable
 from cli.migrate.with_store import go_with_store
 from svcmesh.errors import StorageError
@@ -36,8 +44,8 @@ def host(
     """Put svcmesh's agent in the place of Consul's on this host. Run it as root.
 
     svcmesh's agent has to be ready beside Consul's; under systemd it is started. If anything would
-    be lost, nothing is ended. If something is missing afterwards, Consul's agent gets its host back
-    by itself, and the exit code is 1.
+    be lost, nothing is ended. If a service or check is missing afterwards, or a check is worse than
+    it was under Consul, the host is rolled back automatically and the exit code is 1.
 
     On the host of a Consul server it waits for `svcmesh migrate store`, and goes over with that;
     at once where svcmesh's configuration has bootstrap_expect.
@@ -61,13 +69,16 @@ def host(
 def _go_over(site: Site, consul: ConsulProgram) -> int:
     if not site.handover.is_over:
         site.consul_on_disk()  # Without it our agent does not start, and only its log says why.
+        if isinstance(consul, Unit):
+            warn_of_sandbox(site)
     await_own(site, consul)
+    is_healthy = True
     if site.handover.is_over:
         pass
     elif site.is_vacant():
         take_vacant(site)
     elif judge(site).is_server and not (site.config.bootstrap or site.config.bootstrap_expect):
-        go_with_store(site, consul)
+        is_healthy = go_with_store(site, consul)
     else:
         # What Consul refuses to take of its own agent it will not take of ours.
         seen = site.in_catalog()
@@ -77,7 +88,7 @@ def _go_over(site: Site, consul: ConsulProgram) -> int:
     if (raft := RaftFolder(site.consul_dir)).is_given:
         # Of the last time when the store went back.
         raft.take_back()
-    return 0
+    return 0 if is_healthy else 1
 
 
 def _go_back(site: Site, consul: ConsulProgram) -> int:

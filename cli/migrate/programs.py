@@ -17,6 +17,7 @@ from typing import Final, Protocol
 from cli.children import how_ended
 from cli.errors import CommandError
 from svcmesh.disk.data_dir import lock_holder
+from svcmesh.loop.sandbox import SANDBOX_VARIABLE
 
 RUNTIME_UNITS: Final = Path("/run/systemd/system")
 """Also says, by being there, that systemd runs this host."""
@@ -153,6 +154,11 @@ class Unit:
     def main_pid(self) -> int:
         """Its process; 0: it does not run."""
         return int(_systemctl("show", "--property=MainPID", "--value", self._name).strip() or 0)
+
+    def is_sandboxed(self) -> bool:
+        """Return whether the unit has svcmesh's sandbox, without the drop-in that relaxes it."""
+        environment = _systemctl("show", "--property=Environment", "--value", self._name)
+        return f"{SANDBOX_VARIABLE}=/" in environment
 
     def _put(self, path: Path, content: str) -> None:
         try:

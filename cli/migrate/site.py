@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from cli.client import Client, ForbiddenError, Json, RefusedError, access_from_flags
+from cli.client import Client, ForbiddenError, Json, NotFoundError, RefusedError, access_from_flags
 from cli.errors import ApiError, CommandError
 from svcmesh.agentaccess import AccessError, AgentAccess, TlsFiles, agent_access
 from svcmesh.catalog.records import HealthStatus
@@ -133,8 +133,20 @@ class Site:
             checks = self.agent.read("/v1/agent/checks", timeout_s=ANSWER_S).value
         except ApiError:
             return None
-        seen = self.in_catalog()
-        return None if seen is None else picture_of(services, checks).within(seen)
+        seen, results = self.in_catalog(), self._check_results()
+        if seen is None or results is None:
+            return None
+        return picture_of(services, checks).within(seen).with_results(results)
+
+    def _check_results(self) -> Mapping[str, str | None] | None:
+        """Return the outcome of each check's latest probe, or None if the request fails."""
+        try:
+            answer = self.agent.read("/v1/agent/check-results", timeout_s=ANSWER_S)
+        except NotFoundError:
+            return {}  # An agent of the previous release does not have the endpoint.
+        except ApiError:
+            return None
+        return dict(answer.value)
 
     def in_catalog(self) -> frozenset[str] | None:
         """Ids of this node's services in the catalog that counts; None: nobody can say now."""
@@ -199,6 +211,27 @@ class NodePicture(NamedTuple):
     services: frozenset[str]
     """Their ids."""
     checks: Mapping[str, HealthStatus]
+    outputs: Mapping[str, str]
+    """By check ID."""
+    unprobed: frozenset[str] = frozenset()
+    """IDs of checks that svcmesh has not run yet. Their status is still the one from Consul."""
+
+    def with_results(self, results: Mapping[str, str | None]) -> "NodePicture":
+        """Apply the latest probe results, which thresholds can keep out of the status."""
+        checks = {
+            name: max(status, HealthStatus(results.get(name) or status), key=_BADNESS.__getitem__)
+            for name, status in self.checks.items()
+        }
+        unprobed = frozenset(name for name, result in results.items() if result is None)
+        return self._replace(checks=checks, unprobed=unprobed)
+
+    def unconfirmed_in(self, later: "NodePicture") -> list[str]:
+        """Return the checks that could still get worse, because `later` has no probe of them."""
+        return [
+            f'check "{name}"'
+            for name, status in sorted(self.checks.items())
+            if name in later.unprobed and status is not HealthStatus.CRITICAL
+        ]
 
     def within(self, services: frozenset[str]) -> "NodePicture":
         """The same with no other services than these."""
@@ -215,9 +248,14 @@ class NodePicture(NamedTuple):
         """Checks that have a worse state in a later picture."""
         return [
             f'check "{name}" is {later.checks[name]}, and was {status}'
+            + self._new_output(later, name)
             for name, status in sorted(self.checks.items())
             if name in later.checks and _BADNESS[later.checks[name]] > _BADNESS[status]
         ]
+
+    def _new_output(self, later: "NodePicture", check_id: str) -> str:
+        output = later.outputs[check_id]
+        return f": {' '.join(output.split())}" if output not in ("", self.outputs[check_id]) else ""
 
 
 def chains_of(agent: Client, services: Mapping[str, Json]) -> dict[str, Json]:
@@ -252,7 +290,8 @@ def refusal(address: str, tls: TlsFiles) -> Exception | None:
 def picture_of(services: Iterable[str], checks: Mapping[str, Json]) -> NodePicture:
     """What an agent says it has, by `/v1/agent/services` and `/v1/agent/checks`."""
     statuses = {name: HealthStatus(one["Status"]) for name, one in checks.items()}
-    return NodePicture(frozenset(services), statuses)
+    outputs = {name: one.get("Output", "") for name, one in checks.items()}
+    return NodePicture(frozenset(services), statuses, outputs)
 
 
 def site_from_flags(files: Sequence[str], http: Mapping[str, object]) -> Site:

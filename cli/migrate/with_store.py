@@ -32,8 +32,8 @@ OUTCOME_S: Final = 120.0
 """An attempt to move the store ends within a fraction of this."""
 
 
-def go_with_store(site: Site, consul: ConsulProgram) -> None:
-    """Wait for the store to move, and return when this host is ours, too.
+def go_with_store(site: Site, consul: ConsulProgram) -> bool:
+    """Wait for the store cutover, and migrate this host with it. Return False if a check got worse.
 
     Raises:
         CommandError: The store has not moved, and this host is Consul's again; or something is
@@ -44,8 +44,7 @@ def go_with_store(site: Site, consul: ConsulProgram) -> None:
     word = next(word for word in store_words(site) if _ends_us(site, word))
     before = change_agents(site, consul)
     if word.say is StoreWord.MOVED or _has_moved(site, word.attempt):
-        compare(site, consul, before, can_return=False)
-        return
+        return compare(site, consul, before, can_return=False)
     go_back(site, consul)
     first = "" if isinstance(consul, Unit) else "start svcmesh's agent, and "
     raise CommandError(f"The store has not moved. For another attempt {first}run this again")

@@ -7,7 +7,7 @@ from svcmesh.api.common import selectors
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.own_rights import demand_check, with_token
 from svcmesh.api.common.parameters import all_of, row_filter
-from svcmesh.api.common.permissions import CATALOG
+from svcmesh.api.common.permissions import AGENT_READ, CATALOG
 from svcmesh.api.common.rights import sight_of
 from svcmesh.api.common.rows import own_check_json
 from svcmesh.api.parts import Call, Handler
@@ -35,6 +35,7 @@ class _Row(NamedTuple):
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
     endpoints.add("GET", "/v1/agent/checks", checks, CATALOG, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/check-results", check_results, AGENT_READ, Dc.OURS)
     endpoints.add("PUT", "/v1/agent/check/register", register, CATALOG, Dc.OURS)
     endpoints.add("PUT", "/v1/agent/check/deregister/", deregister, CATALOG, Dc.OURS)
     endpoints.add("PUT", "/v1/agent/check/update/", update, CATALOG, Dc.OURS)
@@ -65,6 +66,17 @@ async def checks(call: Call) -> Response:
             key=lambda row: row.record.id,
         ),
     )
+
+
+async def check_results(call: Call) -> Response:
+    """Return the outcome of each check's latest probe, or null if no probe has finished yet.
+
+    A check's status can predate the agent's start, and lags behind its probes if it has thresholds.
+    """
+    table = call.parts.local.running.table
+    states = await collect(table[check_id] for check_id in [*table] if check_id in table)
+    probed = (state for state in states if state.definition.probe is not None)
+    return await json_response(call, {one.definition.id: one.last_result for one in probed})
 
 
 async def register(call: Call) -> Response:

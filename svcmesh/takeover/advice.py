@@ -1,13 +1,16 @@
 """What there is to do before a host of Consul's goes over, by the configuration of its agent."""
 
 import json
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
 from svcmesh.config import AgentConfig
 from svcmesh.http.listeners import TcpAddress, http_listeners
+from svcmesh.takeover.protections import ON_ALL_AGENTS, ON_SERVERS, Protection, protections
+from svcmesh.tls.certificate import Certificate
 
 OWN_DATA_DIR: Final = "/var/lib/svcmesh"
 OPEN_HTTP: Final = (
@@ -45,6 +48,8 @@ def from_command_line(
         value = debug.get(key)
         if path in given or value is None or value == default:
             continue
+        if path == "enable_local_script_checks" and debug.get("EnableRemoteScriptChecks"):
+            continue  # Implied by enable_script_checks.
         group, _, name = path.rpartition(".")
         if path == "client_addr" and isinstance(value, list):
             value = " ".join(map(str, value))
@@ -74,6 +79,41 @@ def differences(config: AgentConfig) -> Iterator[str]:
         yield "acl.tokens.master: leave it out, as that token comes along with the store"
     if config.server and (config.bootstrap_expect or config.bootstrap):
         yield "bootstrap_expect: set it to 0, and this host goes over together with the store"
+
+
+def security_advice(config: AgentConfig) -> Iterator[str]:
+    """Yield the security settings that copying each host's Consul configuration can lose."""
+    has = protections(config)
+    if config.server:
+        # These are on by default.
+        has -= {Protection.GOSSIP_INCOMING, Protection.GOSSIP_OUTGOING, Protection.ACL_ENFORCED}
+        for protection in sorted(has & ON_SERVERS):
+            where = "every svcmesh agent" if protection in ON_ALL_AGENTS else "svcmesh's servers"
+            yield f"{protection}: this Consul server has it, so set it on {where}"
+        return
+    if config.tls.verifies_outgoing or config.tls.internal_rpc.cert_file:
+        if not config.tls.internal_rpc.verify_incoming:
+            yield (
+                f"{Protection.VERIFY_INCOMING_RPC}: set it if this host becomes a server, or it "
+                "accepts agents without a certificate"
+            )
+        if Protection.VERIFY_SERVER_HOSTNAME not in has:
+            yield f"{Protection.VERIFY_SERVER_HOSTNAME}: set it if the Consul servers have it"
+    if config.acl.enabled and Protection.ACL_DENY not in has:
+        yield (
+            f"{Protection.ACL_DENY}: set it if the Consul servers have it. Each svcmesh agent "
+            "applies its own default policy, and this one would allow everything"
+        )
+
+
+def expired_certificates(certificates: Iterable[Certificate]) -> list[str]:
+    """Return a message for each certificate that has expired."""
+    now = datetime.now(UTC)
+    return [
+        f"certificate {one.path} expired on {one.expires_utc:%Y-%m-%d}: renew it"
+        for one in certificates
+        if one.expires_utc <= now
+    ]
 
 
 def _answers_others(config: AgentConfig) -> bool:

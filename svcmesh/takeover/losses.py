@@ -9,6 +9,7 @@ from svcmesh.catalog.records import PROXY_KIND
 from svcmesh.config import AgentConfig
 from svcmesh.definitions.services import ServiceDefinition, sidecar_of
 from svcmesh.takeover.consul_dir import ConsulState
+from svcmesh.takeover.protections import consul_protections, protections
 from svcmesh.takeover.sidecars import sidecar_losses
 
 JsonObject = dict[str, Any]
@@ -64,6 +65,8 @@ def losses(config: AgentConfig, running: RunningConsul, kept: ConsulState) -> It
             why = "is in Consul's configuration files, but not in svcmesh's"
         yield f'service "{service_id}": {why}'
     debug = running.itself.get("DebugConfig") or {}
+    for protection in sorted(consul_protections(debug) - protections(config)):
+        yield f"less secure than the Consul agent: set {protection}"
     yield from sidecar_losses(config, running.services, debug, running.chains)
     of_services = (check for one in configured for check in one.checks)
     checks = {one.id for one in (*kept.checks, *config.checks, *of_services)}

@@ -108,6 +108,8 @@ class CheckState(Struct, frozen=True):
     """Monotonic instant of the last change of status."""
     checked_at: float | None
     """Monotonic instant of the last result or report."""
+    last_result: HealthStatus | None = None
+    """The outcome of the latest probe, before thresholds apply; None until a probe has finished."""
 
 
 class _Check(Struct, eq=False):
@@ -122,6 +124,7 @@ class _Check(Struct, eq=False):
     since: float
     output: str = ""
     checked_at: float | None = None
+    last_result: HealthStatus | None = None
     successes: int = 0
     failures: int = 0
     run: int = 0
@@ -192,7 +195,12 @@ class CheckTable:
     def __getitem__(self, check_id: str) -> CheckState:
         check = self._checks[check_id]
         return CheckState(
-            check.definition, check.status, check.output, check.since, check.checked_at
+            check.definition,
+            check.status,
+            check.output,
+            check.since,
+            check.checked_at,
+            check.last_result,
         )
 
     def count(self, source: type) -> int:
@@ -238,7 +246,7 @@ class CheckTable:
         if old is not None:
             check.status, check.output, check.since = old.status, old.output, old.since
             check.checked_at, check.last_report = old.checked_at, old.last_report
-            check.is_new = old.is_new
+            check.is_new, check.last_result = old.is_new, old.last_result
         elif state is not None:
             check.status, check.output = state.status, self._shortened(definition, state.output)
             check.last_report = state.output
@@ -310,7 +318,7 @@ class CheckTable:
             # More than an interval late: what was missed is not made up for.
             is_late = check.next_at <= now - check.definition.interval_s
             check.run_at = now if is_late else check.next_at
-            check.checked_at = now
+            check.checked_at, check.last_result = now, result.status
             self._judge(check, result, now)
             if check.definition.retry_s and check.status is HealthStatus.CRITICAL:
                 check.run_at = max(now, check.started_at + check.definition.retry_s)

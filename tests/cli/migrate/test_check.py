@@ -117,3 +117,15 @@ def test_a_folder_that_is_not_there_is_named(run: Run, tmp_path: Path) -> None:
     result = run("migrate", "check", f"-config-dir={tmp_path / NODE_ID}")
     assert result.status == 1
     assert NODE_ID in result.err
+
+
+def test_check_lists_sandbox_risks_and_security_settings(
+    run: Run, api: StubApi, files: Path
+) -> None:
+    (files / "more.hcl").write_text(
+        "enable_local_script_checks = true acl { enabled = true } "
+        'check { name = "shop" args = ["pgrep", "shopd"] interval = "10s" }'
+    )
+    result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
+    assert 'systemd sandbox:\n  check "shop": ' in result.out
+    assert 'carry over:\n  acl { default_policy = "deny" }: ' in result.out

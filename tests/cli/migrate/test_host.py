@@ -7,6 +7,7 @@ import signal
 import socket
 from collections.abc import Iterator
 from contextlib import closing, nullcontext
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,9 @@ from svcmesh.definitions.services import parse_service_definition
 from svcmesh.disk.data_dir import DataDir
 from svcmesh.services.persistence import REGISTRATIONS, service_plan
 from svcmesh.takeover.handover import Handover, Waiting
-from tests.cli.conftest import Run, StubApi
+from svcmesh.tls.certificate import Certificate
+from svcmesh.tls.contexts import TlsMaterial
+from tests.cli.conftest import Result, Run, StubApi
 from tests.svcmesh.takeover.recorded import write_consul_dir
 
 SERVICES = {"worker-7": {"ID": "worker-7"}}
@@ -307,3 +310,107 @@ def test_a_configuration_without_an_agent_of_consuls_says_what_is_missing(
     result = run("migrate", "host", *flags(tmp_path, tmp_path / "own.hcl"))
     assert result.status == 1
     assert "set consul.data_dir" in result.err
+
+
+def migrate_with_results(
+    run: Run, api: StubApi, config: Path, tmp_path: Path, results: list[str | None]
+) -> Result:
+    """Migrate a host whose check keeps the status "passing" while its probes return `results`."""
+    settings = json.loads(config.read_text())
+    settings["check"] = {"name": "shop", "tcp": "127.0.0.1:1", "interval": "10s"}
+    config.write_text(json.dumps(settings))
+    answer(api)
+    api.answer("/v1/agent/services", SERVICES)
+    api.answer("/v1/agent/checks", {"shop": {"ServiceID": "", "Status": "passing", "Output": ""}})
+    api.answer("/v1/catalog/node/web-1", {"Services": {"worker-7": {}}})
+    for result in results:
+        api.then("/v1/agent/check-results", {"shop": result})
+    stop = f"-stop=touch {tmp_path}/own/takeover/over"
+    return run("migrate", "host", f"-config-file={config}", stop, "-start=true")
+
+
+@pytest.mark.usefixtures("waiting")
+def test_check_that_fails_under_svcmesh_rolls_the_host_back(
+    run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rollbacks = []
+    monkeypatch.setattr("cli.migrate.going_over.COMPLETE_S", 0.0)
+    monkeypatch.setattr("cli.migrate.going_over.go_back", lambda *args: rollbacks.append(args))
+    result = migrate_with_results(run, api, config, tmp_path, [None, None, "critical"])
+    assert (result.status, len(rollbacks)) == (1, 1)
+    assert 'stayed with Consul: check "shop" is critical, and was passing' in result.err
+
+
+@pytest.mark.usefixtures("waiting")
+def test_check_that_recovers_in_time_does_not_roll_the_host_back(
+    run: Run, api: StubApi, config: Path, tmp_path: Path
+) -> None:
+    result = migrate_with_results(run, api, config, tmp_path, [None, "critical", "passing"])
+    assert (result.status, result.err) == (0, "")
+    assert api.paths().count("/v1/agent/check-results") == 3
+
+
+@pytest.mark.usefixtures("waiting")
+def test_expired_certificate_stops_the_migration_before_consul_is_stopped(
+    run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    expired = Certificate("agent.pem", datetime(2020, 1, 2, tzinfo=UTC))
+    monkeypatch.setattr(TlsMaterial, "certificates", (expired,))
+    answer(api)
+    api.answer("/v1/agent/services", SERVICES)
+    result = run("migrate", "host", *flags(tmp_path, config))
+    assert result.status == 1
+    assert "certificate agent.pem expired on 2020-01-02" in result.err
+    assert not (tmp_path / "ended").exists()
+
+
+def migrate_with_results(
+    run: Run, api: StubApi, config: Path, tmp_path: Path, results: list[str | None]
+) -> Result:
+    """Migrate a host whose check keeps the status "passing" while its probes return `results`."""
+    settings = json.loads(config.read_text())
+    settings["check"] = {"name": "shop", "tcp": "127.0.0.1:1", "interval": "10s"}
+    config.write_text(json.dumps(settings))
+    answer(api)
+    api.answer("/v1/agent/services", SERVICES)
+    api.answer("/v1/agent/checks", {"shop": {"Status": "passing", "Output": ""}})
+    api.answer("/v1/catalog/node/web-1", {"Services": {"worker-7": {}}})
+    for result in results:
+        api.then("/v1/agent/check-results", {"shop": result})
+    stop = f"-stop=touch {tmp_path}/own/takeover/over"
+    return run("migrate", "host", f"-config-file={config}", stop, "-start=true")
+
+
+@pytest.mark.usefixtures("waiting")
+def test_check_that_fails_under_svcmesh_rolls_the_host_back(
+    run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rollbacks = []
+    monkeypatch.setattr("cli.migrate.going_over.COMPLETE_S", 0.0)
+    monkeypatch.setattr("cli.migrate.going_over.go_back", lambda *args: rollbacks.append(args))
+    result = migrate_with_results(run, api, config, tmp_path, [None, None, "critical"])
+    assert (result.status, len(rollbacks)) == (1, 1)
+    assert 'stayed with Consul: check "shop" is critical, and was passing' in result.err
+
+
+@pytest.mark.usefixtures("waiting")
+def test_check_that_recovers_in_time_does_not_roll_the_host_back(
+    run: Run, api: StubApi, config: Path, tmp_path: Path
+) -> None:
+    result = migrate_with_results(run, api, config, tmp_path, [None, "critical", "passing"])
+    assert (result.status, result.err) == (0, "")
+    assert api.paths().count("/v1/agent/check-results") == 3
+
+
+@pytest.mark.usefixtures("waiting")
+def test_expired_certificate_stops_the_migration_before_consul_is_stopped(
+    run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    expired = Certificate("agent.pem", datetime(2020, 1, 2, tzinfo=UTC))
+    monkeypatch.setattr(TlsMaterial, "certificates", (expired,))
+    answer(api)
+    api.answer("/v1/agent/services", SERVICES)
+    result = run("migrate", "host", *flags(tmp_path, config))
+    assert result.status == 1
+    assert "certificate agent.pem expired on 2020-01-02" in result.err
+    assert not (tmp_path / "ended").exists()

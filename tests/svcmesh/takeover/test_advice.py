@@ -1,7 +1,7 @@
 import pytest
 
 from svcmesh.config import load_config
-from svcmesh.takeover.advice import advice, differences, from_command_line
+from svcmesh.takeover.advice import advice, differences, from_command_line, security_advice
 
 BASE = 'data_dir = "/opt/consul" bind_addr = "10.0.0.1"'
 SERVER = f"{BASE} server = true"
@@ -51,3 +51,25 @@ def test_what_consuls_agent_has_from_its_command_line() -> None:
     ]
     assert [*from_command_line(debug, {"bind_addr"}, host_name="db")][-1] == 'node_name = "db-1"'
     assert [*from_command_line({}, (), host_name="db")] == []
+
+
+def test_setting_implied_by_enable_script_checks_is_not_reported_as_a_flag() -> None:
+    debug = {"EnableRemoteScriptChecks": True, "EnableLocalScriptChecks": True}
+    assert [*from_command_line(debug, {"enable_script_checks"}, host_name="db")] == []
+
+
+@pytest.mark.parametrize(
+    ("text", "settings"),
+    [
+        (BASE, []),
+        (SERVER, []),
+        (f'{BASE} ca_file = "ca" verify_server_hostname = true', ["verify_incoming_rpc = true"]),
+        (
+            f'{SERVER} ca_file = "ca" cert_file = "c" key_file = "k" verify_incoming = true',
+            ["verify_incoming_rpc = true"],
+        ),
+    ],
+)
+def test_security_advice_names_settings_to_carry_over(text: str, settings: list[str]) -> None:
+    config = load_config({"hcl": [text]}, [])
+    assert [one.split(":")[0] for one in security_advice(config)] == settings

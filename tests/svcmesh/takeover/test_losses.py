@@ -139,3 +139,12 @@ def test_checks_that_run_commands_need_the_setting_for_it(tmp_path: Path) -> Non
     assert found == 'check "script": runs a command: set enable_script_checks'
     allowing = configured(tmp_path, OWN_API, "enable_script_checks = true")
     assert [*losses(allowing, running(), state)] == []
+
+
+def test_weaker_security_than_the_consul_agent_is_a_loss(tmp_path: Path, kept: ConsulState) -> None:
+    consul = running(ACLsEnabled=True, ACLDefaultPolicy="deny", VerifyOutgoing=True)
+    config = configured(tmp_path, OWN_API, "acl { enabled = true }")
+    assert [one.partition(": set ")[2] for one in losses(config, consul, kept)] == [
+        'acl { default_policy = "deny" }',
+        "verify_outgoing = true",
+    ]
