@@ -6,6 +6,7 @@ import resource
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from gossip import LoopMonitor
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.definitions.checks import CheckDefinition
 from svcmesh.loop.alarm import Alarm
@@ -14,6 +15,7 @@ from svcmesh.probes.dialing import Dialer
 from svcmesh.probes.errors import ProbeError
 from svcmesh.probes.kind import ProbeContext, ProbeResult
 from svcmesh.services.checks.table import (
+    LATE_S,
     CancelProbe,
     CheckChanged,
     CheckEffect,
@@ -48,10 +50,13 @@ class CheckRunner:
         self._alarm = Alarm(self._on_timer)
         self._dialer = Dialer(docker_socket=docker_socket)
         self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._pause_count = 0
+        self._monitor = LoopMonitor(self._on_stall)
 
     async def close(self) -> None:
         """End all probes."""
         self._alarm.end()
+        self._monitor.close()
         await end_all(self._tasks.values())
         self._dialer.close()
 
@@ -72,11 +77,25 @@ class CheckRunner:
     def _on_timer(self) -> None:
         self.carry_out(self.table.handle_timer(now=self._loop.time()))
 
+    def _on_stall(self, late_s: float) -> None:
+        # Part of every stall counts, so that checks still expire on an overloaded host.
+        if late_s > LATE_S:
+            self._pause_count += 1
+            self.table.handle_pause(late_s - LATE_S, now=self._loop.time())
+
+    async def _probe(self, start: StartProbe) -> ProbeResult:
+        """Run a probe, and repeat it once if it timed out because this process was paused."""
+        definition, bytes_max = start.definition, start.output_bytes_max
+        pause_count, timeout_at = self._pause_count, self._loop.time() + definition.timeout_s
+        result = await run_probe(definition, self._dialer, output_bytes_max=bytes_max)
+        has_timed_out = result.status is HealthStatus.CRITICAL and self._loop.time() >= timeout_at
+        if has_timed_out and self._pause_count != pause_count:
+            return await run_probe(definition, self._dialer, output_bytes_max=bytes_max)
+        return result
+
     async def _run(self, start: StartProbe) -> None:
         try:
-            result = await run_probe(
-                start.definition, self._dialer, output_bytes_max=start.output_bytes_max
-            )
+            result = await self._probe(start)
         except Exception:
             # The last line of defence: a probe that fails by our fault must not end the check.
             logger.exception("check %s: the probe has failed", start.check_id)

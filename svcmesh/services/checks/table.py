@@ -306,6 +306,19 @@ class CheckTable:
         self._start_waiting(now)
         return self._taken()
 
+    def handle_pause(self, paused_s: float, *, now: float) -> None:
+        """Extend TTL and deregistration deadlines by the time the process was not running.
+
+        No deadline moves further than its full duration from `now`.
+        """
+        for check in self._checks.values():
+            definition = check.definition
+            if isinstance(definition.source, Ttl) and check.expire_at < inf:
+                check.expire_at = min(check.expire_at + paused_s, now + definition.source.ttl_s)
+            if check.deregister_at < inf:
+                latest_at = now + definition.deregister_after_s
+                check.deregister_at = min(check.deregister_at + paused_s, latest_at)
+
     def handle_result(
         self, check_id: str, run: int, result: ProbeResult, *, now: float
     ) -> list[CheckEffect]:
