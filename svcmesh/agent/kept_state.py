@@ -186,6 +186,13 @@ class OwnState:
 
 def load_node_id(data_dir: DataDir) -> str | None:
     """The node id of earlier runs, in lower case."""
+    raw = data_dir.load("node-id", bytes)
+    if raw is None and data_dir.load("epoch", bytes) is not None:
+        # Not a loss for `doctor`: the file is also deleted on purpose, after cloning a host.
+        data_dir.warnings.append(
+            "node-id is missing although an agent has run here before; "
+            "this node gets a new ID unless node_id is set"
+        )
     return data_dir.load("node-id", lambda raw: str(UUID(raw.decode("ascii").strip())))
 
 

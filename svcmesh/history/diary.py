@@ -5,6 +5,7 @@ has been there. A line is a change with its checksum; the one that is no list ha
 torn end, damaged lines and kinds of later releases are passed over. Blocking.
 """
 
+import logging
 import os
 from collections.abc import Iterable
 from pathlib import Path
@@ -18,6 +19,8 @@ from svcmesh.catalog.view.change_log import Change
 from svcmesh.disk.durable import fsync_folder, replace_file, write_all
 from svcmesh.files import STATE_FILE, read_limited
 from svcmesh.history.tallies import Tallies, applied
+
+logger = logging.getLogger("agent")
 
 FILE_BYTES_MAX: Final = 8 * 1024 * 1024
 """Before it gets longer the file is written anew, for a moment beside the old one."""
@@ -66,6 +69,7 @@ class Diary:
         try:
             since_utc, until_utc = float(head[_SINCE]), float(head[_UNTIL])
         except ValueError:
+            logger.warning("%s is empty or damaged: the history of changes is lost", self._path)
             return None
         changes, begin = list[Change](), 0
         tallies: Tallies = {}

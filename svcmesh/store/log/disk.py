@@ -133,10 +133,9 @@ class RaftDisk:
                 warnings.append(f"{self._log}: {torn_bytes} unfinished bytes cut off")
             if sound_bytes == 0 and snapshot is not None:
                 raise CorruptLogError(self._log, "it is missing, or empty, beside a snapshot")
-            if sound_bytes == 0 and self._log.exists():
-                # A new log gets its header before it gets its name, so this is not a first start.
+            if sound_bytes == 0 and aside is None and self._has_files():
                 warnings.append(
-                    f"{self._log} is empty or truncated: this server has lost its Raft log "
+                    f"{self._log} is missing or empty: this server has lost its Raft log "
                     "and starts without data"
                 )
             if sound_bytes == 0:
@@ -156,6 +155,10 @@ class RaftDisk:
             # now: an agent starts on a full disk, too.
             self._is_outdated, entries = True, []
         return LoadedState(hard_state, snapshot, tuple(entries), tuple(warnings))
+
+    def _has_files(self) -> bool:
+        """Return whether an earlier run left files. A new log is complete before it is renamed."""
+        return any(path.is_file() and path.suffix != ".tmp" for path in self._folder.iterdir())
 
     def close(self) -> None:
         """Give the file back."""
