@@ -15,6 +15,7 @@ from svcmesh.files import STATE_FILE, read_limited
 from svcmesh.http.messages import ApiError, Response
 from svcmesh.loop.threads import in_thread
 from svcmesh.store.state import CommandKind
+from svcmesh.texts import decoded
 
 logger = logging.getLogger("acl")
 
@@ -60,7 +61,7 @@ async def bootstrap(call: Call) -> Response:
 def _reset_index(path: Path) -> int:
     """The index that an operator has written into the file; 0: there is none."""
     try:
-        return int(read_limited(path, STATE_FILE).decode("utf-8-sig"))
+        return int(decoded(read_limited(path, STATE_FILE)))
     except FileNotFoundError:
         return 0
     except (OSError, ValueError) as error:

@@ -7,9 +7,11 @@ anew. Here are the file and the rules; who is asked, and what is done, is `recov
 
 import json
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from enum import Enum
 from pathlib import Path
 from typing import Any, Final
+from uuid import UUID
 
 from dnsserver.addresses import spell_address
 from svcmesh.errors import StorageError
@@ -117,6 +119,10 @@ def _peer(listed: Any) -> str:  # noqa: ANN401 -- JSON
     text = listed.get("id") if isinstance(listed, dict) else listed
     if not isinstance(text, str) or not text:
         raise ValueError(f'the entry {json.dumps(listed):.100} has no "id" string')
+    if spell_address(text) is not None:
+        raise ValueError(f"the address {text} has no port")
+    with suppress(ValueError):
+        return str(UUID(text.strip()))
     host, _, port = text.rpartition(":")
     # Servers tell their addresses in one spelling.
     spelled = spell_address(host.strip("[]"))

@@ -53,6 +53,27 @@ def test_what_lists_nobody_is_refused_with_an_example(tmp_path: Path, content: s
         PeersFile.find(tmp_path)
 
 
+@pytest.mark.parametrize(
+    ("content", "expected"),
+    [
+        ('{"id": "a"}', "not a JSON array"),
+        ('"10.0.0.1:8300"', "not a JSON array"),
+        ('[{"id": 7}]', 'has no "id" string'),
+        ('["10.0.0.1"]', "has no port"),
+        ('[{"id": "a"},]', "trailing comma"),
+    ],
+)
+def test_format_error_is_reported_as_such(tmp_path: Path, content: str, expected: str) -> None:
+    (tmp_path / "peers.json").write_text(content)
+    with pytest.raises(StorageError, match=expected):
+        PeersFile.find(tmp_path)
+
+
+def test_node_id_may_be_in_upper_case(tmp_path: Path) -> None:
+    id_ = "adf4238a-882b-9ddc-4a9d-5b6758e4159e"
+    assert found(tmp_path, [{"id": id_.upper()}]).lists(known(id_, "10.0.0.1"))
+
+
 def left(end: tuple[int, int] | None, charter: Charter = OLD, *, has_file: bool = True) -> Standing:
     return Standing(end is not None, charter, end or (0, 0), has_peers_file=has_file)
 
