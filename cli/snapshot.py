@@ -94,6 +94,9 @@ def restore(
     name, client = only_argument(args, "FILE"), client
     try:
         with Path(name).open("rb") as file:
+            if not Path(name).is_file():
+                # The upload needs the size in advance, and a device may never end.
+                raise CommandError(f"Error opening snapshot file: {name} is not a regular file")
             is_consuls = is_consuls_untrusted(file)
             if skip and not is_consuls:
                 raise FlagError("-skip is for snapshots of Consul's, and this is none")

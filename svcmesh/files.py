@@ -23,7 +23,7 @@ class FileLimit(NamedTuple):
 
 CREDENTIAL_FILE: Final = FileLimit("a token, key or certificate file", 16 * _MIB)
 CONFIG_FILE: Final = FileLimit("a configuration file", 64 * _MIB)
-TEMPLATE_FILE: Final = FileLimit("a template", 64 * _MIB)
+TEMPLATE_FILE: Final = FileLimit("a template or its output", 128 * _MIB)
 SCENARIO_FILE: Final = FileLimit("a simulator scenario", _MIB)
 KV_VALUE: Final = FileLimit("a KV value", 128 * _MIB)
 KV_EXPORT: Final = FileLimit("a KV export", 512 * _MIB)

@@ -23,7 +23,7 @@ def parse_json(
     try:
         return json.loads(text, object_pairs_hook=object_pairs_hook)
     except json.JSONDecodeError as error:
-        raise ValueError(explain_json_error(error)) from None
+        raise ValueError(_explain(error)) from None
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
 
@@ -36,14 +36,18 @@ def _decode(content: bytes) -> str:
     return content.decode(encoding)
 
 
-def explain_json_error(error: json.JSONDecodeError) -> str:
-    """Describe a syntax error. Common mistakes are named; others keep the parser's message."""
+def _explain(error: json.JSONDecodeError) -> str:
+    if not error.doc[error.pos :].strip():
+        return "unexpected end of JSON input"
+    return common_mistake(error) or str(error)
+
+
+def common_mistake(error: json.JSONDecodeError) -> str | None:
+    """Describe a comment, trailing comma or wrong quote with its position; None for the rest."""
     text, at = error.doc, error.pos
     before, rest = text[:at].rstrip(), text[at:].lstrip()
-    if not rest:
-        return "unexpected end of JSON input"
-    if error.msg.startswith("Invalid"):  # inside a string
-        return str(error)
+    if not rest or error.msg.startswith("Invalid"):  # "Invalid" errors are inside strings.
+        return None
     if rest.startswith(("//", "/*", "#")):
         mistake = "JSON does not allow comments"
     elif rest[0] in "]}" and before.endswith(","):
@@ -54,6 +58,6 @@ def explain_json_error(error: json.JSONDecodeError) -> str:
     elif rest[0] in "'\N{LEFT DOUBLE QUOTATION MARK}\N{RIGHT DOUBLE QUOTATION MARK}":
         mistake = f'JSON strings need straight double quotes ("), not {rest[0]}'
     else:
-        return str(error)
+        return None
     line, column = text.count("\n", 0, at) + 1, at - text.rfind("\n", 0, at)
     return f"line {line}, column {column}: {mistake}"

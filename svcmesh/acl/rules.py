@@ -13,6 +13,7 @@ from msgspec import Struct
 from svcmesh.acl.rights import WHOLE, Access, Resource, Rule
 from svcmesh.errors import SvcmeshError
 from svcmesh.golang.json_fields import with_marks
+from svcmesh.jsontext import common_mistake
 
 NOT_PARSED: Final = "Failed to parse ACL rules"
 
@@ -137,7 +138,7 @@ def _parse_json(text: str) -> Mapping[str, object]:
     try:
         fields = json.loads(text, object_pairs_hook=_joined)
     except json.JSONDecodeError as error:
-        problem = f"At {error.lineno}:{error.colno}: {error.msg}"
+        problem = common_mistake(error) or f"At {error.lineno}:{error.colno}: {error.msg}"
         raise RulesError(f"{NOT_PARSED}: {problem}") from None
     except RecursionError:
         raise RulesError(f"{NOT_PARSED}: nested too deep") from None

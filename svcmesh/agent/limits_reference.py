@@ -33,7 +33,7 @@ from svcmesh.xds.stream import NAMES_MAX
 FILES: Final = (
     ("configuration, services, config entries, ACL rules, `peers.json`", files.CONFIG_FILE),
     ("tokens, keys and certificates", files.CREDENTIAL_FILE),
-    ("templates", files.TEMPLATE_FILE),
+    ("templates and the files rendered from them", files.TEMPLATE_FILE),
     ("simulator scenarios", files.SCENARIO_FILE),
     ("value for `kv put` (the agent's limit above also applies)", files.KV_VALUE),
     ("input of `kv import`", files.KV_EXPORT),

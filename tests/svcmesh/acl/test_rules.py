@@ -61,6 +61,7 @@ def test_unknown_resources_are_accepted_and_told() -> None:
     [
         ("key {", "Failed to parse ACL rules: At 1:7: object expected closing RBRACE got: EOF"),
         ('{"key": ', "Failed to parse ACL rules: At 1:9: Expecting value"),
+        ("{\n// x\n}", "Failed to parse ACL rules: line 2, column 1: JSON does not allow comments"),
         ("[" * 9, "Failed to parse ACL rules: At 1:1: expected: IDENT | STRING got: LBRACK"),
         ('{"a": ' * 100_000, "Failed to parse ACL rules: nested too deep"),
         (
