@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 from svcmesh.config.settings.consul import ConsulAddress
 from svcmesh.config.values import TypedValues
 from svcmesh.errors import ConfigError
+from svcmesh.redaction import redact_url
 
 PORT: Final = 8500
 """Where Consul answers by HTTP, unless it is told otherwise."""
@@ -71,4 +72,4 @@ def _address(text: str, *, at: str) -> ConsulAddress:
         if is_known and host and " " not in host and port != 0 and not leads_elsewhere:
             default = SCHEMES[url.scheme] if has_scheme else PORT
             return ConsulAddress(host, port or default, has_tls=url.scheme == "https")
-    raise ConfigError(f'{at}: expected HOST:PORT or http(s)://HOST:PORT, got "{text}"')
+    raise ConfigError(f'{at}: expected HOST:PORT or http(s)://HOST:PORT, got "{redact_url(text)}"')

@@ -5,6 +5,7 @@ from typing import ClassVar
 from msgspec import Struct, field
 
 from svcmesh.probes.kind import Header, ProbeContext, ProbeResult
+from svcmesh.redaction import redact_url
 
 
 class HttpProbe(Struct, frozen=True):
@@ -38,6 +39,6 @@ class HttpProbe(Struct, frozen=True):
     def timed_out(self, timeout_s: float) -> str:
         verb = self.method[:1].upper() + self.method[1:].lower()
         return (
-            f'{verb} "{self.url}": context deadline exceeded '
+            f'{verb} "{redact_url(self.url)}": context deadline exceeded '
             "(Client.Timeout exceeded while awaiting headers)"
         )

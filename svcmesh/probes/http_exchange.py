@@ -15,6 +15,7 @@ from svcmesh.golang.urls import ascii_host, check_url, escaped_path, escaped_que
 from svcmesh.httpanswers import AnswerReader, NoAnswerError
 from svcmesh.probes.errors import ProbeError
 from svcmesh.probes.kind import Header, ProbeContext, ProbeResult
+from svcmesh.redaction import redact_url
 
 REDIRECTS_MAX: Final = 10
 READ_BYTES_MAX: Final = 256 * 1024
@@ -54,35 +55,47 @@ async def probe_http(target: HttpTarget, context: ProbeContext) -> ProbeResult:
     verb = target.method[:1].upper() + target.method[1:].lower()
     method, url = target.method, target.url
     body, header = target.body.encode(), target.header
+    first: _Request | None = None
     body_until = asyncio.get_running_loop().time() + BODY_SHARE * context.timeout_s
     for _ in range(REDIRECTS_MAX + 1):
         request = _request(method, url, header, len(body))
+        first = first or request
         try:
             answer = await _exchange(request, body, target, context, body_until)
         except ProbeError as error:
             raise ProbeError(f'{verb} "{request.shown_url}": {error}') from error
         if answer.status not in _REDIRECTS:
-            return _result(target, answer, context.output_bytes_max)
+            return _result(target.method, first.shown_url, answer, context.output_bytes_max)
         named = (value for name, value in answer.fields if name.lower() == b"location")
         location = next(named, b"").decode("utf-8", "replace")
         if not location:
-            raise ProbeError(f'{verb} "{url}": {answer.status} response missing Location header')
-        former, url = url, urljoin(url, location)
+            raise ProbeError(
+                f'{verb} "{request.shown_url}": {answer.status} response missing Location header'
+            )
+        try:
+            former, url = url, urljoin(url, location)
+        except ValueError:
+            raise ProbeError(
+                f'{verb} "{request.shown_url}": '
+                f'failed to parse Location header "{redact_url(location)}"'
+            ) from None
         if answer.status < 307 and method != "HEAD":
             method, body = "GET", b""
         if urlsplit(url).hostname != urlsplit(former).hostname:
             header = tuple(pair for pair in header if pair[0].lower() not in _SECRETS)
-    raise ProbeError(f'{verb} "{url}": stopped after {REDIRECTS_MAX} redirects')
+    raise ProbeError(f'{verb} "{redact_url(url)}": stopped after {REDIRECTS_MAX} redirects')
 
 
-def _result(target: HttpTarget, answer: AnswerReader, output_bytes_max: int) -> ProbeResult:
+def _result(
+    method: str, shown_url: str, answer: AnswerReader, output_bytes_max: int
+) -> ProbeResult:
     status = HealthStatus.CRITICAL
     if 200 <= answer.status < 300:
         status = HealthStatus.PASSING
     elif answer.status == 429:
         status = HealthStatus.WARNING
     reason = answer.reason.decode("utf-8", "replace")
-    line = f"HTTP {target.method} {target.url}: {answer.status} {reason} Output: "
+    line = f"HTTP {method} {shown_url}: {answer.status} {reason} Output: "
     # The end of the output is what counts, as in Consul.
     return ProbeResult(status, line + answer.body[-output_bytes_max:].decode("utf-8", "replace"))
 
@@ -108,17 +121,22 @@ def _request(method: str, url: str, header: Header, body_bytes: int) -> _Request
     if not _TOKEN.fullmatch(method):
         raise ProbeError(f'net/http: invalid method "{method}"')
     verb = method[:1].upper() + method[1:].lower()
+    shown = redact_url(url)
     try:
         check_url(url)
         parts = urlsplit(url)
         host, port = ascii_host(parts.hostname or ""), parts.port
         path = escaped_path(parts.path or "/")
     except ValueError as error:
-        raise ProbeError(f'parse "{url}": {error}') from error
+        # The parser's message can quote part of a password.
+        why = error if shown == url else "invalid URL; percent-encode special characters"
+        raise ProbeError(f'parse "{shown}": {why}') from None
     if parts.scheme not in ("http", "https"):
-        raise ProbeError(f'{verb} "{url}": unsupported protocol scheme "{parts.scheme}"')
+        # Without a scheme, the parser mistakes the user name for one.
+        scheme = parts.scheme if shown.lower().startswith(parts.scheme) else ""
+        raise ProbeError(f'{verb} "{shown}": unsupported protocol scheme "{scheme}"')
     if not host:
-        raise ProbeError(f'{verb} "{url}": http: no Host in request URL')
+        raise ProbeError(f'{verb} "{shown}": http: no Host in request URL')
     if parts.query:
         path += f"?{escaped_query(parts.query)}"
     bracketed = f"[{host}]" if ":" in host else host
@@ -135,25 +153,25 @@ def _request(method: str, url: str, header: Header, body_bytes: int) -> _Request
         credentials = base64.b64encode(user.encode()).decode()
         defaults.append(("Authorization", f"Basic {credentials}"))
     lines += [f"{name}: {value}" for name, value in defaults if name.lower() not in given]
-    lines += _header_lines(header, verb, url)
+    lines += _header_lines(header, verb, shown)
     if body_bytes and "content-length" not in given:
         lines.append(f"Content-Length: {body_bytes}")
     lines += ["Connection: close", "", ""]
     raw = "\r\n".join(lines).encode("utf-8")
-    return _Request(address, host, parts.scheme == "https", method == "HEAD", raw, url)
+    return _Request(address, host, parts.scheme == "https", method == "HEAD", raw, shown)
 
 
-def _header_lines(header: Header, verb: str, url: str) -> Iterable[str]:
+def _header_lines(header: Header, verb: str, shown: str) -> Iterable[str]:
     for name, values in header:
         if not _TOKEN.fullmatch(name):
-            raise ProbeError(f'{verb} "{url}": net/http: invalid header field name "{name}"')
+            raise ProbeError(f'{verb} "{shown}": net/http: invalid header field name "{name}"')
         if name.lower() in ("connection", "transfer-encoding"):
             # The connection is ours, and so is the framing.
             continue
         for value in values:
             if _BAD_VALUE.search(value):
                 raise ProbeError(
-                    f'{verb} "{url}": net/http: invalid header field value for "{name}"'
+                    f'{verb} "{shown}": net/http: invalid header field value for "{name}"'
                 )
             yield f"{name}: {value}"
 

@@ -13,6 +13,7 @@ from svcmesh.acl.logins import LoginConfig, LoginError, load_key
 from svcmesh.http.shared import SharedWork
 from svcmesh.loop.latest import Latest
 from svcmesh.loop.threads import in_thread
+from svcmesh.redaction import redact_url
 
 FRESH_S: Final = 300.0
 """So long fetched keys count; then they are fetched again."""
@@ -83,7 +84,7 @@ def _fetch_keys(config: LoginConfig) -> list[Any]:
     try:
         return [one.key for one in jwt.PyJWKSet.from_dict(_fetch(url, authority)).keys]
     except jwt.PyJWTError as error:
-        raise LoginError(f"fetching keys: {url}: {error}") from None
+        raise LoginError(f"fetching keys: {redact_url(url)}: {error}") from None
 
 
 def _fetch(url: str, authority: str) -> dict[str, Any]:
@@ -91,7 +92,14 @@ def _fetch(url: str, authority: str) -> dict[str, Any]:
     from urllib.request import urlopen
 
     if urlsplit(url).scheme not in ("http", "https"):
-        raise LoginError(f'fetching keys: expected an http:// or https:// address, got "{url}"')
+        raise LoginError(
+            f'fetching keys: expected an http:// or https:// address, got "{redact_url(url)}"'
+        )
+    if "@" in urlsplit(url).netloc:
+        # urllib would treat the credentials as part of the host name, and quote them in its error.
+        raise LoginError(
+            f"fetching keys: {redact_url(url)}: a user name or password in the URL is not supported"
+        )
     try:
         context = ssl.create_default_context(cadata=authority or None)
         # As for agents (`agentaccess.py`): an authority is no stricter with a newer Python.
@@ -100,7 +108,7 @@ def _fetch(url: str, authority: str) -> dict[str, Any]:
             found = json.loads(answer.read(ANSWER_BYTES_MAX))
     except (OSError, ValueError) as error:
         why = error.reason if type(error) is URLError else error
-        raise LoginError(f"fetching keys: {url}: {why}") from None
+        raise LoginError(f"fetching keys: {redact_url(url)}: {why}") from None
     if not isinstance(found, dict):
-        raise LoginError(f"fetching keys: {url}: expected a JSON object")
+        raise LoginError(f"fetching keys: {redact_url(url)}: expected a JSON object")
     return found

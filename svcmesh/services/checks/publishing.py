@@ -7,6 +7,7 @@ from svcmesh.catalog.records import CheckRecord, HealthStatus
 from svcmesh.definitions.checks import CheckDefinition
 from svcmesh.definitions.services import ServiceDefinition
 from svcmesh.golang.strings import valid_utf8
+from svcmesh.redaction import redact_text
 from svcmesh.services.checks.table import CheckState
 
 logger = logging.getLogger("agent.checks")
@@ -27,7 +28,7 @@ def check_record(
         name=check.name,
         status=status,
         # Other agents read no record with a text that is no UTF-8, and would keep the last one.
-        output=valid_utf8(output[:PUBLISHED_OUTPUT_CHARS_MAX]),
+        output=valid_utf8(redact_text(output)[:PUBLISHED_OUTPUT_CHARS_MAX]),
         notes=check.notes,
         service_id=check.service_id,
         service_name="" if service is None else service.name,
@@ -41,5 +42,5 @@ def check_record(
 def log_turn(state: CheckState) -> None:
     """Log the new status of a check."""
     level = logging.INFO if state.status is HealthStatus.PASSING else logging.WARNING
-    first_line = state.output.strip().partition("\n")[0][:LOGGED_OUTPUT_CHARS_MAX]
+    first_line = redact_text(state.output).strip().partition("\n")[0][:LOGGED_OUTPUT_CHARS_MAX]
     logger.log(level, "check %s is now %s: %s", state.definition.id, state.status.value, first_line)

@@ -677,3 +677,35 @@ def test_time_that_is_over_when_the_connection_stands_is_no_fault_of_ours(source
         assert (result.status, faults) == ("critical", [])
 
     run(scenario())
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "http://monitor:hunter2@127.0.0.1:PORT/",
+        "http://127.0.0.1:PORT/?access_token=hunter2",
+        "http://monitor:hunter2/x@127.0.0.1:PORT/",
+        "ftp://monitor:hunter2@127.0.0.1:PORT/",
+        "monitor:hunter2@127.0.0.1:PORT/",
+    ],
+)
+@pytest.mark.parametrize(
+    "response",
+    [
+        "",
+        "HTTP/1.1 200 OK\r\n\r\n",
+        "HTTP/1.1 302 Found\r\n\r\n",
+        "HTTP/1.1 302 Found\r\nLocation: /again\r\n\r\n",
+        "HTTP/1.1 302 Found\r\nLocation: http://monitor:hunter2@[/\r\n\r\n",
+    ],
+)
+def test_http_output_omits_credentials(url: str, response: str) -> None:
+    async def scenario() -> None:
+        async with serving(lambda _: response.encode()) as port:
+            check = HttpProbe(url.replace("PORT", str(port)))
+            for output in ((await probe(check)).output, check.timed_out(1.0)):
+                assert "***" in output or "/again" in output
+                assert "monitor" not in output
+                assert "hunter2" not in output
+
+    run(scenario())
