@@ -5,6 +5,10 @@
 | a template fails, or its check refuses | the old file stays, and the log says why |
 | the text is the same as that of the file | nothing happens |
 | something has not been answered | that file waits, the others do not |
+| a write, check or command fails | it is retried with backoff until it succeeds |
+
+A marker file, `.NAME.pending`, exists next to a file from just before the file is replaced until
+its command has succeeded. A later run that finds the marker runs the command.
 """
 
 import asyncio
@@ -20,8 +24,11 @@ from msgspec import Struct
 
 from svcmesh.client.transport import Transport
 from svcmesh.errors import SvcmeshError
+from svcmesh.loop.backoff import retry_delays_s
 from svcmesh.loop.children import running
+from svcmesh.loop.events import is_set_within
 from svcmesh.loop.guard import SHELL
+from svcmesh.redaction import redact_text
 from svcmesh.templates.haproxy import HaproxyError, RunningHaproxy
 from svcmesh.templates.questions import Answers
 from svcmesh.templates.rendering import Template, TemplateError
@@ -73,10 +80,8 @@ class Keeper:
         self._haproxy = None if haproxy_socket is None else RunningHaproxy(haproxy_socket)
         self._failed: dict[Job, str] = {}
         """The last error of each, which is logged once."""
-        self._behind: set[Job] = set()
-        """Those whose command has failed: a program may still have an earlier file."""
-        self._due: dict[str, set[Job]] = {}
-        """Commands to run, each for all files that it is for."""
+        self._pending: dict[Job, Path] = {}
+        """The marker of each job whose command has not succeeded since its file was written."""
 
     async def run_once(self) -> bool:
         """Make every file once; whether all went well."""
@@ -85,7 +90,7 @@ class Keeper:
             self._changed.clear()
             for job in [job for job in left if await self._keep(job)]:
                 del left[job]
-            await self._run_due()
+            await self._run_pending()
             failures = self._answers.failures.keys()
             if left and all(template.asked & failures for template in left.values()):
                 return False
@@ -94,21 +99,27 @@ class Keeper:
         self._answers.forget_others()
         if self._haproxy is not None:
             await self._haproxy.drained()
-        return not (self._failed or self._behind)
+        return not (self._failed or self._pending)
 
     async def run(self) -> None:
         """Make files whenever something changes."""
+        delays_s = retry_delays_s()
         while True:
             self._changed.clear()
             for job in self._jobs:
                 await self._keep(job)
-            await self._run_due()
+            await self._run_pending()
             self._answers.forget_others(
                 {question for one in self._jobs.values() for question in one.asked}
             )
-            await self._changed.wait()
-            # A burst is one change.
-            await asyncio.sleep(self._wait_s)
+            retry_s = None
+            if self._failed or self._pending:
+                retry_s = next(delays_s)
+            else:
+                delays_s = retry_delays_s()
+            if await is_set_within(self._changed, retry_s):
+                # A burst is one change.
+                await asyncio.sleep(self._wait_s)
 
     async def _keep(self, job: Job) -> bool:
         """Bring a file up to date; False while answers are missing."""
@@ -134,6 +145,11 @@ class Keeper:
         target = job.target.resolve()
         content = text.encode(errors="surrogateescape")
         old = target.read_bytes() if target.exists() else None
+        marker = target.with_name(f".{target.name}.pending")
+        if job.command and marker.exists():
+            self._pending[job] = marker
+        # If an earlier command is pending, HAProxy may not be running the old file.
+        was_pending = job in self._pending
         if old == content:
             return
         beside = target.with_name(f".{target.name}.new")
@@ -141,32 +157,36 @@ class Keeper:
             _write(beside, content, like=target)
             if self._check:
                 await _run(self._check.replace("%s", shlex.quote(str(beside))))
+            if job.command:
+                marker.touch()
             os.replace(beside, target)
+        except OSError:
+            if not was_pending:
+                marker.unlink(missing_ok=True)
+            raise
         finally:
             beside.unlink(missing_ok=True)
         logger.info("wrote %s", target)
-        if self._haproxy is not None and old is not None and job not in self._behind:
+        if self._haproxy is not None and old is not None and not was_pending:
             try:
                 await self._haproxy.apply(old.decode(errors="replace"), text)
             except HaproxyError as error:
                 logger.info("HAProxy has to be reloaded: %s", error)
             else:
+                marker.unlink(missing_ok=True)
                 return
         if job.command:
-            self._due.setdefault(job.command, set()).add(job)
+            self._pending[job] = marker
 
-    async def _run_due(self) -> None:
-        """Run commands after all files are written: one that is for several runs once."""
-        due, self._due = self._due, {}
-        for command, jobs in due.items():
+    async def _run_pending(self) -> None:
+        """Run each pending command once, even if several files share it."""
+        for command in dict.fromkeys(job.command for job in self._pending):
             try:
                 await _run(command)
-            except TemplateError as error:
-                # The files are right all the same.
+                for job in [job for job in self._pending if job.command == command]:
+                    self._pending.pop(job).unlink(missing_ok=True)
+            except (OSError, TemplateError) as error:
                 logger.error("%s", error)
-                self._behind |= jobs
-            else:
-                self._behind -= jobs
 
 
 def _write(file_path: Path, content: bytes, *, like: Path) -> None:
@@ -192,6 +212,6 @@ async def _run(command: str) -> None:
         async with running((SHELL, "-c", command), grace_s=GRACE_S, stdin=DEVNULL) as process:
             status = await asyncio.wait_for(process.wait(), COMMAND_S)
     except TimeoutError:
-        raise TemplateError(f"{command}: not done within {COMMAND_S:.0f} s") from None
+        raise TemplateError(f"{redact_text(command)}: not done within {COMMAND_S:.0f} s") from None
     if status:
-        raise TemplateError(f"{command}: exit status {status}")
+        raise TemplateError(f"{redact_text(command)}: exit status {status}")

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from svcmesh.agentaccess import AgentAccess
 from svcmesh.client.errors import AgentUnreachableError, RequestRefusedError
 from svcmesh.client.transport import JsonAnswer, Transport
+from svcmesh.loop import backoff
 from svcmesh.templates.rendering import TemplateError, safe_name
 from svcmesh.templates.runner import Job, Keeper
 from tests.interop.processes import wait_until
@@ -297,3 +298,31 @@ def test_safe_names_are_safe_and_differ_where_names_do(one: str, other: str) -> 
     assert safe_name(one).isascii()
     assert not {*" \t\r\n;#'\"{}$\\"} & {*safe_name(one)}
     assert (safe_name(one) == safe_name(other)) == (one == other)
+
+
+@pytest.mark.parametrize("failing", ["command", "check"])
+async def test_failed_command_or_check_is_retried_without_a_change(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failing: str
+) -> None:
+    monkeypatch.setattr(backoff, "RETRY_S_MIN", 0.01)
+    (tmp_path / "in").write_text("text")
+    fails_once = f"! mkdir '{tmp_path}/tried' 2>/dev/null"
+    steps = {"command": "true", "check": "true", failing: fails_once}
+    reload = f"{steps['command']} && cp '{tmp_path}/out' '{tmp_path}/loaded'"
+    job = Job(tmp_path / "in", tmp_path / "out", reload)
+    task = asyncio.create_task(Keeper(Agent(), [job], wait_s=0.0, check=steps["check"]).run())
+    await says(tmp_path / "loaded", "text")
+    await until(lambda: not (tmp_path / ".out.pending").exists())
+    task.cancel()
+
+
+def test_next_run_repeats_a_failed_command_until_it_succeeds(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "in").write_text("text")
+    command = f"echo >>'{tmp_path}/runs'; ! mkdir '{tmp_path}/tried' # http://u:hunter2@lb/"
+    job = Job(tmp_path / "in", tmp_path / "out", command)
+    results = [asyncio.run(Keeper(Agent(), [job], wait_s=0.0).run_once()) for _ in range(3)]
+    assert results == [False, True, True]
+    assert content(tmp_path / "runs") == "\n\n"
+    assert "http://***@lb/: exit status 1" in caplog.text
