@@ -29,6 +29,7 @@ from svcmesh.definitions.watches import (
 )
 from svcmesh.golang.formats import join_host_port
 from svcmesh.http.listeners import UnixAddress, http_listeners
+from svcmesh.loop.backoff import retry_delays_s
 from svcmesh.loop.children import running
 from svcmesh.loop.tasks import BackgroundTasks
 from svcmesh.loop.turns import collect
@@ -36,6 +37,7 @@ from svcmesh.probes.dialing import Dialer
 from svcmesh.probes.errors import ProbeError
 from svcmesh.probes.http import HttpProbe
 from svcmesh.probes.kind import ProbeContext
+from svcmesh.redaction import redact_text
 
 logger = logging.getLogger("agent.watch")
 
@@ -45,6 +47,8 @@ GRACE_S: Final = 2.0
 """For a command to end when the agent does."""
 ANSWER_S: Final = 30.0
 """For an answer that is not held back."""
+EVENTS_MAX: Final = 256
+"""Undelivered events kept for a handler that is unavailable. The oldest are dropped first."""
 _DECODER: Final = json.JSONDecoder()
 _NEXT: Final = re.compile(r"[^\s,]")
 """Where the next value of a list begins, or its end is."""
@@ -107,23 +111,39 @@ async def _follow(
         rng=Random(),
     )
     last, before = b"", 0
+    undelivered: list[Json] = []
+    failure, retry_at, delays_s = "", None, retry_delays_s()
     while True:
         try:
-            result, index = await asked.ask()
+            # While a retry is waiting, a newer result is still delivered immediately.
+            async with asyncio.timeout_at(retry_at):
+                result, index = await asked.ask()
         except ClientClosedError:
             return
         except ClientError as error:
             logger.error("type=%s: %s", watch.type, error)
             note(str(error))
             continue
-        if question.is_event:
-            result = events_after(result, before)
-        before = index
-        body = await encoded(result, question.shape)
-        is_new = bool(result) if question.is_event else body != last
-        if is_new or not last:
+        except TimeoutError:
+            pass
+        else:
+            note(failure)
+            if question.is_event:
+                result = events_after(result, before)
+            before = index
+            if question.is_event and (result or not last):
+                result = undelivered = [*undelivered, *(result or ())][-EVENTS_MAX:]
+            body = await encoded(result, question.shape)
+            is_new = bool(result) if question.is_event else body != last
+            if last and not is_new:
+                continue
             last = body
-            await asyncio.shield(handlers.spawn(_hand_on(watch, body, index, note)))
+        failure, is_delivered = await asyncio.shield(handlers.spawn(_hand_on(watch, last, before)))
+        note(failure)
+        if is_delivered:
+            undelivered, retry_at, delays_s = [], None, retry_delays_s()
+        else:
+            retry_at = asyncio.get_running_loop().time() + next(delays_s)
 
 
 async def decoded(content: bytes) -> Json:
@@ -150,7 +170,16 @@ async def encoded(result: Json, shape: Callable[[Json], Json]) -> bytes:
     return f"{_text(result and shape(result))}\n".encode()
 
 
-async def _hand_on(watch: WatchDefinition, body: bytes, index: int, note: Note) -> None:
+class _ExitStatusError(ValueError):
+    """A handler program ran and exited with a nonzero status."""
+
+
+async def _hand_on(watch: WatchDefinition, body: bytes, index: int) -> tuple[str, bool]:
+    """Run the handler. Return its failure, or "", and whether the result counts as delivered.
+
+    An event counts as delivered once a program has run for it, whatever the exit status. Unlike
+    applying the current state, acting on an event (a deployment, say) is not safe to repeat.
+    """
     try:
         match watch.handler:
             case ScriptHandler(args):
@@ -158,11 +187,11 @@ async def _hand_on(watch: WatchDefinition, body: bytes, index: int, note: Note) 
             case HttpHandler() as handler:
                 await _request(handler, body, index)
     except (OSError, ValueError, ProbeError) as error:
-        why = str(error) or "no answer in time"
+        why = redact_text(str(error)) or "no answer in time"
         logger.error("type=%s: handler failed: %s", watch.type, why)
-        note(f"handler failed: {why}")
-    else:
-        note()
+        has_run = isinstance(error, _ExitStatusError)
+        return f"handler failed: {why}", has_run and watch.question.is_event
+    return "", True
 
 
 async def _run(args: Sequence[str], body: bytes, index: int) -> None:
@@ -177,8 +206,8 @@ async def _run(args: Sequence[str], body: bytes, index: int) -> None:
         output, _ = await child.communicate(body)
     text = output[-OUTPUT_BYTES_MAX:].decode(errors="replace").rstrip()
     if child.returncode:
-        raise ValueError(f"{args[0]}: exit status {child.returncode}: {text}")
-    logger.debug("%s: %s", args[0], text)
+        raise _ExitStatusError(f"{args[0]}: exit status {child.returncode}: {text}")
+    logger.debug("%s: %s", args[0], redact_text(text))
 
 
 async def _request(handler: HttpHandler, body: bytes, index: int) -> None:

@@ -1,6 +1,8 @@
 import asyncio
 import json
 import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +12,8 @@ from aiohttp import web
 from svcmesh.agent.watch_loop import decoded, encoded, own_access
 from svcmesh.agent.watches import Watches
 from svcmesh.config import AgentConfig, load_config
-from svcmesh.loop import turns
+from svcmesh.definitions.watches import event_index
+from svcmesh.loop import backoff, turns
 from tests.patience import until
 
 
@@ -73,6 +76,92 @@ async def test_handlers_get_each_new_result_with_its_index(tmp_path: Path) -> No
     # Who still waits for a change is answered, so that no handler outlives the test.
     await api.change({})
     await runner.cleanup()
+
+
+class FlakyApi(Api):
+    """Also serves events, and has a webhook that can be unavailable."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.is_hook_down = True
+        self.events: list[dict[str, str]] = []
+
+    async def receive(self, request: web.Request) -> web.Response:
+        return web.Response(status=503) if self.is_hook_down else await super().receive(request)
+
+    async def list_events(self, request: web.Request) -> web.Response:
+        def index() -> str:
+            return str(event_index(self.events[-1]["ID"]))
+
+        async with self.changed:
+            await self.changed.wait_for(lambda: index() != request.query.get("index"))
+        return web.json_response(self.events, headers={"X-Consul-Index": index()})
+
+    async def fire(self, name: str) -> None:
+        self.events.append(
+            {"ID": f"{len(self.events) + 1:08}-0000-0000-0000-{0:012}", "Name": name}
+        )
+        await self.change({})
+
+
+@asynccontextmanager
+async def watching(api: FlakyApi, watch: str) -> AsyncIterator[Watches]:
+    """Run one watch against `api`. PORT in `watch` is replaced with the API's port."""
+    app = web.Application()
+    app.router.add_get("/v1/catalog/services", api.answer)
+    app.router.add_get("/v1/event/list", api.list_events)
+    app.router.add_post("/", api.receive)
+    runner = web.AppRunner(app, shutdown_timeout=0.1, handler_cancellation=True)
+    await runner.setup()
+    await web.TCPSite(runner, "127.0.0.1", 0).start()
+    port, watches = runner.addresses[0][1], Watches()
+    watches.run(configured(port, watch.replace("PORT", str(port))))
+    try:
+        async with asyncio.timeout(60):
+            yield watches
+    finally:
+        await watches.close()
+        await runner.cleanup()
+
+
+WEBHOOK = 'handler_type = "http" http_handler_config { path = "http://u:hunter2@127.0.0.1:PORT/" }'
+
+
+async def test_failed_webhook_is_retried_without_a_change(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(backoff, "RETRY_S_MIN", 0.01)
+    api = FlakyApi()
+    async with watching(api, f'type = "services" {WEBHOOK}') as watches:
+        await until(lambda: watches.failures)
+        assert "hunter2" not in f"{watches.failures} {caplog.text}"
+        api.is_hook_down = False
+        assert await api.received.get() == ("5", {"web": []})
+        await until(lambda: not watches.failures)
+
+
+async def test_undelivered_events_are_sent_with_the_next_event(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(backoff, "RETRY_S_MIN", 3600.0)
+    api = FlakyApi()
+    await api.fire("a")
+    async with watching(api, f'type = "event" {WEBHOOK}') as watches:
+        await until(lambda: watches.failures)
+        api.is_hook_down = False
+        for name, expected in (("b", ["a", "b"]), ("c", ["c"])):
+            await api.fire(name)
+            assert [event["Name"] for event in (await api.received.get())[1]] == expected
+
+
+async def test_program_that_failed_for_an_event_does_not_get_it_again(tmp_path: Path) -> None:
+    api, seen = FlakyApi(), tmp_path / "seen"
+    await api.fire("a")
+    async with watching(api, f'type = "event" handler = "cat >>{seen}; false"') as watches:
+        await until(lambda: watches.failures)
+        await api.fire("b")
+        await until(lambda: '"b"' in seen.read_text())
+        assert seen.read_text().count('"a"') == 1
 
 
 async def test_a_long_answer_is_read_and_written_in_turns(
