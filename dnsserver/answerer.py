@@ -309,19 +309,20 @@ class Answerer:
     def _reverse(self, asked: Asked, labels: tuple[bytes, ...]) -> Found | NotOurs:
         """Answer from an address to the first name that has it, in the primary zone."""
         zone, datacenter = self._zones.primary, self._directory.datacenter
-        target, stamp = None, None
+        target, stamp, ttl_s = None, None, self._config.node_ttl_s
         if (address := address_of_reverse(labels)) is not None:
             owner, stamp = self._owner(asked, address)
             if owner.node:
                 target = zone.node_name(owner.node, datacenter)
             elif owner.service:
                 target = zone.service_name(owner.service, datacenter)
+                ttl_s = self._ttls.ttl_s(owner.service.lower())
         if target is None:
             if self._config.has_recursors:
                 return NotOurs()
             # There are no recursors to ask, and Consul says so in this way.
             return Found(DnsAnswer(records.SERVFAIL, is_authoritative=False, has_recursion=True))
-        answer = DnsAnswer(answers=[record(ASKED, records.PTR, 0, b"", target)])
+        answer = DnsAnswer(answers=[record(ASKED, records.PTR, ttl_s, b"", target)])
         if asked.type == records.SOA:
             answer.authority = [Record(zone.name, zone.soa_data(asked.serial))]
             stamp = None

@@ -1,4 +1,4 @@
-"""From addresses to names; expectations are recorded answers of Consul 1.8.7."""
+"""From addresses to names; expectations are recorded answers of Consul 1.8.7, except TTLs."""
 
 import pytest
 
@@ -14,7 +14,7 @@ def client() -> Client:
     node = directory.add_node("confdp1", "10.20.2.1")
     directory.add_node("confep6", "2001:db8::abcd")
     directory.add_instance(node, "confdp", 1, address="10.20.2.99")
-    return Client(directory, DnsConfig(node_ttl_s=7))
+    return Client(directory, DnsConfig(node_ttl_s=7, service_ttl_s={"confdp": 3}))
 
 
 @pytest.mark.parametrize(
@@ -32,13 +32,13 @@ def test_a_known_address_has_a_name_in_the_primary_domain(
 ) -> None:
     seen = client.ask(name, type_)
     assert (seen.rcode, seen.flags) == ("NOERROR", "qr aa rd")
-    assert seen.answer == [f"{name}. 0 IN PTR {target}"]
+    assert seen.answer == [f"{name}. {7 if '.node.' in target else 3} IN PTR {target}"]
     assert (seen.authority, seen.additional) == ([], [])
 
 
 def test_soa_of_a_known_address_comes_with_the_soa_of_the_domain(client: Client) -> None:
     seen = client.ask("1.2.20.10.in-addr.arpa", "SOA")
-    assert seen.answer == ["1.2.20.10.in-addr.arpa. 0 IN PTR confdp1.node.dc1.svcmesh."]
+    assert seen.answer == ["1.2.20.10.in-addr.arpa. 7 IN PTR confdp1.node.dc1.svcmesh."]
     assert seen.authority == [soa("svcmesh")]
 
 
