@@ -22,7 +22,8 @@ class DnsCounters:
     oversized, question, record, option."""
     dropped: Counter[str] = field(default_factory=Counter)
     """What the server could not do, by reason: udp_send, udp_receive, tcp_limit, tcp_idle,
-    tcp_reset, rate_limit, recursor_failed (one of them), recursor_limit, recursor_reply."""
+    tcp_reset, rate_limit, recursor_failed (one of them), recursor_limit, recursor_reply,
+    recursor_duplicate (waited for identical queries, which all failed)."""
     slipped: int = 0
     """Responses above the rate limit that were sent with TC and nothing else."""
     shortened: int = 0

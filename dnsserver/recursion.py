@@ -8,6 +8,10 @@ bounded; nobody else waits for them.
 One that is silent is tried with a question that every recursor knows: it may be the name that takes
 so long. If it is silent then too it is dead: the log says so, and as long as others live it is
 asked nothing but the same again.
+
+A recursor may forward queries back to this server. Two measures contain such a loop. Only a few
+queries for one question are forwarded until one of them is answered. And a silent recursor is sent
+a query for a random name: if that query arrives here, the recursor is skipped until this changes.
 """
 
 import asyncio
@@ -16,6 +20,9 @@ import socket
 import struct
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
 from importlib import import_module
 from random import Random
 from threading import Thread
@@ -45,13 +52,23 @@ REPLIES_MAX: Final = 64
 """What comes back for one question, before it counts as failed. Each one that is not the answer may
 be a guess of its id, and they are read without giving others their turn."""
 
+DUPLICATES_MAX: Final = 4
+"""Queries for one question that are forwarded before any is answered; later ones wait. It is more
+than one so that a client's retry can make up for a lost packet."""
+
+LOOP_REASON: Final = "forwarding loop: it sends queries back to this server"
+
 _LENGTH = struct.Struct(">H")
 _RECEIVE_BYTES = 65535
 _RECURSION_DESIRED = 0x0100
+_QUERY_HEADER = struct.pack(">HHHHHH", 0, _RECURSION_DESIRED, 1, 0, 0, 0)
 
 
 _ROOT_SERVERS: Final = b"\0\0\2\0\1"
 """The question that every recursor knows: where the root is."""
+
+
+_AskInTurn = Callable[[Sequence[Address]], Awaitable[tuple[bytes, Address] | tuple[None, None]]]
 
 
 class Failure(Struct, frozen=True):
@@ -60,6 +77,11 @@ class Failure(Struct, frozen=True):
     address: Address
     since_utc: float
     reason: str
+
+    @property
+    def is_loop(self) -> bool:
+        """Whether the recursor forwards queries back to this server."""
+        return self.reason == LOOP_REASON
 
 
 class _Question(Struct, frozen=True):
@@ -70,6 +92,16 @@ class _Question(Struct, frozen=True):
     question: bytes
 
 
+@dataclass(slots=True)
+class _Duplicates:
+    """The queries forwarded for one question, until one is answered or all have failed."""
+
+    started: int = 0
+    failed: int = 0
+    answered_by: Address | None = None
+    done: asyncio.Event = field(default_factory=asyncio.Event)
+
+
 class Recursors:
     """Asks the configured recursors. `rng` makes ids and must be hard to predict."""
 
@@ -78,6 +110,10 @@ class Recursors:
         self._under_way = 0
         self._failures: dict[Address, Failure] = {}
         self._trying: dict[Address, asyncio.Task[None]] = {}
+        self._duplicates: dict[bytes, _Duplicates] = {}
+        """By question, in lowercase."""
+        self._loop_probes: dict[bytes, bool] = {}
+        """The question of each loop probe in flight, and whether it has arrived at this server."""
         self._is_closed = False
         if config.addresses:
             # It reads addresses. Loading takes longer than the event loop may stand still.
@@ -104,6 +140,9 @@ class Recursors:
 
         What does not fit the client is cut down to a TC.
         """
+        if (question := pending.query.question.lower()) in self._loop_probes:
+            self._loop_probes[question] = True
+            return None
         asked = self._renumbered(pending.packet, pending.query.question)
         reply = await self._ask(asked, is_tcp=pending.is_tcp, bytes_max=pending.room.bytes_max)
         if reply is None:
@@ -123,8 +162,7 @@ class Recursors:
 
     async def _addresses(self, target: bytes, type_: int) -> Sequence[Record]:
         question = target + struct.pack(">HH", type_, 1)
-        header = struct.pack(">HHHHHH", 0, _RECURSION_DESIRED, 1, 0, 0, 0)
-        asked = self._renumbered(header + question, question)
+        asked = self._renumbered(_QUERY_HEADER + question, question)
         reply = await self._ask(asked, is_tcp=False, bytes_max=_RECEIVE_BYTES)
         if reply is None:
             return ()
@@ -144,20 +182,56 @@ class Recursors:
             return None
         self._under_way += 1
         self._counters.recursor_queries += 1
+        ask = partial(self._ask_in_turn, asked, is_tcp=is_tcp, bytes_max=bytes_max)
         try:
-            for address in self._in_order():
-                reply = await self._ask_one(asked, address, is_tcp=is_tcp, bytes_max=bytes_max)
-                if reply is not None and rcode_of(reply) in (NOERROR, NXDOMAIN):
-                    return reply
-                self._counters.dropped["recursor_failed"] += 1
-            return None
+            return await self._limit_duplicates(asked.question.lower(), ask)
         finally:
             self._under_way -= 1
+
+    async def _limit_duplicates(self, question: bytes, ask: _AskInTurn) -> bytes | None:
+        """Call `ask`, but first wait for a response if the question is already in flight too often.
+
+        Responses are not shared, because they depend on each query's flags and EDNS options.
+        """
+        duplicates = self._duplicates.setdefault(question, _Duplicates())
+        if duplicates.started >= DUPLICATES_MAX:
+            await duplicates.done.wait()
+            if duplicates.answered_by is None:
+                self._counters.dropped["recursor_duplicate"] += 1
+                return None
+            # Any other recursor may be the one that sent this query here.
+            return (await ask([duplicates.answered_by]))[0]
+        duplicates.started += 1
+        reply = address = None
+        try:
+            reply, address = await ask(self._in_order())
+        finally:
+            duplicates.failed += reply is None
+            is_decided = reply is not None or duplicates.failed == duplicates.started
+            if is_decided and not duplicates.done.is_set():
+                duplicates.answered_by = address
+                duplicates.done.set()
+                del self._duplicates[question]
+        return reply
+
+    async def _ask_in_turn(
+        self, asked: _Question, addresses: Sequence[Address], *, is_tcp: bool, bytes_max: int
+    ) -> tuple[bytes, Address] | tuple[None, None]:
+        """Return the first usable response and the recursor that sent it."""
+        for address in addresses:
+            reply = await self._ask_one(asked, address, is_tcp=is_tcp, bytes_max=bytes_max)
+            if reply is not None and rcode_of(reply) in (NOERROR, NXDOMAIN):
+                return reply, address
+            self._counters.dropped["recursor_failed"] += 1
+        return None, None
 
     def _in_order(self) -> Sequence[Address]:
         addresses = self._config.addresses
         if self._failures:
-            addresses = tuple(one for one in addresses if one not in self._failures) or addresses
+            working = tuple(one for one in addresses if one not in self._failures)
+            addresses = working or tuple(
+                one for one in addresses if not self._failures[one].is_loop
+            )
         return self._rng.sample(addresses, len(addresses)) if self._config.is_random else addresses
 
     async def _ask_one(
@@ -190,20 +264,46 @@ class Recursors:
 
     async def _try(self, address: Address) -> None:
         """Find out whether a recursor is dead; if so, until it is not."""
-        while reason := await self._silence(address):
-            if address not in self._failures:
+        while reason := await self._diagnose(address):
+            known = self._failures.get(address)
+            if known is None or known.is_loop != (reason == LOOP_REASON):
                 self._failures[address] = Failure(address, time.time(), reason)
                 logger.warning("recursor %s does not answer: %s", address_text(address), reason)
             await asyncio.sleep(TRY_AGAIN_S)
         if self._failures.pop(address, None) is not None:
             logger.info("recursor %s answers again", address_text(address))
 
+    async def _diagnose(self, address: Address) -> str:
+        """Return why a recursor is unusable, or "" if it works."""
+        known = self._failures.get(address)
+        if known is not None and known.is_loop:
+            return LOOP_REASON if await self._is_looping(address) else await self._silence(address)
+        reason = await self._silence(address)
+        return LOOP_REASON if reason and await self._is_looping(address) else reason
+
+    async def _is_looping(self, address: Address) -> bool:
+        """Return whether a recursor sends a query back here and finds no answer elsewhere."""
+        label = b"loop-%016x" % self._rng.getrandbits(64)
+        # Two labels, because stub resolvers do not forward single-label names.
+        question = 2 * (bytes((len(label),)) + label) + b"\0" + struct.pack(">HH", A, 1)
+        self._loop_probes[question] = False
+        try:
+            with suppress(OSError, ReplyError):
+                async with asyncio.timeout(TRY_S):
+                    asked = self._renumbered(_QUERY_HEADER + question, question)
+                    if rcode_of(await _ask_udp(asked, address)) in (NOERROR, NXDOMAIN):
+                        return False
+            return self._loop_probes[question]
+        finally:
+            del self._loop_probes[question]
+
     async def _silence(self, address: Address) -> str:
         """Say why a recursor does not even answer what all know; empty if it does."""
-        header = struct.pack(">HHHHHH", 0, _RECURSION_DESIRED, 1, 0, 0, 0)
         try:
             async with asyncio.timeout(TRY_S):
-                await _ask_udp(self._renumbered(header + _ROOT_SERVERS, _ROOT_SERVERS), address)
+                await _ask_udp(
+                    self._renumbered(_QUERY_HEADER + _ROOT_SERVERS, _ROOT_SERVERS), address
+                )
         except TimeoutError:
             return f"no reply within {TRY_S:.0f} s"
         except (OSError, ReplyError) as error:

@@ -140,13 +140,12 @@ class DnsRuntime:
 
     def facts(self) -> DnsFacts:
         """What the list of problems is to know."""
-        return DnsFacts(
-            len(self._config.recursors),
-            [
-                Cause(f"{Address(*one.address)}: {one.reason}", since_utc=one.since_utc)
-                for one in self._server.recursor_failures
-            ],
-        )
+        dead: list[Cause] = []
+        looping: list[Cause] = []
+        for one in self._server.recursor_failures:
+            cause = Cause(f"{Address(*one.address)}: {one.reason}", since_utc=one.since_utc)
+            (looping if one.is_loop else dead).append(cause)
+        return DnsFacts(len(self._config.recursors), dead, looping)
 
     def counters(self) -> Mapping[str, int]:
         """Totals since the start."""

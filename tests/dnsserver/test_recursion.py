@@ -398,3 +398,39 @@ def test_an_unknown_address_is_passed_on_and_a_known_one_is_not() -> None:
         assert len(recursor.asked) == 1
 
     run(scenario, recursor, directory=alias_directory())
+
+
+class LoopingRecursor(Recursor):
+    """Sends every query back to the server at `back_to`, or answers it if that is None."""
+
+    def __init__(self) -> None:
+        super().__init__(EXAMPLE)
+        self.back_to: tuple[str, int] | None = None
+
+    def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
+        if data[2] & 0x80:
+            return
+        if self.back_to is None:
+            super().datagram_received(data, addr)
+        else:
+            self.asked.append(data)
+            self._transport.sendto(data, self.back_to)
+
+
+def test_forwarding_loop_is_bounded_and_reported_until_fixed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(recursion, "TRY_AGAIN_S", 0.05)
+    recursor = LoopingRecursor()
+
+    async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
+        recursor.back_to = address
+        await ask_udp(address, query("www.example.com"))
+        await until(lambda: any(one.is_loop for one in server.recursor_failures))
+        [(response, _)] = await ask_udp(address, query("www.example.com"))
+        assert decode(response).rcode == "SERVFAIL"
+        assert sum(b"example" in one for one in recursor.asked) <= recursion.DUPLICATES_MAX
+        recursor.back_to = None
+        await until(lambda: not server.recursor_failures)
+
+    run(scenario, recursor, timeout_s=1.0)

@@ -14,14 +14,25 @@ class DnsFacts(Struct, frozen=True):
     """How many are configured."""
     dead_recursors: Sequence[Cause] = ()
     """Those that do not answer, and why."""
+    looping_recursors: Sequence[Cause] = ()
+    """Recursors that forward queries back to this agent."""
 
 
 def dns_problems(facts: DnsFacts, name: str) -> Iterator[Problem]:
     """What is wrong with the DNS server of the agent of this name."""
-    dead = facts.dead_recursors
+    dead, looping = facts.dead_recursors, facts.looping_recursors
+    is_out = len(dead) + len(looping) >= facts.recursors
+    if looping:
+        yield Patient(Subject.DNS, name).problem(
+            Severity.DEGRADED if is_out else Severity.WARNING,
+            "DNS forwarding loop: a recursor sends queries back to this agent",
+            "Set `recursors` to upstream DNS servers and run `svcmesh reload`, or configure the "
+            "recursor to forward only the agent's domains to the agent.",
+            since_utc=max(one.since_utc or 0.0 for one in looping),
+            causes=tuple(looping),
+        )
     if not dead:
         return
-    is_out = len(dead) >= facts.recursors
     yield Patient(Subject.DNS, name).problem(
         Severity.DEGRADED if is_out else Severity.WARNING,
         "no recursor answers, so names outside of its domains fail"
