@@ -62,22 +62,26 @@ class Reloading:
         self._needs_restart: tuple[str, ...] = ()
         self._refusal, self._refused_utc = "", 0.0
 
-    async def reload(self) -> Reload:
+    async def reload(self, *, is_retry: bool = False) -> Reload:
         """Read the configuration's sources again, and apply what can be applied.
+
+        With `is_retry`, a repeat of the previous error is neither logged nor counted.
 
         Raises:
             ConfigError: They are wrong. Nothing has changed.
         """
         # One at a time: what was read later is in force in the end.
         async with self._turn:
-            return await self._reload()
+            return await self._reload(is_retry=is_retry)
 
-    async def _reload(self) -> Reload:
+    async def _reload(self, *, is_retry: bool) -> Reload:
         try:
             # Files may be on slow disks, and large.
             found = await in_thread(partial(self._read, self._in_force.config))
             found = replace(found, files=tuple(await self._apply_files(found.config)))
         except ConfigError as error:
+            if is_retry and str(error) == self._refusal:
+                raise
             self._failures += 1
             self._refusal, self._refused_utc = str(error), time.time()
             logger.error("reload: %s; nothing has changed", error)

@@ -21,6 +21,7 @@ from svcmesh.config.sources import (
     read_flags,
     read_fragments,
 )
+from svcmesh.config.stamps import take_stamps, tls_paths
 from svcmesh.config.values import Kind, Value, value_from_flag
 from svcmesh.definitions.checks import SCRIPTS_DISABLED, CheckDefinition
 from svcmesh.definitions.services import CheckIds, ServiceDefinition, are_two, with_id
@@ -45,6 +46,7 @@ def load_config(
     given = read_flags(flags)
     dev = bool(value_from_flag(Kind.BOOLEAN, flags.get("dev") or False, flag="dev", at="dev"))
     paths = tuple(Path(path) for path in files)
+    stamps = dict(take_stamps(paths))
     files_read = list(read_files(paths, forced_format(flags)))
     fragments = list(read_fragments(flags))
     values = merge(files_read, given, fragments, dev=dev)
@@ -54,7 +56,7 @@ def load_config(
         warnings += [warning for source in sources for warning in source.unused_tokens]
     resolver = Resolver(values, dev=dev, host_addresses=addresses_of_host, host_name=host_name)
     try:
-        origin = Origin(flags=dict(flags), files=paths)
+        origin = Origin(flags=dict(flags), files=paths, stamps=stamps)
         config = resolve(resolver, sources, origin, warnings)
     except ConfigError as error:
         if files_read or not paths:
@@ -63,6 +65,8 @@ def load_config(
         raise ConfigError(f"{error}; there is no .hcl or .json file in {empty}") from None
     if not (config.enable_script_checks or config.enable_local_script_checks):
         _refuse_scripts(config)
+    # Only now are the TLS files known. The agent reads them later.
+    stamps |= take_stamps(tls_paths(config.tls))
     return config
 
 

@@ -36,6 +36,7 @@ from svcmesh.config.settings.listeners import (
     UnixSocketsConfig,
 )
 from svcmesh.config.settings.tls import TlsConfig
+from svcmesh.config.stamps import Stamps
 from svcmesh.config.values import Kind, Value
 from svcmesh.definitions.checks import OUTPUT_BYTES_MAX, CheckDefinition
 from svcmesh.definitions.config_entries import EntryDefinition
@@ -152,8 +153,8 @@ class AgentConfig:
             "none answers. Can be repeated.")
     retry_join_wan: tuple[str, ...] = setting("retry_join_wan", STRINGS, (),
         flag="retry-join-wan", reloadable=True,
-        doc="Address of a server of another data center to join, with retries; again when all "
-            "others are lost. Can be repeated.")
+        doc="Address of a server of another data center to join, with retries; again while a "
+            "listed address or all servers of a datacenter are unreachable. Can be repeated.")
     retry_interval_wan_s: float = setting("retry_interval_wan", DUR, 30.0,
         flag="retry-interval-wan", reloadable=True, within=POSITIVE,
         doc="Time between attempts to join over the WAN; within the first, more are made.")
@@ -360,6 +361,8 @@ class Origin:
     flags: Mapping[str, object] = field(repr=False)
     files: tuple[Path, ...]
     """Files and folders in order."""
+    stamps: Stamps = field(default_factory=dict, compare=False, repr=False)
+    """The state of `files` and of the TLS files before they were read."""
 
 
 SETTINGS: Final = tuple(settings_of(AgentConfig))

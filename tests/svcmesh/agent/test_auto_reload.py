@@ -1,13 +1,16 @@
 import asyncio
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from svcmesh.agent import auto_reload
-from svcmesh.agent.auto_reload import Stamp, reload_on_change, stamps
+from svcmesh.agent.auto_reload import reload_on_change, stamps
 from svcmesh.agent.reloading import CurrentConfig, Reloading, read_at_use
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.settings.agent import SETTINGS
+from svcmesh.config.stamps import Stamps
+from svcmesh.errors import ConfigError
 from tests.patience import until
 
 
@@ -16,13 +19,15 @@ class Bench:
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self._looks = 0
+        self.during_reload: Callable[[], object] = lambda: None
         self._applied: asyncio.Queue[AgentConfig] = asyncio.Queue()
 
-        def look(config: AgentConfig) -> list[Stamp]:
+        def look(config: AgentConfig) -> Stamps:
             self._looks += 1
             return stamps(config)
 
         async def apply_files(config: AgentConfig) -> tuple[str, ...]:
+            self.during_reload()
             self._applied.put_nowait(config)
             return ()
 
@@ -98,7 +103,8 @@ def test_what_an_editor_keeps_beside_a_file_changes_nothing(tmp_path: Path) -> N
     config = load_config({"dev": True}, [tmp_path])
     before = stamps(config)
     (tmp_path / ".a.json.swp").touch()
-    assert stamps(config) == before != []
+    assert stamps(config) == before
+    assert before[tmp_path]
 
 
 def test_a_link_without_a_file_that_is_taken_away_is_a_change(tmp_path: Path) -> None:
@@ -109,3 +115,50 @@ def test_a_link_without_a_file_that_is_taken_away_is_a_change(tmp_path: Path) ->
     before = stamps(config)
     link.unlink()
     assert stamps(config) != before
+
+
+async def test_file_written_during_startup_is_loaded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bench = Bench(tmp_path, monkeypatch)
+    (tmp_path / "a.json").write_text('{"log_level": "warn"}')
+    assert (await bench.applied()).log_level == "WARN"
+    bench.task.cancel()
+
+
+async def test_file_written_during_a_reload_is_loaded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bench = Bench(tmp_path, monkeypatch)
+    await bench.looks()
+    bench.during_reload = lambda: (tmp_path / "b.json").write_text('{"log_level": "debug"}')
+    (tmp_path / "a.json").write_text('{"log_level": "warn"}')
+    assert (await bench.applied()).log_level == "WARN"
+    assert (await bench.applied()).log_level == "DEBUG"
+    bench.task.cancel()
+
+
+async def test_failed_reload_is_retried_and_logged_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    errors = [ConfigError("no such certificate")] * 3
+
+    def fail_at_first() -> None:
+        if errors:
+            raise errors.pop()
+
+    bench = Bench(tmp_path, monkeypatch)
+    bench.during_reload = fail_at_first
+    (tmp_path / "a.json").write_text('{"log_level": "warn"}')
+    assert (await bench.applied()).log_level == "WARN"
+    assert caplog.text.count("no such certificate") == 1
+    bench.task.cancel()
+
+
+def test_certificate_replaced_during_startup_is_a_change(tmp_path: Path) -> None:
+    ca_file = tmp_path / "ca.pem"
+    ca_file.write_text("old")
+    config = load_config({"dev": True, "hcl": f'ca_file = "{ca_file}"'}, [])
+    assert stamps(config) == config.origin.stamps
+    ca_file.write_text("renewed")
+    assert stamps(config) != config.origin.stamps
