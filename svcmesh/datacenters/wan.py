@@ -100,9 +100,16 @@ class WanPool:
         missing = MissingMembers(
             pool.present_count,
             lambda: [one for one in self.members() if one.tags.get("dc") != config.datacenter],
-            kind="other data center",
+            kind=lambda member: f"server in {member.tags.get('dc')}",
         )
-        self.joiner = Joiner(pool, replays=False, what="the WAN pool", who_is_missing=missing.look)
+        self.joiner = Joiner(
+            pool,
+            replays=False,
+            what="the WAN pool",
+            who_is_missing=missing.look,
+            # Any address that did not respond may belong to a datacenter that is not known yet.
+            is_complete=lambda: False,
+        )
         self._tasks = BackgroundTasks()
         self._changed = asyncio.Event()
         self._picture: tuple[float, list[DcServer]] = (-inf, [])

@@ -48,6 +48,7 @@ class Joiner:
         replays: bool,
         what: str = CLUSTER,
         who_is_missing: Callable[[], str] = str,
+        is_complete: Callable[[], bool] = lambda: True,
     ) -> None:
         """Prepare.
 
@@ -56,9 +57,14 @@ class Joiner:
             replays: Joining by ourselves, we want the events that were missed meanwhile.
             what: The pool, for the log.
             who_is_missing: Says who has to be looked for again; empty: nobody.
+            is_complete: Whether the pool has all the members that it needs. Until it does, a join
+                in which some configured addresses did not respond is repeated.
         """
         self._pool, self._replays, self.what = pool, replays, what
         self._who_is_missing, self._rng = who_is_missing, Random()
+        self._is_complete = is_complete
+        self._has_unreached = False
+        """Whether a configured address did not respond in the last attempt."""
         self._tasks = BackgroundTasks()
         self.has_answer = False
         """Whether somebody has let us join, now or earlier."""
@@ -93,6 +99,8 @@ class Joiner:
         present = count()
         result = await self._pool.gossip.join(addresses, replay=is_start and self._replays)
         self._reaches_itself = bool(result.contacted)
+        if is_start:
+            self._has_unreached = bool(result.errors)
         if not result.contacted or (seeks_others and result.errors and count() < 2):
             raise NobodyAnsweredError(result.errors)
         is_news = not (is_start and self.has_answer and count() == present)
@@ -143,11 +151,27 @@ class Joiner:
             return
         # Whom it sees now may be missing later.
         self._who_is_missing()
+        clock = asyncio.get_running_loop().time
+        tried_at = clock()
         while True:
             await next_tick(min(LOOK_S, interval_s))
             if who := self._who_is_missing():
                 logger.warning("%s: joining %s again", who, self.what)
                 await self._join_again(addresses, interval_s)
+            elif self._has_unreached and clock() - tried_at >= interval_s:
+                tried_at = clock()
+                await self._join_unreached(addresses)
+
+    async def _join_unreached(self, addresses: Sequence[str]) -> None:
+        """Repeat a partly successful join. In a large pool, about `SHARED_BY` members do so."""
+        if self._is_complete() or self._rng.random() * self._pool.present_count() > SHARED_BY:
+            return
+        try:
+            await self.join(addresses, is_start=True)
+        except JoinError as error:
+            logger.debug("joining %s failed: %s", self.what, error)
+        else:
+            self.failure = None
 
     async def _join_again(self, addresses: Sequence[str], interval_s: float) -> None:
         """Join until nobody is missing. Of many members that miss the same, a few try at a time."""

@@ -84,8 +84,17 @@ class LanPool:
                 is_kept=not config.disable_keyring_file,
             ),
         )
-        missing = MissingMembers(self.pool.present_count, lambda: self.servers, kind="server")
-        self.joiner = Joiner(self.pool, replays=state.replays, who_is_missing=missing.look)
+        missing = MissingMembers(
+            self.pool.present_count,
+            lambda: [one for one in self.servers if one.name != config.node_name],
+            kind=lambda _: "other server" if config.server else "server",
+        )
+        self.joiner = Joiner(
+            self.pool,
+            replays=state.replays,
+            who_is_missing=missing.look,
+            is_complete=lambda: bool(missing.present_kinds()),
+        )
         self._log = PoolLog(logger, role="member", own_name=config.node_name)
         self._claims = NameClaims()
         self._on_twin: list[Callable[[tuple[str, int]], None]] = []

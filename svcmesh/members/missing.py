@@ -16,18 +16,29 @@ class MissingMembers:
         count: Callable[[], int],
         needed: Callable[[], Iterable[Member]],
         *,
-        kind: str,
+        kind: Callable[[Member], str],
     ) -> None:
-        """`count` members are there, with us. Those `needed` are of a `kind`, such as servers."""
+        """Start with no members seen.
+
+        Args:
+            count: Returns the number of members present, including this one.
+            needed: Returns the members that matter, in any state.
+            kind: Describes a needed member, such as "server in dc2". Once a kind has been seen, at
+                least one member of that kind is expected to be present.
+        """
         self._count, self._needed, self._kind = count, needed, kind
-        self._had_others = self._had_one = False
+        self._had_others = False
+        self._kinds_seen: set[str] = set()
+
+    def present_kinds(self) -> set[str]:
+        """Return the kinds of which at least one member is present."""
+        return {self._kind(member) for member in self._needed() if member.status in _PRESENT}
 
     def look(self) -> str:
         """Who is gone, in words; empty: nobody, or there never was one."""
-        has_others = self._count() > 1
-        has_one = any(member.status in _PRESENT for member in self._needed())
+        has_others, present = self._count() > 1, self.present_kinds()
         self._had_others |= has_others
-        self._had_one |= has_one
-        if self._had_one and not has_one:
-            return f"no {self._kind} is left"
+        self._kinds_seen |= present
+        if gone := self._kinds_seen - present:
+            return f"no {' or '.join(sorted(gone))} is left"
         return "no other agent is left" if self._had_others and not has_others else ""

@@ -151,7 +151,7 @@ def test_those_are_missing_who_have_been_there() -> None:
     subject = MissingMembers(
         lambda: sum(member.status is not MemberStatus.FAILED for member in table),
         lambda: [one for one in table if one.name.startswith("s")],
-        kind="server",
+        kind=lambda _: "server",
     )
     said = []
     for table[:] in (
@@ -166,3 +166,27 @@ def test_those_are_missing_who_have_been_there() -> None:
     ):
         said.append(subject.look())
     assert said == ["", "", "", "no server is left", "", "", "no server is left"]
+
+
+def test_lost_datacenter_is_missing_while_others_remain() -> None:
+    table: list[Any] = [SimpleNamespace(dc=dc, status=MemberStatus.ALIVE) for dc in ("dc2", "dc3")]
+    subject = MissingMembers(lambda: 3, lambda: table, kind=lambda one: f"server in {one.dc}")
+    assert subject.look() == ""
+    table[1].status = MemberStatus.FAILED
+    assert subject.look() == "no server in dc3 is left"
+    table.append(SimpleNamespace(dc="dc3", status=MemberStatus.ALIVE))
+    assert subject.look() == ""
+
+
+async def test_partly_successful_join_is_repeated_until_all_addresses_respond() -> None:
+    results = [JoinResult(2, ()), *[JoinResult(1, (("b", "refused"),))] * 2]
+
+    class Gossip:
+        async def join(self, addresses: Sequence[str], *, replay: bool) -> JoinResult:
+            return results.pop()
+
+    joiner = Joiner(pool_of(Gossip(), present=2), replays=False, is_complete=lambda: False)
+    joiner.keep_trying(["a", "b"], interval_s=0.001, attempts_max=0, on_exhausted=pytest.fail)
+    await until(lambda: not results)
+    assert joiner.failure is None
+    await joiner.close()
