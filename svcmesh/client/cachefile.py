@@ -55,8 +55,8 @@ class CacheFile:
             logger.warning("cache file %s is not readable: %r", self.path, error)
             return None
 
-    def save(self, instances: Sequence[Instance], *, saved_utc: float) -> None:
-        """Replace the file; a failure is logged, since the cache is only a help."""
+    def save(self, instances: Sequence[Instance], *, saved_utc: float) -> bool:
+        """Replace the file and return whether that succeeded. A failure is only logged."""
         content = {
             "version": VERSION,
             "query": self._query,
@@ -71,3 +71,5 @@ class CacheFile:
             logger.warning("cache file %s is not writable: %s", self.path, error)
             with suppress(OSError):
                 unfinished.unlink()
+            return False
+        return True

@@ -105,8 +105,9 @@ class Feed:
             self._refusal = None
             self._has_answer.set()
             if self._cache_file is not None and instances != saved:
-                saved = instances
-                await asyncio.to_thread(self._cache_file.save, instances, saved_utc=now_utc)
+                save = self._cache_file.save
+                if await asyncio.to_thread(save, instances, saved_utc=now_utc):
+                    saved = instances
 
     def _mark_stale(self, failure: ClientError | None) -> None:
         as_of_utc = self._picker.freshness.as_of_utc

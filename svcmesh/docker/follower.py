@@ -32,6 +32,7 @@ from svcmesh.docker.containers import (
     state_check_id,
 )
 from svcmesh.errors import ConfigError, ScriptsDisabledError, SvcmeshError, UnknownServiceError
+from svcmesh.loop.backoff import retry_delays_s
 from svcmesh.loop.tasks import BackgroundTasks
 from svcmesh.probes.docker_api import Docker, DockerError, container_path
 from svcmesh.services.local import LocalState
@@ -76,11 +77,14 @@ class ContainerFollower:
             judge.agent.listen(self._on_rights)
             judge.listen(self._on_rights)
         self._tasks = BackgroundTasks()
+        self._needs_rescan = asyncio.Event()
+        """Set when a container could not be inspected or registered."""
         self.failures: dict[str, str] = {}
 
     async def start(self) -> None:
         """Begin; whether Docker answers or not."""
         self._tasks.spawn(self._run())
+        self._tasks.spawn(self._retry_failed())
 
     async def close(self) -> None:
         """Leave everything as it is."""
@@ -118,11 +122,22 @@ class ContainerFollower:
         self._tasks.spawn(self._look_anew())
 
     async def _look_anew(self) -> None:
-        """The agent has got other rights."""
-        # While Docker is away, that is done when it is back.
-        with suppress(SvcmeshError):
+        """Rescan all containers, and schedule a retry if that fails."""
+        try:
             async with self._turn:
                 await self._look_at_all()
+        except SvcmeshError:
+            self._needs_rescan.set()
+
+    async def _retry_failed(self) -> None:
+        """Rescan all containers after a failure, with backoff, until a scan succeeds."""
+        while True:
+            await self._needs_rescan.wait()
+            delays_s = retry_delays_s()
+            while self._needs_rescan.is_set():
+                await asyncio.sleep(next(delays_s))
+                self._needs_rescan.clear()
+                await self._look_anew()
 
     async def _look_at_all(self) -> None:
         answer = await self._docker.get(
@@ -153,6 +168,8 @@ class ContainerFollower:
                 raise
             # It is about this one only: the others have their turn.
             logger.warning("container %s stays as it is: %s", container_id[:SHORT_ID_CHARS], error)
+            if isinstance(error, DockerError):
+                self._needs_rescan.set()
             return
         for service_id, service in [*self._local.running.services.items()]:
             is_of_it = service.record.meta.get(OF_CONTAINER) == container_id[:SHORT_ID_CHARS]

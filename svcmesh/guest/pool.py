@@ -15,6 +15,7 @@ from typing import Final
 from gossip.errors import GossipError
 from gossip.serf.events import MemberStatus
 from svcmesh.guest.counting import Counting, Counts
+from svcmesh.loop.backoff import retry_delays_s
 from svcmesh.loop.coalesced import Coalesced
 from svcmesh.loop.tasks import BackgroundTasks
 from svcmesh.members.lan import LanPool
@@ -111,7 +112,10 @@ class GuestPool:
 
     async def _follow_wan(self) -> None:
         async with self._changing_wan:
-            try:
-                await self._be_in_wan(self._is_in_wan)
-            except (GossipError, OSError) as error:
-                logger.error("the WAN pool cannot be joined: %s", error)
+            for delay_s in retry_delays_s():
+                try:
+                    await self._be_in_wan(self._is_in_wan)
+                    return
+                except (GossipError, OSError) as error:
+                    logger.error("the WAN pool cannot be joined: %s", error)
+                await asyncio.sleep(delay_s)

@@ -16,6 +16,7 @@ from svcmesh.disk.data_dir import Plan
 from svcmesh.disk.group_commit import GroupCommitter
 from svcmesh.errors import StorageError
 from svcmesh.files import SYSTEM_FILE, read_limited
+from svcmesh.loop.backoff import RETRY_S_MAX
 from svcmesh.services.checks.table import CheckTable
 from svcmesh.services.persistence import LastState, last_state_plan
 
@@ -46,10 +47,11 @@ class LastStateKeeper:
         self._renewed: dict[str, None] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._saving: asyncio.Task[None] | None = None
+        self._is_closed = False
 
     async def close(self) -> None:
         """Write what all checks said last: no more comes of them."""
-        self._boot = ""
+        self._boot, self._is_closed = "", True
         self._renewed = dict.fromkeys(self._table)
         if self._timer is not None:
             self._timer.cancel()
@@ -88,6 +90,9 @@ class LastStateKeeper:
                 await self._committer.commit(self._plan(renewed[at : at + SAVED_AT_ONCE]))
         except StorageError as error:
             logger.error("%s", error)
+            self._renewed |= dict.fromkeys(renewed)
+            if self._timer is None and not self._is_closed:
+                self._timer = self._loop.call_later(RETRY_S_MAX, self._on_timer)
 
     def _plan(self, check_ids: Iterable[str]) -> Plan:
         plan: Plan = {}

@@ -16,7 +16,7 @@ INSTANCES = (
 
 
 def test_what_was_saved_comes_back(tmp_path: Path) -> None:
-    CacheFile(tmp_path / "new", QUERY).save(INSTANCES, saved_utc=12.5)
+    assert CacheFile(tmp_path / "new", QUERY).save(INSTANCES, saved_utc=12.5)
     assert CacheFile(tmp_path / "new", QUERY).load() == Kept(INSTANCES, 12.5)
     assert len(list((tmp_path / "new").iterdir())) == 1
 
@@ -53,5 +53,5 @@ def test_a_folder_that_cannot_be_written_is_only_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (tmp_path / "file").write_text("in the way")
-    CacheFile(tmp_path / "file", QUERY).save(INSTANCES, saved_utc=1.0)
+    assert not CacheFile(tmp_path / "file", QUERY).save(INSTANCES, saved_utc=1.0)
     assert "is not writable" in caplog.text

@@ -56,6 +56,7 @@ class Docker:
         self.socket = socket
         self.containers: dict[str, dict[str, Any]] = {}
         self.exit_code = 0
+        self.inspections_to_fail = 0
         self.commands: list[list[str]] = []
         self._listeners: list[web.StreamResponse] = []
         self._runner: web.AppRunner | None = None
@@ -122,6 +123,9 @@ class Docker:
         )
 
     async def _inspect(self, request: web.Request) -> web.Response:
+        if self.inspections_to_fail:
+            self.inspections_to_fail -= 1
+            return web.json_response({"message": "busy"}, status=500)
         found = self._find(request)
         if found is None:
             return web.json_response({"message": "No such container"}, status=404)

@@ -16,6 +16,7 @@ from svcmesh.disk.group_commit import GroupCommitter
 from svcmesh.docker import follower
 from svcmesh.docker.containers import Placement
 from svcmesh.docker.follower import ContainerFollower
+from svcmesh.loop import backoff
 from svcmesh.probes.dialing import Dialer
 from svcmesh.probes.docker import DockerProbe
 from svcmesh.services.checks.runner import run_probe
@@ -261,3 +262,19 @@ async def test_a_docker_check_runs_its_command_in_the_container(
     await docker.stop()
     assert (result.status, result.output) == expected
     assert docker.commands == ([["ping"]] if name == "db" else [])
+
+
+def test_failed_inspection_is_retried_without_an_event(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backoff, "RETRY_S_MIN", 0.01)
+
+    async def before(docker: Docker, _: LocalState, __: Published) -> None:
+        docker.inspections_to_fail = 2
+        await docker.put(container("db"))
+
+    async def story(_: Docker, __: LocalState, published: Published) -> None:
+        await until(lambda: published.ports)
+        assert {*published.ports} == {"host1:db:6379"}
+
+    play(tmp_path, story, before=before)

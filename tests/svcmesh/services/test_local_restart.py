@@ -13,11 +13,13 @@ from svcmesh.definitions.checks import Alias, CheckDefinition, CheckSource, Ttl
 from svcmesh.definitions.services import parse_service_definition
 from svcmesh.disk.data_dir import DataDir, Plan
 from svcmesh.disk.group_commit import GroupCommitter
+from svcmesh.errors import StorageError
 from svcmesh.probes.grpc import GrpcProbe
 from svcmesh.probes.http import HttpProbe
 from svcmesh.probes.script import ScriptProbe
 from svcmesh.probes.tcp import TcpProbe
 from svcmesh.probes.udp import UdpProbe
+from svcmesh.services import last_states
 from svcmesh.services import local as local_module
 from svcmesh.services.last_states import RESTART_S, SAVED_AT_ONCE, LastStateKeeper
 from svcmesh.services.local import LocalState
@@ -381,6 +383,24 @@ async def test_the_states_of_many_checks_are_written_out_in_parts(tmp_path: Path
     table: Any = {str(number): state for number in range(SAVED_AT_ONCE + 1)}
     await LastStateKeeper(Committer(DataDir(tmp_path)), table).close()
     assert written == [SAVED_AT_ONCE, 1]
+
+
+async def test_failed_write_of_a_check_state_is_retried(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(last_states, "SAVE_PAUSE_S", 0.0)
+    monkeypatch.setattr(last_states, "RETRY_S_MAX", 0.0)
+    attempts: list[int] = []
+
+    class Committer(GroupCommitter):
+        async def commit(self, plan: Plan) -> None:
+            attempts.append(len(plan))
+            if len(attempts) == 1:
+                raise StorageError("disk full")
+
+    table: Any = {"c": SimpleNamespace(definition=ttl("c"), status=HealthStatus.PASSING, output="")}
+    LastStateKeeper(Committer(DataDir(tmp_path)), table).save_soon("c")
+    await until(lambda: attempts == [1, 1])
 
 
 def test_a_check_that_may_not_be_run_any_more_is_known_to_be_missing(tmp_path: Path) -> None:
