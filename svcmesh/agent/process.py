@@ -84,6 +84,7 @@ class _Process:
         sys.setswitchinterval(SWITCH_S)
         use_small_buffers()
         data_dir = DataDir(config.data_dir, journaled=REGISTRATIONS)
+        ensure_temporary_directory(config.data_dir)
         if config.consul.data_dir is not None and not await self._take_over(data_dir):
             return 0
         agent = Agent(config, data_dir)
@@ -213,6 +214,19 @@ class _Process:
 def _log_failure(leaving: "asyncio.Future[None]") -> None:
     if not leaving.cancelled() and (error := leaving.exception()) is not None:
         logger.error("leave: %s", error)
+
+
+def ensure_temporary_directory(data_dir: Path | None) -> None:
+    """Put temporary files in `data_dir` if the system's directory is missing or read-only.
+
+    That is common in sandboxes and containers, and snapshots cannot be made or received without
+    temporary files. They are anonymous, so none is left in `data_dir`.
+    """
+    system = os.environ.get("TMPDIR") or "/tmp"  # noqa: S108 -- only checked
+    if data_dir is not None and not os.access(system, os.W_OK | os.X_OK):
+        import tempfile  # slow to import, and rarely needed
+
+        tempfile.tempdir = str(data_dir.absolute())
 
 
 def write_pid_file(path: Path) -> None:

@@ -2,11 +2,12 @@
 
 import logging
 import os
+import tempfile
 from pathlib import Path
 
 import pytest
 
-from svcmesh.agent.process import write_pid_file
+from svcmesh.agent.process import ensure_temporary_directory, write_pid_file
 from svcmesh.errors import SvcmeshError
 
 
@@ -20,3 +21,15 @@ def test_a_full_disk_keeps_no_agent_from_starting_for_its_pid_file(
     assert "pid_file /dev/full: No space left on device" in caplog.text
     with pytest.raises(SvcmeshError, match="pid_file /nonexistent/pid: No such file"):
         write_pid_file(Path("/nonexistent/pid"))
+
+
+def test_data_dir_replaces_an_unusable_temporary_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", None)
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    ensure_temporary_directory(tmp_path / "data")
+    assert tempfile.gettempdir() == str(tmp_path)
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
+    ensure_temporary_directory(tmp_path / "data")
+    assert tempfile.gettempdir() == str(tmp_path / "data")
