@@ -5,6 +5,7 @@ import socket
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -88,7 +89,7 @@ def agent(
     writer = f"{socket.gethostname()} {access.base_url}"
     job = Job(BackupDirectory(folder, lock_key=lock_key, writer=writer), interval, retain, args)
     with suppress(asyncio.CancelledError):
-        asyncio.run(_run(job, lock_key, service, access))
+        asyncio.run(_run(job, lock_key, service, replace(access, user_agent=SERVICE)))
 
 
 Tell = Callable[[str, bool], Awaitable[None]]
@@ -104,7 +105,10 @@ async def _run(job: Job, key: str, service: str, access: AgentAccess) -> None:
         tell: Tell = _tell_nobody
         if service:
             health = client.register(
-                Registration(service, ttl_s=TTL_S, deregister_after_s=None, stays=True), waits=False
+                Registration(
+                    service, tags=(SERVICE,), ttl_s=TTL_S, deregister_after_s=None, stays=True
+                ),
+                waits=False,
             )
             tell = partial(_tell, await ending.enter_async_context(health))
         while True:

@@ -131,6 +131,8 @@ class AgentAccess:
     basic_auth: str = field(default="", repr=False)
     """`user:password`, for a proxy in front of the agent."""
     tls: TlsFiles = TlsFiles()
+    user_agent: str = ""
+    """The `User-Agent` header. If empty, the HTTP library's default is sent."""
 
     @property
     def base_url(self) -> str:
@@ -143,6 +145,8 @@ class AgentAccess:
         """Headers of the next request."""
         token = self.token if self.token_file is None else self.token_file.read()
         headers = {"X-Consul-Token": token} if token else {}
+        if self.user_agent:
+            headers["User-Agent"] = self.user_agent
         if self.basic_auth:
             from base64 import b64encode
 

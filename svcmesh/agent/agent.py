@@ -25,6 +25,7 @@ from svcmesh.agent.agent_calls import AgentCalls
 from svcmesh.agent.api_extensions import convert_consul_snapshot, cutover_routes
 from svcmesh.agent.applying import Appliers
 from svcmesh.agent.auto_reload import reload_on_change
+from svcmesh.agent.backups import DeniedBackups
 from svcmesh.agent.facts import FactFinder, pool_facts
 from svcmesh.agent.integrations import integrations
 from svcmesh.agent.joining import Joining
@@ -282,7 +283,9 @@ class Agent:
             dns=lambda: None if self._dns is None else self._dns.facts(),
             mesh=lambda: mesh_facts(self.mesh, has_access_control=self.judge is not None),
             datacenters=standings.all,
+            services=local.running.service_records,
         )
+        self._denied_backups = DeniedBackups(lan.pool.set_tag)
         self._contact = Contact(
             calls,
             store.missed_servers,
@@ -411,6 +414,7 @@ class Agent:
         async with AsyncExitStack() as ending:
             # In reverse, and each one whatever the others say.
             ending.callback(self._data_dir.close)
+            ending.callback(self._denied_backups.close)
             for part in self._parts():
                 ending.push_async_callback(part.close)
             ending.push_async_callback(self._tasks.end)
@@ -560,6 +564,10 @@ class Agent:
         if self._data_dir.losses:
             found["data_dir"] = "; ".join(self._data_dir.losses)
         return found
+
+    def record_denied_backup(self) -> None:
+        """Record that ACLs denied a request of the snapshot agent."""
+        self._denied_backups.record()
 
     def counters(self) -> Mapping[str, Mapping[str, int]]:
         """What catalog, DNS, gossip and calls have done and dropped since the start."""

@@ -19,12 +19,14 @@ from msgspec.structs import replace
 from svcmesh.agent.access import AccessControl
 from svcmesh.agent.agent_calls import older_servers
 from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.records import ServiceRecord
 from svcmesh.datacenters.standing import DcStanding
 from svcmesh.datacenters.wan import WanPool
 from svcmesh.diagnosis.census import Census, take_census
 from svcmesh.diagnosis.consistency import CatalogConsistency
 from svcmesh.diagnosis.subjects.access import AccessFacts
 from svcmesh.diagnosis.subjects.agent import AgentFacts, Minutes
+from svcmesh.diagnosis.subjects.backups import is_unregistered
 from svcmesh.diagnosis.subjects.certificates import CertificateFacts
 from svcmesh.diagnosis.subjects.config import ConfigFacts
 from svcmesh.diagnosis.subjects.dns import DnsFacts
@@ -146,6 +148,8 @@ class FactFinder:
     """Certificates of services, and who decides about calls."""
     datacenters: Callable[[], Awaitable[Sequence[DcStanding]]]
     """How each data center does, ours first."""
+    services: Callable[[], Sequence[ServiceRecord]]
+    """The services that are registered with this agent."""
     _minutes: Minutes = field(default_factory=Minutes)
     _host: HostFacts | None = None
     _measured_at: float = 0.0
@@ -179,6 +183,7 @@ class FactFinder:
             failures=_at_once(self.failures, "parts of the agent") or {},
             agreement=_at_once(self.consistency.report, "what others know"),
             mesh=_at_once(self.mesh, "the service mesh"),
+            is_snapshot_agent_unregistered=is_unregistered(self.services()),
         )
 
     def access_at_once(self, census: Census = ALONE) -> AccessFacts | None:

@@ -96,6 +96,9 @@ class AgentParts(Protocol):
     @property
     def convert_snapshot(self) -> SnapshotConverter: ...
 
+    def record_denied_backup(self) -> None:
+        """Record that ACLs denied a request of the snapshot agent."""
+
     @property
     def explainer(self) -> "Explainer": ...
 

@@ -6,7 +6,7 @@ from typing import Final
 from msgspec import Struct
 
 from gossip.serf.events import Member, MemberStatus
-from svcmesh.members.tags import CUT_OFF_TAG, ENFORCED_TAG
+from svcmesh.members.tags import BACKUPS_DENIED_TAG, CUT_OFF_TAG, ENFORCED_TAG
 
 STEP: Final = 50
 """Members that are looked at before others get their turn."""
@@ -25,6 +25,8 @@ class Census(Struct, frozen=True, kw_only=True):
     """Of those, who refuses nobody."""
     cut_off: Mapping[str, str] = {}
     """Who says that no server answers, and why, in a word."""
+    backups_denied: Sequence[str] = ()
+    """Agents that deny the requests of a snapshot agent."""
 
 
 def take_census(members: Iterable[Member]) -> Generator[None, None, Census]:
@@ -32,6 +34,7 @@ def take_census(members: Iterable[Member]) -> Generator[None, None, Census]:
     builds: dict[str, list[str]] = {}
     unguarded, guarded, lenient = list[str](), set[str](), list[str]()
     cut_off: dict[str, str] = {}
+    backups_denied: list[str] = []
     for number, member in enumerate(members):
         if number % STEP == 0:
             yield
@@ -42,6 +45,8 @@ def take_census(members: Iterable[Member]) -> Generator[None, None, Census]:
             builds.setdefault(tags.get("build", ""), []).append(name)
         if why := tags.get(CUT_OFF_TAG):
             cut_off[name] = why
+        if BACKUPS_DENIED_TAG in tags:
+            backups_denied.append(name)
         if (guard := tags.get("acls")) == "0":
             unguarded.append(name)
         elif guard == "1":
@@ -54,4 +59,5 @@ def take_census(members: Iterable[Member]) -> Generator[None, None, Census]:
         guarded=frozenset(guarded),
         lenient=lenient,
         cut_off=cut_off,
+        backups_denied=backups_denied,
     )

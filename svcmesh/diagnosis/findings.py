@@ -22,7 +22,7 @@ from svcmesh.diagnosis.problems import Cause, Problem, Ref, Severity, Subject
 from svcmesh.diagnosis.subjects.access import AccessFacts, access_problems
 from svcmesh.diagnosis.subjects.agent import AgentFacts, agent_problems, version_problems
 from svcmesh.diagnosis.subjects.agreement import disagreements
-from svcmesh.diagnosis.subjects.backups import as_backups
+from svcmesh.diagnosis.subjects.backups import as_backups, backup_problems
 from svcmesh.diagnosis.subjects.certificates import CertificateFacts, certificate_problems
 from svcmesh.diagnosis.subjects.config import ConfigFacts, config_problems
 from svcmesh.diagnosis.subjects.contact import contact_problems
@@ -66,6 +66,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     """Parts of the agent that do not do what they are to, and why."""
     agreement: Report | None = None
     mesh: MeshFacts | None = None
+    is_snapshot_agent_unregistered: bool = False
 
 
 def problems_of(
@@ -80,6 +81,12 @@ def problems_of(
             yield replace(one, blames=_cut_off_in(one, facts))
     store_counts = facts.store is None or facts.store.counts
     yield from contact_problems(facts.census.cut_off, sight, store_counts=store_counts)
+    yield from backup_problems(
+        facts.census.backups_denied,
+        sight,
+        facts.node,
+        is_unregistered=facts.is_snapshot_agent_unregistered,
+    )
     yield from datacenter_problems(facts.datacenters)
     if facts.access is not None:
         yield from access_problems(facts.access, sight, facts.node)

@@ -31,6 +31,9 @@ It is a server to us only."""
 ENFORCED_TAG: Final = "acls_enforced"
 """With access control: "0" while nobody is refused (`acl.enforce`)."""
 
+BACKUPS_DENIED_TAG: Final = "backups_denied"
+"""Set while ACLs deny the snapshot agent's requests to this agent (`agent/backups.py`)."""
+
 CUT_OFF_TAG: Final = "cut_off"
 """Of an agent that no server answers: why, in a word (`store/contact.py`)."""
 

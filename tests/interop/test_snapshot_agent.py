@@ -43,3 +43,18 @@ def test_one_agent_saves_again_and_again_what_can_be_restored(tmp_path: Path) ->
         server.http("/v1/kv/a", method="DELETE")
         subprocess.run([*COMMAND, "restore", WHERE, kept[-1]], check=True)
         assert fetch(f"http://{ADDRESS}:8500/v1/kv/a?raw") == b'"kept"'
+
+
+def test_doctor_reports_a_snapshot_agent_without_a_token(tmp_path: Path) -> None:
+    acl = 'acl { enabled = true default_policy = "deny" tokens { master = "m" agent = "m" } }'
+    server = Svcmesh("n1", ADDRESS, tmp_path, "-server", "-bootstrap-expect=1", f"-hcl={acl}")
+    doctor = [sys.executable, "-m", "cli", "doctor", WHERE, "-token=m"]
+
+    def is_reported() -> bool:
+        report = subprocess.run(doctor, capture_output=True, text=True, check=False).stdout
+        return "ACLs deny the requests of the snapshot agent on n1" in " ".join(report.split())
+
+    with ended_afterwards(server):
+        saver = Child([*COMMAND, "agent", WHERE, f"-local-path={tmp_path}"], tmp_path / "saver.log")
+        with ended_afterwards(saver):
+            wait_until(is_reported, what="doctor's report")

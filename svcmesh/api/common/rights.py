@@ -15,6 +15,7 @@ from svcmesh.acl.judge import Bearer, Judge, NotKnownNowError, UnknownTokenError
 from svcmesh.acl.rights import EVERYTHING, Access, Need, Resource, Rights
 from svcmesh.acl.sight import Sight
 from svcmesh.api.parts import Call
+from svcmesh.diagnosis.subjects.backups import SERVICE as SNAPSHOT_AGENT
 from svcmesh.http.messages import ApiError, described
 from svcmesh.rpc.behalf import ANONYMOUS, TOKEN
 
@@ -129,6 +130,7 @@ class Asker:
         except UnknownTokenError as error:
             refused = f"refused {described(call.request, origin=call.origin or '')}"
             self.judge.refusals.note_unknown(call.request.remote, refused, str(error))
+            _record_if_backup(call)
             raise
         except NotKnownNowError as error:
             recalled = self.judge.recall(self.secret) if _is_for_emergencies(call) else None
@@ -240,7 +242,13 @@ def refuse(call: Call, need: Need) -> str:
     text: str = call.asker.judge.refuse(
         call.asker.bearer, need, described(call.request, origin=call.origin or "")
     )
+    _record_if_backup(call)
     return text
+
+
+def _record_if_backup(call: Call) -> None:
+    if call.request.headers.get("user-agent") == SNAPSHOT_AGENT:
+        call.parts.record_denied_backup()
 
 
 def hide(call: Call, need: Need) -> None:

@@ -256,6 +256,10 @@ class FakeAgent:
     upstream: Upstream | None = None
     convert_snapshot = staticmethod(convert_consul_snapshot)
     copied_access: CopyStatus | None = None
+    denied_backup_count: int = 0
+
+    def record_denied_backup(self) -> None:
+        self.denied_backup_count += 1
 
     def __post_init__(self) -> None:
         self.view = CatalogView(

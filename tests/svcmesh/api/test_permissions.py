@@ -227,6 +227,16 @@ async def test_transactions_read_services_and_checks_without_their_node() -> Non
         assert [[*one] for one in found] == [["Service"], ["Check"]]
 
 
+@pytest.mark.parametrize("secret", ["a", "unknown"])
+async def test_denied_requests_of_the_snapshot_agent_are_recorded(secret: str) -> None:
+    agent = guarded(Tokens({"a": "key:w:a"}))
+    async with serving(agent) as client:
+        for user_agent in ("curl", "svcmesh-snapshot"):
+            headers = {"X-Consul-Token": secret, "User-Agent": user_agent}
+            assert (await client.call("GET", "/v1/snapshot", headers=headers)).status == 403
+    assert agent.denied_backup_count == 1
+
+
 async def test_a_refusal_says_what_is_missing() -> None:
     async with serving(guarded(Tokens({"a": "key:w:a"}))) as client:
         answer = await by(client, "a", "PUT", "/v1/kv/b", b"x")

@@ -1,6 +1,16 @@
 """Backups that fail."""
 
+from pathlib import Path
+
+import pytest
+
+from svcmesh.acl.rights import EVERYTHING
+from svcmesh.acl.sight import Sight
+from svcmesh.catalog.records import ServiceRecord
+from svcmesh.diagnosis.census import Census
+from svcmesh.diagnosis.findings import Facts, problems_of
 from svcmesh.diagnosis.problems import Problem, Severity, Subject
+from svcmesh.diagnosis.subjects import backups
 from svcmesh.diagnosis.subjects.backups import SERVICE, as_backups
 
 
@@ -11,3 +21,26 @@ def test_the_service_that_tells_of_backups_is_no_service_to_anybody_else() -> No
     assert (found.severity, found.subject, found.name) == (
         Severity.DEGRADED, Subject.BACKUPS, "",
     )  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("denied_on", "text"),
+    [(["s1"], "ACLs deny the requests of the snapshot agent on s1"), ([], "has not registered")],
+)
+def test_snapshot_agent_that_cannot_register_is_reported_once(denied_on, text) -> None:
+    census = Census(backups_denied=denied_on)
+    facts = Facts(node="s1", census=census, is_snapshot_agent_unregistered=True)
+    (problem,) = problems_of(facts, Sight(EVERYTHING), lambda _: [])
+    assert (problem.severity, problem.subject) == (Severity.DEGRADED, Subject.BACKUPS)
+    assert text in problem.text
+
+
+def test_enabled_unit_needs_a_service_with_its_name_or_tag(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backups, "ENABLED_UNIT", str(tmp_path / "unit"))
+    assert not backups.is_unregistered([])
+    (tmp_path / "unit").touch()
+    assert backups.is_unregistered([ServiceRecord(id="a", name="web", port=0)])
+    assert not backups.is_unregistered([ServiceRecord(id="a", name=SERVICE, port=0)])
+    assert not backups.is_unregistered([ServiceRecord(id="a", name="b", port=0, tags=(SERVICE,))])
