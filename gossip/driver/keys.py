@@ -19,7 +19,8 @@ from gossip.wire.serf import decode_serf_untrusted
 SaveKeys = Callable[[Sequence[bytes]], Awaitable[None]]
 """Makes a changed keyring durable, the primary key first; raises OSError if that fails."""
 
-AskAboutKeys = Callable[[KeyOperation, bytes, QueryOptions], tuple[QueryCall, int]]
+AskAboutKeys = Callable[[KeyOperation, bytes, QueryOptions], tuple[QueryCall, set[MemberName]]]
+"""Starts a key query; returns it and the members that are expected to answer."""
 
 KEY_MISSING: Final = "the key is not in the keyring"
 
@@ -39,6 +40,8 @@ class KeyReport:
     """On a list: the keys of each member, in base64."""
     primary_keys: dict[str, int] = field(default_factory=dict)
     """On a list: how many members encrypt with each key."""
+    unanswered: tuple[MemberName, ...] = ()
+    """The members that did not answer in time, sorted by name."""
 
     @property
     def keys(self) -> dict[str, int]:
@@ -125,13 +128,16 @@ class KeyManager:
     async def _collect(
         self, operation: KeyOperation, key: bytes, options: QueryOptions
     ) -> KeyReport:
-        call, members = self._ask(operation, key, options)
-        report = KeyReport(members)
+        call, waiting = self._ask(operation, key, options)
+        report = KeyReport(len(waiting))
         try:
             async for answer in call:
                 report.take_untrusted(answer.member, answer.payload)
+                waiting.discard(answer.member)
                 if report.answers >= report.members:
                     break
         finally:
             call.close()
+        if report.silent:
+            report.unanswered = tuple(sorted(waiting))
         return report

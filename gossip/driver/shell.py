@@ -641,9 +641,9 @@ class Gossip:
 
     def _ask_about_keys(
         self, operation: KeyOperation, key: bytes, options: QueryOptions
-    ) -> tuple[QueryCall, int]:
+    ) -> tuple[QueryCall, set[MemberName]]:
         self._require_open()
-        members = sum(member.status in _PRESENT for member in self.members())
+        members = {member.name for member in self.members() if member.status in _PRESENT}
         query, effects = self._machine.key_query(operation, key, options, now=self._now())
         call = self._queries.add(query)
         self._act(effects)

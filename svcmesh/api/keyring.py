@@ -156,6 +156,7 @@ def _problems(report: KeyReport, pool: str, datacenter: str) -> list[str]:
     where = pool if pool == _WAN else f"{datacenter} ({pool})"
     lines[0] = f"{where} error: {lines[0]}"
     lines += [f"{name}: {why}" for name, why in sorted(report.failures.items())]
+    lines += [f"{name}: no response" for name in report.unanswered]
     return lines
 
 

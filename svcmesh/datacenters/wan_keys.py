@@ -92,12 +92,21 @@ _Report = tuple[
 """The fields of a `KeyReport`."""
 
 
+_UNANSWERED: Final = "no response"
+"""The note that stands for `KeyReport.unanswered`: older agents reject a longer message."""
+
+
 def _pack(report: KeyReport) -> list[object]:
     keys_of = {member: list(keys) for member, keys in report.keys_of.items()}
-    return [
-        report.members, report.answers, report.failures, report.notes, keys_of, report.primary_keys
-    ]  # fmt: skip
+    notes = report.notes | dict.fromkeys(report.unanswered, _UNANSWERED)
+    return [report.members, report.answers, report.failures, notes, keys_of, report.primary_keys]
 
 
 def _unpack_untrusted(packed: object) -> KeyReport | None:
-    return None if packed is None else KeyReport(*read_untrusted(packed, _Report, "wan-keys"))
+    if packed is None:
+        return None
+    report = KeyReport(*read_untrusted(packed, _Report, "wan-keys"))
+    report.unanswered = tuple(name for name, note in report.notes.items() if note == _UNANSWERED)
+    for name in report.unanswered:
+        del report.notes[name]
+    return report

@@ -142,6 +142,19 @@ async def test_a_keyring_that_cannot_be_saved_stays_as_it_was() -> None:
         assert len(listed.keys) == 1
 
 
+async def test_key_report_names_the_member_that_does_not_answer() -> None:
+    async def hang(_keys: Sequence[bytes]) -> None:
+        await asyncio.Event().wait()
+
+    async with (
+        started("a", host="127.0.0.1", keys=[OLD]) as a,
+        started("b", host="127.0.0.2", keys=[OLD], save_keys=hang) as b,
+    ):
+        await join_all(a, b)
+        report = await a.gossip.change_keys(KeyOperation.INSTALL, NEW)
+        assert report.unanswered == ("b",)
+
+
 async def test_keys_cannot_be_changed_where_there_is_no_encryption() -> None:
     async with started("a", host="127.0.0.1") as a:
         report = await a.gossip.change_keys(KeyOperation.LIST)

@@ -77,10 +77,11 @@ async def test_members_of_both_pools_that_fail_are_listed_together(
 
 
 async def test_members_that_are_silent_are_counted(client: Client, agent: FakeAgent) -> None:
-    agent.pool.report = KeyReport(3, answers=2)
+    agent.pool.report = KeyReport(3, answers=2, unanswered=(N2,))
     answer = await client.get("/v1/operator/keyring")
     assert answer.status == 500
     assert "2/3 nodes reported success" in answer.text
+    assert "n2: no response" in answer.text
 
 
 @pytest.mark.parametrize(

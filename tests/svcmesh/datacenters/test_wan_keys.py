@@ -13,7 +13,7 @@ from svcmesh.rpc import Methods, RpcPool, RpcServer
 N1, N2 = MemberName("n1.dc1"), MemberName("n2.dc2")
 REPORT = KeyReport(
     3, answers=2, failures={N1: "no keyring"}, notes={N2: "done"},
-    keys_of={N1: ("a", "b")}, primary_keys={"a": 3},
+    keys_of={N1: ("a", "b")}, primary_keys={"a": 3}, unanswered=(MemberName("n3"),),
 )  # fmt: skip
 
 CHANGE = KeyChange(KeyOperation.USE, b"k", relay_factor=2, is_lans=True)
