@@ -15,9 +15,10 @@ from svcmesh.api.common.permissions import CATALOG
 from svcmesh.api.common.rights import demand
 from svcmesh.api.common.whole import whole_catalog
 from svcmesh.api.parts import Call
-from svcmesh.catalog.view.rows import NodeRow
+from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
 from svcmesh.definitions.external import Deregistration
-from svcmesh.errands.errand import Action, Errand
+from svcmesh.errands.errand import UNREACHED, Action, Errand, ErrandError
 from svcmesh.golang.formats import parse_duration
 from svcmesh.http.messages import ApiError, Response
 from svcmesh.http.responses import empty_response
@@ -43,7 +44,7 @@ async def maintain(call: Call) -> Response:
     if not node.is_own:
         raise ApiError(400, f"{node.name} has no agent: only that could put it into maintenance")
     action = Action.BEGIN_MAINTENANCE if begins else Action.END_MAINTENANCE
-    return await _send(call, Errand(node.name, action, service_id, reason, ends_utc))
+    return await _send(call, node, Errand(node.name, action, service_id, reason, ends_utc))
 
 
 async def deregister(call: Call) -> Response:
@@ -52,7 +53,7 @@ async def deregister(call: Call) -> Response:
     if not service_id:
         raise ApiError(400, "Missing service: the id of what is to be deregistered")
     if node.is_own:
-        return await _send(call, Errand(node.name, Action.DEREGISTER, service_id))
+        return await _send(call, node, Errand(node.name, Action.DEREGISTER, service_id))
     view = call.parts.view
     keys = plan_deregistration(Deregistration(node.name, service_id=service_id), view)
     with view.one_step():
@@ -84,9 +85,23 @@ async def _target(call: Call) -> tuple[NodeRow, str]:
     return node, service_id
 
 
-async def _send(call: Call, errand: Errand) -> Response:
-    # It goes on when the client hangs up.
-    await asyncio.shield(call.parts.errands.send(errand))
+def _has_failed(node: NodeRow) -> bool:
+    check = node.checks.get(SERF_CHECK_ID)
+    return check is not None and check.record.status == HealthStatus.CRITICAL
+
+
+async def _send(call: Call, node: NodeRow, errand: Errand) -> Response:
+    try:
+        # It goes on when the client hangs up.
+        await asyncio.shield(call.parts.errands.send(errand))
+    except ErrandError as error:
+        if error.code != UNREACHED or not _has_failed(node):
+            raise
+        text = (
+            f"the agent of {node.name} has failed, so its services are already excluded from DNS. "
+            f"Retry when it is back, or remove the node with `svcmesh force-leave {node.name}`"
+        )
+        raise ApiError(500, text) from error
     return empty_response()
 
 
