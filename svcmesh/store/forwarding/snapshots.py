@@ -223,7 +223,10 @@ class SnapshotService:
 
         from svcmesh.store.forwarding.archive import write_archive
 
-        file: BinaryIO = TemporaryFile()  # noqa: SIM115  # the caller's
+        try:
+            file: BinaryIO = TemporaryFile()  # noqa: SIM115  # the caller's
+        except OSError as error:
+            raise StoreError(f"cannot write the snapshot: {error.strerror}") from error
 
         def write() -> None:
             elsewhere = consensus.on_loop.parts(parts)
