@@ -574,6 +574,7 @@ class Agent:
         return {
             "acl": {} if self.judge is None else self.judge.refusals.counted,
             "catalog": self.catalog.replica.metrics,
+            "client": {} if self.config.server else self.store.forwarder.counters,
             "dns": {} if self._dns is None else self._dns.counters(),
             "gossip": self.lan.pool.gossip.counters,
             "guest": {} if self.guest is None else self.guest.counters(),

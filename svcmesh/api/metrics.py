@@ -76,12 +76,14 @@ def gauges(parts: AgentParts) -> dict[Series, float]:
     """What is the case at this moment."""
     view, gossip = parts.view, parts.lan.pool.gossip.stats()
     nodes = view.nodes()
+    resident_bytes = _resident_bytes()
     values: dict[str, float] = {
         "catalog.index": view.index,
         "catalog.lag_s": parts.consistency.lag_s,
         "catalog.ready": int(parts.readiness.is_ready),
-        "runtime.alloc_bytes": _resident_bytes(),
+        "runtime.alloc_bytes": resident_bytes,
         "runtime.num_tasks": len(asyncio.all_tasks()),
+        "runtime.sys_bytes": resident_bytes,
         "runtime.total_gc_runs": sum(generation["collections"] for generation in gc.get_stats()),
         "state.nodes": len(nodes),
         "state.services": len(view.service_tags()),

@@ -25,6 +25,9 @@ SERIES_MAX: Final = 2000
 """Of counters and samples together."""
 
 KNOWN_NAMES: Final = {
+    "client.rpc": "client.rpc",
+    "client.rpc_exceeded": "client.rpc.exceeded",
+    "client.rpc_failed": "client.rpc.failed",
     "raft.apply": "raft.apply",
     "gossip.bytes_in": "memberlist.udp.received",
     "gossip.bytes_out": "memberlist.udp.sent",

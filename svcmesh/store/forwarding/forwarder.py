@@ -74,6 +74,8 @@ class Forwarder:
         """
         self._why_alone = why_alone
         self._rate = rate
+        self.counters = {"rpc": 0, "rpc_exceeded": 0, "rpc_failed": 0}
+        """Calls to servers: all, those that `rate` rejected, and those that failed."""
         self._pool, self._servers, self._consensus, self._rng = pool, servers, consensus, rng
         self._loop = asyncio.get_running_loop()
         self._known: Sequence[KnownServer] = ()
@@ -108,10 +110,21 @@ class Forwarder:
             NoLeaderError, StoreError: Nothing was done.
             OutcomeUnknownError: Of a write: it may have happened or not.
         """
+        self.counters["rpc"] += 1
         now = self._loop.time()
         if self._rate is not None and not self._rate.take(now):
+            self.counters["rpc_exceeded"] += 1
             raise RateLimitedError
-        ends_at, causes = now + timeout_s, list[str]()
+        try:
+            return await self._ask_in_order(method, body, hops, now + timeout_s, is_write=is_write)
+        except SvcmeshError:
+            self.counters["rpc_failed"] += 1
+            raise
+
+    async def _ask_in_order(
+        self, method: str, body: object, hops: int, ends_at: float, *, is_write: bool
+    ) -> tuple[KnownServer, Any]:
+        causes = list[str]()
         for server in self._targets(hops):
             left_s = ends_at - self._loop.time()
             if left_s <= 0:
@@ -156,13 +169,16 @@ class Forwarder:
 
         def take(verdicts: Body) -> None:
             if isinstance(verdicts, SvcmeshError):
+                self.counters["rpc_failed"] += 1
                 verdicts = _failure(verdicts, server)
             done(verdicts if isinstance(verdicts, SvcmeshError | list) else formless())
 
         is_sent = self._pool.begin_call(
             server.address, WRITES, [writes, 1], take, timeout_s=WRITE_TIMEOUT_S
         )
-        if self._rate is not None and not is_sent:
+        if is_sent:
+            self.counters["rpc"] += 1
+        elif self._rate is not None:
             self._rate.give_back()
         return is_sent
 

@@ -109,6 +109,7 @@ async def test_prometheus_can_read_its_format() -> None:
             for sample in family.samples
         }
         assert values["consul_state_nodes",] == 1
+        assert values["consul_runtime_sys_bytes",] == values["consul_runtime_alloc_bytes",]
         assert values["consul_serf_members", "alive"] == 2
         assert values["consul_gossip_dropped_total", "checksum"] == 9
         assert values["consul_http_GET_v1_catalog_nodes_count",] == 1

@@ -267,3 +267,18 @@ def test_that_no_server_can_be_asked_is_not_told_as_that_nobody_leads(
     with pytest.raises(NoLeaderError) as refused:
         ask(Pool(*outcomes))
     assert str(refused.value) == text
+
+
+def test_calls_failures_and_rate_limited_calls_are_counted() -> None:
+    async def main() -> None:
+        limits = limited(rpc_rate=1, rpc_max_burst=2)
+        rate = CallRate(lambda: limits, now=asyncio.get_running_loop().time())
+        pool = cast("RpcPool", Pool("answer", RpcError("refused", "no")))
+        forwarder = Forwarder(pool, lambda: SERVERS, None, Random(1), rate=rate)
+        await forwarder.call("m", hops=0, timeout_s=10.0)
+        for error in (StoreError, RateLimitedError):
+            with pytest.raises(error):
+                await forwarder.call("m", hops=0, timeout_s=10.0)
+        assert forwarder.counters == {"rpc": 3, "rpc_failed": 1, "rpc_exceeded": 1}
+
+    asyncio.run(main())
