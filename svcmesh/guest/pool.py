@@ -4,7 +4,7 @@
 | --- | --- | --- |
 | yes | none to Consul | not joined |
 | no | one as any other | joined |
-"""
+"""  # noqa: E501 -- a table
 
 import asyncio
 import logging
