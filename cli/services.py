@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from cli.client import READER, Client, failing, refuse_elsewhere
 from cli.errors import ApiError, CommandError
-from cli.flags import flag, key_value_pairs
+from cli.flags import flag, key_value_pairs, reject_empty
 from cli.groups import LazyGroup
 from cli.inputs import read_stdin
 from cli.printing import say
@@ -77,6 +77,7 @@ def deregister(
     node: str | None = flag("With -id: the node that it is on, instead of the agent's.", "name"),
 ) -> None:
     """Deregister services at an agent, by the files that registered them or by id."""
+    reject_empty(node=node)
     if not args and not id:
         raise CommandError("Service deregistration requires at least one argument or -id.")
     if args and id:

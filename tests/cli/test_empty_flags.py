@@ -11,6 +11,7 @@ from tests.cli.conftest import Run, StubApi
         "maint -enable -service=",
         "maint -disable -service=",
         "maint -enable -node=",
+        "services deregister -id=web -node=",
         "event -name=deploy -node=",
         "event -name=deploy -service=",
         "event -name=deploy -service=web -tag=",
