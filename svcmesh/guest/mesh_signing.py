@@ -59,7 +59,9 @@ class ConsulAuthority:
         uri = authority.uri_of(self._datacenter, service)
         asked = {
             "Datacenter": self._datacenter,
-            "CSR": request_leaf(uri, service, key, domains=self._domains),
+            "CSR": request_leaf(
+                uri, service, key, datacenter=self._datacenter, domains=self._domains
+            ),
             "Token": token,
         }
         answer = await self._call(METHOD, asked)

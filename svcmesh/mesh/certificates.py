@@ -14,7 +14,7 @@ from typing import Final
 from uuid import uuid4
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -35,6 +35,10 @@ from svcmesh.tls.signing import (
 
 SERIAL_BITS: Final = 62
 """They are numbers in JSON, and Consul's clients have 64 bits for them."""
+SERIAL_MASK: Final = 2**64 - 1
+"""As in Consul, the API reports the low 64 bits of a root's serial number, which can have 160."""
+CURVES: Final = (ec.SECP224R1, ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
+"""The elliptic curves that Envoy and Go can verify."""
 ROOT_DAYS: Final = 3653
 """Ten years, with their leap days."""
 SKEW: Final = timedelta(hours=1)
@@ -85,6 +89,11 @@ def with_root(
     former = authority.roots[0]
     if root.id == former.id:
         return authority
+    new_key = key_pem(_load_key(key)).decode()
+    others = tuple(one for one in authority.roots[1:] if one.id != root.id)
+    if former.ends_s_utc <= now_utc:
+        # An expired root cannot cross-sign, and all of its leaves have expired with it.
+        return replace(authority, roots=(root, *others), key=new_key)
     subject, issuer = _load(root.certificate), _load(former.certificate)
     # The former root vouches for the new one.
     bridge = sign(
@@ -99,9 +108,8 @@ def with_root(
         key_id=key_id_of(subject),
     )
     former = replace(former, last_leaf_ends_s_utc=int(now_utc + leaf_life_s))
-    others = (one for one in authority.roots[1:] if one.id != root.id)
     roots = (replace(root, bridge=_pem(bridge)), former, *others)
-    return replace(authority, roots=roots, key=key_pem(_load_key(key)).decode())
+    return replace(authority, roots=roots, key=new_key)
 
 
 def without_former(authority: Authority) -> Authority:
@@ -135,6 +143,7 @@ def sign_leaf(
     """
     root = authority.roots[0]
     issuer = _load(authority.intermediate or root.certificate)
+    _check_not_expired(issuer, now_utc=now_utc)
     issuer_key = _load_key(authority.key)
     subject_key = _load_public(key)
     if not _PATH.fullmatch(service):
@@ -142,7 +151,7 @@ def sign_leaf(
     now = datetime.fromtimestamp(int(now_utc), UTC)
     begins = now - min(SKEW, timedelta(seconds=life_s / 4))
     ends = min(begins + timedelta(seconds=life_s), issuer.not_valid_after_utc)
-    names = _names_of(authority.uri_of(datacenter, service), service, domains)
+    names = _names_of(authority.uri_of(datacenter, service), service, datacenter, domains)
     usages = [ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]
     certificate = sign(
         subject_key,
@@ -158,19 +167,22 @@ def sign_leaf(
     return _leaf(certificate, _pem(certificate) + authority.intermediate + root.bridge, root.id)
 
 
-def request_leaf(uri: str, service: str, key: str, *, domains: Iterable[str]) -> str:
+def request_leaf(
+    uri: str, service: str, key: str, *, datacenter: str, domains: Iterable[str]
+) -> str:
     """Write what another authority signs a certificate by (PKCS #10), in PEM.
 
     Args:
         uri: The name by which all decide.
         service: The name, as it was asked for.
         key: The private key, in PEM.
+        datacenter: Where the service runs.
         domains: Those of DNS.
     """
     request = (
         x509.CertificateSigningRequestBuilder()
         .subject_name(_name(service))
-        .add_extension(_names_of(uri, service, domains), critical=False)
+        .add_extension(_names_of(uri, service, datacenter, domains), critical=False)
         .sign(_load_key(key), hashes.SHA256())
     )
     return request.public_bytes(serialization.Encoding.PEM).decode()
@@ -192,6 +204,7 @@ def certify_authority(authority: Authority, key: bytes, *, datacenter: str, now_
         AuthorityError: The key is none.
     """
     issuer = _load(authority.roots[0].certificate)
+    _check_not_expired(issuer, now_utc=now_utc)
     made = sign(
         _load_public(key),
         _load_key(authority.key),
@@ -207,14 +220,19 @@ def certify_authority(authority: Authority, key: bytes, *, datacenter: str, now_
     return _pem(made)
 
 
-def _names_of(uri: str, service: str, domains: Iterable[str]) -> x509.SubjectAlternativeName:
+def _names_of(
+    uri: str, service: str, datacenter: str, domains: Iterable[str]
+) -> x509.SubjectAlternativeName:
+    """Return the SPIFFE URI and the DNS names by which clients can address the service."""
     names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]
+    service, datacenter = service.lower(), datacenter.lower()
     if _LABEL.fullmatch(service):
-        names += [
-            x509.DNSName(f"{service}.{kind}.{domain}")
-            for domain in domains
-            for kind in ("service", "connect")
-        ]
+        zones = [*domains]
+        if _LABEL.fullmatch(datacenter):
+            zones += [f"{datacenter}.{domain}" for domain in zones]
+        # The wildcard covers lookups by tag, such as primary.db.service.consul.
+        prefixes = f"{service}.service", f"{service}.connect", f"*.{service}.service"
+        names += [x509.DNSName(f"{prefix}.{zone}") for zone in zones for prefix in prefixes]
     return x509.SubjectAlternativeName(names)
 
 
@@ -242,7 +260,11 @@ def _root(cluster_id: str, key: str, certificate: str, *, now_utc: float) -> Roo
     private = _load_key(key)
     made = _load(certificate) if certificate else _make_root(cluster_id, private, now_utc=now_utc)
     if certificate:
-        _check_own(made, private, now_utc=now_utc)
+        try:
+            _check_own(made, private, now_utc=now_utc)
+        except (ValueError, UnsupportedAlgorithm, x509.DuplicateExtension) as error:
+            # The key and the extensions are parsed on first use.
+            raise AuthorityError(f"RootCert: invalid certificate: {error}") from None
     public = made.public_key()
     is_ec = isinstance(public, ec.EllipticCurvePublicKey)
     names = made.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
@@ -250,7 +272,7 @@ def _root(cluster_id: str, key: str, certificate: str, *, now_utc: float) -> Roo
         id=_hex_pairs(made.fingerprint(hashes.SHA1())),  # noqa: S303 -- a name, as Consul's
         name=str(names[0].value) if names else "Root",
         certificate=_pem(made),
-        serial=made.serial_number,
+        serial=made.serial_number & SERIAL_MASK,
         key_id=_hex_pairs(key_id_of(made)),
         key_type="ec" if is_ec else "rsa",
         key_bits=getattr(public, "key_size", 0),
@@ -281,7 +303,10 @@ def _check_own(root: x509.Certificate, key: PrivateKey, *, now_utc: float) -> No
     try:
         root.verify_directly_issued_by(root)
     except (ValueError, TypeError, InvalidSignature):
-        raise AuthorityError("RootCert: it is not signed by itself") from None
+        text = (
+            "RootCert: it is not signed by itself, or with an unsupported algorithm such as SHA-1"
+        )
+        raise AuthorityError(text) from None
     try:
         is_authority = root.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
     except x509.ExtensionNotFound:
@@ -290,6 +315,19 @@ def _check_own(root: x509.Certificate, key: PrivateKey, *, now_utc: float) -> No
         raise AuthorityError("RootCert: it is no certificate of an authority")
     if root.not_valid_after_utc.timestamp() <= now_utc:
         raise AuthorityError(f"RootCert: it has ended on {root.not_valid_after_utc:%Y-%m-%d}")
+    if (begins := root.not_valid_before_utc).timestamp() > now_utc + SKEW.total_seconds():
+        raise AuthorityError(f"RootCert: certificate is not valid before {begins:%Y-%m-%d %H:%M}")
+    for extension in root.extensions:
+        if isinstance(extension.value, x509.KeyUsage) and not extension.value.key_cert_sign:
+            raise AuthorityError("RootCert: its key usage must include keyCertSign")
+
+
+def _check_not_expired(issuer: x509.Certificate, *, now_utc: float) -> None:
+    if (ends := issuer.not_valid_after_utc).timestamp() <= now_utc:
+        raise AuthorityError(
+            f"the CA certificate expired on {ends:%Y-%m-%d}: "
+            "replace it with `svcmesh connect ca set-config`"
+        )
 
 
 def _load(certificate: str) -> x509.Certificate:
@@ -302,10 +340,15 @@ def _load(certificate: str) -> x509.Certificate:
 def _load_key(key: str) -> PrivateKey:
     try:
         loaded = serialization.load_pem_private_key(key.encode(), None)
-    except (ValueError, TypeError) as error:
+    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         raise AuthorityError(f"PrivateKey: no key in PEM: {error}") from None
     if not isinstance(loaded, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise AuthorityError("PrivateKey: expected an EC or RSA key")
+    if isinstance(loaded, ec.EllipticCurvePrivateKey) and not isinstance(loaded.curve, CURVES):
+        text = (
+            f"PrivateKey: expected the curve P-224, P-256, P-384 or P-521, got {loaded.curve.name}"
+        )
+        raise AuthorityError(text)
     return loaded
 
 

@@ -114,6 +114,9 @@ class MeshOffer:
             SvcmeshError: It cannot be made now.
         """
         if (found := (await self._store.use()).authority) is not None:
+            root = found.roots[0]
+            if root.ends_s_utc <= time.time() and root.is_ours and not self._primary:
+                return await self._replace_expired_root(found)
             return found
         if not self.is_enabled:
             raise NotEnabledError
@@ -131,6 +134,15 @@ class MeshOffer:
                 # Another server may have been first; either way it is on its way to us.
                 await wait_for(self._store, lambda table: table.authority is not None, wait_s=1.0)
         return found
+
+    async def _replace_expired_root(self, expired: Authority) -> Authority:
+        """Replace a root that expired while the cluster was off, without waiting for `run`."""
+        async with self._making:
+            if self._store.table.authority == expired:
+                await imported("svcmesh.mesh.certificates")
+                await self._renew(expired, time.time())
+                await wait_for(self._store, lambda table: table.authority != expired, wait_s=1.0)
+        return self._store.table.authority or expired
 
     async def sign(self, service: str, key: bytes) -> Body:
         """Sign a certificate, as `SIGN` answers it.

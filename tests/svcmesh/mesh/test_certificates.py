@@ -1,10 +1,13 @@
 """What certificates say, and who trusts whom."""
 
 import time
+from datetime import UTC, datetime
 
+import msgspec
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
 from svcmesh.mesh.certificates import (
@@ -17,6 +20,7 @@ from svcmesh.mesh.certificates import (
     with_root,
 )
 from svcmesh.mesh.records import SETTINGS, Authority
+from svcmesh.tls.signing import SIGNS, common_name, key_pem, sign
 
 NOW = time.time()
 DAY_S = 86400
@@ -47,12 +51,14 @@ def test_a_leaf_names_its_service_for_the_mesh_and_for_ordinary_clients(authorit
         f"spiffe://{authority.trust_domain}/ns/default/dc/dc1/svc/web"
     ]
     assert names.get_values_for_type(x509.DNSName) == [
-        "web.service.svcmesh", "web.connect.svcmesh", "web.service.consul", "web.connect.consul",
-    ]  # fmt: skip
+        f"{prefix}.{zone}"
+        for zone in ("svcmesh", "consul", "dc1.svcmesh", "dc1.consul")
+        for prefix in ("web.service", "web.connect", "*.web.service")
+    ]
     assert leaf.ends_s_utc - leaf.begins_s_utc == 3 * DAY_S
 
 
-@pytest.mark.parametrize("service", ["WEB", "a.b", "under_score"])
+@pytest.mark.parametrize("service", ["a.b", "under_score"])
 def test_a_name_that_is_no_label_of_dns_is_in_the_uri_only(authority, service):
     (found,) = certificates(leaf_of(authority, service).chain)
     names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -120,3 +126,43 @@ def test_another_data_center_signs_below_the_same_root(authority):
     (root,) = certificates(authority.roots[0].certificate)
     leaf.verify_directly_issued_by(intermediate)
     intermediate.verify_directly_issued_by(root)
+
+
+def test_dns_names_of_a_service_with_capitals_are_lowercase(authority):
+    (found,) = certificates(leaf_of(authority, "Orders").chain)
+    names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert "orders.service.consul" in names.get_values_for_type(x509.DNSName)
+
+
+def with_external_root(authority, *, curve=ec.SECP256R1, serial=7, days=(-1, 365)) -> Authority:
+    key = ec.generate_private_key(curve())
+    begins, ends = (datetime.fromtimestamp(NOW + day * DAY_S, UTC) for day in days)
+    root = sign(
+        key.public_key(), key,
+        name=common_name("Example"), serial=serial, begins=begins, ends=ends, uses=SIGNS,
+    )  # fmt: skip
+    pem = root.public_bytes(Encoding.PEM).decode()
+    return with_root(authority, key_pem(key).decode(), pem, leaf_life_s=DAY_S, now_utc=NOW)
+
+
+def test_external_root_with_a_20_byte_serial_number_can_be_stored(authority):
+    changed = with_external_root(authority, serial=2**158 + 2**63 + 5)
+    stored = msgspec.msgpack.decode(msgspec.msgpack.encode(changed), type=Authority)
+    assert stored.roots[0].serial == 2**63 + 5
+
+
+@pytest.mark.parametrize(
+    ("options", "problem"),
+    [({"curve": ec.SECP256K1}, "expected the curve"), ({"days": (2, 9)}, "not valid before")],
+)
+def test_external_root_that_peers_cannot_verify_is_rejected(authority, options, problem):
+    with pytest.raises(AuthorityError, match=problem):
+        with_external_root(authority, **options)
+
+
+def test_signing_with_an_expired_root_says_how_to_replace_it(authority):
+    with pytest.raises(AuthorityError, match=r"expired on .* set-config"):
+        sign_leaf(
+            with_external_root(authority), "web", public_key(make_key()),
+            datacenter="dc1", domains=[], life_s=DAY_S, now_utc=NOW + 400 * DAY_S,
+        )  # fmt: skip
