@@ -57,6 +57,8 @@ class ServiceLeaf(Struct, frozen=True, array_like=True):
     token: str
     """The secret by whose right it is renewed."""
     used_s_utc: int
+    received_s_utc: int = 0
+    """When it arrived, by this host's clock; 0 if an earlier release stored it."""
 
     def __repr__(self) -> str:
         """Without key and token: this may end up in a log."""
@@ -64,9 +66,21 @@ class ServiceLeaf(Struct, frozen=True, array_like=True):
 
     @property
     def renew_s_utc(self) -> float:
-        """When it is time for the next one."""
-        leaf = self.leaf
-        return leaf.begins_s_utc + RENEWED_AT * (leaf.ends_s_utc - leaf.begins_s_utc)
+        """When to renew it, by this host's clock, which may differ from the signer's."""
+        return self._after(RENEWED_AT)
+
+    @property
+    def expires_s_utc(self) -> float:
+        """When to stop serving it. Even on a host whose clock is ahead, renewal comes first."""
+        return max(self.leaf.ends_s_utc, self._after(2 * RENEWED_AT))
+
+    def is_due(self, now_utc: float) -> bool:
+        """Return whether to renew it. If the clock was set back, its age is unknown."""
+        return not self.received_s_utc - RETRY_S <= now_utc < self.renew_s_utc
+
+    def _after(self, share_of_life: float) -> float:
+        life_s = self.leaf.ends_s_utc - self.leaf.begins_s_utc
+        return (self.received_s_utc or self.leaf.begins_s_utc) + share_of_life * life_s
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(list[ServiceLeaf])
@@ -103,7 +117,7 @@ class Leaves:
         """Whether one was renewed since the last write."""
         disk.data_dir.protect(FILE)
         kept = disk.data_dir.load(FILE, _DECODER.decode) or []
-        self._leaves = {one.service: one for one in kept if one.leaf.ends_s_utc > time.time()}
+        self._leaves = {one.service: one for one in kept if one.expires_s_utc > time.time()}
 
     @property
     def all(self) -> Sequence[ServiceLeaf]:
@@ -137,7 +151,7 @@ class Leaves:
         """
         now = time.time()
         found = self._leaves.get(service)
-        if found is not None and found.leaf.ends_s_utc > now:
+        if found is not None and found.expires_s_utc > now:
             if found.token != token or now - found.used_s_utc > USED_S:
                 found = structs.replace(found, token=token, used_s_utc=int(now))
                 self._leaves[service] = found
@@ -171,6 +185,7 @@ class Leaves:
             now if before is None else max(now, before.index + 1),
             token,
             now if before is None else before.used_s_utc,
+            received_s_utc=now,
         )
         self._leaves[service] = made
         self._is_unsaved = True
@@ -189,18 +204,23 @@ class Leaves:
         authority = self._known.table.authority
         signing = "" if authority is None else authority.roots[0].id
         for one in self.all:
-            if now - one.used_s_utc > KEPT_S or one.leaf.ends_s_utc <= now:
-                await self._forget(one, "it has ended" if one.leaf.ends_s_utc <= now else "")
+            if now - one.used_s_utc > KEPT_S or one.expires_s_utc <= now:
+                await self._forget(one, "it has ended" if one.expires_s_utc <= now else "")
                 continue
             is_for_root = bool(signing) and one.leaf.root_id != signing
-            is_due = now >= one.renew_s_utc
-            if not (is_due or is_for_root) or now < self._tried_at.get(one.service, 0.0) + RETRY_S:
+            is_due = one.is_due(now)
+            was_tried = abs(now - self._tried_at.get(one.service, 0.0)) < RETRY_S
+            if was_tried or not (is_due or is_for_root):
                 continue
             # Spread, also over agents that have learned of another root together.
             self._tried_at[one.service] = now + self._rng.uniform(0.0, LOOK_S)
             try:
-                await self._renew(one.service, one.token, is_for_root=is_for_root and not is_due)
-                self._tried_at.pop(one.service, None)
+                made = await self._renew(
+                    one.service, one.token, is_for_root=is_for_root and not is_due
+                )
+                # If the signer uses a different root than we expect, wait before trying again.
+                if made.leaf.root_id == signing:
+                    self._tried_at.pop(one.service, None)
             except SvcmeshError as error:
                 if isinstance(error, RpcError) and error.code == REFUSED:
                     await self._forget(one, str(error))

@@ -29,6 +29,8 @@ class Host:
     def __init__(self, folder: Path, patch: pytest.MonkeyPatch) -> None:
         self.now, self.problem = 1_800_000_000.0, None
         patch.setattr(time, "time", lambda: self.now)
+        self.ahead_s = 0.0
+        """How far this host's clock is ahead of the signer's."""
         self._folder = folder
         self._store = FakeMeshStore(FakeStoreParts())
         self._offer = MeshOffer(self._store, datacenter="dc1", domains=[], is_enabled=True)
@@ -47,7 +49,11 @@ class Host:
         if self.problem is not None:
             raise self.problem
         own = OwnServers(self._offer, Any)
-        return await own.sign(service, key, token, is_for_root=is_for_root)
+        self.now -= self.ahead_s
+        try:
+            return await own.sign(service, key, token, is_for_root=is_for_root)
+        finally:
+            self.now += self.ahead_s
 
     async def run_for(self, hours: float) -> None:
         """Look as often as matters."""
@@ -69,7 +75,7 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Host:
 
 async def test_a_certificate_is_renewed_after_a_third_of_its_life(host: Host) -> None:
     first = await host.leaves.find("web", "")
-    await host.run_for(22.5)
+    await host.run_for(23.5)
     assert host.serial == first.index
     await host.run_for(1)
     assert host.serial != first.index
@@ -126,3 +132,33 @@ async def test_an_authority_that_came_along_signs_whatever_the_configuration_say
     await store.change([make_authority(dict(SETTINGS), now_utc=time.time())])
     assert offer.is_enabled
     assert (await own.sign("web", make_key(), "", is_for_root=False)).chain
+
+
+@pytest.mark.parametrize("ahead_h", [25, 100])
+async def test_host_whose_clock_is_ahead_renews_at_the_usual_interval(
+    host: Host, ahead_h: int
+) -> None:
+    host.ahead_s = ahead_h * HOUR_S
+    first = await host.leaves.find("web", "")
+    await host.run_for(23.5)
+    host.restart()
+    assert (await host.leaves.find("web", "")).key == first.key
+    await host.run_for(1)
+    assert host.serial not in (None, first.index)
+
+
+async def test_certificate_is_renewed_when_the_clock_is_set_back(host: Host) -> None:
+    host.ahead_s = 100 * HOUR_S
+    first = await host.leaves.find("web", "")
+    host.now, host.ahead_s = host.now - host.ahead_s, 0.0
+    await host.run_for(0.25)
+    assert host.serial not in (None, first.index)
+
+
+async def test_root_that_expired_while_the_cluster_was_off_is_replaced(host: Host) -> None:
+    first = await host.leaves.find("web", "")
+    host.now += 11 * 365 * 24 * HOUR_S
+    host.restart()
+    found = await host.leaves.find("web", "")
+    assert found.leaf.root_id != first.leaf.root_id
+    assert found.leaf.ends_s_utc > host.now
