@@ -3,16 +3,18 @@
 A sidecar is a service of its own. What of it is not said follows from the service it stands for.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import orjson
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from dnsserver.addresses import spell_address
 from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord, ServiceRecord
+from svcmesh.definitions.checks import CheckDefinition
 from svcmesh.golang.formats import PORT_MAX, join_host_port
 from svcmesh.golang.json_fields import Form, JsonFields
+from svcmesh.probes.tcp import SidecarProbe, TcpProbe
 
 ORDINARY: Final = ("", "typical")
 GATEWAYS: Final = ("mesh-gateway", "terminating-gateway", "ingress-gateway", "api-gateway")
@@ -102,7 +104,7 @@ def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) 
     if not said.asking("Check"):
         listens = {
             "Name": LISTENING,
-            "TCP": join_host_port(address or LOOPBACK, port),
+            "TCP": join_host_port(_listening_host(given, address), port),
             "Interval": "10s",
         }
         alias = {"Name": f"Connect Sidecar Aliasing {record.id}", "AliasService": record.id}
@@ -116,6 +118,34 @@ def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) 
     proxy = _completed(said.raw("Proxy") or {}, proxy)
     its_own = {"ID": record.id + SIDECAR, "Port": port, "Kind": PROXY_KIND, "Proxy": proxy}
     return _completed(given, body) | its_own
+
+
+def _listening_host(sidecar: Mapping[str, Any], address: str) -> str:
+    """Return the host that the default check of a sidecar connects to."""
+    proxy = JsonFields(sidecar, SAID).nested("Proxy") or JsonFields({}, SAID)
+    bound = proxy.mapping("Config").get("bind_address")
+    if isinstance(bound, str) and bound not in ("0.0.0.0", "::") and spell_address(bound):  # noqa: S104
+        return bound
+    # As in Consul, a sidecar without an address is expected next to its service. It listens on
+    # all IPv4 addresses, so a host name or an IPv6 address of the service would not reach it.
+    service = proxy.string("LocalServiceAddress")
+    return address or (service if ":" not in service and spell_address(service) else LOOPBACK)
+
+
+def with_listening_defaults(check: CheckDefinition) -> CheckDefinition:
+    """Return `check` with the behavior of a sidecar's default check, if it has that name."""
+    if check.name != LISTENING:
+        return check
+    if isinstance(check.source, TcpProbe):
+        check = replace(check, source=SidecarProbe(check.source.address))
+    return replace(check, retry_s=LISTENING_RETRY_S)
+
+
+def listener_ports(proxy: JsonFields) -> Iterator[int]:
+    """Yield the local ports of a proxy's upstreams and exposed paths."""
+    yield from (one.integer("LocalBindPort") for one in proxy.nested_list("Upstreams") if one)
+    if (expose := proxy.nested("Expose")) is not None:
+        yield from (one.integer("ListenerPort") for one in expose.nested_list("Paths") if one)
 
 
 def _completed(given: object, defaults: Mapping[str, Any]) -> dict[str, Any]:

@@ -23,10 +23,9 @@ from svcmesh.definitions.check_forms import (
 )
 from svcmesh.definitions.checks import CheckDefinition
 from svcmesh.definitions.mesh import (
-    LISTENING,
-    LISTENING_RETRY_S,
     read_connect,
     sidecar_body,
+    with_listening_defaults,
     with_role,
 )
 from svcmesh.errors import beyond
@@ -164,10 +163,7 @@ def sidecar_of(service: ServiceDefinition, *, port: int) -> ServiceDefinition | 
         return None
     body = sidecar_body(service.record, service.sidecar, port=port)
     found = parse_service_definition(body, where="", strict=True)
-    checks = tuple(
-        replace(one, retry_s=LISTENING_RETRY_S) if one.name == LISTENING else one
-        for one in found.checks
-    )
+    checks = tuple(map(with_listening_defaults, found.checks))
     return replace(found, checks=checks, token=service.token, is_sidecar=True)
 
 

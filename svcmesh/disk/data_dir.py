@@ -53,13 +53,16 @@ class DataDir:
         self._deleted: Plan = {}
         """What is to be written again, as somebody has deleted it."""
         self._lock_fd: int | None = None
+        self.is_new = True
+        """Whether no agent has run with this directory before."""
         if root is None:
             return
         self._lock(root)
         self._journal = Journal(root / "registrations.journal", contents="services and checks")
         try:
             # Every run writes `epoch`, after it has created the journal.
-            self._memory = self._journal.load(is_expected=(root / "epoch").exists())
+            self.is_new = not (root / "epoch").exists()
+            self._memory = self._journal.load(is_expected=not self.is_new)
         except OSError as error:
             raise StorageError(f"cannot open the registrations: {_failure(error, root)}") from error
         self.warnings += self._journal.warnings

@@ -1,11 +1,15 @@
 """TCP checks."""
 
+from contextlib import suppress
 from typing import ClassVar
 
 from msgspec import Struct, field
 
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.probes.dialing import split_address
+from svcmesh.probes.errors import ProbeError
 from svcmesh.probes.kind import ProbeContext, ProbeResult
+from svcmesh.probes.localnet import is_local_address
 
 
 class TcpProbe(Struct, frozen=True):
@@ -24,3 +28,18 @@ class TcpProbe(Struct, frozen=True):
 
     def timed_out(self, timeout_s: float) -> str:
         return f"dial tcp {self.address}: i/o timeout"
+
+
+class SidecarProbe(TcpProbe, frozen=True):
+    """Passing when a sidecar proxy accepts a connection.
+
+    An address that this host does not have belongs either to a container that runs the proxy, or to
+    a NAT gateway or remote service. In the latter cases the proxy is reachable only on loopback.
+    """
+
+    async def probe(self, context: ProbeContext) -> ProbeResult:
+        host, port = split_address(self.address)
+        if not is_local_address(host):
+            with suppress(ProbeError):
+                return await TcpProbe(f"127.0.0.1:{port}").probe(context)
+        return await TcpProbe.probe(self, context)

@@ -93,7 +93,7 @@ class LocalState:
         )
         """All that there is now, to read."""
         self._configured = Configured(running, committer, settings.scripts)
-        self._sidecars = Sidecars(settings.sidecar_ports, running.services)
+        self._sidecars = Sidecars(settings.sidecar_ports, running.services, committer)
         self._last_states = LastStateKeeper(committer, running.table)
         self._claimed: dict[str, str] = {}
         """Service by id of a check that is being registered."""
@@ -125,7 +125,7 @@ class LocalState:
         running, now_utc = self.running, time.time()
         # First, for sidecars keep the ports that they had.
         running.expect(kept.services)
-        services = self._sidecars.add_to(services)
+        services = self._sidecars.restore(services)
         states = {
             state.check_id: ProbeResult(state.status, state.output)
             for state in kept.last_states

@@ -11,7 +11,7 @@ from msgspec.structs import asdict, replace
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.definitions.check_forms import check_to_json, parse_check_definition
 from svcmesh.definitions.checks import CheckDefinition, Maintenance
-from svcmesh.definitions.mesh import LISTENING, LISTENING_RETRY_S
+from svcmesh.definitions.mesh import with_listening_defaults
 from svcmesh.definitions.services import (
     ServiceDefinition,
     definition_to_json,
@@ -123,7 +123,7 @@ def _parse_check(raw: bytes, where: str) -> CheckDefinition:
         return replace(found, source=Maintenance(fields.number("EndsUtc")))
     found = parse_check_definition(content, where=where, strict=False)
     # Only sidecars have such a check, whoever has registered it.
-    return replace(found, retry_s=LISTENING_RETRY_S) if found.name == LISTENING else found
+    return with_listening_defaults(found)
 
 
 def _parse_last_state(raw: bytes, _: str) -> LastState:

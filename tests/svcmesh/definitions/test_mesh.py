@@ -12,7 +12,7 @@ from svcmesh.definitions.services import (
     sidecar_of,
 )
 from svcmesh.errors import ConfigError
-from svcmesh.probes.tcp import TcpProbe
+from svcmesh.probes.tcp import SidecarProbe
 
 PROXY = {"Name": "p", "Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "a"}}
 
@@ -33,7 +33,7 @@ def test_what_is_not_said_of_a_sidecar_follows_from_its_service():
     )  # fmt: skip
     assert json.loads(record.proxy)["LocalServicePort"] == 80
     listening, alias = sidecar.checks
-    assert listening.source == TcpProbe("127.0.0.1:21000")
+    assert listening.source == SidecarProbe("127.0.0.1:21000")
     assert alias.name == "Connect Sidecar Aliasing w1"
 
 
@@ -52,7 +52,7 @@ def test_a_sidecar_is_called_where_its_service_is(
     found = sidecar_of(web, port=21000)
     assert found is not None
     assert found.record.address == expected
-    assert found.checks[0].source == TcpProbe(f"{expected or '127.0.0.1'}:21000")
+    assert found.checks[0].source == SidecarProbe(f"{expected or '127.0.0.1'}:21000")
 
 
 def test_what_is_said_of_a_sidecar_counts_in_the_spelling_of_files_too():
@@ -115,3 +115,19 @@ def test_what_cannot_be_said_of_a_sidecar_is_refused_with_the_reason(sidecar, wh
     web = parse({"Name": "web", "Connect": {"SidecarService": sidecar}})
     with pytest.raises(ConfigError, match=why):
         sidecar_of(web, port=1)
+
+
+@pytest.mark.parametrize(
+    ("proxy", "host"),
+    [
+        ({"local_service_address": "127.0.0.77"}, "127.0.0.77"),
+        ({"local_service_address": "db.example"}, "127.0.0.1"),
+        ({"config": {"bind_address": "127.0.0.8"}}, "127.0.0.8"),
+        ({"config": {"bind_address": "::"}}, "127.0.0.1"),
+    ],
+)
+def test_default_check_connects_where_the_sidecar_listens(proxy: dict[str, Any], host: str):
+    web = parse({"name": "web", "connect": {"sidecar_service": {"proxy": proxy}}})
+    found = sidecar_of(web, port=21000)
+    assert found is not None
+    assert found.checks[0].source == SidecarProbe(f"{host}:21000")

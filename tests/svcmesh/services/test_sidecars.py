@@ -1,13 +1,19 @@
+import socket
+from collections.abc import Collection
+from pathlib import Path
+
 import pytest
 
 from svcmesh.agent.settings import local_settings
 from svcmesh.config import load_config
 from svcmesh.definitions.services import ServiceDefinition, parse_service_definition
+from svcmesh.disk.data_dir import DataDir
+from svcmesh.disk.group_commit import GroupCommitter
 from svcmesh.golang.json_fields import FieldError
 from svcmesh.services.sidecars import Sidecars
 
 
-def web(name: str = "web", **sidecar: int) -> ServiceDefinition:
+def web(name: str = "web", **sidecar: object) -> ServiceDefinition:
     body = {"Name": name, "Port": 80, "Connect": {"SidecarService": sidecar}}
     return parse_service_definition(body, where="", strict=True)
 
@@ -16,17 +22,65 @@ def ports(sidecars: Sidecars, *services: ServiceDefinition) -> list[int]:
     return [one.record.port for one in sidecars.add_to(services) if one.is_sidecar]
 
 
-def test_when_all_ports_are_taken_a_sidecar_may_still_say_its_own() -> None:
-    sidecars = Sidecars(range(7, 8), {})
+def allocator(
+    range_: range, disk: GroupCommitter | None = None, busy: Collection[int] = ()
+) -> Sidecars:
+    return Sidecars(range_, {}, disk or GroupCommitter(DataDir(None)), is_busy=busy.__contains__)
+
+
+async def test_when_all_ports_are_taken_a_sidecar_may_still_say_its_own() -> None:
+    sidecars = allocator(range(7, 8))
     assert ports(sidecars, web("a"), web("b", Port=9)) == [7, 9]
     with pytest.raises(FieldError, match='service "b": all ports for sidecars are taken, from 7'):
         sidecars.add_to([web("a"), web("b")])
 
 
-def test_where_the_range_is_turned_off_each_sidecar_has_to_say_its_port() -> None:
+async def test_where_the_range_is_turned_off_each_sidecar_has_to_say_its_port() -> None:
     off = "ports { sidecar_min_port = 0, sidecar_max_port = 0 }"
     settings = local_settings(load_config({"dev": True, "hcl": (off,)}, []))
-    sidecars = Sidecars(settings.sidecar_ports, {})
+    sidecars = allocator(settings.sidecar_ports)
     assert ports(sidecars, web(Port=9)) == [9]
     with pytest.raises(FieldError, match="auto-assignment disabled in config"):
         sidecars.add_to([web()])
+
+
+async def test_sidecars_keep_their_ports_when_a_service_is_added_across_a_restart() -> None:
+    disk = GroupCommitter(DataDir(None))
+    assert ports(allocator(range(7, 12), disk), web("b"), web("c")) == [7, 8]
+    await disk.commit({})
+    restarted = allocator(range(7, 12), disk, busy={7})
+    assert ports(restarted, web("a"), web("b"), web("c")) == [9, 7, 8]
+
+
+async def test_port_of_a_removed_sidecar_is_reassigned_only_after_its_envoy_stops() -> None:
+    busy = set[int]()
+    sidecars = allocator(range(7, 12), busy=busy)
+    assert ports(sidecars, web("a")) == [7]
+    busy.add(7)
+    assert ports(sidecars, web("b")) == [8]
+    assert ports(sidecars, web("a")) == [7]
+    busy.clear()
+    assert ports(sidecars, web("c"), web("b")) == [7, 8]
+    assert ports(sidecars, web("a"), web("b"), web("c")) == [9, 8, 7]
+
+
+async def test_ports_that_other_definitions_specify_are_skipped() -> None:
+    upstream = {"Upstreams": [{"DestinationName": "db", "LocalBindPort": 8}]}
+    assert ports(allocator(range(7, 12)), web("a"), web("b", Port=7, Proxy=upstream)) == [9, 7]
+
+
+async def test_port_that_another_process_listens_on_is_skipped() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        sidecars = Sidecars(range(port, port + 1), {}, GroupCommitter(DataDir(None)))
+        with pytest.raises(FieldError, match="all ports for sidecars are taken"):
+            sidecars.add_to([web()])
+
+
+async def test_running_envoys_keep_their_ports_after_an_upgrade(tmp_path: Path) -> None:
+    (tmp_path / "epoch").write_text("1")
+    disk = GroupCommitter(DataDir(tmp_path))
+    _, sidecar = allocator(range(7, 12), disk, busy={7}).restore([web()])
+    await disk.commit({})
+    disk.data_dir.close()
+    assert sidecar.record.port == 7
