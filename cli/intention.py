@@ -193,9 +193,12 @@ def _find(client: Client, args: tuple[str, ...]) -> Json:
     wanted = args[0].lower() if len(args) == 1 else _pair(args)
     with failing("Error"):
         found = client.get(PATH)
-    for one in found:
-        if wanted in (one["ID"], (one["SourceName"], one["DestinationName"])):
-            return one
+    # Names are case-insensitive, but if two spellings are stored, the exact one is meant.
+    for spell in str, str.lower:
+        for one in found:
+            names = [spell(one["SourceName"]), spell(one["DestinationName"])]
+            if wanted == one["ID"] or (len(args) > 1 and names == [*map(spell, wanted)]):
+                return one
     which = f"ID {wanted!r}"
     if len(args) > 1:
         which = f'source "{wanted[0]}" and destination "{wanted[1]}"'
