@@ -24,7 +24,8 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from agents import Agent, Program, running, spread, until, wait_for_each_other
 
-from cli.envoy import FLAGS, bootstrap_of
+from cli.envoy import bootstrap_of
+from cli.envoy_process import envoy_arguments
 
 UPSTREAMS = 3
 FIRST_PORT = 30000
@@ -78,12 +79,14 @@ def sidecars_of(agent: Agent, envoy: str) -> Iterator[int]:
         for number, one in enumerate(found):
             file = Path(folder, f"{number}.json")
             admin = f"{agent.address}:{19000 + number}"
-            config = bootstrap_of(one, f"{agent.address}:8502", admin, "", "")
+            config = bootstrap_of(
+                one, agent=f"{agent.address}:8502", admin=admin, token="", listeners=()
+            )
             file.write_text(json.dumps(config))
             files.append(file)
         try:
             for file in files:
-                command = [envoy, "-c", str(file), "--concurrency", "1", *FLAGS]
+                command = [envoy, "-c", str(file), *envoy_arguments(["--concurrency", "1"])]
                 children.append(subprocess.Popen(command, stderr=subprocess.DEVNULL))
             yield len(found)
         finally:

@@ -7,12 +7,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from cryptography.hazmat.primitives import serialization
+
 from cli.children import how_ended, start_failure
 from cli.client import Client, Json
 from cli.errors import ApiError, CommandError
 from cli.grpc_address import grpc_address
 from cli.printing import say
-from svcmesh.disk.durable import replace_file
+from svcmesh.disk.durable import publish_file
 from svcmesh.golang.formats import os_reason
 from svcmesh.golang.urls import path_segment
 
@@ -31,13 +33,14 @@ def keep_files(
         CommandError: The first certificate cannot be had, or the folder refuses.
     """
     index, written = 0, dict[str, bytes]()
+    needs_reload = False
     while True:
         try:
             path = f"/v1/agent/connect/ca/leaf/{path_segment(service)}"
             waits = [("index", str(index)), ("wait", f"{WAIT_S}s")] if index else []
             leaf = client.read(path, waits)
             roots = client.get("/v1/connect/ca/roots")["Roots"]
-            agent = "" if written else grpc_address(client)
+            agent = "" if written else grpc_address(client, service)
         except ApiError as error:
             if not written:
                 raise CommandError(
@@ -49,20 +52,34 @@ def keep_files(
             continue
         index = leaf.index
         if agent:
-            _write(folder, {GRPC: json.dumps(_grpc_file(service, folder, agent)).encode()})
+            _write(
+                folder, {GRPC: json.dumps(_grpc_file(service, folder.absolute(), agent)).encode()}
+            )
         files = {
             # The key first: whoever reads in between finds the old certificate with a key that is
             # refused, and tries again, and never a new one that looks right.
-            KEY: leaf.value["PrivateKeyPEM"].encode(),
+            KEY: _pkcs8(leaf.value["PrivateKeyPEM"]),
             LEAF: leaf.value["CertPEM"].encode(),
-            ROOTS: "".join(root["RootCert"] for root in roots).encode(),
+            ROOTS: "".join(root["RootCert"].rstrip() + "\n" for root in roots).encode(),
         }
         if files != written:
             _write(folder, files)
-            written = files
-            _run(command)
+            written, needs_reload = files, True
+        if needs_reload:
+            needs_reload = not _run(command)
         if is_once:
             return
+
+
+def _pkcs8(key_pem: str) -> bytes:
+    """Convert a private key to PKCS #8. Java cannot read the `EC PRIVATE KEY` format of the API."""
+    try:
+        key = serialization.load_pem_private_key(key_pem.encode(), None)
+    except (ValueError, TypeError) as error:
+        raise CommandError(f"the agent returned an invalid private key: {error}") from None
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
 
 
 def _grpc_file(service: str, folder: Path, agent: str) -> Json:
@@ -90,17 +107,19 @@ def _grpc_file(service: str, folder: Path, agent: str) -> Json:
 def _write(folder: Path, files: dict[str, bytes]) -> None:
     try:
         for name, content in files.items():
-            replace_file(folder / name, content)
+            publish_file(folder / name, content, new_mode=0o600 if name == KEY else 0o644)
     except OSError as error:
         raise CommandError(f"cannot write below {folder}: {os_reason(error)}") from None
 
 
-def _run(command: Sequence[str]) -> None:
+def _run(command: Sequence[str]) -> bool:
+    """Run the reload command, if there is one. Return True if it succeeded."""
     if not command:
-        return
+        return True
     try:
         done = subprocess.run(command, check=False)  # noqa: S603 -- its user wants it
     except OSError as error:
         raise CommandError(start_failure(command, error)) from None
     if done.returncode:
         say(f"{command[0]}: {how_ended(done.returncode)}", err=True)
+    return not done.returncode

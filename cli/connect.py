@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from cli.client import ACCESS, READER, Client, Json, failing
+from cli.client import ACCESS, READER, Client, Json, NotFoundError, failing
 from cli.errors import ApiError, CommandError
 from cli.flags import flag
 from cli.groups import Lazy, LazyGroup
@@ -29,11 +29,16 @@ connect: Final = LazyGroup(
 )
 
 
-@connect.subcommand("Run Envoy as the sidecar of a service")
+@connect.subcommand("Run Envoy as the sidecar of a service", arguments="[-- ENVOY_ARGUMENT...]")
 def envoy(
+    args: tuple[str, ...],
     access: AgentAccess = ACCESS,
-    sidecar_for: str | None = flag("The id of the service whose sidecar it is.", "id"),
-    proxy_id: str | None = flag("The id of the proxy itself, in place of -sidecar-for.", "id"),
+    sidecar_for: str | None = flag(
+        "The ID of the service whose sidecar to run. Default: CONNECT_SIDECAR_FOR.", "id"
+    ),
+    proxy_id: str | None = flag(
+        "The ID of the proxy, instead of -sidecar-for. Default: CONNECT_PROXY_ID.", "id"
+    ),
     admin_bind: str | None = flag(
         "Where Envoy shows how it does. It lets everybody in who reaches that.",
         "host:port",
@@ -48,30 +53,64 @@ def envoy(
     ),
     envoy_binary: str | None = flag("The program. Default: envoy, from the PATH.", "path"),
     bootstrap: bool = flag("Print what Envoy would be started with, and end."),
+    admin_access_log_path: str | None = flag("Log requests to -admin-bind to this file.", "path"),
+    no_central_config: bool = flag("Ignore the envoy_* settings of proxy-defaults."),
+    prometheus_scrape_path: str | None = flag(
+        "The path that envoy_prometheus_bind_addr serves.", "path", default="/metrics"
+    ),
+    prometheus_backend_port: int | None = flag(
+        "Serve that path from /stats/prometheus on this loopback port instead of from Envoy.",
+        "port",
+    ),
     gateway: str | None = flag("Gateways are not built."),
 ) -> None:
     """Become an Envoy that the agent configures as the sidecar of a service.
 
     What it is told changes while it runs. A connection that is denied ends within seconds, also if
     it was open before.
+
+    Arguments after `--` are passed to Envoy, for example `-- -l debug`.
     """
-    from cli.envoy import bootstrap_of, run
+    from cli.envoy import bootstrap_of, envoy_address, static_listener
+    from cli.envoy_process import run_envoy
+    from cli.envoy_settings import EnvoySettings
 
     if gateway:
         raise CommandError("-gateway: gateways are not built")
     client = Client(access)
+    if not (sidecar_for or proxy_id):
+        sidecar_for, proxy_id = os.getenv("CONNECT_SIDECAR_FOR"), os.getenv("CONNECT_PROXY_ID")
     proxy = _find_proxy(client, sidecar_for or "", proxy_id or "")
     if not (at := grpc_addr or Variables(os.environ).text("GRPC_ADDR")):
         with failing("Error looking for the port of gRPC"):
-            at = grpc_address(client)
+            at = grpc_address(client, proxy["Proxy"]["DestinationServiceName"])
     if not at:
         raise CommandError("the agent answers nobody by gRPC: set ports.grpc, usually to 8502")
-    metrics = _metrics_address(client, proxy)
-    found = bootstrap_of(proxy, at, admin_bind or "", address or "", access.token or "", metrics)
+    defaults = {} if no_central_config else _proxy_defaults(client)
+    settings = EnvoySettings(defaults | (proxy["Proxy"].get("Config") or {}), os.environ)
+    listeners = settings.metrics_listeners(
+        prometheus_scrape_path or "/metrics",
+        has_backend=bool(prometheus_backend_port),
+        # With -bootstrap, Envoy may start later or in another network namespace.
+        skips_busy_ports=not bootstrap,
+    )
+    if address:
+        ready = static_listener("ready", envoy_address(address, "-address"), {"/ready": "/ready"})
+        listeners.insert(0, ready)
+    found = bootstrap_of(
+        proxy,
+        agent=at,
+        admin=admin_bind or "",
+        token=access.token or "",
+        listeners=listeners,
+        admin_log=admin_access_log_path or "",
+        metrics_backend_port=prometheus_backend_port or 0,
+    )
+    settings.apply_to(found)
     if bootstrap:
         print_json(found)
     else:
-        run(envoy_binary or "envoy", found)
+        run_envoy(envoy_binary or "envoy", found, args)
 
 
 @connect.subcommand("Keep the certificate of a service in files", arguments="[-- COMMAND...]")
@@ -86,6 +125,8 @@ def cert(
 
     For programs that speak TLS themselves. COMMAND runs after each change, so that they read the
     files again. They have to ask who calls: a certificate of the mesh alone lets in every service.
+
+    A renewal keeps the owner, group and permissions of each file. A failed COMMAND is retried.
     """
     from cli.cert import keep_files
 
@@ -122,15 +163,16 @@ def _find_proxy(client: Client, service_id: str, proxy_id: str) -> Json:
     return found[0]
 
 
-def _metrics_address(client: Client, proxy: Json) -> str:
-    """Where Envoy gives its metrics, by the proxy's settings or those of all; empty: nowhere."""
+def _proxy_defaults(client: Client) -> Json:
+    """Return `Config` of `proxy-defaults`. A sidecar must start even if no server responds."""
     try:
         entry = client.read("/v1/config/proxy-defaults/global", timeout_s=SHARED_S).value
-        shared = entry.get("Config") or {}  # Consul's servers say null.
-    except ApiError:
-        shared = {}  # None are there, or no server answers: a sidecar starts all the same.
-    config = shared | (proxy["Proxy"].get("Config") or {})
-    return str(config.get("envoy_prometheus_bind_addr") or "")
+    except NotFoundError:
+        return {}
+    except ApiError as error:
+        say(f"Warning: starting without the envoy_* settings of proxy-defaults: {error}", err=True)
+        return {}
+    return entry.get("Config") or {}  # Consul's servers say null.
 
 
 @ca.subcommand("Show what the authority works by")

@@ -1,47 +1,55 @@
-"""Envoy as the sidecar of a service: what it is started with, and its start."""
+"""Builds the bootstrap configuration of a sidecar's Envoy.
 
-import json
-import os
+`envoy_settings.py` adds what the proxy's settings ask for, and `envoy_process.py` starts Envoy.
+"""
+
 import socket
-import tempfile
-from pathlib import Path
-from typing import Final, NoReturn
+from collections.abc import Mapping, Sequence
+from typing import Final
 
 from cli.client import Json
 from cli.errors import CommandError
-from svcmesh.files import CONFIG_FILE, read_limited
-from svcmesh.golang.formats import PORT_MAX, os_reason
+from svcmesh.golang.formats import PORT_MAX
+from svcmesh.probes.localnet import is_port_in_use
 
 AGENT: Final = "local_agent"
 ADMIN: Final = "self_admin"
+METRICS_BACKEND: Final = "prometheus_backend"
 _TYPE: Final = "type.googleapis.com/envoy.extensions."
 _OPTIONS: Final = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
-FLAGS: Final = (
-    # What intentions refuse from now on is to end, also where it is open.
-    "--drain-time-s", "2", "--drain-strategy", "immediate",
-    # Several run on one host.
-    "--disable-hot-restart", "--log-level", "warning",
-)  # fmt: skip
+RECONNECT: Final = {"retry_back_off": {"base_interval": "0.2s", "max_interval": "1s"}}
+"""By default Envoy waits up to 30 s after an agent restart, and misses new denials that long."""
 
 
 def bootstrap_of(
-    proxy: Json, agent: str, admin: str, ready: str, token: str, metrics: str = ""
+    proxy: Json,
+    *,
+    agent: str,
+    admin: str,
+    token: str,
+    listeners: Sequence[Json],
+    admin_log: str = "",
+    metrics_backend_port: int = 0,
 ) -> Json:
-    """Put together what Envoy is started with.
+    """Return the bootstrap configuration that connects Envoy to the agent.
 
     Args:
         proxy: The registration of the sidecar.
-        agent: Where the agent answers by gRPC.
-        admin: Where Envoy shows how it does.
-        ready: Where it answers `/ready`; empty: nowhere.
-        token: By which the agent lets it in; empty: none.
-        metrics: Where it answers `/metrics`; empty: nowhere.
+        agent: The agent's gRPC address.
+        admin: The address of Envoy's admin interface.
+        token: The ACL token; empty for none.
+        listeners: Static listeners, from `static_listener`.
+        admin_log: The file that logs requests to the admin interface; empty for none.
+        metrics_backend_port: The loopback port of the `METRICS_BACKEND` cluster; 0 for none.
 
     Raises:
-        CommandError: One of the addresses is none.
+        CommandError: An address is invalid.
     """
+    if agent.startswith("https://"):
+        text = f"{agent!r}: a sidecar is told by plain gRPC: see ports.grpc of the agent"
+        raise CommandError(text)
     by_agent = {"ads": {}, "resource_api_version": "V3"}
-    service: dict[str, object] = {"envoy_grpc": {"cluster_name": AGENT}}
+    service: dict[str, object] = {"envoy_grpc": {"cluster_name": AGENT, "retry_policy": RECONNECT}}
     if token:
         service["initial_metadata"] = [{"key": "x-consul-token", "value": token}]
     keepalive = {"connection_keepalive": {"interval": "30s", "timeout": "10s"}}
@@ -49,15 +57,21 @@ def bootstrap_of(
         "@type": f"type.googleapis.com/{_OPTIONS}",
         "explicit_http_config": {"http2_protocol_options": keepalive},
     }
-    agent_cluster = _cluster(AGENT, agent) | {
-        "typed_extension_protocol_options": {_OPTIONS: options}
-    }
-    listeners = [_listener("ready", ready, "/ready", "/ready")] if ready else []
-    if metrics:
-        listeners.append(_listener("metrics", metrics, "/metrics", "/stats/prometheus"))
+    admin_section = {"address": envoy_address(admin, "-admin-bind")}
+    if admin_log:
+        file = {"@type": f"{_TYPE}access_loggers.file.v3.FileAccessLog", "path": admin_log}
+        admin_section["access_log"] = [{"name": "file", "typed_config": file}]
+    clusters = [
+        _cluster(AGENT, envoy_address(agent, "-grpc-addr"))
+        | {"typed_extension_protocol_options": {_OPTIONS: options}},
+        _cluster(ADMIN, admin_section["address"]),
+    ]
+    if metrics_backend_port:
+        backend = envoy_address(f"127.0.0.1:{metrics_backend_port}", "-prometheus-backend-port")
+        clusters.append(_cluster(METRICS_BACKEND, backend))
     return {
         "node": {"id": proxy["ID"], "cluster": proxy["Proxy"]["DestinationServiceName"]},
-        "admin": {"address": _address(admin)},
+        "admin": admin_section,
         "dynamic_resources": {
             "lds_config": by_agent,
             "cds_config": by_agent,
@@ -68,55 +82,34 @@ def bootstrap_of(
                 "grpc_services": [service],
             },
         },
-        "static_resources": {
-            "clusters": [agent_cluster, _cluster(ADMIN, admin)],
-            "listeners": listeners,
-        },
+        "static_resources": {"clusters": clusters, "listeners": [*listeners]},
     }
 
 
-def run(program: str, bootstrap: Json) -> NoReturn:
-    """Become Envoy. What it is started with may have a secret: it reads that from a pipe.
-
-    Raises:
-        CommandError: It cannot be started.
-    """
-    folder = Path(tempfile.mkdtemp(prefix="svcmesh-envoy-"))
-    pipe = folder / "bootstrap.json"
-    os.mkfifo(pipe, 0o600)
-    if os.fork() == 0:
-        # Opened only when Envoy reads it; nobody needs it afterwards.
-        try:
-            pipe.write_text(json.dumps(bootstrap))
-        finally:
-            pipe.unlink(missing_ok=True)
-            folder.rmdir()
-            os._exit(0)
-    try:
-        os.execvp(program, [program, "--config-path", str(pipe), *FLAGS])  # noqa: S606 -- the point
-    except OSError as error:
-        # Let go of who waits to write.
-        read_limited(pipe, CONFIG_FILE)
-        text = f"{program}: {os_reason(error)}. Install Envoy, or name it by -envoy-binary"
-        raise CommandError(text) from None
-
-
-def _listener(name: str, address: str, path: str, asks: str) -> Json:
-    """Answer one path from outside by what the admin address says."""
+def static_listener(name: str, address: Json, paths: Mapping[str, str], to: str = ADMIN) -> Json:
+    """Return a listener that serves only `paths`, each mapped to a path of the cluster `to`."""
     router = {"name": "router", "typed_config": {"@type": f"{_TYPE}filters.http.router.v3.Router"}}
-    route = {"match": {"path": path}, "route": {"cluster": ADMIN, "prefix_rewrite": asks}}
+    routes = [
+        {"match": {"path": path}, "route": {"cluster": to, "prefix_rewrite": target}}
+        for path, target in paths.items()
+    ]
     manager = {
         "@type": f"{_TYPE}filters.network.http_connection_manager.v3.HttpConnectionManager",
         "stat_prefix": name,
-        "route_config": {"virtual_hosts": [{"name": name, "domains": ["*"], "routes": [route]}]},
+        "route_config": {"virtual_hosts": [{"name": name, "domains": ["*"], "routes": routes}]},
         "http_filters": [router],
     }
-    chain = {"filters": [{"name": "http", "typed_config": manager}]}
-    return {"name": name, "address": _address(address), "filter_chains": [chain]}
+    return {
+        "name": name,
+        "address": address,
+        # Otherwise two Envoys can bind one port, and each gets some of the other's requests.
+        "enable_reuse_port": False,
+        "filter_chains": [{"filters": [{"name": "http", "typed_config": manager}]}],
+    }
 
 
-def _cluster(name: str, address: str) -> Json:
-    endpoints = [{"lb_endpoints": [{"endpoint": {"address": _address(address)}}]}]
+def _cluster(name: str, address: Json) -> Json:
+    endpoints = [{"lb_endpoints": [{"endpoint": {"address": address}}]}]
     return {
         "name": name,
         "connect_timeout": "1s",
@@ -124,19 +117,26 @@ def _cluster(name: str, address: str) -> Json:
     }
 
 
-def _address(text: str) -> Json:
+def envoy_address(text: str, origin: str) -> Json:
+    """Convert `HOST:PORT` or `unix://PATH` from the flag or setting `origin` to Envoy's format.
+
+    Raises:
+        CommandError: The address is invalid, or its host name does not resolve.
+    """
     if text.startswith("unix://"):
         return {"pipe": {"path": text.removeprefix("unix://")}}
     host, _, port = text.removeprefix("http://").rpartition(":")
-    if not host or not port.isdecimal() or int(port) > PORT_MAX:
-        raise CommandError(f"{text!r} is no address: expected HOST:PORT")
-    if "/" in host:
-        raise CommandError(
-            f"{text!r}: a sidecar is told by plain gRPC: see ports.grpc of the agent"
-        )
+    if not (host and port.isdecimal()) or int(port) > PORT_MAX or "/" in host:
+        raise CommandError(f"{origin}: invalid address {text!r}: expected HOST:PORT")
     try:
         # Envoy takes no names here. Of several addresses IPv4 is the one that agents listen at.
         found = sorted(socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM))
     except (OSError, UnicodeError):
-        raise CommandError(f"{text!r}: no such host") from None
+        raise CommandError(f"{origin}: {text!r}: no such host") from None
     return {"socket_address": {"address": found[0][4][0], "port_value": int(port)}}
+
+
+def is_in_use(address: Json) -> bool:
+    """Return whether another process listens on an address from `envoy_address`."""
+    tcp = address.get("socket_address")
+    return tcp is not None and is_port_in_use(tcp["address"], tcp["port_value"])

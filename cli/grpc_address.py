@@ -2,20 +2,42 @@
 
 from typing import Final
 
-from cli.client import Client, ForbiddenError
+from cli.client import Client, ForbiddenError, RefusedError
+from cli.printing import say
+from svcmesh.golang.formats import join_host_port
+from svcmesh.golang.urls import path_segment
 
-GRPC_PORT: Final = 8502
-"""The usual one, for who is not told."""
+DEFAULT_PORT: Final = 8502
+SHAPE: Final = {"Addresses": [str], "Port": int}
+WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104 -- compared, not bound
 
 
-def grpc_address(client: Client) -> str:
-    """Where the agent answers by gRPC; empty: nowhere.
+def grpc_address(client: Client, service: str) -> str:
+    """Return the agent's gRPC address, or an empty string if gRPC is disabled.
+
+    The token needs the permission to fetch the certificate of `service`, or `agent:read`.
 
     Raises:
-        ApiError: It does not say.
+        ApiError: The agent does not respond.
     """
     try:
-        port = client.get("/v1/agent/self")["DebugConfig"].get("GRPCPort", 0)
+        found = client.get(f"/v1/agent/connect/grpc/{path_segment(service)}", shape=SHAPE)
+        hosts, port = found["Addresses"], found["Port"]
+    except RefusedError:
+        # Consul and earlier releases do not have that endpoint.
+        hosts, port = [], _configured_port(client)
+    if port <= 0:
+        return ""
+    is_same_host = not hosts or any(host in (client.host, *WILDCARDS) for host in hosts)
+    return join_host_port(client.host if is_same_host else hosts[0], port)
+
+
+def _configured_port(client: Client) -> int:
+    try:
+        return int(client.get("/v1/agent/self")["DebugConfig"].get("GRPCPort", 0))
     except ForbiddenError:
-        port = GRPC_PORT  # Who may have a certificate need not see the agent's settings.
-    return f"{client.host}:{port}" if port > 0 else ""
+        say(
+            f"Warning: the token may not read the agent's gRPC port; assuming {DEFAULT_PORT}",
+            err=True,
+        )
+        return DEFAULT_PORT

@@ -6,7 +6,7 @@ from cli.client import READER, Client, failing
 from cli.errors import CommandError
 from cli.flags import command, flag, key_value_pairs
 from cli.inputs import read_file
-from svcmesh.disk.durable import replace_file
+from svcmesh.disk.durable import publish_file
 from svcmesh.files import CREDENTIAL_FILE
 from svcmesh.golang.formats import os_reason
 from svcmesh.texts import decoded
@@ -32,7 +32,7 @@ def login(
     with failing("Error logging in"):
         made = client.send("POST", "/v1/acl/login", body=body)
     try:
-        replace_file(Path(token_sink_file), made["SecretID"].encode())
+        publish_file(Path(token_sink_file), made["SecretID"].encode(), new_mode=0o600)
     except OSError as error:
         raise CommandError(f"Error writing token to file sink: {os_reason(error)}") from None
 

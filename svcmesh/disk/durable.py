@@ -1,6 +1,9 @@
 """Writing files so that a crash at any instant leaves the old content or the new. Blocking."""
 
 import os
+import stat
+import sys
+from contextlib import suppress
 from errno import EDQUOT, ENOSPC
 from pathlib import Path
 
@@ -25,6 +28,49 @@ def replace_file(path: Path, content: bytes) -> None:
     finally:
         os.close(fd)
     os.replace(beside, path)
+
+
+def publish_file(path: Path, content: bytes, *, new_mode: int) -> None:
+    """Atomically replace a file that other programs read, keeping its owner and permissions.
+
+    A file that does not exist yet gets `new_mode`, restricted by the umask.
+
+    Raises:
+        OSError: The file cannot be written, or its owner cannot be kept. It is unchanged.
+    """
+    temporary = path.with_name(path.name + ".tmp")
+    temporary.unlink(missing_ok=True)
+    exists = path.exists()
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+    fd = os.open(temporary, flags, 0o600 if exists else new_mode)
+    try:
+        if exists:
+            copy_permissions(path, fd)
+        write_all(fd, content)
+        os.fsync(fd)
+        os.replace(temporary, path)
+    except OSError:
+        temporary.unlink(missing_ok=True)
+        raise
+    finally:
+        os.close(fd)
+
+
+def copy_permissions(source: Path, fd: int) -> None:
+    """Give the open file `fd` the owner, group, mode, POSIX ACL and SELinux label of `source`.
+
+    Raises:
+        OSError: This process may not set the owner or the group.
+    """
+    wanted, current = source.stat(), os.fstat(fd)
+    if (wanted.st_uid, wanted.st_gid) != (current.st_uid, current.st_gid):
+        os.fchown(fd, wanted.st_uid, wanted.st_gid)
+    os.fchmod(fd, stat.S_IMODE(wanted.st_mode))
+    if sys.platform == "linux":
+        for attribute in "system.posix_acl_access", "security.selinux":
+            # Most files have neither attribute, and some file systems do not support them.
+            with suppress(OSError):
+                os.setxattr(fd, attribute, os.getxattr(source, attribute))
 
 
 def fsync_folder(folder: Path) -> None:

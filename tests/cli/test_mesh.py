@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from svcmesh.mesh.certificates import make_key
 from tests.cli.conftest import Run, StubApi
 
 WEB = {
@@ -101,7 +102,7 @@ def test_a_file_that_is_no_entry_is_refused(run: Run, tmp_path: Path) -> None:
 def test_the_files_of_a_certificate_are_written_and_a_command_runs_then(
     run: Run, api: StubApi, tmp_path: Path
 ) -> None:
-    leaf = {"PrivateKeyPEM": "KEY", "CertPEM": "LEAF"}
+    leaf = {"PrivateKeyPEM": make_key(), "CertPEM": "LEAF"}
     api.answer("/v1/agent/connect/ca/leaf/web", leaf, index=7)
     api.answer("/v1/connect/ca/roots", {"Roots": [{"RootCert": "A"}, {"RootCert": "B"}]})
     api.answer("/v1/agent/self", {"DebugConfig": {"GRPCPort": 8502}})
@@ -110,8 +111,9 @@ def test_the_files_of_a_certificate_are_written_and_a_command_runs_then(
         "connect", "cert", "-once", "-service=web", f"-dir={tmp_path}", "--", "touch", str(mark)
     )
     assert (result.status, result.err) == (0, "")
-    names = ("leaf.pem", "key.pem", "roots.pem")
-    assert [(tmp_path / name).read_text() for name in names] == ["LEAF", "KEY", "AB"]
+    names = ("leaf.pem", "roots.pem")
+    assert [(tmp_path / name).read_text() for name in names] == ["LEAF", "A\nB\n"]
+    assert (tmp_path / "key.pem").read_text().startswith("-----BEGIN PRIVATE KEY-----")
     assert (tmp_path / "key.pem").stat().st_mode & 0o077 == 0
     assert mark.exists()
     assert json.loads((tmp_path / "grpc.json").read_text())["node"] == {"id": "web"}

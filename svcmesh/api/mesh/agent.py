@@ -39,6 +39,7 @@ def add_routes(endpoints: Endpoints) -> None:
     endpoints.add("GET", "/v1/connect/ca/roots", by_copy(roots), OPEN, Dc.ANY)
     leaf_of = takes(Resource.SERVICE, Access.WRITE, in_path)
     endpoints.add("GET", "/v1/agent/connect/ca/leaf/", leaf, leaf_of, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/connect/grpc/", grpc, leaf_of, Dc.OURS)
     asked = asks(Resource.SERVICE)
     endpoints.add("POST", "/v1/agent/connect/authorize", by_copy(authorize), asked, Dc.OURS)
 
@@ -68,7 +69,7 @@ async def roots(call: Call, _: MeshTable) -> Response:
         authority = known.table.authority or authority
     number = {"X-Consul-Index": str(max(1, authority.modify_index))}
     if flag(call, "pem"):
-        text = "".join(root.certificate for root in authority.roots)
+        text = "".join(root.certificate.rstrip() + "\n" for root in authority.roots)
         return Response(text.encode(), {**PEM_HEADERS, **number})
     shown = {
         "ActiveRootID": authority.roots[0].id,
@@ -95,6 +96,12 @@ async def leaf(call: Call) -> Response:
     except SvcmeshError as error:
         raise ApiError(500, f"no certificate for {service}: {error}") from error
     return await json_response(call, _leaf_json(found), {"X-Consul-Index": str(found.index)})
+
+
+async def grpc(call: Call) -> Response:
+    """Return where this agent serves xDS, to any token that may run the service's sidecar."""
+    config = call.parts.config
+    return await json_response(call, {"Addresses": config.grpc_addrs, "Port": config.ports.grpc})
 
 
 async def authorize(call: Call, _: MeshTable) -> Response:

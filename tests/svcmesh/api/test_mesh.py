@@ -213,3 +213,8 @@ async def test_configuration_entry_replaces_another_spelling_of_its_name(client:
 async def test_service_resolver_error_suggests_prepared_queries(client: Client) -> None:
     answer = await client.put("/v1/config", json={"Kind": "service-resolver", "Name": "db"})
     assert (answer.status, "prepared query" in answer.text) == (400, True)
+
+
+async def test_grpc_endpoint_returns_the_xds_port(client: Client, agent: FakeAgent) -> None:
+    shown = (await client.get("/v1/agent/connect/grpc/web")).json
+    assert shown == {"Addresses": [*agent.config.grpc_addrs], "Port": agent.config.ports.grpc}

@@ -1,0 +1,81 @@
+"""Replaces this process with Envoy."""
+
+import errno
+import json
+import os
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final, NoReturn
+
+from cli.client import Json
+from cli.errors import CommandError
+from svcmesh.golang.formats import os_reason
+
+POLL_S: Final = 0.01
+DEFAULT_ARGUMENTS: Final = (
+    # A new denial must also close the connections that are already open.
+    (("--drain-time-s", "2"), ()),
+    (("--drain-strategy", "immediate"), ()),
+    # Several Envoys on one host would compete for the hot restart socket.
+    (
+        ("--disable-hot-restart",),
+        ("--restart-epoch", "--hot-restart-version", "--parent-shutdown-time-s"),
+    ),
+    (("--log-level", "warning"), ("-l",)),
+)
+"""Each default, with the options other than its own that replace it."""
+
+
+def envoy_arguments(given: Sequence[str]) -> list[str]:
+    """Return the default arguments followed by `given`. Envoy rejects a repeated option."""
+    options = {argument.partition(" ")[0] for argument in given}
+    arguments = list[str]()
+    for default, replacements in DEFAULT_ARGUMENTS:
+        if options.isdisjoint((default[0], *replacements)):
+            arguments += default
+    return [*arguments, *given]
+
+
+def run_envoy(program: str, bootstrap: Json, arguments: Sequence[str]) -> NoReturn:
+    """Execute Envoy. The bootstrap may contain an ACL token, so it is passed through a pipe.
+
+    Raises:
+        CommandError: Envoy cannot be started.
+    """
+    directory = Path(tempfile.mkdtemp(prefix="svcmesh-envoy-"))
+    pipe = directory / "bootstrap.json"
+    os.mkfifo(pipe, 0o600)
+    envoy_pid = os.getpid()
+    if os.fork() == 0:
+        try:
+            _feed(pipe, json.dumps(bootstrap), envoy_pid)
+        finally:
+            pipe.unlink(missing_ok=True)
+            directory.rmdir()
+            os._exit(0)
+    command = [program, "--config-path", str(pipe), *envoy_arguments(arguments)]
+    try:
+        os.execvp(program, command)  # noqa: S606 -- the user chose the program
+    except OSError as error:
+        # Release the child that is waiting to write.
+        pipe.read_text()
+        text = f"{program}: {os_reason(error)}. Install Envoy, or name it by -envoy-binary"
+        raise CommandError(text) from None
+
+
+def _feed(pipe: Path, content: str, envoy_pid: int) -> None:
+    """Write `content` once Envoy opens the pipe, unless Envoy exits first (on a bad argument)."""
+    while os.getppid() == envoy_pid:
+        try:
+            fd = os.open(pipe, os.O_WRONLY | os.O_NONBLOCK)
+        except OSError as error:
+            if error.errno != errno.ENXIO:
+                raise
+            time.sleep(POLL_S)
+            continue
+        os.set_blocking(fd, True)
+        with open(fd, "w", encoding="utf-8") as file:
+            file.write(content)
+        return

@@ -1,0 +1,96 @@
+"""`connect envoy`: the bootstrap configuration, and Envoy's arguments."""
+
+import json
+from typing import Any
+
+import pytest
+
+from cli.envoy_process import envoy_arguments
+from tests.cli.conftest import Result, Run, StubApi
+
+GRPC = "/v1/agent/connect/grpc/web"
+
+
+def bootstrap(run: Run, api: StubApi, *flags: str, **config: object) -> Result:
+    proxy = {"DestinationServiceName": "web", "Config": config}
+    api.answer("/v1/agent/services", {"p": {"ID": "p", "Kind": "connect-proxy", "Proxy": proxy}})
+    return run("connect", "envoy", "-proxy-id=p", "-bootstrap", *flags)
+
+
+def agent_address(result: Result) -> Any:
+    cluster = json.loads(result.out)["static_resources"]["clusters"][0]
+    (endpoint,) = cluster["load_assignment"]["endpoints"][0]["lb_endpoints"]
+    return tuple(endpoint["endpoint"]["address"]["socket_address"].values())
+
+
+@pytest.fixture(autouse=True)
+def grpc_port(api: StubApi) -> None:
+    api.answer(GRPC, {"Addresses": ["127.0.0.9"], "Port": 18502})
+
+
+def test_grpc_address_is_found_without_agent_read_permission(run: Run, api: StubApi) -> None:
+    assert agent_address(bootstrap(run, api)) == ("127.0.0.9", 18502)
+    assert "/v1/agent/self" not in api.paths()
+
+
+def test_guessing_the_grpc_port_of_an_older_agent_prints_a_warning(run: Run, api: StubApi) -> None:
+    api.answer(GRPC, "", status=404)
+    api.answer("/v1/agent/self", "Permission denied", status=403)
+    result = bootstrap(run, api)
+    assert agent_address(result)[1] == 8502
+    assert "assuming 8502" in result.err
+
+
+def test_unavailable_proxy_defaults_print_a_warning(run: Run, api: StubApi) -> None:
+    api.answer("/v1/config/proxy-defaults/global", "No cluster leader", status=500)
+    result = bootstrap(run, api)
+    assert (result.status, "No cluster leader" in result.err) == (0, True)
+    assert bootstrap(run, api, "-no-central-config").err == ""
+
+
+def test_envoy_reconnects_within_a_second_and_shares_no_port(run: Run, api: StubApi) -> None:
+    result = bootstrap(run, api, "-address=127.0.0.1:1", envoy_stats_bind_addr="127.0.0.1:2")
+    made = json.loads(result.out)
+    (service,) = made["dynamic_resources"]["ads_config"]["grpc_services"]
+    assert service["envoy_grpc"]["retry_policy"]["retry_back_off"]["max_interval"] == "1s"
+    listeners = made["static_resources"]["listeners"]
+    assert [one["enable_reuse_port"] for one in listeners] == [False, False]
+
+
+@pytest.mark.parametrize("url", ["udp://${HOST_IP}:8125", "$SINK_URL", "udp://127.0.0.7:8125"])
+def test_statsd_url_can_come_from_the_environment(
+    run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch, url: str
+) -> None:
+    monkeypatch.setenv("HOST_IP", "127.0.0.7")
+    monkeypatch.setenv("SINK_URL", "udp://127.0.0.7:8125")
+    (sink,) = json.loads(bootstrap(run, api, envoy_statsd_url=url).out)["stats_sinks"]
+    address = sink["typed_config"]["address"]["socket_address"]
+    assert address == {"address": "127.0.0.7", "port_value": 8125}
+
+
+@pytest.mark.parametrize(
+    ("setting", "value", "problem"),
+    [
+        ("envoy_statsd_url", "tcp://127.0.0.1:1", "expected udp://"),
+        ("envoy_dogstatsd_url", "$NOT_SET_ANYWHERE", "NOT_SET_ANYWHERE is not set"),
+        ("envoy_stats_bind_addr", "9102", "expected HOST:PORT"),
+        ("envoy_stats_tags", ["=x"], "expected name=value"),
+        ("envoy_stats_flush_interval", "1h", "less than 5m"),
+        ("envoy_stats_flush_interval", 5, "expected a string"),
+        ("envoy_tracing_json", "{}, {}", "expected one JSON object"),
+        ("envoy_extra_static_clusters_json", "[{}]", "without enclosing brackets"),
+        ("envoy_extra_stats_sinks_json", "{", "invalid JSON"),
+    ],
+)
+def test_invalid_setting_is_named_in_the_error(
+    run: Run, api: StubApi, setting: str, value: object, problem: str
+) -> None:
+    result = bootstrap(run, api, **{setting: value})
+    assert (result.status, result.out) == (1, "")
+    assert result.err.startswith(f"{setting}: ")
+    assert problem in result.err
+
+
+def test_arguments_for_envoy_replace_the_defaults_that_they_repeat() -> None:
+    given = ["-l", "debug", "--drain-time-s", "9", "--restart-epoch", "1"]
+    assert envoy_arguments(given) == ["--drain-strategy", "immediate", *given]
