@@ -15,6 +15,7 @@ from urllib.parse import quote, unquote, urlsplit
 from svcmesh.errors import ConfigError
 from svcmesh.files import CREDENTIAL_FILE, check_size, read_limited
 from svcmesh.golang.formats import os_reason, parse_bool
+from svcmesh.redaction import redact_url
 from svcmesh.texts import decoded
 
 if TYPE_CHECKING:
@@ -208,18 +209,21 @@ def parse_address(text: str, *, is_https: bool = False) -> AgentAccess:
         return AgentAccess(socket_path=path)
     if "://" not in text:
         text = f"{'https' if is_https else 'http'}://{text}"
+    shown = redact_url(text)
     if not text.isprintable() or " " in text:
-        raise AccessError(f"no address of an agent: {text!r}")
+        raise AccessError(f"no address of an agent: {shown!r}")
     try:
         parts = urlsplit(text)
         host, port = parts.hostname, parts.port
         (host or "").encode("idna")
     except ValueError as error:
-        raise AccessError(f"{error}: {text}") from None
+        # The parser's message can quote part of a password.
+        why = error if shown == text else "invalid URL; percent-encode special characters"
+        raise AccessError(f"{why}: {shown}") from None
     if parts.scheme not in DEFAULT_PORTS:
         raise AccessError(f"Unknown protocol scheme: {parts.scheme}")
     if not host and port is None:
-        raise AccessError(f"no host: {text}")
+        raise AccessError(f"no host: {shown}")
     return AgentAccess(
         scheme=parts.scheme,
         # As in Go, a port alone is this host's.

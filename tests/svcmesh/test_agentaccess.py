@@ -72,3 +72,10 @@ def test_a_certificate_that_is_none_is_an_error(tmp_path: Path) -> None:
     file.write_text("no certificate")
     with pytest.raises(AccessError, match="TLS files are not usable"):
         TlsFiles(ca_file=str(file)).context()
+
+
+@pytest.mark.parametrize("text", ["u:hunter2@h:x", "u:hunter2/@h", "u:hunter2 @h", "u:hunter2@"])
+def test_error_for_an_invalid_address_omits_the_password(text: str) -> None:
+    with pytest.raises(AccessError) as raised:
+        parse_address(text)
+    assert "hunter2" not in str(raised.value)
