@@ -6,10 +6,11 @@ from cli.errors import CommandError
 from cli.flags import HIDDEN, Flag, FlagKind, GoCommand
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.foreign import FOREIGN
+from svcmesh.config.net_settings import http_listeners
 from svcmesh.config.settings.agent import SETTINGS
 from svcmesh.config.values import Kind
 from svcmesh.errors import ConfigError
-from svcmesh.http.listeners import http_listeners, listen_early
+from svcmesh.http.listeners import listen_early
 from svcmesh.loop.collector import paused
 
 _KINDS: Final[dict[Kind, FlagKind]] = {

@@ -27,6 +27,7 @@ def validate(
     """
     # Imported here: with the flags wrong, it is not needed.
     from svcmesh.config import load_config
+    from svcmesh.config.net_settings import tls_settings
     from svcmesh.errors import ConfigError
     from svcmesh.tls.contexts import TlsMaterial
 
@@ -34,7 +35,8 @@ def validate(
         raise CommandError("Must specify at least one config file or directory")
     try:
         config = load_config({"config-format": config_format}, args)
-        certificates = TlsMaterial(config).certificates  # What the files hold counts too.
+        # This also validates the content of the certificate files.
+        certificates = TlsMaterial(tls_settings(config)).certificates
     except ConfigError as error:
         raise CommandError(f"Config validation failed: {error}") from None
     for warning in config.warnings:

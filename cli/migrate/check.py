@@ -16,6 +16,7 @@ from cli.printing import say
 from svcmesh.agentaccess import TlsFiles
 from svcmesh.config import AgentConfig
 from svcmesh.config.examining import Examination, examine_files
+from svcmesh.config.net_settings import tls_settings
 from svcmesh.consulsnapshot.access import JWT
 from svcmesh.consulsnapshot.oidc import OIDC
 from svcmesh.definitions.config_entries import NOT_BUILT
@@ -123,7 +124,7 @@ def _examine(paths: Sequence[Path], data_dir: object, flags: Iterable[str]) -> E
 
 def _expired(config: AgentConfig) -> list[str]:
     try:
-        return expired_certificates(TlsMaterial(config).certificates)
+        return expired_certificates(TlsMaterial(tls_settings(config)).certificates)
     except ConfigError:
         return []  # This user may be unable to read the key. `migrate host` checks again as root.
 

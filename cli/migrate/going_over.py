@@ -10,6 +10,7 @@ from cli.migrate.programs import SVCMESH_UNIT, ConsulProgram, Unit, undisturbed
 from cli.migrate.site import NodePicture, Site, picture_of
 from cli.printing import say
 from svcmesh.catalog.records import PROXY_KIND, HealthStatus
+from svcmesh.config.net_settings import tls_settings
 from svcmesh.errors import ConfigError, StorageError
 from svcmesh.takeover.advice import expired_certificates
 from svcmesh.takeover.consul_dir import copied_files
@@ -81,7 +82,7 @@ def judge(site: Site) -> RunningConsul:
 
 def _check_certificates(site: Site) -> None:
     try:
-        expired = expired_certificates(TlsMaterial(site.config).certificates)
+        expired = expired_certificates(TlsMaterial(tls_settings(site.config)).certificates)
     except ConfigError as error:
         raise CommandError(f"This host stays with Consul: {error}") from None
     if expired:

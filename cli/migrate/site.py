@@ -13,12 +13,13 @@ from cli.errors import ApiError, CommandError
 from svcmesh.agentaccess import AccessError, AgentAccess, TlsFiles, agent_access
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.config import AgentConfig, load_config
+from svcmesh.config.net_settings import http_listeners
 from svcmesh.disk.data_dir import lock_holder
 from svcmesh.errors import ConfigError, StorageError
 from svcmesh.files import STATE_FILE, read_limited
 from svcmesh.golang.formats import join_host_port
 from svcmesh.golang.urls import path_segment
-from svcmesh.http.listeners import TcpAddress, http_listeners
+from svcmesh.http.listeners import TcpAddress
 from svcmesh.store.migration.word import COUNTS_FILE, COUNTS_TAG, NOTHING_SAID, Word
 from svcmesh.takeover.consul_dir import ConsulState, read_consul_dir
 from svcmesh.takeover.handover import Handover

@@ -48,6 +48,7 @@ from svcmesh.api.common import forwarding, leader
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.view.coordinates import PICTURE_S, NodeCoordinates
 from svcmesh.config import AgentConfig
+from svcmesh.config.net_settings import http_listeners, tls_settings
 from svcmesh.datacenters.calls import RemoteCalls
 from svcmesh.datacenters.serving import RemoteServing
 from svcmesh.datacenters.standing import Standings
@@ -63,7 +64,7 @@ from svcmesh.errands.delivery import Delivery
 from svcmesh.errands.fetching import Fetcher
 from svcmesh.errors import JoinError
 from svcmesh.history.keeper import HistoryKeeper
-from svcmesh.http.listeners import TcpAddress, http_listeners
+from svcmesh.http.listeners import TcpAddress
 from svcmesh.http.messages import Response
 from svcmesh.loop.tasks import BackgroundTasks
 from svcmesh.loop.ticks import next_tick
@@ -139,7 +140,7 @@ class Agent:
         self.metrics = Metrics(self.counters, now_utc=time.time())
 
         # Who we are, and whom we know.
-        tls = TlsMaterial(config)
+        tls = TlsMaterial(tls_settings(config))
         disk = GroupCommitter(data_dir)
         self._own = own = OwnState(config, disk)
         self.node_id = own.node_id

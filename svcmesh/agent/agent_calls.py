@@ -13,6 +13,7 @@ from svcmesh.acl.offers import Offers
 from svcmesh.agent.method_guard import served
 from svcmesh.agent.reloading import CurrentConfig
 from svcmesh.config import AgentConfig
+from svcmesh.config.net_settings import tls_settings
 from svcmesh.errors import ConfigError
 from svcmesh.loop.threads import in_thread
 from svcmesh.members.pool import GossipPool
@@ -63,11 +64,11 @@ class AgentCalls:
                 f"acl.enforce: the release of {', '.join(older)} has no access control: upgrade "
                 "all servers first"
             )
-        return await in_thread(partial(self._tls.prepare, config))
+        return await in_thread(partial(self._tls.prepare, tls_settings(config)))
 
     def take_up(self, config: AgentConfig, prepared: Contexts) -> Sequence[str]:
         """Have them count, and say which they are if there are others than before."""
-        if not self._tls.take_up(config, prepared):
+        if not self._tls.take_up(tls_settings(config), prepared):
             return ()
         self.pool.reconfigure(self._dial_rules())
         self.server.reconfigure(self._accept_rules())

@@ -14,15 +14,22 @@ from svcmesh.agent.settings import node_record
 from svcmesh.agent.watches import Watches
 from svcmesh.api.parts import AgentParts
 from svcmesh.config import AgentConfig
+from svcmesh.config.setting import settings_of
 from svcmesh.config.settings.agent import SETTINGS
+from svcmesh.config.settings.listeners import LimitsConfig
+from svcmesh.config.settings.tls import TlsConfig
 from svcmesh.dns.server import DnsRuntime
-from svcmesh.tls.contexts import TLS_SETTINGS
 
 DNS_SETTINGS: Final = (
     "recursors",
     *(one.path for one in SETTINGS if one.path.startswith("dns_config.")),
 )
 """Settings whose change the DNS server is told of."""
+
+TLS_SETTINGS: Final = tuple(
+    one.path for group in (TlsConfig, LimitsConfig) for one in settings_of(group) if one.reloadable
+)
+"""Settings that are applied together with the certificate files."""
 
 ACL_TOKENS: Final = tuple(f"acl.tokens.{kind}" for kind in TokenKind)
 """Settings that replace the agent's own tokens."""

@@ -20,6 +20,7 @@ from svcmesh.client.errors import ClientClosedError, ClientError
 from svcmesh.client.transport import Transport
 from svcmesh.client.watches import BlockingQuery, WatchConfig
 from svcmesh.config import AgentConfig
+from svcmesh.config.net_settings import http_listeners
 from svcmesh.definitions.watches import (
     HttpHandler,
     Json,
@@ -28,7 +29,7 @@ from svcmesh.definitions.watches import (
     events_after,
 )
 from svcmesh.golang.formats import join_host_port
-from svcmesh.http.listeners import UnixAddress, http_listeners
+from svcmesh.http.listeners import UnixAddress
 from svcmesh.loop.backoff import retry_delays_s
 from svcmesh.loop.children import running
 from svcmesh.loop.tasks import BackgroundTasks

@@ -38,11 +38,12 @@ from svcmesh.api.common.permissions import OPEN
 from svcmesh.api.common.rights import TOKEN_HEADER, secret_in
 from svcmesh.api.common.whole import NotReadyError
 from svcmesh.api.parts import AgentParts, Call, Handler
+from svcmesh.config.net_settings import guard_settings, unix_socket_settings
 from svcmesh.datacenters.errors import UnreachableError
 from svcmesh.errors import SvcmeshError
 from svcmesh.http.dispatch import Dispatcher
 from svcmesh.http.encoding import TEXT_HEADERS, error_response
-from svcmesh.http.guard import guard_of
+from svcmesh.http.guard import RequestGuard, names_of_host
 from svcmesh.http.kept import KeptAnswers
 from svcmesh.http.limits import ConnectionBounds
 from svcmesh.http.listeners import Listen
@@ -121,7 +122,7 @@ class HttpApi:
         """Whose the indexes are that other data centers get from us."""
         self.endpoints = self._endpoints(page or _no_page, extra_routes)
         self._router = self.endpoints.router
-        guard = guard_of(config)
+        guard = RequestGuard(guard_settings(config), hosts=names_of_host())
         elsewhere = None if parts.upstream is None else self._forward_upstream
         self._dispatcher = Dispatcher(parts, self._router, guard, parts.metrics, elsewhere)
         self._bounds = bounds or ConnectionBounds(
@@ -135,7 +136,7 @@ class HttpApi:
             has_tokens=parts.judge is not None,
             bounds=self._bounds,
             headers=guard.headers,
-            unix_sockets=config.unix_sockets,
+            unix_sockets=unix_socket_settings(config),
             tls=tls,
             handshake_timeout_s=config.limits.https_handshake_timeout_s,
         )

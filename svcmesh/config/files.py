@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.config.folders import files_of
+from svcmesh.disk.folders import files_of
 from svcmesh.errors import ConfigError
 from svcmesh.files import CONFIG_FILE, read_limited
 from svcmesh.golang.formats import os_reason

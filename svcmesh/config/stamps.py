@@ -9,8 +9,8 @@ from pathlib import Path
 from stat import S_ISREG
 from typing import NamedTuple
 
-from svcmesh.config.folders import files_of
 from svcmesh.config.settings.tls import TlsConfig
+from svcmesh.disk.folders import files_of
 
 
 class Stamp(NamedTuple):

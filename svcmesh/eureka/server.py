@@ -20,6 +20,7 @@ from svcmesh.acl.rights import EVERYTHING, Access, Need, Resource
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import AgentConfig
+from svcmesh.config.net_settings import guard_settings, unix_socket_settings
 from svcmesh.config.network import UNIX
 from svcmesh.eureka.codec import read_json_untrusted, read_xml_untrusted, xml_bytes
 from svcmesh.eureka.instances import (
@@ -32,7 +33,7 @@ from svcmesh.eureka.instances import (
 from svcmesh.eureka.registry import InstanceRegistry, Registered
 from svcmesh.http.dispatch import Dispatcher, Meter
 from svcmesh.http.encoding import BASE_HEADERS, COMPRESS_BYTES_MIN, compress
-from svcmesh.http.guard import guard_of
+from svcmesh.http.guard import RequestGuard, names_of_host
 from svcmesh.http.limits import ConnectionBounds
 from svcmesh.http.listeners import TcpAddress
 from svcmesh.http.messages import ApiError, Response, described
@@ -77,13 +78,13 @@ class EurekaServer:
         self._bodies = SharedWork[tuple[bytes, dict[str, str]]]()
         self._read: dict[object, tuple[int, float, asyncio.Task[Registered]]] = {}
         """The last reading by what its clients may see: index of the catalog, time and result."""
-        guard = guard_of(config)
+        guard = RequestGuard(guard_settings(config), hosts=names_of_host())
         self._server = HttpServer(
             Dispatcher(self, self._routes(), guard, meter).handle,
             lambda _: None,
             bounds=bounds,
             headers=guard.headers,
-            unix_sockets=config.unix_sockets,
+            unix_sockets=unix_socket_settings(config),
         )
         self.failures: dict[str, str] = {}
         """None: where its port is taken, the agent does not start."""

@@ -11,10 +11,9 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from svcmesh.config import AgentConfig
-from svcmesh.config.settings.listeners import HttpConfig
 from svcmesh.files import SYSTEM_FILE, read_limited
 from svcmesh.http.messages import ApiError
+from svcmesh.http.settings import GuardSettings
 
 READING_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 JSON: Final = "application/json"
@@ -31,19 +30,19 @@ KNOWN_HOSTS_MAX: Final = 1024
 class RequestGuard:
     """Judges requests by a configuration that does not change."""
 
-    def __init__(
-        self, config: HttpConfig, *, hosts: Collection[str] = (), domains: Collection[str] = ()
-    ) -> None:
-        """`hosts` are names of this machine; names below `domains` are the agent's own."""
-        self._hosts = frozenset(one.lower() for one in (LOCALHOST, *hosts, *config.allowed_hosts))
-        self._endings = tuple(f".{one.strip('.').lower()}" for one in domains if one)
+    def __init__(self, settings: GuardSettings, *, hosts: Collection[str] = ()) -> None:
+        """`hosts` are the names of this machine, as `names_of_host` returns them."""
+        self._hosts = frozenset(one.lower() for one in (LOCALHOST, *hosts, *settings.allowed_hosts))
+        self._endings = tuple(
+            f".{one.strip('.').lower()}" for one in settings.allowed_domains if one
+        )
         self.known_hosts: set[bytes] = set()
         """Values of `Host` that were let in."""
-        self._blocked = tuple(config.block_endpoints)
-        self._writers = config.allow_write_http_from
+        self._blocked = settings.blocked_prefixes
+        self._writers = settings.write_networks
         self.is_open = not self._blocked and not self._writers
         """Whether everybody may do everything."""
-        self.headers: Mapping[str, str] = config.response_headers
+        self.headers: Mapping[str, str] = settings.response_headers
         """For every answer."""
         self._is_shared = any(name.lower() == ALLOW_ORIGIN for name in self.headers)
 
@@ -128,15 +127,6 @@ class RequestGuard:
         if isinstance(address, IPv6Address) and address.ipv4_mapped:
             address = address.ipv4_mapped
         return any(address in one for one in self._writers if one.version == address.version)
-
-
-def guard_of(config: AgentConfig) -> RequestGuard:
-    """Make the guard of an agent's own HTTP servers."""
-    return RequestGuard(
-        config.http_config,
-        hosts={config.node_name, *names_of_host()},
-        domains=(config.domain, config.alt_domain),
-    )
 
 
 def names_of_host(hosts_file: Path = HOSTS_FILE) -> set[str]:

@@ -12,12 +12,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.config import AgentConfig
-from svcmesh.config.network import UNIX
-from svcmesh.config.settings.listeners import UnixSocketsConfig
 from svcmesh.errors import ConfigError
 from svcmesh.golang.formats import join_host_port
 from svcmesh.http.limits import BACKLOG
+from svcmesh.http.settings import UnixSocketSettings
 
 
 class TcpAddress(Struct, frozen=True):
@@ -46,23 +44,6 @@ Listen = TcpAddress | UnixAddress
 
 _early: Final[dict[TcpAddress, socket.socket]] = {}
 """Where this process listens already, until its server starts."""
-
-
-def http_listeners(config: AgentConfig) -> list[Listen]:
-    """Every place that the configuration wants the HTTP API at."""
-    ports = config.ports
-    found: list[Listen] = [
-        UnixAddress(Path(one.removeprefix(UNIX)))
-        for one in config.http_addrs
-        if one.startswith(UNIX)
-    ]
-    if ports.http > 0:
-        found += [
-            TcpAddress(one, ports.http) for one in config.http_addrs if not one.startswith(UNIX)
-        ]
-    if ports.https > 0:
-        found += [TcpAddress(one, ports.https, is_tls=True) for one in config.https_addrs]
-    return found
 
 
 def listen_early(addresses: Sequence[Listen]) -> None:
@@ -95,7 +76,7 @@ def listening_tcp_socket(address: TcpAddress, others: Sequence[Listen]) -> socke
     return socket.create_server(place, family=family, backlog=BACKLOG, dualstack_ipv6=is_dual)
 
 
-def listening_unix_socket(address: UnixAddress, config: UnixSocketsConfig) -> socket.socket:
+def listening_unix_socket(address: UnixAddress, config: UnixSocketSettings) -> socket.socket:
     """Make a socket in the file system, in place of one that an earlier run left.
 
     Raises:
@@ -120,7 +101,7 @@ def listening_unix_socket(address: UnixAddress, config: UnixSocketsConfig) -> so
     return made
 
 
-def _give(path: Path, config: UnixSocketsConfig) -> None:
+def _give(path: Path, config: UnixSocketSettings) -> None:
     user = _id(config.user, "user", lambda name: pwd.getpwnam(name).pw_uid)
     group = _id(config.group, "group", lambda name: grp.getgrnam(name).gr_gid)
     try:

@@ -9,7 +9,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from svcmesh.config.settings.listeners import UnixSocketsConfig
 from svcmesh.errors import ConfigError
 from svcmesh.http.connection import Connection, Recall, Shared
 from svcmesh.http.limits import BACKLOG, LOOK_S, LOOKED_AT_MAX, SHUTDOWN_S, ConnectionBounds
@@ -21,6 +20,7 @@ from svcmesh.http.listeners import (
     listening_unix_socket,
 )
 from svcmesh.http.messages import Handle, Request
+from svcmesh.http.settings import UnixSocketSettings
 from svcmesh.http.writing import date_line
 from svcmesh.loop.accepting import stop_accepting, take_connections
 from svcmesh.loop.ticks import next_tick_at
@@ -43,7 +43,7 @@ class HttpServer:
         has_tokens: bool = False,
         bounds: ConnectionBounds,
         headers: Mapping[str, str],
-        unix_sockets: UnixSocketsConfig,
+        unix_sockets: UnixSocketSettings,
         tls: ssl.SSLContext | None = None,
         handshake_timeout_s: float | None = None,
     ) -> None:

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from svcmesh.config import AgentConfig
-from svcmesh.http.listeners import TcpAddress, http_listeners
+from svcmesh.config.net_settings import http_listeners
+from svcmesh.http.listeners import TcpAddress
 from svcmesh.takeover.protections import ON_ALL_AGENTS, ON_SERVERS, Protection, protections
 from svcmesh.tls.certificate import Certificate
 

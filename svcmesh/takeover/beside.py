@@ -13,9 +13,10 @@ import os
 from typing import Final
 
 from svcmesh.config import AgentConfig
+from svcmesh.config.net_settings import http_listeners
 from svcmesh.disk.data_dir import DataDir
 from svcmesh.errors import StorageError
-from svcmesh.http.listeners import http_listeners, listen_early
+from svcmesh.http.listeners import listen_early
 from svcmesh.takeover.consul_dir import ConsulState, read_consul_dir
 from svcmesh.takeover.handover import Go, Handover, Waiting
 from svcmesh.takeover.plan import takeover_plan

@@ -7,9 +7,10 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from svcmesh.config import AgentConfig
+from svcmesh.config.net_settings import http_listeners
 from svcmesh.errors import SvcmeshError
 from svcmesh.golang.formats import join_host_port
-from svcmesh.http.listeners import TcpAddress, http_listeners
+from svcmesh.http.listeners import TcpAddress
 
 
 class PortError(SvcmeshError):

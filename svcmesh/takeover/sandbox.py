@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Final
 
 from svcmesh.config import AgentConfig
+from svcmesh.config.net_settings import http_listeners
 from svcmesh.definitions.checks import CheckDefinition
 from svcmesh.definitions.watches import ScriptHandler
-from svcmesh.http.listeners import UnixAddress, http_listeners
+from svcmesh.http.listeners import UnixAddress
 from svcmesh.probes.docker import DockerProbe
 from svcmesh.probes.script import ScriptProbe
 

@@ -18,23 +18,15 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from svcmesh.config import AgentConfig
-from svcmesh.config.folders import files_of
-from svcmesh.config.setting import settings_of
-from svcmesh.config.settings.listeners import LimitsConfig
-from svcmesh.config.settings.tls import TlsConfig, TlsFiles
+from svcmesh.disk.folders import files_of
 from svcmesh.errors import ConfigError
 from svcmesh.files import CREDENTIAL_FILE, read_limited
 from svcmesh.rpc import AcceptRules, Callers, DialRules
 from svcmesh.rpc.security import server_names
 from svcmesh.tls.certificate import Certificate
+from svcmesh.tls.settings import TlsProfile, TlsSettings
 
 logger = logging.getLogger("agent.tls")
-
-TLS_SETTINGS: Final = tuple(
-    one.path for group in (TlsConfig, LimitsConfig) for one in settings_of(group) if one.reloadable
-)
-"""Settings that `TlsMaterial` takes up."""
 
 EXPIRY_WARNING: Final = timedelta(days=30)
 
@@ -70,63 +62,62 @@ class Contexts(Struct, frozen=True):
 class TlsMaterial:
     """The contexts in use. Making it reads files: blocking."""
 
-    def __init__(self, config: AgentConfig) -> None:
+    def __init__(self, settings: TlsSettings) -> None:
         """Load.
 
         Raises:
             ConfigError: A file is missing or is not what it should be; the text names the setting.
         """
-        self._config = config
-        self._contexts = _load(config)
-        self.https = _front(lambda: self._contexts.https) if config.ports.https > 0 else None
+        self._settings = settings
+        self._contexts = _load(settings)
+        self.https = _front(lambda: self._contexts.https) if settings.serves_https else None
         """For the listener; stays the same object."""
-        self.grpc = _front(lambda: self._contexts.grpc) if config.ports.grpc_tls > 0 else None
+        self.grpc = _front(lambda: self._contexts.grpc) if settings.serves_grpc else None
         """Likewise."""
         self._set_up_fronts()
         self._warn()
 
-    def prepare(self, config: AgentConfig) -> Contexts:
+    def prepare(self, settings: TlsSettings) -> Contexts:
         """Load what a new configuration and the files of now make; nothing changes yet.
 
         Raises:
             ConfigError: As when made.
         """
-        return _load(config)
+        return _load(settings)
 
-    def take_up(self, config: AgentConfig, prepared: Contexts) -> bool:
+    def take_up(self, settings: TlsSettings, prepared: Contexts) -> bool:
         """Use what was prepared; whether anything differs from before."""
         if prepared.fingerprint == self._contexts.fingerprint:
             return False
-        self._config, self._contexts = config, prepared
+        self._settings, self._contexts = settings, prepared
         self._set_up_fronts()
         self._warn()
         return True
 
     def accept_rules(self) -> AcceptRules:
         """How servers let in other agents."""
-        config = self._config
-        tls = config.tls
-        is_checked = tls.internal_rpc.verify_incoming and tls.verify_server_hostname
+        settings = self._settings
+        is_checked = settings.internal_rpc.verify_incoming and settings.verify_server_hostname
         return AcceptRules(
             tls=self._contexts.incoming,
-            requires_tls=tls.internal_rpc.verify_incoming,
-            server_names=server_names(config.datacenter, _domains(config)) if is_checked else (),
-            handshake_timeout_s=config.limits.rpc_handshake_timeout_s,
-            per_address_max=config.limits.rpc_max_conns_per_client or sys.maxsize,
+            requires_tls=settings.internal_rpc.verify_incoming,
+            server_names=server_names(settings.datacenter, settings.domains) if is_checked else (),
+            handshake_timeout_s=settings.rpc_handshake_timeout_s,
+            per_address_max=settings.rpc_max_conns_per_client or sys.maxsize,
         )
 
     def dial_rules(self) -> DialRules:
         """How this agent connects to servers."""
-        config = self._config
+        settings = self._settings
         return DialRules(
             tls=self._contexts.outgoing,
-            datacenter=config.datacenter,
-            domains=_domains(config) if config.tls.verify_server_hostname else (),
+            datacenter=settings.datacenter,
+            domains=settings.domains if settings.verify_server_hostname else (),
             expires_utc=next(
                 (
                     one.expires_utc.timestamp()
                     for one in self.certificates
-                    if one.path == config.tls.internal_rpc.cert_file
+                    if one.path == settings.internal_rpc.cert_file
                 ),
                 inf,
             ),
@@ -150,11 +141,11 @@ class TlsMaterial:
     @property
     def _misnomer(self) -> str:
         """Why other agents will not take this one for a server; empty: they will, or it is none."""
-        config, file = self._config, self._config.tls.internal_rpc.cert_file
+        settings, file = self._settings, self._settings.internal_rpc.cert_file
         ours = (one for one in self.certificates if one.path == file and not one.is_authority)
         own = next((one.names for one in ours), None)
-        wanted = server_names(config.datacenter, _domains(config))
-        if own is None or not (config.server and config.tls.verify_server_hostname):
+        wanted = server_names(settings.datacenter, settings.domains)
+        if own is None or not (settings.is_server and settings.verify_server_hostname):
             return ""
         if not set(wanted).isdisjoint(own):
             return ""
@@ -200,11 +191,6 @@ class CallInsight:
         return self._tls.expires_utc
 
 
-def _domains(config: AgentConfig) -> tuple[str, ...]:
-    """Both of the agent's: certificates made for Consul's default domain serve as they are."""
-    return tuple(filter(None, (config.domain, config.alt_domain)))
-
-
 def _front(current: Callable[[], ssl.SSLContext | None]) -> ssl.SSLContext:
     """A context for a listener that stays, which hands every handshake to the current one."""
     front = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -219,25 +205,27 @@ def _front(current: Callable[[], ssl.SSLContext | None]) -> ssl.SSLContext:
     return front
 
 
-def _load(config: AgentConfig) -> Contexts:
-    tls = config.tls
-    all_files = [_Files(one) for one in (tls.internal_rpc, tls.https, tls.grpc)]
+def _load(settings: TlsSettings) -> Contexts:
+    all_files = [_Files(one) for one in (settings.internal_rpc, settings.https, settings.grpc)]
     files, https_files, grpc_files = all_files
     https = grpc = incoming = outgoing = None
-    if config.ports.https > 0:
-        https = https_files.context(ssl.PROTOCOL_TLS_SERVER, verifies=tls.https.verify_incoming)
-    if config.ports.grpc_tls > 0:
-        grpc = grpc_files.context(ssl.PROTOCOL_TLS_SERVER, verifies=tls.grpc.verify_incoming)
+    if settings.serves_https:
+        https = https_files.context(
+            ssl.PROTOCOL_TLS_SERVER, verifies=settings.https.verify_incoming
+        )
+    if settings.serves_grpc:
+        grpc = grpc_files.context(ssl.PROTOCOL_TLS_SERVER, verifies=settings.grpc.verify_incoming)
         grpc.set_alpn_protocols(["h2"])
-    if tls.internal_rpc.cert_file:
-        incoming = files.context(ssl.PROTOCOL_TLS_SERVER, verifies=tls.internal_rpc.verify_incoming)
-    if tls.verifies_outgoing:
+    if settings.internal_rpc.cert_file:
+        incoming = files.context(
+            ssl.PROTOCOL_TLS_SERVER, verifies=settings.internal_rpc.verify_incoming
+        )
+    if settings.verify_outgoing:
         outgoing = files.context(ssl.PROTOCOL_TLS_CLIENT, verifies=True)
     consul = consul_shared = None
-    if config.consul.uses_tls:
+    if settings.calls_consul:
         consul, consul_shared = files.consul_context(), files.consul_context()
         consul_shared.set_alpn_protocols(["h2", "http/1.1"])
-    settings = repr((tls, config.datacenter, _domains(config), config.limits)).encode()
     read = b"".join(one.digest for one in all_files)
     certificates = {one.path: one for each in all_files for one in each.certificates}
     return Contexts(
@@ -247,7 +235,7 @@ def _load(config: AgentConfig) -> Contexts:
         outgoing,
         consul,
         consul_shared,
-        fingerprint=hashlib.sha256(settings + read).digest(),
+        fingerprint=hashlib.sha256(settings.revision.encode() + read).digest(),
         expires_utc=min(
             (one.expires_utc for one in certificates.values() if not one.is_authority), default=None
         ),
@@ -258,7 +246,7 @@ def _load(config: AgentConfig) -> Contexts:
 class _Files:
     """Certificate, key and authorities, read once for all contexts."""
 
-    def __init__(self, tls: TlsFiles) -> None:
+    def __init__(self, tls: TlsProfile) -> None:
         self._tls = tls
         certificate = _read(tls.cert_file, "cert_file")
         key = _read(tls.key_file, "key_file")
@@ -280,7 +268,7 @@ class _Files:
         """Make one for a side; `verifies`: the other side must have a certificate."""
         tls = self._tls
         context = ssl.SSLContext(protocol)
-        context.minimum_version = MINIMUM_VERSIONS[tls.tls_min_version]
+        context.minimum_version = MINIMUM_VERSIONS[tls.min_version]
         # Names are looked at by who knows them (`DialRules`).
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED if verifies else ssl.CERT_NONE
@@ -290,8 +278,8 @@ class _Files:
         context.options |= ssl.OP_NO_TICKET
         if protocol == ssl.PROTOCOL_TLS_SERVER:
             context.num_tickets = 0
-        if tls.tls_cipher_suites:
-            context.set_ciphers(":".join(tls.tls_cipher_suites))
+        if tls.cipher_suites:
+            context.set_ciphers(":".join(tls.cipher_suites))
         if tls.cert_file and tls.key_file:
             try:
                 context.load_cert_chain(tls.cert_file, tls.key_file)
@@ -311,7 +299,7 @@ class _Files:
         return context
 
 
-def _authorities(tls: TlsFiles) -> list[bytes]:
+def _authorities(tls: TlsProfile) -> list[bytes]:
     """What `ca_file` has, or else every file in `ca_path`, as Consul reads them."""
     if tls.ca_file:
         return [_read(tls.ca_file, "ca_file")]
@@ -337,7 +325,7 @@ def _why(error: Exception) -> str:
     return getattr(error, "strerror", None) or str(error)
 
 
-def _certificates(tls: TlsFiles, own: bytes, authorities: Sequence[bytes]) -> list[Certificate]:
+def _certificates(tls: TlsProfile, own: bytes, authorities: Sequence[bytes]) -> list[Certificate]:
     """When our certificate ends, with those between it and its authority, and when that one does.
 
     An authority is often there twice, old and new: the later end counts. Others are not ours.

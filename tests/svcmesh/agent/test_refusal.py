@@ -7,13 +7,14 @@ import pytest
 from svcmesh.agent import notify
 from svcmesh.agent.refusal import CONFIG_STATUS, refusal_status
 from svcmesh.config import load_config
+from svcmesh.config.net_settings import tls_settings
 from svcmesh.errors import ConfigError
 from svcmesh.tls.contexts import TlsMaterial
 
 
 def refusal(**flags: str) -> ConfigError:
     with pytest.raises(ConfigError) as caught:
-        TlsMaterial(load_config({"dev": True} | flags, []))
+        TlsMaterial(tls_settings(load_config({"dev": True} | flags, [])))
     return caught.value
 
 

@@ -6,7 +6,6 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 
 import pytest
 
-from svcmesh.config.settings.listeners import UnixSocketsConfig
 from svcmesh.http import server as server_module
 from svcmesh.http.limits import (
     BODY_BYTES_MAX,
@@ -20,6 +19,7 @@ from svcmesh.http.limits import (
 from svcmesh.http.listeners import TcpAddress
 from svcmesh.http.messages import Answer, ApiError, Handle, Pending, Request, Response, Stream
 from svcmesh.http.server import HttpServer
+from svcmesh.http.settings import UnixSocketSettings
 
 GET = b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n"
 PUT = b"PUT /a HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello"
@@ -51,7 +51,7 @@ def run(handle: Handle, scenario: Callable[[Peer], Coroutine[None, None, None]])
             lambda _: None,
             bounds=ConnectionBounds(),
             headers={},
-            unix_sockets=UnixSocketsConfig(user="", group="", mode=None),
+            unix_sockets=UnixSocketSettings(user="", group="", mode=None),
         )
         (place,) = await server.start([TcpAddress("127.0.0.1", 0)])
         reader, writer = await asyncio.open_connection(*place)

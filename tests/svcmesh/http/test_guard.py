@@ -4,20 +4,17 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.config.settings.listeners import HttpConfig
 from svcmesh.http.guard import RequestGuard, names_of_host
 from svcmesh.http.messages import ApiError
+from svcmesh.http.settings import GuardSettings
 
-CONFIG = HttpConfig(
-    block_endpoints=(),
-    allow_write_http_from=(),
-    response_headers={},
-    allowed_hosts=("Proxy.example",),
+SETTINGS = GuardSettings(
+    allowed_hosts=("Proxy.example",), allowed_domains=("svcmesh.", "consul.", "")
 )
 
 
 def is_let_in(client: str, host: str) -> bool:
-    guard = RequestGuard(CONFIG, hosts=("web1",), domains=("svcmesh.", "consul.", ""))
+    guard = RequestGuard(SETTINGS, hosts=("web1",))
     try:
         # Twice: what was let in once is remembered.
         for _ in range(2):

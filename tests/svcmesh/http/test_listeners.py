@@ -14,9 +14,10 @@ from yarl import URL
 
 from svcmesh.api import HttpApi
 from svcmesh.config import AgentConfig, load_config
+from svcmesh.config.net_settings import guard_settings, http_listeners, tls_settings
 from svcmesh.http.encoding import ApiError
 from svcmesh.http.guard import RequestGuard
-from svcmesh.http.listeners import TcpAddress, UnixAddress, http_listeners, listen_early
+from svcmesh.http.listeners import TcpAddress, UnixAddress, listen_early
 from svcmesh.tls.contexts import TlsMaterial
 from tests.networks import OWN_ADDRESS, needs_ipv6
 from tests.svcmesh.api.fakes import FakeAgent, config
@@ -50,7 +51,7 @@ def serve(
     agent_config: AgentConfig, scenario: Callable[[TlsMaterial, int], Awaitable[None]]
 ) -> None:
     async def main() -> None:
-        tls = TlsMaterial(agent_config)
+        tls = TlsMaterial(tls_settings(agent_config))
         server = HttpApi(FakeAgent(config=agent_config), tls=tls.https)
         [(_, port)] = await server.start([TcpAddress("127.0.0.1", 0, is_tls=True)])
         try:
@@ -228,7 +229,7 @@ def test_a_post_that_no_browser_asks_for_first_is_not_taken_from_a_strange_page(
 ) -> None:
     shared = 'http_config { response_headers { "Access-Control-Allow-Origin" = "*" } }'
     given = load_config({"dev": True, "hcl": (shared,) if opened else ()}, [])
-    rules = RequestGuard(given.http_config)
+    rules = RequestGuard(guard_settings(given))
     with nullcontext() if may else pytest.raises(ApiError, match="another origin"):
         rules.check_origin(method, {"host": "127.0.0.1:8500"} | headers)
 
@@ -247,7 +248,7 @@ def test_a_post_that_no_browser_asks_for_first_is_not_taken_from_a_strange_page(
 def test_writers_are_judged_by_their_networks(
     networks: tuple[str, ...], client: str | None, may: bool
 ) -> None:
-    rules = RequestGuard(config(**{"allow-write-http-from": networks}).http_config)
+    rules = RequestGuard(guard_settings(config(**{"allow-write-http-from": networks})))
     rules.check("GET", "/v1/x", client)
     with nullcontext() if may else pytest.raises(ApiError, match="Access is restricted"):
         rules.check("PUT", "/v1/x", client)

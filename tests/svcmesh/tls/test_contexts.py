@@ -12,6 +12,7 @@ from cryptography import x509
 
 from svcmesh.api import HttpApi
 from svcmesh.config import AgentConfig, load_config
+from svcmesh.config.net_settings import tls_settings
 from svcmesh.errors import ConfigError
 from svcmesh.http.listeners import TcpAddress
 from svcmesh.rpc import Methods, RpcError, RpcPool, RpcRefusedError, RpcServer
@@ -45,7 +46,7 @@ def configured(folder: Path, name: str, hcl: str = MUTUAL) -> AgentConfig:
 
 
 def material(folder: Path, name: str, hcl: str = MUTUAL) -> TlsMaterial:
-    return TlsMaterial(configured(folder, name, hcl))
+    return TlsMaterial(tls_settings(configured(folder, name, hcl)))
 
 
 async def echo(body: object, _: float) -> object:
@@ -221,7 +222,7 @@ async def test_a_cluster_changes_over_to_tls_without_losing_a_call(folder: Path)
 
 
 def reload(tls: TlsMaterial, config: AgentConfig) -> bool:
-    return tls.take_up(config, tls.prepare(config))
+    return tls.take_up(tls_settings(config), tls.prepare(tls_settings(config)))
 
 
 def test_a_reload_without_anything_new_leaves_all_connections_alone(folder: Path) -> None:
@@ -239,7 +240,7 @@ def test_a_reload_with_a_broken_file_is_refused_and_changes_nothing(folder: Path
     before = tls.accept_rules()
     (folder / "server.key").write_text("broken")
     with pytest.raises(ConfigError, match="cert_file"):
-        tls.prepare(configured(folder, "server"))
+        tls.prepare(tls_settings(configured(folder, "server")))
     assert tls.accept_rules() == before
 
 

@@ -5,6 +5,7 @@ import ssl
 from pathlib import Path
 
 from svcmesh.config import load_config
+from svcmesh.config.net_settings import tls_settings
 from svcmesh.http.limits import ConnectionBounds
 from svcmesh.telemetry.metrics import Metrics
 from svcmesh.tls.contexts import TlsMaterial
@@ -33,7 +34,7 @@ async def test_clients_may_connect_by_tls(tmp_path: Path) -> None:
         following(),
         Metrics(dict, now_utc=0.0),
         ConnectionBounds(),
-        TlsMaterial(config).grpc,
+        TlsMaterial(tls_settings(config)).grpc,
     )
     await subject.start()
     transport, client = await asyncio.get_running_loop().create_connection(

@@ -1,0 +1,80 @@
+"""Derives the settings of the HTTP server and of TLS from the agent's configuration."""
+
+from pathlib import Path
+
+from svcmesh.config.network import UNIX
+from svcmesh.config.settings.agent import AgentConfig
+from svcmesh.config.settings.tls import TlsFiles
+from svcmesh.http.listeners import Listen, TcpAddress, UnixAddress
+from svcmesh.http.settings import GuardSettings, UnixSocketSettings
+from svcmesh.tls.settings import TlsProfile, TlsSettings
+
+
+def http_listeners(config: AgentConfig) -> list[Listen]:
+    """Return every address on which the HTTP API listens."""
+    ports = config.ports
+    found: list[Listen] = [
+        UnixAddress(Path(one.removeprefix(UNIX)))
+        for one in config.http_addrs
+        if one.startswith(UNIX)
+    ]
+    if ports.http > 0:
+        found += [
+            TcpAddress(one, ports.http) for one in config.http_addrs if not one.startswith(UNIX)
+        ]
+    if ports.https > 0:
+        found += [TcpAddress(one, ports.https, is_tls=True) for one in config.https_addrs]
+    return found
+
+
+def guard_settings(config: AgentConfig) -> GuardSettings:
+    http = config.http_config
+    return GuardSettings(
+        blocked_prefixes=http.block_endpoints,
+        write_networks=http.allow_write_http_from,
+        response_headers=http.response_headers,
+        allowed_hosts=(config.node_name, *http.allowed_hosts),
+        allowed_domains=_domains(config),
+    )
+
+
+def unix_socket_settings(config: AgentConfig) -> UnixSocketSettings:
+    sockets = config.unix_sockets
+    return UnixSocketSettings(user=sockets.user, group=sockets.group, mode=sockets.mode)
+
+
+def tls_settings(config: AgentConfig) -> TlsSettings:
+    tls, limits, domains = config.tls, config.limits, _domains(config)
+    return TlsSettings(
+        internal_rpc=_profile(tls.internal_rpc),
+        https=_profile(tls.https),
+        grpc=_profile(tls.grpc),
+        serves_https=config.ports.https > 0,
+        serves_grpc=config.ports.grpc_tls > 0,
+        calls_consul=config.consul.uses_tls,
+        verify_outgoing=tls.verifies_outgoing,
+        verify_server_hostname=tls.verify_server_hostname,
+        is_server=config.server,
+        datacenter=config.datacenter,
+        domains=domains,
+        rpc_handshake_timeout_s=limits.rpc_handshake_timeout_s,
+        rpc_max_conns_per_client=limits.rpc_max_conns_per_client,
+        revision=repr((tls, config.datacenter, domains, limits)),
+    )
+
+
+def _profile(files: TlsFiles) -> TlsProfile:
+    return TlsProfile(
+        cert_file=files.cert_file,
+        key_file=files.key_file,
+        ca_file=files.ca_file,
+        ca_path=files.ca_path,
+        verify_incoming=files.verify_incoming,
+        min_version=files.tls_min_version,
+        cipher_suites=files.tls_cipher_suites,
+    )
+
+
+def _domains(config: AgentConfig) -> tuple[str, ...]:
+    """Return both DNS domains, so that certificates for Consul's default domain stay valid."""
+    return tuple(filter(None, (config.domain, config.alt_domain)))
