@@ -36,6 +36,20 @@ def test_error_names_the_file_that_cannot_be_opened(tmp_path: Path) -> None:
         DataDir(tmp_path)
 
 
+def test_permission_error_names_the_file_and_its_owner(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def deny(path: Path, _: object) -> bytes:
+        raise PermissionError(13, "Permission denied", path)
+
+    (tmp_path / "registrations.journal").touch()
+    owner = os.geteuid()
+    monkeypatch.setattr("svcmesh.disk.journal.read_limited", deny)
+    monkeypatch.setattr(os, "geteuid", lambda: owner + 1)
+    with pytest.raises(StorageError, match=rf"journal: Permission denied \(owned by uid {owner},"):
+        DataDir(tmp_path)
+
+
 def test_missing_node_id_is_reported_unless_it_is_the_first_start(tmp_path: Path) -> None:
     with closing(DataDir(tmp_path)) as data_dir:
         assert (load_node_id(data_dir), data_dir.warnings) == (None, [])

@@ -106,14 +106,13 @@ async def test_files_that_are_for_consuls_user_only_are_copied_for_us(
 ) -> None:
     folder = write_consul_dir(tmp_path / "consul")
     config = configured(tmp_path, port_of(gossip_port))
-    read_bytes = Path.read_bytes
 
-    def refused(path: Path) -> bytes:
+    def refused(path: Path, _: object) -> bytes:
         if folder in path.parents:
             raise PermissionError(13, "Permission denied")
-        return read_bytes(path)
+        return path.read_bytes()
 
-    monkeypatch.setattr(Path, "read_bytes", refused)
+    monkeypatch.setattr("svcmesh.takeover.consul_dir.read_limited", refused)
     data_dir, handover = opened(config), Handover(tmp_path / "own")
     successor = Successor(config, data_dir)
     waiting = asyncio.create_task(successor.wait())
@@ -124,7 +123,7 @@ async def test_files_that_are_for_consuls_user_only_are_copied_for_us(
     while not handover.wants_copy:  # noqa: ASYNC110  # as the command does it
         await asyncio.sleep(0.001)
     files = {path.relative_to(folder) for path in folder.rglob("*") if path.is_file()}
-    handover.put_copy({str(name): read_bytes(folder / name) for name in files})
+    handover.put_copy({str(name): (folder / name).read_bytes() for name in files})
     await waiting
     successor.take()
     assert [one.id for one in load_kept(data_dir).services] == ["worker-7"]
