@@ -11,6 +11,7 @@ from typing import Final, NoReturn
 
 from cli.client import Json
 from cli.errors import CommandError
+from svcmesh.files import CONFIG_FILE, read_limited
 from svcmesh.golang.formats import os_reason
 
 POLL_S: Final = 0.01
@@ -60,7 +61,7 @@ def run_envoy(program: str, bootstrap: Json, arguments: Sequence[str]) -> NoRetu
         os.execvp(program, command)  # noqa: S606 -- the user chose the program
     except OSError as error:
         # Release the child that is waiting to write.
-        pipe.read_text()
+        read_limited(pipe, CONFIG_FILE)
         text = f"{program}: {os_reason(error)}. Install Envoy, or name it by -envoy-binary"
         raise CommandError(text) from None
 

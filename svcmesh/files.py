@@ -1,6 +1,6 @@
 """Reading whole files with a size limit, so that a wrong path cannot exhaust the memory.
 
-All code that reads a whole file uses this module; `tests/test_file_reads.py` enforces that.
+All code that reads a whole file uses this module, and a test enforces that.
 `docs/limits.md` lists the limits.
 """
 

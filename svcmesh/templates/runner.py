@@ -24,6 +24,7 @@ from msgspec import Struct
 
 from svcmesh.client.transport import Transport
 from svcmesh.errors import SvcmeshError
+from svcmesh.files import TEMPLATE_FILE, read_limited
 from svcmesh.loop.backoff import retry_delays_s
 from svcmesh.loop.children import running
 from svcmesh.loop.events import is_set_within
@@ -144,7 +145,7 @@ class Keeper:
         # What a link leads to is replaced, and not the link.
         target = job.target.resolve()
         content = text.encode(errors="surrogateescape")
-        old = target.read_bytes() if target.exists() else None
+        old = read_limited(target, TEMPLATE_FILE) if target.exists() else None
         marker = target.with_name(f".{target.name}.pending")
         if job.command and marker.exists():
             self._pending[job] = marker
