@@ -1,6 +1,7 @@
 """`svcmesh services`: register services at an agent, and withdraw them."""
 
 import tempfile
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -123,18 +124,26 @@ def _load(files: tuple[str, ...]) -> "tuple[ServiceDefinition, ...]":
     from svcmesh.config.loading import load_services
     from svcmesh.errors import ConfigError
 
-    with tempfile.TemporaryDirectory() as folder:
-        kept = Path(folder, "stdin.json")
-        if STDIN in files:
-            kept.write_bytes(read_stdin())
+    with ExitStack() as cleanup:
+        kept = _stdin_as_file(cleanup) if STDIN in files else None
         try:
-            found = load_services([kept if file == STDIN else file for file in files])
+            found = load_services([kept if kept and file == STDIN else file for file in files])
         except ConfigError as error:
-            text = str(error).replace(str(kept), "standard input")
+            text = str(error).replace(str(kept), "standard input") if kept else str(error)
             raise CommandError(f"Error: {text}") from None
     if not found:
         say(f"No service is defined in {' '.join(files)}", err=True)
     return found
+
+
+def _stdin_as_file(cleanup: ExitStack) -> Path:
+    try:
+        file = Path(cleanup.enter_context(tempfile.TemporaryDirectory()), "stdin.json")
+        file.write_bytes(read_stdin())
+    except OSError as error:
+        text = f"Error writing standard input to a temporary file: {error.strerror}"
+        raise CommandError(text) from None
+    return file
 
 
 def _body(definition: "ServiceDefinition") -> dict[str, object]:

@@ -156,3 +156,13 @@ def test_an_agent_registers_nothing_in_another_data_center(
     result = run("services", verb, "-datacenter=dc2", flag)
     assert result.err == "-datacenter=dc2: ask an agent there, by -http-addr\n"
     assert [request.method for request in api.requests] == ["GET"]
+
+
+def test_only_standard_input_needs_a_temporary_directory(
+    run: Run, api: StubApi, web_file: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    api.answer(REGISTER, "")
+    with monkeypatch.context() as patch:
+        patch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+        assert run("services", "register", web_file).status == 0
+        assert "to a temporary file: No such file" in run("services", "register", "-").err
