@@ -74,7 +74,8 @@ class Unsteady:
     def _forget_quiet(self, now_utc: float) -> None:
         while self._changed:
             key, oldest = next(iter(self._changed.items()))
-            if now_utc - oldest.times[-1] < QUIET_S and len(self._changed) <= CHECKS_MAX:
+            # A change dated far ahead is from before the clock was set back.
+            if abs(now_utc - oldest.times[-1]) < QUIET_S and len(self._changed) <= CHECKS_MAX:
                 return
             self._forget(key)
 
