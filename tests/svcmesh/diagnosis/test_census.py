@@ -21,7 +21,7 @@ def census(members: Iterable[Member]) -> Census:
 def test_only_agents_that_are_alive_count() -> None:
     found = census(
         [
-            member("a", svcmesh="1", build="1:x", acls="1"),
+            member("a", svcmesh="1", build="1:x", acls="1", backups_denied="1"),
             member("b", svcmesh="1", build="2:y", acls="1", acls_enforced="0"),
             member("c", svcmesh="1", build="2:y", acls="0"),
             member("consul", build="1.8"),
@@ -33,4 +33,5 @@ def test_only_agents_that_are_alive_count() -> None:
         unguarded=["c"],
         guarded=frozenset("ab"),
         lenient=["b"],
+        backups_denied=["a"],
     )
