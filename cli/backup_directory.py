@@ -23,11 +23,10 @@ from msgspec import Meta, Struct
 
 from cli.snapshot import UNVERIFIED
 from svcmesh.disk.durable import fsync_folder, replace_file
+from svcmesh.files import STATE_FILE, read_limited
 from svcmesh.store.forwarding.archive import ArchiveMeta, read_meta_untrusted
 
 NAME_PATTERN: Final = r"^svcmesh-\d{4}-\d\d-\d\dT\d{6}Z\.snap"
-MANIFEST_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Enough for more than 500,000 backups."""
 
 
 class Backup(Struct, frozen=True):
@@ -163,7 +162,6 @@ def _read_meta(file: Path) -> ArchiveMeta | None:
 def _read_manifest(path: Path) -> Manifest:
     """Read a manifest. An unreadable one lists nothing, so its backups are kept."""
     try:
-        with path.open("rb") as file:
-            return msgspec.json.decode(file.read(MANIFEST_BYTES_MAX), type=Manifest)
+        return msgspec.json.decode(read_limited(path, STATE_FILE), type=Manifest)
     except (OSError, ValueError, msgspec.DecodeError):
         return Manifest()
