@@ -45,7 +45,11 @@ def run_envoy(program: str, bootstrap: Json, arguments: Sequence[str]) -> NoRetu
     Raises:
         CommandError: Envoy cannot be started.
     """
-    directory = Path(tempfile.mkdtemp(prefix="svcmesh-envoy-"))
+    try:
+        directory = Path(tempfile.mkdtemp(prefix="svcmesh-envoy-"))
+    except OSError as error:
+        text = f"Error creating a temporary directory for the bootstrap: {error.strerror}"
+        raise CommandError(f"{text}. Set TMPDIR to a writable directory") from None
     pipe = directory / "bootstrap.json"
     os.mkfifo(pipe, 0o600)
     envoy_pid = os.getpid()
