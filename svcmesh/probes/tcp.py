@@ -6,7 +6,6 @@ from typing import ClassVar
 from msgspec import Struct, field
 
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.probes.dialing import split_address
 from svcmesh.probes.errors import ProbeError
 from svcmesh.probes.kind import ProbeContext, ProbeResult
 from svcmesh.probes.localnet import is_local_address
@@ -38,8 +37,8 @@ class SidecarProbe(TcpProbe, frozen=True):
     """
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        host, port = split_address(self.address)
-        if not is_local_address(host):
+        host, _, port = self.address.rpartition(":")
+        if not is_local_address(host.strip("[]")):
             with suppress(ProbeError):
                 return await TcpProbe(f"127.0.0.1:{port}").probe(context)
         return await TcpProbe.probe(self, context)
