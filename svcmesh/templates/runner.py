@@ -23,6 +23,7 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.client.transport import Transport
+from svcmesh.disk.durable import copy_permissions
 from svcmesh.errors import SvcmeshError
 from svcmesh.files import TEMPLATE_FILE, read_limited
 from svcmesh.loop.backoff import retry_delays_s
@@ -194,10 +195,7 @@ def _write(file_path: Path, content: bytes, *, like: Path) -> None:
     """Write a file with the owner and mode of the one that it is to replace."""
     with file_path.open("wb") as file:
         if like.exists():
-            there = like.stat()
-            os.fchmod(file.fileno(), there.st_mode & 0o7777)
-            if (there.st_uid, there.st_gid) != (os.getuid(), os.getgid()):
-                os.fchown(file.fileno(), there.st_uid, there.st_gid)
+            copy_permissions(like, file.fileno())
         file.write(content)
         file.flush()
         os.fsync(file.fileno())
