@@ -13,6 +13,7 @@ from cli.inputs import read_file
 from cli.printing import say
 from cli.tables import print_json
 from svcmesh.agentaccess import AgentAccess, Variables
+from svcmesh.golang.formats import join_host_port
 from svcmesh.jsontext import parse_json
 
 PATH: Final = "/v1/connect/ca/configuration"
@@ -62,6 +63,10 @@ def envoy(
         "Serve that path from /stats/prometheus on this loopback port instead of from Envoy.",
         "port",
     ),
+    envoy_ready_bind_address: str | None = flag("The host of -address, given separately.", "host"),
+    envoy_ready_bind_port: int | None = flag("The port of -address, given separately.", "port"),
+    envoy_version: str | None = flag("Warn if this version of Envoy is untested.", "version"),
+    ignore_envoy_compatibility: bool = flag("Do not warn about -envoy-version."),
     gateway: str | None = flag("Gateways are not built."),
 ) -> None:
     """Become an Envoy that the agent configures as the sidecar of a service.
@@ -72,11 +77,20 @@ def envoy(
     Arguments after `--` are passed to Envoy, for example `-- -l debug`.
     """
     from cli.envoy import bootstrap_of, envoy_address, static_listener
-    from cli.envoy_process import run_envoy
+    from cli.envoy_process import check_version, run_envoy
     from cli.envoy_settings import EnvoySettings
 
     if gateway:
         raise CommandError("-gateway: gateways are not built")
+    if envoy_version and not ignore_envoy_compatibility:
+        check_version(envoy_version)
+    if envoy_ready_bind_address or envoy_ready_bind_port:
+        if address or not (envoy_ready_bind_address and envoy_ready_bind_port):
+            raise CommandError(
+                "-envoy-ready-bind-address and -envoy-ready-bind-port require each other, "
+                "and cannot be combined with -address"
+            )
+        address = join_host_port(envoy_ready_bind_address, envoy_ready_bind_port)
     client = Client(access)
     if not (sidecar_for or proxy_id):
         sidecar_for, proxy_id = os.getenv("CONNECT_SIDECAR_FOR"), os.getenv("CONNECT_PROXY_ID")

@@ -3,6 +3,7 @@
 import errno
 import json
 import os
+import re
 import tempfile
 import time
 from collections.abc import Sequence
@@ -11,9 +12,11 @@ from typing import Final, NoReturn
 
 from cli.client import Json
 from cli.errors import CommandError
+from cli.printing import say
 from svcmesh.files import CONFIG_FILE, read_limited
 from svcmesh.golang.formats import os_reason
 
+TESTED_MINORS: Final = range(36, 41)
 POLL_S: Final = 0.01
 DEFAULT_ARGUMENTS: Final = (
     # A new denial must also close the connections that are already open.
@@ -27,6 +30,20 @@ DEFAULT_ARGUMENTS: Final = (
     (("--log-level", "warning"), ("-l",)),
 )
 """Each default, with the options other than its own that replace it."""
+
+
+def check_version(version: str) -> None:
+    """Print a warning if svcmesh has not been tested with this version of Envoy.
+
+    Raises:
+        CommandError: `version` is not a version number.
+    """
+    found = re.fullmatch(r"v?1\.(\d{1,4})(\..*)?", version)
+    if found is None:
+        raise CommandError(f"-envoy-version: expected a version such as 1.40.2, got {version!r}")
+    if int(found[1]) not in TESTED_MINORS:
+        tested = f"1.{TESTED_MINORS[0]} to 1.{TESTED_MINORS[-1]}"
+        say(f"Warning: svcmesh is tested with Envoy {tested}, not {version}", err=True)
 
 
 def envoy_arguments(given: Sequence[str]) -> list[str]:

@@ -94,3 +94,16 @@ def test_invalid_setting_is_named_in_the_error(
 def test_arguments_for_envoy_replace_the_defaults_that_they_repeat() -> None:
     given = ["-l", "debug", "--drain-time-s", "9", "--restart-epoch", "1"]
     assert envoy_arguments(given) == ["--drain-strategy", "immediate", *given]
+
+
+def test_untested_envoy_version_prints_a_warning(run: Run, api: StubApi) -> None:
+    assert bootstrap(run, api, "-envoy-version=1.40.2").err == ""
+    old = "-envoy-version=1.14.4"
+    assert "not 1.14.4" in bootstrap(run, api, old).err
+    assert bootstrap(run, api, old, "-ignore-envoy-compatibility").err == ""
+
+
+def test_ready_listener_can_be_given_as_host_and_port(run: Run, api: StubApi) -> None:
+    host, port = "-envoy-ready-bind-address=127.0.0.1", "-envoy-ready-bind-port=9"
+    assert bootstrap(run, api, host, port).out == bootstrap(run, api, "-address=127.0.0.1:9").out
+    assert "require each other" in bootstrap(run, api, port).err
