@@ -149,24 +149,3 @@ def test_script_check_that_fails_only_under_svcmesh_rolls_the_host_back(
         with pytest.raises(CommandError, match='check "service:shop" is critical, and was passing'):
             migrate_host.main(flags, standalone_mode=False)
     assert "svcmesh" not in http(HOST, "/v1/agent/self")["Member"]["Tags"]
-
-
-def test_script_check_that_fails_only_under_svcmesh_rolls_the_host_back(
-    host: Host, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    args = ["/bin/sh", "-c", 'test -z "$SVCMESH_SANDBOX" || exit 2']
-    check = {"args": args, "interval": "1s", "failures_before_critical": 100}
-    settings = {"enable_local_script_checks": True, "service": {"name": "shop", "check": check}}
-    for file in host.consul, host.ours:
-        file.write_text(json.dumps(json.loads(file.read_text()) | settings))
-    host.end()
-    subprocess.run(["/bin/sh", "-c", f"sleep 0.5; {host.start}"], check=True)
-    wait_until(lambda: is_passing("shop"), what="the check passes under Consul")
-    command = [sys.executable, "-m", "cli", "agent", "-config-file", str(host.ours)]
-    ours = Child(["env", "SVCMESH_SANDBOX=/drop-in.conf", *command], tmp_path / "svcmesh.log")
-    with ended_afterwards(ours):
-        wait_until(lambda: " ready: " in ours.output(), what=ours.output)
-        monkeypatch.setattr("cli.migrate.going_over.COMPLETE_S", 5.0)
-        with pytest.raises(CommandError, match='check "service:shop" is critical, and was passing'):
-            migrate_host((str(host.ours),), host.stop, host.start, None, back=False)
-    assert "svcmesh" not in http(HOST, "/v1/agent/self")["Member"]["Tags"]

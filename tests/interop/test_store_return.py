@@ -55,6 +55,8 @@ def test_consul_goes_on_with_all_that_was_written_since(tmp_path: Path) -> None:
             lambda: guest.http("/v1/kv/first", method="PUT", body=1) is True,
             what=lambda: f"a guest of Consul's\n{guest.output()}",
         )
+        # Consul creates a session only for a node whose serfHealth check it has.
+        wait_until(lambda: guest.http("/v1/health/node/ours"), what="the guest in Consul's catalog")
         session = guest.http("/v1/session/create", method="PUT", body={"TTL": "300s"})["ID"]
         assert guest.http(f"/v1/kv/lock?acquire={session}", method="PUT", body=1) is True
         for key in "kept", "deleted":
