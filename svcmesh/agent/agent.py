@@ -26,7 +26,7 @@ from svcmesh.agent.api_extensions import convert_consul_snapshot, cutover_routes
 from svcmesh.agent.applying import Appliers
 from svcmesh.agent.auto_reload import reload_on_change
 from svcmesh.agent.backups import DeniedBackups
-from svcmesh.agent.facts import FactFinder, pool_facts
+from svcmesh.agent.facts import FactFinder, hardening_facts, pool_facts
 from svcmesh.agent.integrations import integrations
 from svcmesh.agent.joining import Joining
 from svcmesh.agent.kept_state import OwnState
@@ -277,6 +277,7 @@ class Agent:
             guest=self.guest,
             consistency=self.consistency,
             reloading=lambda: self.reloading.facts,
+            hardening=lambda: hardening_facts(self.config, lan, local.running.table),
             failures=self._failures,
             calls=calls,
             clock_drift_s=lambda: catalog.replica.clock_drift_s,

@@ -20,8 +20,11 @@ from svcmesh.agent.access import AccessControl
 from svcmesh.agent.agent_calls import older_servers
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import ServiceRecord
+from svcmesh.config import AgentConfig
+from svcmesh.config.security import gossip_gaps, server_tls_gaps
 from svcmesh.datacenters.standing import DcStanding
 from svcmesh.datacenters.wan import WanPool
+from svcmesh.definitions.watches import ScriptHandler
 from svcmesh.diagnosis.census import Census, take_census
 from svcmesh.diagnosis.consistency import CatalogConsistency
 from svcmesh.diagnosis.subjects.access import AccessFacts
@@ -30,15 +33,19 @@ from svcmesh.diagnosis.subjects.backups import is_unregistered
 from svcmesh.diagnosis.subjects.certificates import CertificateFacts
 from svcmesh.diagnosis.subjects.config import ConfigFacts
 from svcmesh.diagnosis.subjects.dns import DnsFacts
+from svcmesh.diagnosis.subjects.hardening import HardeningFacts
 from svcmesh.diagnosis.subjects.host import DiskFacts, HostFacts, measure
 from svcmesh.diagnosis.subjects.mesh import MeshFacts
 from svcmesh.diagnosis.subjects.pool import JoinFacts, Namesakes, PoolFacts
 from svcmesh.diagnosis.subjects.store import StoreFacts
 from svcmesh.errors import SvcmeshError
+from svcmesh.loop.sandbox import sandbox_drop_in
 from svcmesh.loop.threads import in_thread
 from svcmesh.loop.turns import in_turns
 from svcmesh.members.lan import LanPool
+from svcmesh.probes.script import ScriptProbe
 from svcmesh.rpc import RpcPool
+from svcmesh.services.checks.table import CheckTable
 from svcmesh.store.store import ConsistentStore
 from svcmesh.tls.contexts import TlsMaterial
 
@@ -120,6 +127,17 @@ def pool_facts(lan: LanPool, wan: WanPool | None, catalog: Catalog) -> PoolFacts
     )
 
 
+def hardening_facts(config: AgentConfig, lan: LanPool, checks: CheckTable) -> HardeningFacts:
+    """Collect the agent's security gaps and what it runs in the sandbox."""
+    handler_count = sum(isinstance(watch.handler, ScriptHandler) for watch in config.watches)
+    has_key = lan.pool.keys is not None
+    return HardeningFacts(
+        gaps=[*server_tls_gaps(config), *gossip_gaps(config, has_gossip_key=has_key)],
+        sandbox_drop_in=sandbox_drop_in(),
+        program_count=checks.count(ScriptProbe) + handler_count,
+    )
+
+
 @dataclass(kw_only=True)
 class FactFinder:
     """Gathers the facts from the parts that have them."""
@@ -135,6 +153,7 @@ class FactFinder:
     guest: "Guest | None"
     consistency: CatalogConsistency
     reloading: Callable[[], ConfigFacts]
+    hardening: Callable[[], HardeningFacts]
     failures: Callable[[], Mapping[str, str]]
     """What does not do what the configuration asks of it, and why."""
     calls: RpcPool
@@ -180,6 +199,7 @@ class FactFinder:
             dns=_at_once(self.dns, "DNS"),
             certificates=_at_once(self._certificates, "certificates") or (),
             config=_at_once(self.reloading, "the configuration"),
+            hardening=_at_once(self.hardening, "security settings"),
             failures=_at_once(self.failures, "parts of the agent") or {},
             agreement=_at_once(self.consistency.report, "what others know"),
             mesh=_at_once(self.mesh, "the service mesh"),

@@ -32,6 +32,7 @@ from svcmesh.golang.formats import join_host_port
 from svcmesh.http.listeners import UnixAddress
 from svcmesh.loop.backoff import retry_delays_s
 from svcmesh.loop.children import running
+from svcmesh.loop.sandbox import with_sandbox_hint
 from svcmesh.loop.tasks import BackgroundTasks
 from svcmesh.loop.turns import collect
 from svcmesh.probes.dialing import Dialer
@@ -189,6 +190,8 @@ async def _hand_on(watch: WatchDefinition, body: bytes, index: int) -> tuple[str
                 await _request(handler, body, index)
     except (OSError, ValueError, ProbeError) as error:
         why = redact_text(str(error)) or "no answer in time"
+        if isinstance(watch.handler, ScriptHandler):
+            why = with_sandbox_hint(why)
         logger.error("type=%s: handler failed: %s", watch.type, why)
         has_run = isinstance(error, _ExitStatusError)
         return f"handler failed: {why}", has_run and watch.question.is_event

@@ -29,6 +29,7 @@ from svcmesh.diagnosis.subjects.contact import contact_problems
 from svcmesh.diagnosis.subjects.datacenters import datacenter_problems
 from svcmesh.diagnosis.subjects.dns import DnsFacts, dns_problems
 from svcmesh.diagnosis.subjects.failures import failure_problems
+from svcmesh.diagnosis.subjects.hardening import HardeningFacts, hardening_problems
 from svcmesh.diagnosis.subjects.host import HostFacts, host_problems
 from svcmesh.diagnosis.subjects.mesh import MeshFacts, mesh_problems
 from svcmesh.diagnosis.subjects.pool import PoolFacts, pool_problems
@@ -60,6 +61,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     dns: DnsFacts | None = None
     certificates: Sequence[CertificateFacts] = ()
     config: ConfigFacts | None = None
+    hardening: HardeningFacts | None = None
     datacenters: Sequence[DcStanding] = ()
     """Ours first."""
     failures: Mapping[str, str] = {}
@@ -100,6 +102,8 @@ def problems_of(
         yield from dns_problems(facts.dns, facts.node)
     if facts.config is not None:
         yield from config_problems(facts.config, facts.node)
+    if facts.hardening is not None:
+        yield from hardening_problems(facts.hardening, facts.node)
     yield from failure_problems(facts.failures, facts.node)
     yield from certificate_problems(facts.certificates, now_utc=facts.at_utc)
     if facts.mesh is not None:

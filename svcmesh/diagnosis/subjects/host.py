@@ -95,7 +95,7 @@ def _write_s(folder: Path) -> float:
         return time.monotonic() - began_at
     finally:
         os.close(fd)
-        probe.unlink()
+        probe.unlink(missing_ok=True)  # A concurrent measurement may have removed it.
 
 
 def host_problems(facts: HostFacts, name: str) -> Iterator[Problem]:

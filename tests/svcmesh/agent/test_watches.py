@@ -164,6 +164,13 @@ async def test_program_that_failed_for_an_event_does_not_get_it_again(tmp_path: 
         assert seen.read_text().count('"a"') == 1
 
 
+async def test_failed_handler_names_the_sandbox(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SVCMESH_SANDBOX", "/relax.conf")
+    async with watching(FlakyApi(), 'type = "services" handler = "false"') as watches:
+        await until(lambda: watches.failures)
+        assert "see /relax.conf" in str(watches.failures)
+
+
 async def test_a_long_answer_is_read_and_written_in_turns(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -521,6 +521,10 @@ def test_a_script_that_a_sandbox_stops_says_where_to_loosen_it(
         assert stopped.output.endswith("if that is why, see /usr/share/loosen.conf)")
         well = await probe(ScriptProbe(("/bin/sh", "-c", script, "0")))
         assert well.output == "ping: Operation not permitted\n"
+        silent = await probe(ScriptProbe(("/bin/sh", "-c", "exit 2")))
+        assert silent.output.startswith("(the agent's systemd sandbox hides")
+        hidden = await probe(ScriptProbe(("/home/absent/check",)))
+        assert hidden.output.endswith("see /usr/share/loosen.conf)")
 
     run(scenario())
 
