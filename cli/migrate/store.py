@@ -29,7 +29,7 @@ def store(
         "Leave out what is refused of this kind. Can be repeated; the refusal names the kinds.",
         "kind",
     ),
-    yes: bool = flag("Go on although something is lost that was named."),
+    yes: bool = flag("Continue despite the reported losses, faults or weaker security settings."),
     back: bool = flag("Have Consul's store count again."),
     force: bool = flag(
         "With -back: svcmesh's servers were lost while requests waited for the store to move to "

@@ -1,12 +1,14 @@
 """Which store counts, for an agent in a cluster of Consul's: wires what decides it to the agent."""
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from svcmesh.acl.offers import Callers, Offer, Offers, takes
 from svcmesh.acl.rights import Access, Resource
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.config import AgentConfig
+from svcmesh.diagnosis.subjects.host import FREE_BYTES_MIN, measure
 from svcmesh.disk.data_dir import DataDir
 from svcmesh.disk.group_commit import GroupCommitter
 from svcmesh.errors import StorageError
@@ -15,13 +17,18 @@ from svcmesh.guest.moving.calls import BACK_METHOD, METHOD, MoveCalls
 from svcmesh.guest.moving.missing import missing_store
 from svcmesh.guest.moving.mover import Mover
 from svcmesh.guest.moving.order import Surroundings
+from svcmesh.guest.moving.survey import AgentReport, SurveyResponder, survey
 from svcmesh.http.messages import Response
 from svcmesh.loop.coalesced import Coalesced
 from svcmesh.loop.tasks import BackgroundTasks
+from svcmesh.loop.threads import in_thread
 from svcmesh.members.events import UserEvents
 from svcmesh.members.lan import LanPool
+from svcmesh.members.tags import CUT_OFF_TAG
 from svcmesh.store.migration.word import COUNTS_FILE, COUNTS_TAG, NOTHING_SAID, Word
 from svcmesh.store.store import ConsistentStore
+from svcmesh.takeover.advice import expired_certificates
+from svcmesh.takeover.protections import protections
 from svcmesh.tls.contexts import TlsMaterial
 
 LOOK_S: Final = 0.1
@@ -50,7 +57,8 @@ class StoreMove:
             StorageError: The disk refuses.
         """
         self._name, self._counting, self._disk = config().node_name, counting, disk
-        self._lan, self._store = lan, store
+        self._config, self._lan, self._store, self._tls = config, lan, store, tls
+        self._responder = SurveyResponder(lambda: lan.pool.gossip, self._report)
         self._tasks = BackgroundTasks()
         self._looking = Coalesced(self._look, delay_s=LOOK_S)
         counting.begin(data_dir.load(COUNTS_FILE, _read_word) or NOTHING_SAID)
@@ -67,6 +75,7 @@ class StoreMove:
                     tls.consul_rules,
                     tls.dial_rules,
                     read,
+                    lambda nodes: survey(lan.pool.gossip, nodes),
                 )
             )
         self.calls = MoveCalls(store.forwarder, self._mover, counting.force, self._missing)
@@ -85,6 +94,7 @@ class StoreMove:
     def start(self) -> None:
         """Be told by servers and members; gossip has begun."""
         self._lan.listen(self._looking.soon)
+        self._lan.on_query = self._responder.handle
         self._tasks.spawn(self._counting.run(self._ask, self._save, self._tell))
         if self._mover is not None:
             self._mover.start()
@@ -92,6 +102,8 @@ class StoreMove:
     async def close(self) -> None:
         """End; whoever waits for a settlement is let go of by others."""
         self._looking.close()
+        self._lan.on_query = lambda _query: None
+        await self._responder.close()
         if self._mover is not None:
             await self._mover.close()
         await self._tasks.end()
@@ -103,6 +115,19 @@ class StoreMove:
             return why
         found = await self._store.outlook()
         return None if found is None else f"svcmesh's servers: {found.text}"
+
+    async def _report(self) -> AgentReport:
+        """Describe this agent for the survey before the cutover."""
+        config = self._config()
+        faults = expired_certificates(self._tls.certificates)
+        disk = (await in_thread(partial(measure, config.data_dir, config.bind_addr))).disk
+        if disk is not None and disk.error:
+            faults.append(f"cannot write to data_dir: {disk.error}")
+        elif disk is not None and config.server and disk.free_bytes < FREE_BYTES_MIN:
+            faults.append(f"only {disk.free_bytes // 2**20} MB are free in data_dir")
+        if why := self._lan.pool.gossip.local.tags.get(CUT_OFF_TAG):
+            faults.append(f"cannot reach svcmesh's servers ({why}): run `svcmesh doctor` there")
+        return AgentReport(config.server, protections(config), tuple(faults))
 
     async def _ask(self, known: Word, is_held: bool) -> Word:
         return await self._store.attendance.ask(self._name, known, is_held=is_held)

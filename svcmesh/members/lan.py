@@ -14,6 +14,7 @@ from gossip.errors import DecodeError
 from gossip.serf.away import AWAY_TAG
 from gossip.serf.events import (
     Event,
+    IncomingQuery,
     Member,
     MemberEvent,
     MemberFailed,
@@ -22,6 +23,7 @@ from gossip.serf.events import (
     MemberReaped,
     MemberStatus,
     MemberUpdated,
+    QueryReceived,
     UserEventReceived,
     UserPayloadReceived,
 )
@@ -98,6 +100,8 @@ class LanPool:
         self._log = PoolLog(logger, role="member", own_name=config.node_name)
         self._claims = NameClaims()
         self._on_twin: list[Callable[[tuple[str, int]], None]] = []
+        self.on_query: Callable[[IncomingQuery], None] = lambda _query: None
+        """Called with each Serf query that the gossip library does not handle itself."""
         self._on_change: list[Callable[[], None]] = [state.note_change]
         self._is_guest = config.consul.is_guest
         self.servers: tuple[Member, ...] = ()
@@ -259,7 +263,8 @@ class LanPool:
             events.receive(event)
         elif isinstance(event, MemberEvent):
             self._on_member_event(event, members)
-        # As in Consul, an agent answers no queries; the rest is the gossip library's.
+        elif isinstance(event, QueryReceived):
+            self.on_query(event.query)
 
     def _on_member_event(self, event: MemberEvent, members: Catalog) -> None:
         member = event.member

@@ -73,3 +73,44 @@ def test_servers_that_die_while_the_store_moves_cost_no_write(tmp_path: Path) ->
             )
         there = {one["Key"]: b64decode(one["Value"]) for one in guest.http("/v1/kv/?recurse")}
         assert all(int(there[key]) >= value for key, value in writers.confirmed.items())
+
+
+def test_dry_run_names_a_missing_verify_incoming_and_an_unwritable_disk(
+    tmp_path: Path,
+) -> None:
+    if CONSUL is None:
+        pytest.skip("no Consul binary: put one into PATH, or its path into CONSUL_BINARY")
+    cli = [sys.executable, "-m", "cli"]
+    for words in ("ca", "create"), ("cert", "create", "-server"):
+        subprocess.run([*cli, "tls", *words], cwd=tmp_path, check=True, capture_output=True)
+    tls = {
+        "ca_file": f"{tmp_path}/consul-agent-ca.pem",
+        "cert_file": f"{tmp_path}/dc1-server-consul-0.pem",
+        "key_file": f"{tmp_path}/dc1-server-consul-0-key.pem",
+        "verify_outgoing": True,
+    }
+    (tmp_path / "consul.json").write_text(json.dumps(tls | {"verify_incoming_rpc": True}))
+    command = [CONSUL, "agent", "-dev", "-node=theirs", f"-bind={THEIRS}", f"-client={THEIRS}"]
+    consul = Child([*command, f"-config-file={tmp_path}/consul.json"], tmp_path / "consul.log")
+    server = agent("s1", OURS["s1"], tmp_path, server=True, bootstrap_expect=1, **tls)
+    guest = agent("guest", GUEST, tmp_path, **tls)
+
+    def run(*words: str) -> str:
+        done = subprocess.run([*cli, *words], capture_output=True, text=True)
+        return done.stdout + done.stderr
+
+    with ended_afterwards(consul, server, guest):
+        wait_until(lambda: len(server.statuses()) == 3, what=server.output)
+        address = f"-http-addr={server.address}:8500"
+        dry_run = "migrate", "store", "-dry-run", address
+        wait_until(
+            lambda: "set verify_incoming_rpc = true on s1\n" in run(*dry_run),
+            what=lambda: run(*dry_run),
+        )
+        # A directory in place of the probe file makes the write fail, even for root.
+        (tmp_path / "guest" / "doctor.tmp").mkdir()
+        assert "guest: cannot write to data_dir" in run(*dry_run)
+        confirmed = run(*dry_run, "-yes")
+        assert "The store can move" in confirmed
+        assert "no report" not in confirmed
+        assert "verify_incoming is not set" in run("doctor", address)

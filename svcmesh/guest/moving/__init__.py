@@ -2,7 +2,7 @@
 
 To us (`there.py`):
 
-1. `missing.py`: what has to be there before.
+1. `missing.py`: what has to be there before. `survey.py` asks every agent whether it is ready.
 2. `copying.py`: everything is copied while all goes on, and then what has changed since, again and
    again, until little is left. `keys.py` finds out which keys that are, `others.py` the rest.
 3. `store/migration/` has all guests let requests wait; `hosts.py` has Consul's servers end.

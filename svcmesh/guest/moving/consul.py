@@ -18,6 +18,7 @@ from svcmesh.guest.servers import ConsulReplacedError, ConsulServers
 from svcmesh.guest.waiting import index_of
 from svcmesh.http.messages import Response
 from svcmesh.rpc import DialRules
+from svcmesh.takeover.protections import Protection, consul_protections
 
 READ: Final = (Resource.KEY, Resource.NODE, Resource.SERVICE, Resource.SESSION)
 """Of these lists leave out what a token may not read, and do not say so."""
@@ -197,6 +198,15 @@ class ConsulCluster:
             return int(itself["Stats"]["raft"]["last_log_term"])
         except (KeyError, TypeError, ValueError):
             raise ConsulError(f"{node} does not say what its Raft has") from None
+
+    async def protections(self) -> frozenset[Protection]:
+        """Return the security settings of the Consul leader.
+
+        Raises:
+            ConsulError: The leader is unknown or does not respond.
+        """
+        itself = (await self.get("/v1/agent/self", at=self.leader)).value
+        return consul_protections(itself.get("DebugConfig") or {})
 
     async def get(self, path: str, *flags: str, at: str = "") -> Read:
         """Ask the server of a node, or any; `flags` are parameters without a value.

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 from uuid import uuid4
 
@@ -13,6 +13,7 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.config import AgentConfig
 from svcmesh.errors import SvcmeshError
 from svcmesh.guest.moving.consul import ConsulCluster
+from svcmesh.guest.moving.survey import AgentReport
 from svcmesh.http.messages import Response
 from svcmesh.loop.events import is_set_within
 from svcmesh.members.events import UserEvents
@@ -97,6 +98,8 @@ class Surroundings(Struct, frozen=True):
     """... and how they are called, as by each other."""
     read: Callable[[str, str], Awaitable[Response]]
     """Answers a GET by what this agent has, given path and query, and a token."""
+    survey: Callable[[Collection[str]], Awaitable[Mapping[str, AgentReport]]]
+    """Collects the reports of the given nodes; see `survey.py`."""
 
     def consul(self, token: str) -> ConsulCluster:
         """Consul's servers, asked by a token; to be closed."""

@@ -5,12 +5,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from gossip.serf.events import MemberStatus
 from svcmesh.errors import SvcmeshError
 from svcmesh.guest.moving.consul import ConsulCluster
 from svcmesh.guest.moving.copying import Copy
 from svcmesh.guest.moving.hosts import ConsulHosts
 from svcmesh.guest.moving.leftovers import Voter
 from svcmesh.guest.moving.missing import (
+    NAMED_MAX,
     consul_servers,
     guests_of,
     missing_hosts,
@@ -18,6 +20,8 @@ from svcmesh.guest.moving.missing import (
     unknown,
 )
 from svcmesh.guest.moving.order import Group, Order, Report, Surroundings
+from svcmesh.guest.moving.survey import cutover_risks
+from svcmesh.phrases import first_of
 from svcmesh.store.forwarding.restoration import Restoration
 from svcmesh.store.migration.attempt import Attempt
 from svcmesh.store.migration.word import Word
@@ -74,7 +78,7 @@ class Move:
             return
         await self._consul.look()
         self._leader = self._consul.leader
-        if missing := await self._missing():
+        if missing := [*await self._missing(), *await self._risks()]:
             raise SvcmeshError("the store cannot move yet\n" + "\n".join(missing))
         try:
             last_s = await self._copy_all()
@@ -102,6 +106,23 @@ class Move:
             missing += missing_servers(servers, self._consul.nodes, waiting)
         self._servers = [one for one in servers if one in self._consul.nodes]
         return missing
+
+    async def _risks(self) -> list[str]:
+        """Return faults and weaker security settings of agents. With `-yes`, only warn."""
+        alive = [one for one in self._agent.members() if one.status is MemberStatus.ALIVE]
+        nodes = guests_of(alive, self._order.without)
+        reports = await self._agent.survey(nodes)
+        if silent := sorted({*nodes} - reports.keys()):
+            self._report.say(
+                f"Warning: no report from {first_of(silent, NAMED_MAX)} (older release, or "
+                "unreachable). Disks, certificates and security settings were not checked there"
+            )
+        risks = [*cutover_risks(reports, await self._consul.protections())]
+        if risks and not self._order.is_sure:
+            return [*risks, "To accept these risks, pass -yes"]
+        for risk in risks:
+            self._report.say(f"Warning: {risk}")
+        return []
 
     async def _copy_all(self) -> float:
         """Copy, and follow what changes meanwhile; how long the last look at that took."""

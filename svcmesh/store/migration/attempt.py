@@ -8,7 +8,7 @@
 
 Whatever fails or takes too long leads to `GIVE_UP`: the old one counts again. What came of a step
 is seen in the log and nowhere else, so a proposal whose outcome is unknown does no harm. No I/O.
-"""
+"""  # noqa: E501 -- a table
 
 from collections.abc import Iterable, Mapping
 from enum import Enum, auto
@@ -152,7 +152,8 @@ class Attempt:
             missing = first_of(sorted(self._guests - self._held), NAMED_MAX)
             self.fail(
                 f"{missing} did not let requests wait within "
-                f"{HELD_S:g} s: see whether svcmesh runs there and reaches its servers"
+                f"{HELD_S:g} s: see whether svcmesh runs there and reaches its servers. A full "
+                "disk or an expired certificate can cause this: run `svcmesh doctor` there"
             )
         elif late_s > self.patience_s:
             self.fail_late(step)

@@ -33,7 +33,7 @@ async def test_who_moves_the_store_hears_which_server_fails_and_why(
     server = SimpleNamespace(consensus=SimpleNamespace(is_leader=True))
     unused = cast("Any", None)
     agent = Surroundings(
-        lambda: cast("Any", config), cast("Any", server), *[unused] * 3, list, *[unused] * 3
+        lambda: cast("Any", config), cast("Any", server), *[unused] * 3, list, *[unused] * 4
     )
     mover = Mover(agent)
     report = mover.begin(Order(token="operator"))
