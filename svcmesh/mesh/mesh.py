@@ -8,6 +8,7 @@ from svcmesh.acl.offers import Offers
 from svcmesh.acl.servers import OurServers
 from svcmesh.disk.group_commit import GroupCommitter
 from svcmesh.mesh.copy import MeshCopy
+from svcmesh.mesh.drains import Drains
 from svcmesh.mesh.known import Known
 from svcmesh.mesh.leaves import Leaves
 from svcmesh.mesh.seen_reports import SeenReports
@@ -75,6 +76,7 @@ class Mesh:
         if host is not None:
             self.known, signer = host.known(self.known), host.signer(signer)
         self.seen = SeenReports(servers, disk)
+        self.drains = Drains(disk)
         self.leaves = Leaves(self.known, disk, signer, datacenter=datacenter, rng=Random())
 
     @property
@@ -96,3 +98,4 @@ class Mesh:
             yield self.offer.run()
         yield self.leaves.run()
         yield self.seen.run()
+        yield self.drains.run()

@@ -61,9 +61,12 @@ class DeltaStream:
             self._has[type_url] = has
         names = (self._asked.get(type_url, frozenset()) | more) - less
         self._asked[type_url] = names
+        if why and type_url == LISTENER:
+            # It is unknown which listeners were applied, so the next response has all of them.
+            self._has[type_url] = dict.fromkeys(self._has[type_url], "")
         for name in less:
             self._has[type_url].pop(name, None)
-        self._inner.take(Request(type_url, names, why, node))
+        self._inner.take(Request(type_url, names, why, node, bool(has)))
 
     def go_on(self) -> None:
         """Tell what has changed while the client did not read."""

@@ -15,7 +15,11 @@ from svcmesh.golang.protobuf import message, number, text
 
 TYPE: Final = "type.googleapis.com/"
 NANOS: Final = 1_000_000_000
+UINT32_MAX: Final = 2**32 - 1
+FROM_ADS: Final = {"ads": {}, "resource_api_version": "V3"}
+"""The config source for a resource that arrives on the same xDS stream."""
 
+Json = dict[str, Any]
 Fields = Mapping[str, tuple[int, Any]]
 
 
@@ -41,6 +45,14 @@ def encode(name: str, value: Mapping[str, Any]) -> bytes:
             _field(place, kind, one) for one in (given if isinstance(given, list) else [given])
         ]
     return b"".join(parts)
+
+
+def duration(seconds: float) -> str:
+    return f"{seconds}s"
+
+
+def socket_address(host: str, port: int) -> Json:
+    return {"socket_address": {"address": host, "port_value": port}}
 
 
 def _is_map(kind: object) -> bool:

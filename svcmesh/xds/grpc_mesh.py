@@ -5,9 +5,9 @@ Certificates are in files that the program's own bootstrap file names (`svcmesh 
 
 from typing import Final
 
-from svcmesh.xds.encoding import TYPE, encode
+from svcmesh.xds.encoding import TYPE, Json, encode, socket_address
+from svcmesh.xds.listeners import RBAC_FILTER, authorized_routes, http_filter, routes_from_ads
 from svcmesh.xds.messages import LISTENER
-from svcmesh.xds.sidecars import Json, http_judge, http_manager, listener_at
 
 SERVER: Final = "server/"
 """Begins the names of listeners that servers ask for; their address follows."""
@@ -26,7 +26,7 @@ def is_of_mesh(name: str) -> bool:
 def client_tls(uri: str) -> bytes:
     """Write the end of a cluster: whom a client expects to meet."""
     validation = {
-        "match_subject_alt_names": [{"exact": uri}],
+        "match_subject_alt_names": [{"exact": uri, "ignore_case": True}],
         "ca_certificate_provider_instance": _INSTANCE,
     }
     return encode(
@@ -34,20 +34,26 @@ def client_tls(uri: str) -> bytes:
     )
 
 
-def server_listener(name: str, rules: Json) -> bytes:
-    """Write what a server asks for: whom it lets in."""
+def server_listener(name: str, generation: float) -> bytes:
+    """Encode a server's listener. A new `generation` makes the server drain its connections."""
     host, _, port = name.removeprefix(SERVER).rpartition(":")
-    routes = [{"match": {"prefix": ""}, "non_forwarding_action": {}}]
-    manager = http_manager("all", routes, http_judge(rules)) | {"stat_prefix": "mesh"}
+    manager = http_filter("mesh", routes_from_ads(f"{SERVER}{generation}"), RBAC_FILTER)
     tls = _socket(
         "Downstream",
         {"ca_certificate_provider_instance": _INSTANCE},
         require_client_certificate=True,
     )
-    filters = [{"name": "http", "typed_config": manager}]
-    number = int(port) if port.isdecimal() else 0
-    listener = listener_at(name, host.strip("[]"), number, filters, transport_socket=tls)
+    listener = {
+        "name": name,
+        "address": socket_address(host.strip("[]"), int(port) if port.isdecimal() else 0),
+        "filter_chains": [{"filters": [manager], "transport_socket": tls}],
+    }
     return encode(LISTENER.removeprefix(TYPE), listener)
+
+
+def server_routes(name: str, rules: Json) -> bytes:
+    """Encode a server's RBAC rules, which it applies without draining its connections."""
+    return authorized_routes(name, {"match": {"prefix": ""}, "non_forwarding_action": {}}, rules)
 
 
 def _socket(side: str, validation: Json, **more: object) -> Json:

@@ -151,10 +151,14 @@ class Instances:
         """The service that a prepared query is about; empty: there is no such query.
 
         Raises:
-            SvcmeshError: The external catalog does not respond.
+            SvcmeshError: The external catalog does not respond, or the local one is not in sync.
         """
         if self._external is None or not self._external.serves(self._datacenter):
-            return self._own_query(query)
+            service = self._own_query(query)
+            if not service and not self._readiness.is_ready:
+                # Reporting the query as missing would remove a sidecar's working listener.
+                raise SvcmeshError("the catalog is not in sync yet")
+            return service
         found = await self._external.execute_query(query, self._datacenter, token)
         return "" if found is None else found.service
 

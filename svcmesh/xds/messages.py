@@ -49,6 +49,8 @@ class Request(Struct, frozen=True):
     """Why the client takes the last answer for wrong; empty: it does not."""
     node: str = ""
     """Who asks. Only the first request of a stream has to say it."""
+    has_resources: bool = False
+    """Whether the client has accepted a response of this type, possibly on an earlier stream."""
 
 
 def read_request_untrusted(data: bytes) -> Request:
@@ -63,7 +65,8 @@ def read_request_untrusted(data: bytes) -> Request:
         node = next(inside_untrusted(data, 2, 1), b"").decode()
     except UnicodeDecodeError:
         raise MessageError("a text is no UTF-8") from None
-    return Request(type_url, names, refusal_untrusted(data, 6), node)
+    has_resources = bool(text_untrusted(data, 1))
+    return Request(type_url, names, refusal_untrusted(data, 6), node, has_resources)
 
 
 def refusal_untrusted(request: bytes, field: int) -> str:

@@ -4,16 +4,16 @@ Those are sidecars of this host, and programs that need none.
 """
 
 import asyncio
+import errno
 import logging
+import socket
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from functools import partial
+from functools import lru_cache, partial
 from hmac import compare_digest
 from itertools import count
-from typing import Final
-
-from msgspec.structs import replace
+from typing import Final, NamedTuple
 
 from dnsserver.names import CONNECT, ServiceName
 from svcmesh.acl.judge import Judge, NotKnownNowError, UnknownTokenError
@@ -27,26 +27,23 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.loop.events import is_set_within
 from svcmesh.loop.tasks import BackgroundTasks
 from svcmesh.mesh.concerns import Concerns
+from svcmesh.mesh.drains import Generations
 from svcmesh.mesh.leaves import ServiceLeaf
 from svcmesh.mesh.mesh import Mesh
+from svcmesh.mesh.records import Authority
 from svcmesh.mesh.table import MeshTable
 from svcmesh.services.running import Running
+from svcmesh.xds.callers import Callers, certificate_matchers, rbac_rules
 from svcmesh.xds.calls import PERMISSION_DENIED, CallError, Telling
-from svcmesh.xds.grpc_mesh import SERVER, client_tls, is_of_mesh, server_listener
+from svcmesh.xds.clusters import clusters
+from svcmesh.xds.grpc_mesh import SERVER, client_tls, is_of_mesh, server_listener, server_routes
 from svcmesh.xds.instances import Instances
+from svcmesh.xds.lanes import SHARED
+from svcmesh.xds.listeners import ROUTE, inbound_routes, listeners
 from svcmesh.xds.messages import CLUSTER, LISTENER, Request, cluster, listener, response
 from svcmesh.xds.sidecar_failures import SidecarFailures
-from svcmesh.xds.sidecars import (
-    SECRET,
-    Resources,
-    Sidecar,
-    clusters,
-    intention_rules,
-    listeners,
-    names,
-    query_names,
-    secrets,
-)
+from svcmesh.xds.sidecars import ANY_ADDRESS, Resources, Sidecar, bind_ip, names, query_names
+from svcmesh.xds.tls import SECRET, secrets
 
 logger = logging.getLogger("agent.xds")
 
@@ -56,11 +53,14 @@ Make = Callable[[str, Asked], Awaitable[Resources]]
 """Of the token that is shown, and what is asked for."""
 ServiceOf = Callable[[str], ServiceName | None]
 
-TYPES: Final = (SECRET, CLUSTER, LISTENER)
+TYPES: Final = (SECRET, CLUSTER, ROUTE, LISTENER)
 """In the order in which Envoy can use them. It asks for instances as any client does."""
 BURST_S: Final = 0.02
 """After a change, others are waited for so long."""
 RETRY_S: Final = 1.0
+REBIND_S_MIN: Final = 0.1
+REBIND_S_MAX: Final = 10.0
+"""The delay before rejected listeners are sent again doubles between these limits."""
 
 
 class Proxies:
@@ -98,6 +98,22 @@ class Proxies:
         record = None if definition is None else definition.record
         return record if isinstance(record, MeshServiceRecord) and record.proxy else None
 
+    def when_registered(self, proxy_id: str, then: Callable[[], None]) -> asyncio.Task[None]:
+        """Start a task that calls `then` once a proxy with this ID is registered."""
+
+        async def wait() -> None:
+            while self.find(proxy_id) is None:
+                changed = asyncio.Event()
+                watch = self._view.watch(self._topics, changed.set)
+                try:
+                    await changed.wait()
+                finally:
+                    self._view.cancel_watch(watch)
+                await asyncio.sleep(BURST_S)
+            then()
+
+        return self._tasks.spawn(wait())
+
     def open(
         self,
         call: Telling,
@@ -110,7 +126,7 @@ class Proxies:
         `on_clusters` is called whenever it was told of clusters.
         """
         node = request.node
-        make: Make = partial(self._tell_grpc, node, service_of)
+        make: Make = GrpcMaker(self, node, service_of, self._view.datacenter).make
         if self.find(node) is not None:
             make = SidecarMaker(self, node).make
         elif request.type_url not in TYPES or not any(map(is_of_mesh, request.names)):
@@ -119,36 +135,26 @@ class Proxies:
         self._tasks.spawn(stream.run())
         return stream
 
-    async def _tell_grpc(self, node: str, service_of: ServiceOf, _: str, asked: Asked) -> Resources:
-        """What a program is told that needs no sidecar: it has its certificate in files."""
+    def _callers(self, table: MeshTable, service: str) -> Callers:
+        intentions = table.about(destination=service)
+        return Callers.from_intentions(intentions, default=self.mesh.allows_by_default)
+
+    async def grpc_inputs(self, service: str) -> tuple[Authority, Callers]:
+        """Return the CA and the allowed callers of a proxyless service, using the default token.
+
+        Raises:
+            SvcmeshError: There is no CA yet, or the token may not read the service's intentions.
+        """
         token = "" if self._judge is None else self._judge.tokens.default
-        table = await self.mesh.known.use(node, token)
+        table = await self.mesh.known.use(service, token)
         authority = table.authority
         if authority is None:
             raise SvcmeshError("nobody has a certificate yet")
         rights = EVERYTHING if self._judge is None else self._judge.by_default
-        if rights is None or not rights.allows(Resource.INTENTION, Access.READ, node):
+        if rights is None or not rights.allows(Resource.INTENTION, Access.READ, service):
             # Without the rules nobody can be let in.
-            raise SvcmeshError(f"the default token may not read the intentions of {node}")
-        rules = intention_rules(
-            table.about(destination=node),
-            authority.trust_domain,
-            allows=self.mesh.allows_by_default,
-        )
-        listeners_, clusters_ = dict[str, bytes](), dict[str, bytes]()
-        for name in asked.get(LISTENER, ()):
-            if name.startswith(SERVER):
-                listeners_[name] = server_listener(name, rules)
-            elif service_of(name) is not None:
-                listeners_[name] = listener(name)
-        for name in asked.get(CLUSTER, ()):
-            if (service := service_of(name)) is not None:
-                clusters_[name] = cluster(name)
-                if service.service.startswith(CONNECT):
-                    datacenter = service.datacenter or self._view.datacenter
-                    uri = authority.uri_of(datacenter, service.service.removeprefix(CONNECT))
-                    clusters_[name] += client_tls(uri)
-        return {LISTENER: listeners_, CLUSTER: clusters_, SECRET: {}}
+            raise SvcmeshError(f"the default token may not read the intentions of {service}")
+        return authority, self._callers(table, service)
 
     async def check(self, service: str, token: str) -> None:
         """Go on if a token may have the certificate of a service.
@@ -177,7 +183,7 @@ class Proxies:
             why = self._judge.refuse(bearer, need, f"a sidecar of {service}")
             raise CallError(PERMISSION_DENIED, why)
 
-    async def sidecar(self, record: MeshServiceRecord, token: str) -> Sidecar:
+    async def sidecar(self, record: MeshServiceRecord, token: str) -> tuple[Sidecar, Callers]:
         """All that decides what a sidecar is told, but for its certificate.
 
         Raises:
@@ -191,17 +197,17 @@ class Proxies:
             one: await self._instances.service_behind(one, token) for one in query_names(record)
         }
         services = {*names(record), *called.values()}
-        return Sidecar(
+        sidecar = Sidecar(
             record,
             table.authority,
             self._view.datacenter,
-            tuple(table.about(destination=record.stands_for)),
-            mesh.allows_by_default,
             {name: _protocol(table, name) for name in services},
             _defaults(table),
             called,
             token,
+            _listen_address(record.address),
         )
+        return sidecar, self._callers(table, record.stands_for)
 
     @contextmanager
     def watching(self, node: str, on_change: Callable[[], None]) -> Iterator[None]:
@@ -211,6 +217,7 @@ class Proxies:
         watches = (
             self._concerns.watch(service, on_change),
             self.mesh.leaves.watch(service, on_change),
+            self.mesh.drains.watch(node, on_change),
             partial(self._view.cancel_watch, self._view.watch(self._topics, on_change)),
         )
         try:
@@ -218,6 +225,58 @@ class Proxies:
         finally:
             for forget in watches:
                 forget()
+
+
+class GrpcMaker:
+    """Builds the resources of a proxyless gRPC client or server."""
+
+    def __init__(
+        self, proxies: Proxies, service: str, service_of: ServiceOf, datacenter: str
+    ) -> None:
+        self._proxies, self._service, self._service_of = proxies, service, service_of
+        self._datacenter = datacenter
+        self._drain_key = f"{SERVER}{service:.200}"
+        self._generations = proxies.mesh.drains.generations(self._drain_key)
+        self._callers: Callers | None = None
+
+    async def make(self, _: str, asked: Asked) -> Resources:
+        authority, callers = await self._proxies.grpc_inputs(self._service)
+        routes = asked.get(ROUTE, ())
+        if routes and self._callers is not None and callers.revokes(self._callers):
+            # gRPC servers do not report their callers, so any revocation drains all connections.
+            self._generations = self._proxies.mesh.drains.drain(self._drain_key, SHARED)
+        self._callers = callers
+        rules = rbac_rules(callers, authority.trust_domain)
+        return {
+            LISTENER: dict(self._listeners(asked.get(LISTENER, ()))),
+            CLUSTER: dict(self._clusters(asked.get(CLUSTER, ()), authority)),
+            ROUTE: {name: server_routes(name, rules) for name in routes if name.startswith(SERVER)},
+            SECRET: {},
+        }
+
+    def _listeners(self, asked: Iterable[str]) -> Iterator[tuple[str, bytes]]:
+        for name in asked:
+            if name.startswith(SERVER):
+                yield name, server_listener(name, self._generations.get(SHARED, 0))
+            elif self._service_of(name) is not None:
+                yield name, listener(name)
+
+    def _clusters(self, asked: Iterable[str], authority: Authority) -> Iterator[tuple[str, bytes]]:
+        for name in asked:
+            if (target := self._service_of(name)) is None:
+                continue
+            tls = b""
+            if target.service.startswith(CONNECT):
+                datacenter = target.datacenter or self._datacenter
+                tls = client_tls(authority.uri_of(datacenter, target.service.removeprefix(CONNECT)))
+            yield name, cluster(name) + tls
+
+
+class _Inputs(NamedTuple):
+    sidecar: Sidecar
+    leaf: ServiceLeaf
+    callers: Callers
+    generations: Generations
 
 
 class SidecarMaker:
@@ -228,7 +287,7 @@ class SidecarMaker:
 
     def __init__(self, proxies: Proxies, proxy_id: str) -> None:
         self._proxies, self._proxy_id = proxies, proxy_id
-        self._made_of: tuple[Sidecar, ServiceLeaf] | None = None
+        self._made_of: _Inputs | None = None
         self._made: Resources = {}
         self._ignored: list[str] = []
 
@@ -250,29 +309,55 @@ class SidecarMaker:
         self._proxies.failures.note_authorized(self._proxy_id)
         leaves = self._proxies.mesh.leaves
         leaf = leaves.get(record.stands_for)
-        if leaf is None or self._made_of is None or leaf.index != self._made_of[1].index:
+        if leaf is None or self._made_of is None or leaf.index != self._made_of.leaf.index:
             # From now on it is renewed by the right of this token.
             leaf = await leaves.find(record.stands_for, token)
-        made_of = sidecar, leaf = await self._proxies.sidecar(record, token), leaf
-        if made_of != self._made_of:
-            if (ignored := sidecar.without_effect) != self._ignored:
-                self._ignored = ignored
-                text = ", ".join(ignored) or "nothing any more"
-                logger.warning("%s: without effect: %.500s", self._proxy_id, text)
-            if not self._differs_in_callers(sidecar, leaf):
-                roots = [root.certificate for root in sidecar.authority.roots]
-                secret = secrets(leaf.leaf.chain, leaf.key, roots)
-                self._made = {SECRET: secret, CLUSTER: clusters(sidecar)}
-            self._made = {**self._made, LISTENER: listeners(sidecar)}
-            self._made_of = made_of
+        sidecar, callers = await self._proxies.sidecar(record, token)
+        generations = self._proxies.mesh.drains.drain_denied(self._proxy_id, callers.allows)
+        inputs = _Inputs(sidecar, leaf, callers, generations)
+        if inputs != self._made_of:
+            self._log_ignored(sidecar)
+            self._made, self._made_of = self._build(inputs), inputs
         return self._made
 
-    def _differs_in_callers(self, sidecar: Sidecar, leaf: ServiceLeaf) -> bool:
-        """Whether nothing is another than who is let in."""
-        if self._made_of is None:
-            return False
-        before, leaf_before = self._made_of
-        return leaf == leaf_before and before == replace(sidecar, intentions=before.intentions)
+    def _log_ignored(self, sidecar: Sidecar) -> None:
+        if (ignored := sidecar.without_effect) != self._ignored:
+            self._ignored = ignored
+            text = ", ".join(ignored) or "nothing any more"
+            logger.warning("%s: without effect: %.500s", self._proxy_id, text)
+
+    def _build(self, inputs: _Inputs) -> Resources:
+        sidecar, leaf, callers, generations = inputs
+        before, made = self._made_of, dict(self._made)
+        if before is None or sidecar != before.sidecar:
+            made[CLUSTER] = clusters(sidecar)
+        if before is None or (sidecar, generations) != (before.sidecar, before.generations):
+            made[LISTENER] = listeners(sidecar, generations)
+        domain = sidecar.authority.trust_domain
+        roots = [root.certificate for root in sidecar.authority.roots]
+        matchers = certificate_matchers(callers, domain)
+        made[SECRET] = secrets(leaf.leaf.chain, leaf.key, roots, matchers)
+        made[ROUTE] = inbound_routes(sidecar, rbac_rules(callers, domain))
+        return made
+
+
+@lru_cache(maxsize=1000)
+def _listen_address(registered: str) -> str:
+    """Return the registered address if this host has it, otherwise the wildcard address.
+
+    A host name, or a public address behind NAT, cannot be bound. The result is cached so that a
+    floating address does not move a running listener.
+    """
+    if (address := bind_ip(registered)) is None:
+        return ANY_ADDRESS
+    family, wildcard = (socket.AF_INET6, "::") if ":" in address else (socket.AF_INET, ANY_ADDRESS)
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((address, 0))
+    except OSError as error:
+        if error.errno == errno.EADDRNOTAVAIL:
+            return wildcard
+    return address
 
 
 def _protocol(table: MeshTable, service: str) -> str:
@@ -308,11 +393,25 @@ class MeshStream:
         self._sent: dict[str, Mapping[str, bytes]] = {}
         self._versions = count(1)
         self._is_open = True
+        self._rebind_s = REBIND_S_MIN
+        self._rebind_timer: asyncio.TimerHandle | None = None
 
     def ask(self, type_url: str, names: frozenset[str]) -> None:
         """Tell it what it asks for."""
         self._asked[type_url] = names
         self._sent.pop(type_url, None)
+        self._changed.set()
+
+    def resend_listeners_later(self) -> None:
+        """Make Envoy try again to bind a port that was in use. It does not retry on its own."""
+        if self._rebind_timer is not None:
+            self._rebind_timer.cancel()
+        loop = asyncio.get_running_loop()
+        self._rebind_timer = loop.call_later(self._rebind_s, self._resend_listeners)
+        self._rebind_s = min(2 * self._rebind_s, REBIND_S_MAX)
+
+    def _resend_listeners(self) -> None:
+        self._sent.pop(LISTENER, None)
         self._changed.set()
 
     def go_on(self) -> None:

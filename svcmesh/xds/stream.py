@@ -5,11 +5,14 @@ answer. Listeners and clusters are the same whatever happens, so after their ans
 are sent, of those services that have changed.
 """
 
+import asyncio
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
-from svcmesh.xds.calls import RESOURCE_EXHAUSTED, CallError, Telling
+from svcmesh.definitions.mesh import SIDECAR
+from svcmesh.xds.calls import RESOURCE_EXHAUSTED, UNAVAILABLE, CallError, Telling
 from svcmesh.xds.endpoints import Followed, ServiceEndpoints
 from svcmesh.xds.messages import (
     CLUSTER,
@@ -28,6 +31,8 @@ logger = logging.getLogger("agent.xds")
 NAMES_MAX: Final = 1024
 """How many one client may ask for."""
 
+_CANNOT_BIND: Final = "cannot bind"
+"""Part of Envoy's error if a listener's address is in use or not available."""
 _MAKERS: Final[dict[str, Callable[[str], bytes]]] = {LISTENER: listener, CLUSTER: cluster}
 
 
@@ -55,6 +60,8 @@ class DiscoveryStream:
         """The names by type."""
         self._node = ""
         """The client's node ID, which for a sidecar is its proxy ID."""
+        self._awaiting_registration: asyncio.Task[None] | None = None
+        self._last_error = ""
         self._answers = 0
         self._followed: dict[str, Followed] = {}
         self._due: dict[Followed, None] = {}
@@ -84,7 +91,10 @@ class DiscoveryStream:
         elif self._in_mesh is not None and request.type_url in TYPES:
             self._in_mesh.ask(request.type_url, request.names)
         elif request.type_url in _MAKERS:
-            self._answer(request, _MAKERS[request.type_url])
+            if not request.names:
+                self._await_registration()
+            if not self._may_be_sidecar(request):
+                self._answer(request, _MAKERS[request.type_url])
         else:
             logger.warning("a client asks for %.100s, of which there is nothing", request.type_url)
             return
@@ -103,16 +113,35 @@ class DiscoveryStream:
         """Follow nothing more."""
         if self._in_mesh is not None:
             self._in_mesh.close()
+        if self._awaiting_registration is not None:
+            self._awaiting_registration.cancel()
         if self._proxies is not None:
             self._proxies.failures.note_closed(self)
         self._follow(frozenset())
 
+    def _may_be_sidecar(self, request: Request) -> bool:
+        """Return True if `request` may come from a sidecar that is not registered at the moment.
+
+        Such a request gets no response, because an empty list would make the sidecar drop its
+        listeners. Any other Envoy that asks again loses nothing: it already has the empty list.
+        """
+        return not request.names and (request.has_resources or self._node.endswith(SIDECAR))
+
+    def _await_registration(self) -> None:
+        """Make the client reconnect if it is registered as a proxy later."""
+        if self._proxies is not None and self._awaiting_registration is None:
+            reconnect = partial(self._call.end, UNAVAILABLE, "the proxy is registered: reconnect")
+            self._awaiting_registration = self._proxies.when_registered(self._node, reconnect)
+
     def _note_reply(self, request: Request) -> None:
         """Log a NACK, and track it until the client accepts a response of the same type."""
         type_url, error = request.type_url, request.refusal
-        if error:
+        if error and error != self._last_error:
+            self._last_error = error
             node = self._node or "without a node ID"
             logger.warning("xDS client %.100s rejects %.100s: %.500s", node, type_url, error)
+        if self._in_mesh is not None and type_url == LISTENER and _CANNOT_BIND in error:
+            self._in_mesh.resend_listeners_later()
         names = self._asked.get(type_url)
         if self._proxies is not None and names is not None and (error or names == request.names):
             self._proxies.failures.note_reply(self, self._node, type_url, error)

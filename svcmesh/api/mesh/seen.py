@@ -44,7 +44,7 @@ async def seen(call: Call) -> Response:
         if not rights.allows(Resource.INTENTION, Access.READ, pair[1]):
             return False
         return tried is None or (
-            one.allowed > 0
+            one.last_s_utc > 0
             and table.decide(*pair, default=default).is_allowed
             and not tried.decide(*pair, default=default).is_allowed
         )
@@ -75,8 +75,9 @@ def _row_json(row: tuple[Pair, Seen]) -> dict[str, Any]:
 
 def _json(one: Seen) -> dict[str, Any]:
     return {
-        "Calls": one.allowed,
-        "Last": instant_string(one.last_s_utc) if one.allowed else "",
+        # Connections are counted when they close, so a caller's first ones may be missing.
+        "Calls": one.allowed or int(one.last_s_utc > 0),
+        "Last": instant_string(one.last_s_utc) if one.last_s_utc else "",
         "Refused": [
             {
                 "Why": reason,

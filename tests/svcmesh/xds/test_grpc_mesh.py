@@ -22,6 +22,6 @@ def test_a_client_expects_a_certificate_of_its_service():
 
 
 def test_a_server_is_told_whom_to_let_in():
-    made = server_listener("server/10.0.0.2:50051", {"action": "DENY", "policies": {}})
+    made = server_listener("server/10.0.0.2:50051", 0)
     assert b"\x12\x0810.0.0.2\x18\x83\x87\x03" in made  # address, port_value
     assert b"DownstreamTlsContext" in made

@@ -11,15 +11,17 @@ from svcmesh.acl.judge import Bearer
 from svcmesh.acl.rights import Rights
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.definitions.services import parse_service_definition
-from svcmesh.golang.protobuf import inside_untrusted, text_untrusted
+from svcmesh.golang.protobuf import inside_untrusted, message, text, text_untrusted
 from svcmesh.mesh.certificates import with_root
 from svcmesh.mesh.records import Entry, Intention
+from svcmesh.xds.delta import DeltaStream
 from svcmesh.xds.endpoints import ServiceEndpoints
 from svcmesh.xds.instances import TOKEN_S, Instances
+from svcmesh.xds.listeners import ROUTE
 from svcmesh.xds.messages import CLUSTER, ENDPOINTS, LISTENER, Request
 from svcmesh.xds.proxies import TYPES, Proxies
-from svcmesh.xds.sidecars import SECRET
 from svcmesh.xds.stream import DiscoveryStream
+from svcmesh.xds.tls import SECRET
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, guarded
 from tests.virtual import run
@@ -89,14 +91,16 @@ async def another_root(agent: FakeAgent) -> None:
 @pytest.mark.parametrize(
     ("change", "type_url", "name"),
     [
-        (write(Intention("i", "api", "web", "deny")), LISTENER, "in"),
-        (write(Intention("i", "*", "*", "deny")), LISTENER, "in"),
-        (write(Entry("service-defaults", "web", {"Protocol": "http"})), LISTENER, "in"),
+        (write(Intention("i", "api", "web", "deny")), SECRET, "callers"),
+        (write(Intention("i", "*", "*", "deny")), ROUTE, "inbound"),
+        (write(Entry("service-defaults", "web", {"Protocol": "http"})), LISTENER, "inbound"),
         (write(Entry("service-defaults", "db", {"Protocol": "grpc"})), CLUSTER, "db.connect"),
-        (write(Entry("proxy-defaults", "global", {"Config": {"bind_port": 1}})), LISTENER, "in"),
+        (write(Entry("proxy-defaults", "global", {"Config": {"bind_port": 1}})),
+         LISTENER, "inbound"),
         (lambda agent: agent.queries.create({"Name": "near", "Service": {"Service": "db"}}),
          CLUSTER, "near.query"),
-        (lambda agent: register(agent, {**UPSTREAM, "LocalBindPort": 9002}), LISTENER, "out-9002"),
+        (lambda agent: register(agent, {**UPSTREAM, "LocalBindPort": 9002}),
+         LISTENER, "out-127.0.0.1:9002"),
         (another_root, SECRET, "roots"),
     ],
 )  # fmt: skip
@@ -117,7 +121,7 @@ def test_a_change_is_told(change: Change, type_url: str, name: str) -> None:
 def test_what_has_no_effect_is_named_until_it_is_gone(caplog: pytest.LogCaptureFixture) -> None:
     async def scene() -> None:
         agent = FakeAgent()
-        await register(agent, UPSTREAM | {"Config": {"limits": {"max_connections": 1}}})
+        await register(agent, UPSTREAM | {"Config": {"limits": {"x": 1}}})
         with connected(agent):
             await asyncio.sleep(1)
             await register(agent, UPSTREAM)
@@ -125,7 +129,7 @@ def test_what_has_no_effect_is_named_until_it_is_gone(caplog: pytest.LogCaptureF
 
     run(scene())
     assert [one.partition("effect: ")[2] for one in caplog.messages if "effect" in one] == [
-        "Config.limits of the upstream db", "nothing any more"
+        "Config.limits.x of the upstream db", "nothing any more"
     ]  # fmt: skip
 
 
@@ -145,7 +149,7 @@ def test_a_change_is_told_that_came_while_its_certificate_was_signed() -> None:
             await asyncio.sleep(0.5)
             await register(agent, UPSTREAM)
             await asyncio.sleep(5)
-            assert "out-9000" in envoy.has[LISTENER]
+            assert "out-127.0.0.1:9000" in envoy.has[LISTENER]
 
     run(scene())
 
@@ -179,7 +183,7 @@ def test_a_sidecar_stays_connected_while_nobody_knows_its_token() -> None:
             await register(agent, UPSTREAM)
             tokens.is_away = False
             await asyncio.sleep(2)
-            assert (envoy.ended, "out-9000" in envoy.has[LISTENER]) == ("", True)
+            assert (envoy.ended, "out-127.0.0.1:9000" in envoy.has[LISTENER]) == ("", True)
 
     run(scene())
 
@@ -209,3 +213,56 @@ def test_an_envoy_that_is_no_sidecar_sees_what_its_token_may_read(
 
     run(scene())
     assert "found nothing for who follows db by xDS: ACL not found" in caplog.messages
+
+
+def test_denial_drains_only_the_lane_in_which_the_caller_is_connected() -> None:
+    def chains(envoy: Envoy) -> set[bytes]:
+        return {*inside_untrusted(envoy.has[LISTENER]["inbound"], 2, 3)}
+
+    async def scene() -> None:
+        agent = FakeAgent()
+        await register(agent)
+        with connected(agent) as envoy:
+            agent.mesh.drains.note_open("web-proxy", "shop", "lane1", opened_s_utc=1.0)
+            await asyncio.sleep(1)
+            before = chains(envoy)
+            await write(Intention("i", "api", "web", "deny"))(agent)
+            await asyncio.sleep(1)
+            assert chains(envoy) == before
+            # The report of a connection can arrive after the denial.
+            agent.mesh.drains.note_open("web-proxy", "api", "lane2", opened_s_utc=1.0)
+            await asyncio.sleep(1)
+            (drained,) = before - chains(envoy)
+            assert b"lane2.svcmesh" in drained
+
+    run(scene())
+
+
+@pytest.mark.parametrize("is_delta", [False, True])
+@pytest.mark.parametrize("has_listeners", [False, True])
+def test_unregistered_proxy_keeps_its_listeners_and_reconnects_once_registered(
+    is_delta: bool, has_listeners: bool
+) -> None:
+    async def scene() -> None:
+        agent, envoy = FakeAgent(), Envoy()
+        instances = Instances(agent.config, agent.view, agent.judge, agent.readiness, agent.queries)
+        endpoints = ServiceEndpoints(agent.config, agent.view, instances)
+        proxies = Proxies(
+            agent.local.running, agent.view, agent.mesh, agent.judge, instances, node_name="n1"
+        )
+        node = text(1, "web-proxy")
+        if is_delta:
+            held = message(5, text(1, "inbound"), text(2, "1")) if has_listeners else b""
+            request = message(1, node) + text(2, LISTENER) + held
+        else:
+            request = text(1, "1" if has_listeners else "") + message(2, node) + text(4, LISTENER)
+        stream = (DeltaStream if is_delta else DiscoveryStream)(envoy, endpoints, proxies)
+        stream.receive(request)
+        await asyncio.sleep(1)
+        assert (envoy.has, envoy.ended) == ({} if has_listeners else {LISTENER: {}}, "")
+        await register(agent)
+        await asyncio.sleep(1)
+        assert "reconnect" in envoy.ended
+        stream.close()
+
+    run(scene())

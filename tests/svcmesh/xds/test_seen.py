@@ -5,8 +5,10 @@ import time
 from types import SimpleNamespace
 from typing import Any
 
-from svcmesh.golang.protobuf import message, text
+from svcmesh.golang.protobuf import message, number, text
+from svcmesh.mesh.records import Intention
 from svcmesh.mesh.seen import KEPT_S, Refusal, Seen, SeenCalls
+from svcmesh.mesh.table import MeshTable
 from svcmesh.store.state.steps import at_once
 from svcmesh.xds.calls import INVALID_ARGUMENT
 from svcmesh.xds.seen import SeenStream
@@ -24,9 +26,9 @@ def entry(caller: str = "", details: str = "", failure: str = "") -> bytes:
     return message(3, message(1, message(1, *parts)))
 
 
-def told(*entries: bytes) -> SeenCalls:
+def told(*entries: bytes, proxies: Any = None) -> SeenCalls:
     seen = SeenCalls()
-    stream = SeenStream(None, None, seen)
+    stream = SeenStream(None, proxies, seen)
     stream._proxy, stream._service = "db-1", "db"
     for one in entries:
         stream.receive(one)
@@ -76,3 +78,24 @@ def test_what_several_agents_have_seen_is_added_up_and_forgotten_after_a_week():
     ((_, seen),) = together.since(0)
     assert (seen.allowed, seen.last_s_utc) == (5, now)
     assert (seen.refused["x"].count, seen.refused["x"].address) == (2, "b")
+
+
+def test_rejected_certificate_of_a_denied_caller_is_attributed_to_the_intention():
+    known = SimpleNamespace(table=MeshTable(records=[Intention(ID, "api", "db", "deny")]))
+    proxies = SimpleNamespace(mesh=SimpleNamespace(known=known, allows_by_default=True))
+    failure = "TLS_error:CERTIFICATE_VERIFY_FAILED"
+    seen = told(entry("api", failure=failure), entry("web", failure=failure), proxies=proxies)
+    assert [[*one.refused] for _, one in seen.since(0)] == [[ID], [failure]]
+
+
+def test_open_request_counts_for_draining_only_if_it_has_reached_the_service():
+    noted = []
+    drains = SimpleNamespace(note_open=lambda *which, **_: noted.append(which))
+    uri = f"spiffe://{DOMAIN}/ns/default/dc/dc1/svc/web"
+    tls = message(4, text(3, "lane7.svcmesh"), message(5, message(1, text(1, uri))))
+    upstream = message(13, message(1, text(2, "127.0.0.1")))
+    entries = [
+        message(2, message(1, message(1, tls, one, number(33, 5)))) for one in (b"", upstream)
+    ]
+    told(*entries, proxies=SimpleNamespace(mesh=SimpleNamespace(drains=drains)))
+    assert noted == [("db-1", "web", "lane7")]
