@@ -135,7 +135,7 @@ class DiscoveryStream:
 
     def _note_reply(self, request: Request) -> None:
         """Log a NACK, and track it until the client accepts a response of the same type."""
-        type_url, error = request.type_url, request.refusal
+        type_url, error = request.type_url, request.refusal.strip()
         if error and error != self._last_error:
             self._last_error = error
             node = self._node or "without a node ID"
