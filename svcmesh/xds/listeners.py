@@ -81,7 +81,8 @@ _RETRY_ELSEWHERE: Final = {
 
 def listeners(sidecar: Sidecar, generations: Generations) -> Mapping[str, bytes]:
     """Encode all listeners of a sidecar, by name."""
-    found = [_inbound(sidecar, generations), *map(_outbound, sidecar.upstreams), *_exposed(sidecar)]
+    outbound = (_outbound(upstream, _tracing(sidecar)) for upstream in sidecar.upstreams)
+    found = [_inbound(sidecar, generations), *outbound, *_exposed(sidecar)]
     return {one["name"]: encode(LISTENER.removeprefix(TYPE), one) for one in found}
 
 
@@ -120,7 +121,7 @@ def routes_from_ads(name: str) -> Json:
 
 def _inbound(sidecar: Sidecar, generations: Generations) -> Json:
     if sidecar.protocol in HTTP_PROTOCOLS:
-        chain = {"filters": [_inbound_http(sidecar.token)], "transport_socket": inbound_tls(ROOTS)}
+        chain = {"filters": [_inbound_http(sidecar)], "transport_socket": inbound_tls(ROOTS)}
     else:
         chain = {"filters": [_inbound_tcp(sidecar.token)], "transport_socket": inbound_tls(CALLERS)}
     chains = [
@@ -141,13 +142,14 @@ def _server_names(lane: str) -> list[str]:
     return [] if lane == SHARED else [server_name(lane)]
 
 
-def _inbound_http(token: str) -> Json:
+def _inbound_http(sidecar: Sidecar) -> Json:
     fields = {
         **_HTTP_DEFAULTS,
         **routes_from_ads(INBOUND),
+        **_tracing(sidecar),
         "forward_client_cert_details": "SANITIZE_SET",
         "set_current_client_cert_details": {"uri": True},
-        "access_log": access_logs.requests(token),
+        "access_log": access_logs.requests(sidecar.token),
         "access_log_options": {"access_log_flush_interval": access_logs.FLUSH_INTERVAL},
     }
     return http_filter(APP, fields, access_logs.REQUEST_MARKER, RBAC_FILTER)
@@ -162,11 +164,11 @@ def _inbound_tcp(token: str) -> Json:
     )
 
 
-def _outbound(upstream: Upstream) -> Json:
+def _outbound(upstream: Upstream, tracing: Json) -> Json:
     stat_prefix = upstream_stat_name(upstream)
     if upstream.protocol in HTTP_PROTOCOLS:
         action = _forward_to(upstream.cluster) | {"retry_policy": _RETRY_ELSEWHERE}
-        proxy = _static_http(stat_prefix, [{"match": {"prefix": "/"}, "route": action}])
+        proxy = _static_http(stat_prefix, [{"match": {"prefix": "/"}, "route": action}], **tracing)
     else:
         proxy = _tcp_filter(stat_prefix, upstream.cluster, max_connect_attempts=ATTEMPTS)
     name = f"out-{join_host_port(upstream.host, upstream.port)}"
@@ -205,8 +207,17 @@ def _tcp_filter(stat_prefix: str, cluster: str, **more: object) -> Json:
     return {"name": "tcp", "typed_config": proxy | more}
 
 
-def _static_http(name: str, routes: list[Json]) -> Json:
-    return http_filter(name, _HTTP_DEFAULTS | {"route_config": _route_config(name, routes)})
+def _static_http(name: str, routes: list[Json], **more: object) -> Json:
+    return http_filter(name, _HTTP_DEFAULTS | {"route_config": _route_config(name, routes)} | more)
+
+
+def _tracing(sidecar: Sidecar) -> Json:
+    """Build the field that makes an HTTP connection manager use the bootstrap's tracer.
+
+    As in Consul, sampling is 0%: Envoy only continues the traces that applications start. Without a
+    tracer the field is omitted, because it makes Envoy rewrite `x-request-id`.
+    """
+    return {"tracing": {"random_sampling": {}}} if sidecar.config.get("envoy_tracing_json") else {}
 
 
 def _route_config(name: str, routes: list[Json]) -> Json:
