@@ -4,9 +4,7 @@ Those are sidecars of this host, and programs that need none.
 """
 
 import asyncio
-import errno
 import logging
-import socket
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -32,6 +30,7 @@ from svcmesh.mesh.leaves import ServiceLeaf
 from svcmesh.mesh.mesh import Mesh
 from svcmesh.mesh.records import Authority
 from svcmesh.mesh.table import MeshTable
+from svcmesh.probes.localnet import is_local_address
 from svcmesh.services.running import Running
 from svcmesh.xds.callers import Callers, certificate_matchers, rbac_rules
 from svcmesh.xds.calls import PERMISSION_DENIED, CallError, Telling
@@ -348,16 +347,10 @@ def _listen_address(registered: str) -> str:
     A host name, or a public address behind NAT, cannot be bound. The result is cached so that a
     floating address does not move a running listener.
     """
-    if (address := bind_ip(registered)) is None:
-        return ANY_ADDRESS
-    family, wildcard = (socket.AF_INET6, "::") if ":" in address else (socket.AF_INET, ANY_ADDRESS)
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.bind((address, 0))
-    except OSError as error:
-        if error.errno == errno.EADDRNOTAVAIL:
-            return wildcard
-    return address
+    address = bind_ip(registered) or ANY_ADDRESS
+    if is_local_address(address):
+        return address
+    return "::" if ":" in address else ANY_ADDRESS
 
 
 def _protocol(table: MeshTable, service: str) -> str:

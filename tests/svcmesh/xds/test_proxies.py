@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,7 +20,8 @@ from svcmesh.xds.endpoints import ServiceEndpoints
 from svcmesh.xds.instances import TOKEN_S, Instances
 from svcmesh.xds.listeners import ROUTE
 from svcmesh.xds.messages import CLUSTER, ENDPOINTS, LISTENER, Request
-from svcmesh.xds.proxies import TYPES, Proxies
+from svcmesh.xds.proxies import TYPES, GrpcMaker, Proxies
+from svcmesh.xds.sidecars import ANY_ADDRESS
 from svcmesh.xds.stream import DiscoveryStream
 from svcmesh.xds.tls import SECRET
 from tests.svcmesh.api.fakes import FakeAgent
@@ -49,9 +51,9 @@ class Envoy:
         self.ended = reason
 
 
-async def register(agent: FakeAgent, *upstreams: object) -> None:
+async def register(agent: FakeAgent, *upstreams: object, **more: str) -> None:
     proxy = {"DestinationServiceName": "web", "Upstreams": [*upstreams]}
-    body = {"Name": "web-proxy", "Kind": "connect-proxy", "Port": 21000, "Proxy": proxy}
+    body = {"Name": "web-proxy", "Kind": "connect-proxy", "Port": 21000, "Proxy": proxy, **more}
     await agent.local.register_service(parse_service_definition(body, where="", strict=True))
 
 
@@ -264,5 +266,58 @@ def test_unregistered_proxy_keeps_its_listeners_and_reconnects_once_registered(
         await asyncio.sleep(1)
         assert "reconnect" in envoy.ended
         stream.close()
+
+    run(scene())
+
+
+@pytest.mark.parametrize(
+    ("registered", "bound"),
+    [("127.0.0.1", "127.0.0.1"), ("192.0.2.77", ANY_ADDRESS), ("web.example", ANY_ADDRESS)],
+)
+def test_sidecar_binds_its_registered_address_only_if_this_host_has_it(
+    registered: str, bound: str
+) -> None:
+    async def scene() -> None:
+        agent = FakeAgent()
+        await register(agent, Address=registered)
+        with connected(agent) as envoy:
+            await asyncio.sleep(1)
+            assert text_untrusted(envoy.has[LISTENER]["inbound"], 2, 2, 1, 2) == bound
+
+    run(scene())
+
+
+def test_sidecar_gets_no_listeners_while_its_prepared_query_may_not_be_synced() -> None:
+    async def scene() -> None:
+        agent = FakeAgent()
+        agent.readiness = SimpleNamespace(is_ready=False)
+        await register(agent, QUERY)
+        with connected(agent) as envoy:
+            await asyncio.sleep(3)
+            assert envoy.has == {}
+            agent.readiness.is_ready = True
+            await asyncio.sleep(3)
+            assert "inbound" in envoy.has[LISTENER]
+
+    run(scene())
+
+
+def test_grpc_server_listener_changes_only_when_a_caller_loses_access() -> None:
+    async def scene() -> None:
+        agent = FakeAgent()
+        await agent.mesh.leaves.find("db", "")
+        instances = Instances(agent.config, agent.view, agent.judge, agent.readiness, agent.queries)
+        proxies = Proxies(
+            agent.local.running, agent.view, agent.mesh, agent.judge, instances, node_name="n1"
+        )
+        maker = GrpcMaker(proxies, "db", lambda _: None, "dc1")
+        asked = {LISTENER: frozenset({"server/127.0.0.1:1"}), ROUTE: frozenset({"server/0"})}
+        made = [await maker.make("", asked)]
+        for intention in Intention("1", "*", "db", "deny"), Intention("2", "web", "db", "allow"):
+            await write(intention)(agent)
+            made.append(await maker.make("", asked))
+        initial, denied, allowed = made
+        assert initial[LISTENER] != denied[LISTENER] == allowed[LISTENER]
+        assert denied[ROUTE] != allowed[ROUTE]
 
     run(scene())
