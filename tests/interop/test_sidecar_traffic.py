@@ -6,6 +6,7 @@ them again with the configuration that it needs.
 
 import http.client
 import socket
+import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -35,6 +36,7 @@ ADMIN_PORTS = {"db": 19000, "web": 19001, "shop": 19002}
 GREETING = b"hello"
 PORTS = count(9200)
 """Each test uses new local ports, so a listener that responds has that test's configuration."""
+both_xds_variants = pytest.mark.parametrize("agent", ["GRPC", "DELTA_GRPC"], indirect=True)
 
 
 def greet_and_echo(connection: socket.socket) -> None:
@@ -160,8 +162,10 @@ def command(*arguments: str) -> list[str]:
 
 
 @pytest.fixture(scope="module")
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Svcmesh]:
-    require_program("envoy")
+def agent(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Svcmesh]:
+    program, api_type = require_program("envoy"), getattr(request, "param", "GRPC")
     folder = tmp_path_factory.mktemp("mesh")
     flags = [
         "-grpc-port=8502",
@@ -174,6 +178,11 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Svcmesh]:
         for name, port in ADMIN_PORTS.items():
             Mesh(subject, stack).register(name)
             envoy = command("envoy", f"-sidecar-for={name}", f"-admin-bind={ADDRESS}:{port}")
+            if api_type != "GRPC":
+                bootstrap = subprocess.check_output([*envoy, "-bootstrap"], text=True)
+                config = bootstrap.replace('"GRPC"', f'"{api_type}"')
+                envoy = [program, "--config-yaml", config, "--disable-hot-restart"]
+                envoy += ["--drain-time-s", "2", "--drain-strategy", "immediate"]
             stack.enter_context(ended_afterwards(Child(envoy, folder / f"{name}.log")))
         yield subject
 
@@ -185,6 +194,7 @@ def mesh(agent: Svcmesh) -> Iterator[Mesh]:
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
+@both_xds_variants
 def test_denial_disconnects_only_the_denied_caller(mesh: Mesh, protocol: str) -> None:
     is_http = protocol == "http"
     mesh.serve(serve_http if is_http else greet_and_echo)
@@ -221,6 +231,7 @@ def test_caller_with_an_open_connection_is_reported(mesh: Mesh, protocol: str) -
     mesh.wait(is_reported_again)
 
 
+@both_xds_variants
 def test_connections_survive_a_redeployment(mesh: Mesh) -> None:
     mesh.serve(greet_and_echo)
     port = mesh.upstream("web")
@@ -233,6 +244,7 @@ def test_connections_survive_a_redeployment(mesh: Mesh) -> None:
     assert echoes(connection)
 
 
+@both_xds_variants
 def test_second_sidecar_gets_an_upstream_port_only_when_it_is_free(mesh: Mesh) -> None:
     mesh.serve(greet_and_echo)
     port = mesh.upstream("web")
@@ -242,6 +254,25 @@ def test_second_sidecar_gets_an_upstream_port_only_when_it_is_free(mesh: Mesh) -
     assert f":{port}" not in mesh.admin("shop", "/listeners")
     mesh.register("web")
     mesh.wait(lambda: f":{port}" in mesh.admin("shop", "/listeners"))
+
+
+def test_agent_restart_does_not_drain_a_lane_again(mesh: Mesh) -> None:
+    mesh.serve(greet_and_echo)
+    port = mesh.upstream("web")
+    with ExitStack() as stack:
+        denied = mesh.connect(port)
+        Mesh(mesh.agent, stack).intend("deny", "web")
+        mesh.wait(lambda: not echoes(denied))
+    mesh.wait(lambda: greets(port))
+    connection = mesh.connect(port)
+    updates = mesh.stat("db", "listener_manager.lds.update_success")
+    changes = mesh.stat("db", "listener_manager.listener_modified")
+    mesh.agent.terminate()
+    mesh.agent.begin()
+    mesh.agent.wait_until_up()
+    mesh.wait(lambda: mesh.stat("db", "listener_manager.lds.update_success") > updates)
+    assert mesh.stat("db", "listener_manager.listener_modified") == changes
+    assert echoes(connection)
 
 
 def test_max_connections_limits_an_upstream(mesh: Mesh) -> None:
