@@ -20,8 +20,8 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 import aiohttp
 import psutil
 
-from svcmesh.golang.protobuf import text
-from svcmesh.xds.messages import ENDPOINTS
+from svcmesh.integrations.xds.messages import ENDPOINTS
+from svcmesh.lib.golang.protobuf import text
 from tests.interop.processes import Svcmesh, running
 from tests.svcmesh.agent.test_integrations import XdsClient
 

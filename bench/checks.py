@@ -19,10 +19,10 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from random import Random
 
-from svcmesh.definitions.checks import CheckDefinition
-from svcmesh.probes.http import HttpProbe
 from svcmesh.services.checks.runner import CheckRunner
 from svcmesh.services.checks.table import CheckConfig, CheckEffect, CheckTable, StartProbe
+from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.probes.http import HttpProbe
 
 ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\nConnection: close\r\n\r\nok\n"
 TICK_S = 0.002

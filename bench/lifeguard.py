@@ -24,7 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from gossip.config import GossipConfig, SerfConfig, SwimConfig, lan
 from svcmesh.simulate.recorder import FailureKind
 from svcmesh.simulate.results import latency
-from svcmesh.simulate.running import Run, run
+from svcmesh.simulate.runner import Run, run
 from svcmesh.simulate.scenario import Action, Fault, Scenario
 
 MEMBERS = 128

@@ -40,7 +40,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from raft_clients import CLIENT_LOCK, RAW_LOCK, Client, Hold, Record
 
-from tests.svcmesh.store.raft.linearizability import inexplicable_keys
+from tests.svcmesh.raft.linearizability import inexplicable_keys
 
 SERVERS = 3
 LOCKERS = 3

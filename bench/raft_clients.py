@@ -16,7 +16,7 @@ from random import Random
 import aiohttp
 
 from svcmesh.client import AsyncClient, ClientError, LockConfig
-from tests.svcmesh.store.raft.linearizability import Operation
+from tests.svcmesh.raft.linearizability import Operation
 
 ANSWER_TIMEOUT_S = 12.0
 KEYS = 6

@@ -38,14 +38,14 @@ from gossip.wire import PacketCodec, encode_message, encode_tags
 from gossip.wire.messages import Ack, Alive, Ping, UserMessage
 from svcmesh.catalog.records import Body, CheckRecord, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key, encode_body
+from svcmesh.catalog.replica.broadcast import rumor_targets
 from svcmesh.catalog.replica.codec import CATALOG_BYTE, encode_envelope
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry, Origin
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import Envelope, Page, Pages
 from svcmesh.catalog.replica.paging import next_page, size_bytes
-from svcmesh.catalog.replica.spreading import rumor_targets
-from svcmesh.members.tags import local_tags
+from svcmesh.cluster.lan.tags import local_tags
 from svcmesh.simulate.traffic import UDP_HEADERS_BYTES
 
 FIRST, SECOND, LOADER = "127.0.0.2", "127.0.0.3", "127.0.0.4"

@@ -17,7 +17,7 @@ ONE = """
 import json, resource, sys, time
 sys.path.insert(0, sys.argv[2])
 from svcmesh.simulate.results import summarize
-from svcmesh.simulate.running import run
+from svcmesh.simulate.runner import run
 from svcmesh.simulate.scenario_files import load
 scenario = load(sys.argv[1])
 began = time.process_time()

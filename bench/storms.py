@@ -43,7 +43,7 @@ class Storm(NamedTuple):
         return f"python -c '{call}'"
 
 
-RAFT = "tests.svcmesh.store.raft"
+RAFT = "tests.svcmesh.raft"
 CATALOG = "tests.svcmesh.catalog.replica"
 CHURN = f"{CATALOG}.test_convergence"
 STORMS = (

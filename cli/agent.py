@@ -5,13 +5,13 @@ from typing import Final
 from cli.errors import CommandError
 from cli.flags import HIDDEN, Flag, FlagKind, GoCommand
 from svcmesh.config import AgentConfig, load_config
-from svcmesh.config.foreign import FOREIGN
 from svcmesh.config.net_settings import http_listeners
 from svcmesh.config.settings.agent import SETTINGS
+from svcmesh.config.unsupported import FOREIGN
 from svcmesh.config.values import Kind
 from svcmesh.errors import ConfigError
-from svcmesh.http.listeners import listen_early
-from svcmesh.loop.collector import paused
+from svcmesh.lib.loop.gc_tuning import paused
+from svcmesh.net.http.listeners import listen_early
 
 _KINDS: Final[dict[Kind, FlagKind]] = {
     Kind.BOOLEAN: "bool",
@@ -85,7 +85,7 @@ def _waits_for_consul(config: AgentConfig) -> bool:
     if config.consul.data_dir is None:
         return False
     # Imported here: few agents ever need it.
-    from svcmesh.takeover.beside import takes_over
+    from svcmesh.migration.host.standby import takes_over
 
     return takes_over(config)
 
@@ -101,7 +101,7 @@ def _run(args: tuple[str, ...], **values: object) -> int:
         config = load_config(flags, files)
     except ConfigError as error:
         # Imported here: mostly there is none.
-        from svcmesh.agent.refusal import refusal_status, refusal_text
+        from svcmesh.agent.startup_error import refusal_status, refusal_text
 
         raise CommandError(refusal_text(str(error)), status=refusal_status(error)) from None
     if not _waits_for_consul(config):

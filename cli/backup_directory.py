@@ -22,8 +22,8 @@ import msgspec
 from msgspec import Meta, Struct
 
 from cli.snapshot import UNVERIFIED
-from svcmesh.disk.durable import fsync_folder, replace_file
-from svcmesh.files import STATE_FILE, read_limited
+from svcmesh.lib.disk.durable import fsync_folder, replace_file
+from svcmesh.lib.files import STATE_FILE, read_limited
 from svcmesh.store.forwarding.archive import ArchiveMeta, read_meta_untrusted
 
 NAME_PATTERN: Final = r"^svcmesh-\d{4}-\d\d-\d\dT\d{6}Z\.snap"

@@ -7,9 +7,9 @@ from cli.client import READER, Client, Json, Parameters, failing
 from cli.errors import CommandError
 from cli.flags import flag, key_value_pairs
 from cli.groups import LazyGroup
-from cli.printing import say
+from cli.output import say
 from cli.tables import FORMAT, print_json, print_table, show
-from svcmesh.golang.urls import path_segment
+from svcmesh.lib.golang.urls import path_segment
 
 SHORT_ID_LETTERS: Final = 8
 TAGS_GAP: Final = 6

@@ -9,14 +9,14 @@ from typing import Final
 
 from cryptography.hazmat.primitives import serialization
 
-from cli.children import how_ended, start_failure
 from cli.client import Client, Json
 from cli.errors import ApiError, CommandError
 from cli.grpc_address import grpc_address
-from cli.printing import say
-from svcmesh.disk.durable import publish_file
-from svcmesh.golang.formats import os_reason
-from svcmesh.golang.urls import path_segment
+from cli.output import say
+from cli.subprocesses import how_ended, start_failure
+from svcmesh.lib.disk.durable import publish_file
+from svcmesh.lib.golang.formats import os_reason
+from svcmesh.lib.golang.urls import path_segment
 
 WAIT_S: Final = 10
 """So often roots are looked at, too."""

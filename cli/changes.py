@@ -5,7 +5,7 @@ from typing import Final
 
 from cli.client import READER, Client, Json, failing
 from cli.flags import command, flag
-from cli.printing import say
+from cli.output import say
 from cli.tables import FORMAT, print_json
 from cli.times import read_instant
 

@@ -16,10 +16,12 @@ from types import MappingProxyType
 from typing import IO, Any, Final, TypeAlias
 from urllib.parse import urlencode
 
-from cli.answers import Shape, fits, shape_of
 from cli.errors import ApiError, CommandError
 from cli.flags import HTTP_OPTIONS, Flag, Made
-from svcmesh.agentaccess import (
+from cli.response_schemas import Shape, fits, shape_of
+from svcmesh.lib.golang.formats import join_host_port, os_reason, parse_uint
+from svcmesh.lib.golang.urls import escaped_query
+from svcmesh.net.api_connection import (
     DEFAULT_ADDRESS,
     AccessError,
     AgentAccess,
@@ -27,8 +29,6 @@ from svcmesh.agentaccess import (
     Variables,
     agent_access,
 )
-from svcmesh.golang.formats import join_host_port, os_reason, parse_uint
-from svcmesh.golang.urls import escaped_query
 
 Json: TypeAlias = Any  # an answer of the API, of the shape that its caller expects
 

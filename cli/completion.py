@@ -16,9 +16,9 @@ import click
 from cli.errors import CommandError
 from cli.flags import Flag
 from cli.groups import LazyGroup
-from cli.printing import say
-from svcmesh.files import SYSTEM_FILE, read_limited
-from svcmesh.texts import with_line_feeds
+from cli.output import say
+from svcmesh.lib.files import SYSTEM_FILE, read_limited
+from svcmesh.lib.text_decoding import with_line_feeds
 
 SHELL_FILES: Final = {
     ".bashrc": "complete -o default -C {program} svcmesh",

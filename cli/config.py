@@ -7,10 +7,10 @@ from cli.errors import CommandError
 from cli.flags import flag
 from cli.groups import LazyGroup
 from cli.inputs import read_file, read_stdin
-from cli.printing import say
+from cli.output import say
 from cli.tables import print_json
 from svcmesh.errors import ConfigError
-from svcmesh.texts import decoded
+from svcmesh.lib.text_decoding import decoded
 
 PATH: Final = "/v1/config"
 

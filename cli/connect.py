@@ -10,11 +10,11 @@ from cli.flags import flag
 from cli.groups import Lazy, LazyGroup
 from cli.grpc_address import grpc_address
 from cli.inputs import read_file
-from cli.printing import say
+from cli.output import say
 from cli.tables import print_json
-from svcmesh.agentaccess import AgentAccess, Variables
-from svcmesh.golang.formats import join_host_port
-from svcmesh.jsontext import parse_json
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.json_text import parse_json
+from svcmesh.net.api_connection import AgentAccess, Variables
 
 PATH: Final = "/v1/connect/ca/configuration"
 PROXY_KIND: Final = "connect-proxy"

@@ -4,10 +4,10 @@ from typing import Final
 
 from cli.client import CLIENT, Client, Json, failing
 from cli.flags import command
-from cli.printing import say
+from cli.output import say
 from cli.tables import FORMAT, print_table, show
 from cli.times import age, age_s, since
-from svcmesh.phrases import counted
+from svcmesh.lib.phrases import counted
 
 DISAGREES_STATUS: Final = 2
 UNDER_WAY_S: Final = 10.0

@@ -5,10 +5,10 @@ from typing import Final
 from cli.client import CLIENT, Client, Json
 from cli.errors import ApiError, CommandError
 from cli.flags import command
-from cli.printing import say
+from cli.output import say
 from cli.problems import problem_lines
 from cli.tables import FORMAT, print_table, show
-from svcmesh.phrases import counted
+from svcmesh.lib.phrases import counted
 
 SICK_STATUS: Final = 2
 """Something is wrong; 1 is that nobody could tell."""
@@ -41,7 +41,7 @@ def _takers() -> list[str]:
     """Who has the ports that an agent on this host would have: it may be why there is none."""
     # Imported here: with an agent it is not needed.
     from svcmesh.config import load_config
-    from svcmesh.diagnosis.ports import port_uses, taken_ports
+    from svcmesh.diagnostics.ports import port_uses, taken_ports
 
     return [
         f"On this host {one}"

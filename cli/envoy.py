@@ -9,8 +9,8 @@ from typing import Final
 
 from cli.client import Json
 from cli.errors import CommandError
-from svcmesh.golang.formats import PORT_MAX
-from svcmesh.probes.localnet import is_port_in_use
+from svcmesh.lib.golang.formats import PORT_MAX
+from svcmesh.services.probes.localnet import is_port_in_use
 
 AGENT: Final = "local_agent"
 ADMIN: Final = "self_admin"

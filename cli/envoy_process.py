@@ -12,9 +12,9 @@ from typing import Final, NoReturn
 
 from cli.client import Json
 from cli.errors import CommandError
-from cli.printing import say
-from svcmesh.files import CONFIG_FILE, read_limited
-from svcmesh.golang.formats import os_reason
+from cli.output import say
+from svcmesh.lib.files import CONFIG_FILE, read_limited
+from svcmesh.lib.golang.formats import os_reason
 
 TESTED_MINORS: Final = range(36, 41)
 POLL_S: Final = 0.01

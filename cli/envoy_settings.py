@@ -10,8 +10,8 @@ from typing import Final
 from cli.client import Json
 from cli.envoy import ADMIN, METRICS_BACKEND, envoy_address, is_in_use, static_listener
 from cli.errors import CommandError
-from cli.printing import say
-from svcmesh.golang.formats import parse_duration
+from cli.output import say
+from svcmesh.lib.golang.formats import parse_duration
 
 FLUSH_S_MIN, FLUSH_S_MAX = 0.001, 300.0
 """The range that Envoy accepts for its stats flush interval; the maximum is exclusive."""

@@ -3,9 +3,9 @@
 from cli.client import CLIENT, Client, agent_itself, failing
 from cli.errors import CommandError, FlagError
 from cli.flags import HTTP_OPTIONS, command, flag, reject_empty
-from cli.printing import say
-from svcmesh.golang.regex import compile_go_regex
-from svcmesh.golang.urls import path_segment
+from cli.output import say
+from svcmesh.lib.golang.regex import compile_go_regex
+from svcmesh.lib.golang.urls import path_segment
 
 
 @command(arguments="[payload]")

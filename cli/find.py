@@ -6,7 +6,7 @@ from typing import Final
 from cli.client import READER, Client, Json, failing
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.printing import say
+from cli.output import say
 from cli.tables import FORMAT, print_json, print_table
 
 NOTHING_STATUS: Final = 1

@@ -13,8 +13,8 @@ import click
 
 from cli.errors import CommandError, FlagError, did_you_mean
 from cli.manual import with_places
-from cli.printing import say
-from svcmesh.golang.formats import parse_bool, parse_duration
+from cli.output import say
+from svcmesh.lib.golang.formats import parse_bool, parse_duration
 
 FlagKind: TypeAlias = Literal["text", "bool", "list"]
 

@@ -9,8 +9,8 @@ import click
 
 from cli.errors import CommandError, did_you_mean
 from cli.flags import HELP_FLAGS, Flag, GoCommand, command
-from cli.printing import say
-from svcmesh.loop.collector import paused
+from cli.output import say
+from svcmesh.lib.loop.gc_tuning import paused
 
 
 @dataclass(frozen=True, slots=True)

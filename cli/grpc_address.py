@@ -3,9 +3,9 @@
 from typing import Final
 
 from cli.client import Client, ForbiddenError, RefusedError
-from cli.printing import say
-from svcmesh.golang.formats import join_host_port
-from svcmesh.golang.urls import path_segment
+from cli.output import say
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.golang.urls import path_segment
 
 DEFAULT_PORT: Final = 8502
 SHAPE: Final = {"Addresses": [str], "Port": int}

@@ -5,7 +5,7 @@ from contextlib import suppress
 from cli.client import CLIENT, Client, Json, failing
 from cli.errors import ApiError
 from cli.flags import command
-from cli.printing import say
+from cli.output import say
 from cli.tables import FORMAT, show
 
 

@@ -8,10 +8,10 @@ from cli.client import READER, Client, Json, failing
 from cli.errors import CommandError
 from cli.flags import flag, key_value_pairs
 from cli.groups import LazyGroup
-from cli.printing import say
+from cli.output import say
 from cli.tables import FORMAT, print_table, show
 from cli.times import age
-from svcmesh.phrases import counted
+from svcmesh.lib.phrases import counted
 
 PATH: Final = "/v1/connect/intentions"
 

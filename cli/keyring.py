@@ -7,7 +7,7 @@ import click
 from cli.client import CLIENT, Client, Json, failing
 from cli.errors import CommandError, FlagError
 from cli.flags import command, flag
-from cli.printing import say
+from cli.output import say
 
 PATH: Final = "/v1/operator/keyring"
 RELAY_FACTOR_MAX: Final = 5

@@ -6,17 +6,17 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
-from cli.answers import NAMES
 from cli.client import READER, Client, Json, NotFoundError, failing
 from cli.errors import ApiError, CommandError, FlagError
 from cli.flags import check_arguments, flag
 from cli.groups import LazyGroup
 from cli.inputs import read_input
-from cli.printing import hand_over, say
+from cli.output import hand_over, say
+from cli.response_schemas import NAMES
 from cli.tables import print_json
-from svcmesh.files import KV_EXPORT, KV_VALUE
-from svcmesh.golang.urls import key_path
-from svcmesh.jsontext import parse_json
+from svcmesh.lib.files import KV_EXPORT, KV_VALUE
+from svcmesh.lib.golang.urls import key_path
+from svcmesh.lib.json_text import parse_json
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -187,7 +187,7 @@ def _exported(text: bytes) -> list[tuple[str, int, str]]:
         ValueError: It is not JSON, or something in it has another type.
     """
     # Imported here: the other commands do without.
-    from svcmesh.golang.json_fields import JsonFields, json_kind
+    from svcmesh.lib.golang.json_fields import JsonFields, json_kind
 
     entries = parse_json(text)
     if entries is not None and not isinstance(entries, list):

@@ -9,17 +9,17 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from cli.children import ENDING_SIGNALS, GRACE_S, child_command, how_ended, start_failure
 from cli.client import ACCESS, Client, agent_itself
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.printing import say
-from svcmesh.agentaccess import AgentAccess
+from cli.output import say
+from cli.subprocesses import ENDING_SIGNALS, GRACE_S, child_command, how_ended, start_failure
 from svcmesh.client.asynchronous import AsyncClient
 from svcmesh.client.errors import ClientError, DeadlineExceededError, LockLostError
-from svcmesh.client.holding import LockConfig
+from svcmesh.client.lock_lease import LockConfig
 from svcmesh.client.locks import Lock
-from svcmesh.loop.guard import guard, release
+from svcmesh.lib.loop.child_reaper import guard, release
+from svcmesh.net.api_connection import AgentAccess
 
 CHILD_FAILED_STATUS: Final = 2
 

@@ -6,10 +6,10 @@ from cli.client import READER, Client, failing
 from cli.errors import CommandError
 from cli.flags import command, flag, key_value_pairs
 from cli.inputs import read_file
-from svcmesh.disk.durable import publish_file
-from svcmesh.files import CREDENTIAL_FILE
-from svcmesh.golang.formats import os_reason
-from svcmesh.texts import decoded
+from svcmesh.lib.disk.durable import publish_file
+from svcmesh.lib.files import CREDENTIAL_FILE
+from svcmesh.lib.golang.formats import os_reason
+from svcmesh.lib.text_decoding import decoded
 
 
 @command()

@@ -10,7 +10,7 @@ import click
 
 from cli.errors import CommandError
 from cli.groups import Lazy, LazyGroup
-from cli.printing import say
+from cli.output import say
 
 UNKNOWN_COMMAND_STATUS: Final = 127
 INTERRUPTED_STATUS: Final = 130
@@ -32,18 +32,18 @@ COMMANDS: Final = {
     "consistency": Lazy(
         "cli.consistency", "consistency", "Show whether the agents agree on the catalog"
     ),
-    "debug": Lazy("cli.debugging", "debug", "Record a debugging archive for operators"),
+    "debug": Lazy("cli.debug", "debug", "Record a debugging archive for operators"),
     "doctor": Lazy("cli.doctor", "doctor", "List what is wrong in the cluster"),
     "event": Lazy("cli.event", "event", "Send a user event"),
     "find": Lazy("cli.find", "find", "Find anything by what is known of it"),
-    "force-leave": Lazy("cli.joining", "force_leave", "Have a failed member listed as left"),
+    "force-leave": Lazy("cli.join_leave", "force_leave", "Have a failed member listed as left"),
     "info": Lazy("cli.info", "info", "Print debugging information for operators"),
     "intention": Lazy("cli.intention", "intention", "Say which services may call which"),
-    "join": Lazy("cli.joining", "join", "Tell an agent to join a cluster"),
+    "join": Lazy("cli.join_leave", "join", "Tell an agent to join a cluster"),
     "keygen": Lazy("cli.keygen", "keygen", "Make a gossip encryption key"),
     "keyring": Lazy("cli.keyring", "keyring", "Show and change the gossip encryption keys"),
     "kv": Lazy("cli.kv", "kv", "Read and write keys"),
-    "leave": Lazy("cli.joining", "leave", "Tell an agent to leave the cluster and end"),
+    "leave": Lazy("cli.join_leave", "leave", "Tell an agent to leave the cluster and end"),
     "lock": Lazy("cli.lock", "lock", "Run a program while holding a lock"),
     "login": Lazy("cli.login", "login", "Trade a JWT for a token"),
     "logout": Lazy("cli.login", "logout", "End a token that a login has made"),

@@ -5,9 +5,9 @@ from typing import Final
 from cli.client import CLIENT, Client, Json, agent_itself, failing
 from cli.errors import CommandError
 from cli.flags import command, flag, reject_empty
-from cli.printing import say
+from cli.output import say
 from cli.tables import FORMAT, print_json
-from svcmesh.golang.urls import path_segment
+from svcmesh.lib.golang.urls import path_segment
 
 NODE_CHECK_ID: Final = "_node_maintenance"
 SERVICE_CHECK_PREFIX: Final = "_service_maintenance:"

@@ -6,8 +6,8 @@ from cli.client import CLIENT, Client, Json, failing
 from cli.errors import CommandError
 from cli.flags import command, flag
 from cli.tables import FORMAT, print_json, print_table
-from svcmesh.golang.formats import join_host_port
-from svcmesh.golang.regex import compile_go_regex
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.golang.regex import compile_go_regex
 
 NOBODY_STATUS: Final = 2
 _STATUSES: Final = ("none", "alive", "leaving", "left", "failed")

@@ -7,9 +7,9 @@ from cli.client import CLIENT, READER, Client, Json, NotFoundError, failing
 from cli.errors import ApiError, CommandError, FlagError
 from cli.flags import Flag, flag
 from cli.groups import Lazy, LazyGroup
-from cli.printing import say
+from cli.output import say
 from cli.tables import FORMAT, show, table
-from svcmesh.golang.formats import parse_bool, parse_duration, parse_uint
+from svcmesh.lib.golang.formats import parse_bool, parse_duration, parse_uint
 
 AUTOPILOT: Final = "/v1/operator/autopilot/configuration"
 NO_LEADER: Final = "No cluster leader"

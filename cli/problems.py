@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from cli.client import Json
 from cli.times import since
-from svcmesh.diagnosis.problems import called
+from svcmesh.diagnostics.problems import called
 
 
 def problem_lines(problems: Sequence[dict[str, Json]]) -> Iterator[str]:

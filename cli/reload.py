@@ -4,7 +4,7 @@ from typing import Final
 
 from cli.client import CLIENT, Client, failing
 from cli.flags import command
-from cli.printing import say
+from cli.output import say
 
 _SECTIONS: Final = (
     ("Changed:", "Applied"),

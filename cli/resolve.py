@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from cli.client import CLIENT, Client, Json, agent_itself, failing
 from cli.errors import CommandError
 from cli.flags import command
-from cli.printing import say
+from cli.output import say
 from cli.tables import FORMAT, show, table
 from dnsserver import DnsConfig, NodeAnswer, ServiceAnswer
 from dnsserver.labels import encode_name, split_labels
@@ -20,8 +20,8 @@ from dnsserver.records import AAAA, RCODE_NAMES, A
 from dnsserver.zones import Zones
 from svcmesh.catalog.records import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
-from svcmesh.golang.formats import join_host_port
-from svcmesh.golang.urls import path_segment
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.golang.urls import path_segment
 
 if TYPE_CHECKING:
     from dnslib import DNSRecord

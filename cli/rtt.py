@@ -3,7 +3,7 @@
 from cli.client import CLIENT, Client, Json, failing
 from cli.errors import CommandError, FlagError
 from cli.flags import command, flag
-from cli.printing import say
+from cli.output import say
 from gossip.serf.vivaldi import distance_s
 from gossip.wire.messages import Coordinate
 

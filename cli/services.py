@@ -10,11 +10,11 @@ from cli.errors import ApiError, CommandError
 from cli.flags import flag, key_value_pairs, reject_empty
 from cli.groups import LazyGroup
 from cli.inputs import read_stdin
-from cli.printing import say
-from svcmesh.golang.urls import path_segment
+from cli.output import say
+from svcmesh.lib.golang.urls import path_segment
 
 if TYPE_CHECKING:
-    from svcmesh.definitions.services import ServiceDefinition
+    from svcmesh.services.definitions.services import ServiceDefinition
 
 STDIN: Final = "-"
 """In place of a file: standard input, as JSON. Consul's tool has no such thing."""
@@ -147,7 +147,7 @@ def _stdin_as_file(cleanup: ExitStack) -> Path:
 
 
 def _body(definition: "ServiceDefinition") -> dict[str, object]:
-    from svcmesh.definitions.services import definition_to_json
+    from svcmesh.services.definitions.services import definition_to_json
 
     return definition_to_json(definition)
 

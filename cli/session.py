@@ -9,10 +9,10 @@ from cli.client import READER, Client, Json, failing
 from cli.errors import CommandError
 from cli.flags import flag, only_argument
 from cli.groups import LazyGroup
-from cli.printing import say
+from cli.output import say
 from cli.tables import FORMAT, print_table, show
-from svcmesh.golang.formats import duration_string
-from svcmesh.golang.urls import path_segment
+from svcmesh.lib.golang.formats import duration_string
+from svcmesh.lib.golang.urls import path_segment
 
 NONE: Final = "-"
 

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Final
 
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.printing import say
+from cli.output import say
 from cli.tables import FORMAT, pretty_json, print_json, print_table
-from svcmesh.phrases import counted
+from svcmesh.lib.phrases import counted
 
 if TYPE_CHECKING:
     from svcmesh.simulate.results import RunSummary
-    from svcmesh.simulate.running import Run
+    from svcmesh.simulate.runner import Run
     from svcmesh.simulate.scenario import Scenario
 
 VIOLATED_STATUS: Final = 2
@@ -45,7 +45,7 @@ def simulate(
     # Imported here: with the flags wrong, it is not needed.
     from svcmesh.errors import ConfigError
     from svcmesh.simulate.results import summarize, to_json
-    from svcmesh.simulate.running import run
+    from svcmesh.simulate.runner import run
     from svcmesh.simulate.scenario_files import builtin_names, load
 
     if list:
@@ -124,7 +124,7 @@ def _new_folder(path: str) -> Path:
 
 
 def _write(folder: Path, runs: "list[Run]") -> None:
-    from svcmesh.simulate.pictures import pictures
+    from svcmesh.simulate.plots import pictures
     from svcmesh.simulate.results import to_json
 
     texts = {"results.json": pretty_json(to_json(runs)) + "\n", **pictures(runs)}

@@ -10,8 +10,8 @@ from cli.client import READER, Client
 from cli.errors import ApiError, CommandError, FlagError
 from cli.flags import flag, only_argument
 from cli.groups import Lazy, LazyGroup
-from cli.printing import say
-from svcmesh.golang.formats import os_reason
+from cli.output import say
+from svcmesh.lib.golang.formats import os_reason
 
 PATH: Final = "/v1/snapshot"
 UNVERIFIED: Final = ".unverified"
@@ -148,7 +148,7 @@ def inspect(args: tuple[str, ...]) -> None:
             if meta.is_ours:
                 counts = count_state(archive.state())
             else:
-                from svcmesh.consulsnapshot.counting import count_untrusted
+                from svcmesh.migration.snapshot.inspection import count_untrusted
 
                 counts, left_out, notes = count_untrusted(archive)
     except (ArchiveError, DecodeError) as error:

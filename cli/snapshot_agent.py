@@ -13,21 +13,21 @@ from typing import Final
 from msgspec import Struct
 
 from cli.backup_directory import BackupDirectory
-from cli.children import ENDING_SIGNALS, GRACE_S, how_ended
 from cli.client import ACCESS, Client
 from cli.errors import CommandError, FlagError
 from cli.flags import command, flag
-from cli.printing import say
+from cli.output import say
 from cli.snapshot import save_archive
-from svcmesh.agentaccess import AgentAccess
+from cli.subprocesses import ENDING_SIGNALS, GRACE_S, how_ended
 from svcmesh.client.asynchronous import AsyncClient
 from svcmesh.client.errors import ClientError
-from svcmesh.client.holding import LockConfig
 from svcmesh.client.instances import HealthStatus
+from svcmesh.client.lock_lease import LockConfig
 from svcmesh.client.registrations import Registration, ServiceRegistration
-from svcmesh.diagnosis.subjects.backups import SERVICE
-from svcmesh.golang.formats import os_reason
-from svcmesh.loop.children import running
+from svcmesh.diagnostics.detectors.backups import SERVICE
+from svcmesh.lib.golang.formats import os_reason
+from svcmesh.lib.loop.children import running
+from svcmesh.net.api_connection import AgentAccess
 
 LOCK_KEY: Final = "svcmesh-snapshot/lock"
 RETRY_S: Final = 10.0

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from cli.errors import CommandError
 from cli.flags import Flag
-from cli.printing import hand_over, say
-from svcmesh.phrases import harmless
+from cli.output import hand_over, say
+from svcmesh.lib.phrases import harmless
 
 FORMATS: Final = ("pretty", "json")
 

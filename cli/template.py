@@ -4,12 +4,12 @@ import asyncio
 import logging
 from pathlib import Path
 
-from cli.children import ENDING_SIGNALS
 from cli.client import ACCESS
 from cli.errors import CommandError, FlagError
 from cli.flags import command, flag
-from svcmesh.agentaccess import AgentAccess
+from cli.subprocesses import ENDING_SIGNALS
 from svcmesh.errors import SvcmeshError
+from svcmesh.net.api_connection import AgentAccess
 
 INSTALL = "Templates need Jinja2: pip install Jinja2"
 
@@ -76,7 +76,7 @@ async def _run(
     haproxy: str | None,
 ) -> int | None:
     from svcmesh.client.transport import Transport
-    from svcmesh.templates.runner import Job, Keeper
+    from svcmesh.integrations.templates.runner import Job, Keeper
 
     main = asyncio.current_task()
     assert main is not None

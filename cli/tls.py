@@ -11,11 +11,11 @@ from cli.errors import CommandError
 from cli.flags import flag
 from cli.groups import Lazy, LazyGroup
 from cli.inputs import read_file
-from cli.printing import say
-from svcmesh.files import CREDENTIAL_FILE
+from cli.output import say
+from svcmesh.lib.files import CREDENTIAL_FILE
 
 if TYPE_CHECKING:
-    from svcmesh.tls.certificates import Pair, Purpose
+    from svcmesh.net.tls.certificates import Pair, Purpose
 
 DOMAIN: Final = "consul"
 """Consul's default. Agents accept names in `domain` and in `alt_domain`, which is `consul.`."""
@@ -65,7 +65,7 @@ def create_authority(
 
     Whoever has the key can make servers. Keep it off the hosts of the agents.
     """
-    from svcmesh.tls.certificates import LOCALHOST, make_authority
+    from svcmesh.net.tls.certificates import LOCALHOST, make_authority
 
     certificate, key = (Path(name.format(domain)) for name in (CA, CA_KEY))
     for path in (certificate, key):
@@ -98,7 +98,7 @@ def create_certificate(
 
     One of -server, -client and -cli says for whom. Numbers go up; nothing is overwritten.
     """
-    from svcmesh.tls.certificates import (
+    from svcmesh.net.tls.certificates import (
         CertificateError,
         Pair,
         Purpose,

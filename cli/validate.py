@@ -5,7 +5,7 @@ from typing import Final
 
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.printing import say
+from cli.output import say
 
 EXPIRED_STATUS: Final = 2
 
@@ -29,7 +29,7 @@ def validate(
     from svcmesh.config import load_config
     from svcmesh.config.net_settings import tls_settings
     from svcmesh.errors import ConfigError
-    from svcmesh.tls.contexts import TlsMaterial
+    from svcmesh.net.tls.contexts import TlsMaterial
 
     if not args:
         raise CommandError("Must specify at least one config file or directory")

@@ -2,7 +2,7 @@
 
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.printing import say
+from cli.output import say
 from svcmesh import __version__
 from svcmesh.revision import revision
 

@@ -10,16 +10,16 @@ from datetime import UTC, datetime
 from types import FrameType
 from typing import Final, NoReturn
 
-from cli.children import ENDING_SIGNALS, GRACE_S, child_command, how_ended, start_failure
 from cli.client import READER, Client, Json, NotBuiltError, NotFoundError, agent_itself
 from cli.errors import ApiError, CommandError, FlagError
 from cli.flags import command, flag
-from cli.printing import say
+from cli.output import say
+from cli.subprocesses import ENDING_SIGNALS, GRACE_S, child_command, how_ended, start_failure
 from cli.tables import compact_json, print_json
-from svcmesh.definitions.watches import Parameters, WatchQuestion, events_after, question
 from svcmesh.errors import ConfigError
-from svcmesh.golang.formats import duration_string, parse_bool
-from svcmesh.loop.guard import guard, release
+from svcmesh.lib.golang.formats import duration_string, parse_bool
+from svcmesh.lib.loop.child_reaper import guard, release
+from svcmesh.services.definitions.watches import Parameters, WatchQuestion, events_after, question
 
 RETRY_S: Final = 5.0
 RETRY_S_MAX: Final = 180.0

@@ -7,12 +7,12 @@ from typing import Final
 from cli.client import CLIENT, Client, Json, NotFoundError, failing
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.printing import say
+from cli.output import say
 from cli.problems import problem_lines
 from cli.tables import FORMAT, print_json, show
 from cli.times import age, age_s, read_instant, since
-from svcmesh.golang.formats import join_host_port
-from svcmesh.golang.urls import path_segment
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.golang.urls import path_segment
 
 OUTPUT_LINES_MAX: Final = 4
 FLAPPING_S: Final = 600.0

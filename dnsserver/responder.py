@@ -12,13 +12,13 @@ from typing import Final
 
 from msgspec import Struct
 
-from dnsserver.answerer import Answerer, Asked, Found, NotAtHandError, NotOurs
 from dnsserver.config import DnsConfig
 from dnsserver.counters import DnsCounters
 from dnsserver.directory import Directory
 from dnsserver.errors import QueryRejectedError
 from dnsserver.instances import Stamp
 from dnsserver.labels import is_name_untrusted
+from dnsserver.lookup import Answerer, Asked, Found, NotAtHandError, NotOurs
 from dnsserver.message import (
     HELD_MAX,
     QUESTION_END_BYTES,

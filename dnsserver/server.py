@@ -11,8 +11,8 @@ from dnsserver.addresses import pack_address
 from dnsserver.binding import Address, bind_pair
 from dnsserver.config import DnsConfig, ServerLimits
 from dnsserver.counters import DnsCounters
+from dnsserver.deferred import Finisher
 from dnsserver.directory import Directory
-from dnsserver.finishing import Finisher
 from dnsserver.ratelimit import RateLimiter
 from dnsserver.recursion import Failure, Recursors
 from dnsserver.responder import Responder

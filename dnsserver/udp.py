@@ -19,7 +19,7 @@ from dnsserver.addresses import client_host
 from dnsserver.binding import Address
 from dnsserver.config import ServerLimits
 from dnsserver.counters import DnsCounters
-from dnsserver.finishing import Finisher
+from dnsserver.deferred import Finisher
 from dnsserver.query import QUERY_BYTES_MAX
 from dnsserver.ratelimit import RateLimiter, Verdict
 from dnsserver.responder import Pending, Responder

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from svcmesh.loop import turns
+from svcmesh.lib.loop import time_slicing
 from tests.patience import PatientLoop, PatientSelector
 
 LOOKS_IN_A_SLICE = 4
@@ -44,7 +44,7 @@ class CountingSelector(PatientSelector):
 def longest_turn(main: Callable[[Callable[[], None]], Coroutine[None, None, None]]) -> int:
     """Run `main`; the most lines in one turn of its loop, since it called what it is given."""
     selector = CountingSelector()
-    clock = count(step=turns.SLICE_S / LOOKS_IN_A_SLICE)
+    clock = count(step=time_slicing.SLICE_S / LOOKS_IN_A_SLICE)
 
     def watch() -> None:
         sys.settrace(selector.trace)
@@ -56,7 +56,7 @@ def longest_turn(main: Callable[[Callable[[], None]], Coroutine[None, None, None
     before = sys.gettrace()
     try:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(turns, "perf_counter", clock.__next__)
+            patch.setattr(time_slicing, "perf_counter", clock.__next__)
             with asyncio.Runner(loop_factory=lambda: PatientLoop(selector)) as runner:
                 runner.run(run())
     finally:

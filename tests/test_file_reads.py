@@ -1,4 +1,4 @@
-"""Whole files are read through `svcmesh.files`, which enforces a size limit."""
+"""Whole files are read through `svcmesh.lib.files`, which enforces a size limit."""
 
 import ast
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ PACKAGE_DATA_READERS = {
     "svcmesh/revision.py": 1,
     "svcmesh/simulate/scenario_files.py": 1,
     "svcmesh/ui/page.py": 1,
-    "svcmesh/xds/encoding.py": 1,
+    "svcmesh/integrations/xds/encoding.py": 1,
 }
 """The number of reads of files that ship with the package, whose size is known."""
 
@@ -61,7 +61,7 @@ def test_no_file_is_read_without_a_size_limit() -> None:
         if len(lines := [*unlimited_reads(path.read_text())])
         > PACKAGE_DATA_READERS.get(name := str(path.relative_to(ROOT)), 0)
     }
-    assert found == {}, "use read_limited or read_stream from svcmesh.files"
+    assert found == {}, "use read_limited or read_stream from svcmesh.lib.files"
 
 
 @pytest.mark.parametrize(

@@ -14,9 +14,9 @@ CORES = (
     "gossip/serf",
     "svcmesh/catalog/replica",
     "svcmesh/catalog/view",
-    "svcmesh/store/raft",
+    "svcmesh/raft",
     "svcmesh/store/state",
-    "svcmesh/datacenters/summaries",
+    "svcmesh/cluster/wan/summaries",
 )
 MAY_IMPORT = {
     "gossip": {"gossip"},

@@ -21,14 +21,32 @@ NEEDED_LATER = {
     *("multiprocessing", "pickle", "shutil", "statistics", "tarfile", "tempfile", "unittest"),
     *("urllib.request", "xml"),
     # Our own.
-    *("svcmesh.client", "svcmesh.golang.hcl", "svcmesh.simulate", "svcmesh.tls.certificates"),
-    *("svcmesh.consulsnapshot", "svcmesh.docker", "svcmesh.eureka", "svcmesh.filters.parser"),
-    *("svcmesh.guest", "svcmesh.probes.docker_api", "svcmesh.xds"),
+    *(
+        "svcmesh.client",
+        "svcmesh.lib.golang.hcl",
+        "svcmesh.simulate",
+        "svcmesh.net.tls.certificates",
+    ),
+    *(
+        "svcmesh.migration.snapshot",
+        "svcmesh.integrations.docker",
+        "svcmesh.integrations.eureka",
+        "svcmesh.lib.filters.parser",
+    ),
+    *(
+        "svcmesh.migration.coexistence",
+        "svcmesh.services.probes.docker_api",
+        "svcmesh.integrations.xds",
+    ),
     # By who asks what is wrong, or for other things that few ask an agent.
-    *("svcmesh.diagnosis.chains", "svcmesh.diagnosis.findings", "svcmesh.diagnosis.instances"),
+    *(
+        "svcmesh.diagnostics.root_cause",
+        "svcmesh.diagnostics.findings",
+        "svcmesh.diagnostics.instances",
+    ),
     *(f"svcmesh.api.{name}" for name in SELDOM),
     # By servers.
-    *("svcmesh.store.log", "svcmesh.store.raft.machine", "svcmesh.store.server.server"),
+    *("svcmesh.store.log", "svcmesh.raft.machine", "svcmesh.store.server.server"),
 }
 
 
@@ -48,5 +66,5 @@ def test_an_agent_starts_without_what_it_may_never_need() -> None:
 
 def test_clients_can_connect_before_most_of_the_agent_is_loaded() -> None:
     found = loaded(LISTENING)
-    assert "svcmesh.http.listeners" in found
+    assert "svcmesh.net.http.listeners" in found
     assert found & {"asyncio", "gossip.swim", "svcmesh.catalog.replica"} == set()

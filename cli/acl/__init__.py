@@ -10,8 +10,12 @@ acl: Final = LazyGroup(
         "auth-method": Lazy("cli.acl.kinds", "auth_method", "Look after who may log in"),
         "binding-rule": Lazy("cli.acl.kinds", "binding_rule", "Look after what logins get"),
         "bootstrap": Lazy("cli.acl.token", "bootstrap", "Make the first management token"),
-        "check": Lazy("cli.acl.judging", "check", "Say whether a token may do something, and why"),
-        "denied": Lazy("cli.acl.judging", "denied", "List what would be refused, and the rules"),
+        "check": Lazy(
+            "cli.acl.check_denied", "check", "Say whether a token may do something, and why"
+        ),
+        "denied": Lazy(
+            "cli.acl.check_denied", "denied", "List what would be refused, and the rules"
+        ),
         "policy": Lazy("cli.acl.kinds", "policy", "Look after rules under a name"),
         "role": Lazy("cli.acl.kinds", "role", "Look after policies and identities under a name"),
         "set-agent-token": Lazy(

@@ -5,7 +5,7 @@ from typing import Final
 from cli.client import CLIENT, Client, failing
 from cli.errors import CommandError
 from cli.flags import check_arguments, command
-from cli.printing import say
+from cli.output import say
 
 KINDS: Final = {
     "default": "default",

@@ -12,10 +12,10 @@ from cli.client import Json, NotFoundError, failing
 from cli.errors import CommandError, FlagError
 from cli.flags import GoCommand, command, only_argument
 from cli.inputs import read_input
-from cli.printing import hand_over, say
+from cli.output import hand_over, say
 from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
-from svcmesh.jsontext import parse_json
-from svcmesh.texts import decoded, with_line_feeds
+from svcmesh.lib.json_text import parse_json
+from svcmesh.lib.text_decoding import decoded, with_line_feeds
 
 FIELDS: Final = {
     "accessor": "AccessorID",

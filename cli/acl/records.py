@@ -8,7 +8,7 @@ from cli.acl.kinds import HOLDINGS, TOKEN, Lines, RecordKind
 from cli.client import READ_FLAGS, Json, client_from_flags, failing
 from cli.errors import ApiError, CommandError
 from cli.flags import Flag, Made
-from cli.printing import say
+from cli.output import say
 from cli.tables import FORMAT, print_json
 
 ANONYMOUS: Final = "00000000-0000-0000-0000-000000000002"

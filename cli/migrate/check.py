@@ -11,19 +11,22 @@ from typing import Final
 from cli.client import HTTP_FLAGS, Client, Json, access_from_flags
 from cli.errors import ApiError, CommandError
 from cli.flags import command, flag
-from cli.migrate.site import SERVER_S, agent_address, chains_of, refusal, tls_files, unusable
-from cli.printing import say
-from svcmesh.agentaccess import TlsFiles
+from cli.migrate.host_context import (
+    SERVER_S,
+    agent_address,
+    chains_of,
+    refusal,
+    tls_files,
+    unusable,
+)
+from cli.output import say
 from svcmesh.config import AgentConfig
-from svcmesh.config.examining import Examination, examine_files
 from svcmesh.config.net_settings import tls_settings
-from svcmesh.consulsnapshot.access import JWT
-from svcmesh.consulsnapshot.oidc import OIDC
-from svcmesh.definitions.config_entries import NOT_BUILT
-from svcmesh.definitions.services import definition_to_json
+from svcmesh.config.validation import Examination, examine_files
 from svcmesh.errors import ConfigError, StorageError
-from svcmesh.golang.formats import join_host_port
-from svcmesh.takeover.advice import (
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
+from svcmesh.migration.host.preflight import (
     OPEN_HTTP,
     advice,
     differences,
@@ -32,10 +35,14 @@ from svcmesh.takeover.advice import (
     own_settings,
     security_advice,
 )
-from svcmesh.takeover.consul_dir import ConsulState, read_consul_dir
-from svcmesh.takeover.sandbox import sandbox_risks
-from svcmesh.takeover.sidecars import sidecar_losses, to_start_anew
-from svcmesh.tls.contexts import TlsMaterial
+from svcmesh.migration.host.sandbox import sandbox_risks
+from svcmesh.migration.host.sidecars import sidecar_losses, to_start_anew
+from svcmesh.migration.snapshot.acl import JWT
+from svcmesh.migration.snapshot.oidc import OIDC
+from svcmesh.net.api_connection import TlsFiles
+from svcmesh.net.tls.contexts import TlsMaterial
+from svcmesh.services.definitions.config_entries import NOT_BUILT
+from svcmesh.services.definitions.services import definition_to_json
 
 _IGNORED: Final = re.compile("is ignored|has no effect")
 

@@ -3,9 +3,8 @@
 from cli.client import HTTP_FLAGS
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.migrate.back_with_store import go_back_with_store
-from cli.migrate.going_back import go_back
-from cli.migrate.going_over import (
+from cli.migrate.host_context import Site, site_from_flags, unusable
+from cli.migrate.migrate_host import (
     await_own,
     change_agents,
     compare,
@@ -14,13 +13,14 @@ from cli.migrate.going_over import (
     take_vacant,
     warn_of_sandbox,
 )
-from cli.migrate.programs import ConsulProgram, Unit, consul_program
-from cli.migrate.site import Site, site_from_flags, unusable
-from cli.migrate.with_store import go_with_store
+from cli.migrate.migrate_server import go_with_store
+from cli.migrate.process_control import ConsulProgram, Unit, consul_program
+from cli.migrate.rollback_host import go_back
+from cli.migrate.rollback_server import go_back_with_store
 from svcmesh.errors import StorageError
-from svcmesh.store.state.counting_part import CONSULS, Phase
-from svcmesh.takeover.ports import PortError
-from svcmesh.takeover.raft_folder import RaftFolder
+from svcmesh.migration.host.ports import PortError
+from svcmesh.migration.host.raft_dir import RaftFolder
+from svcmesh.store.state.cutover_component import CONSULS, Phase
 
 
 @command(flags=HTTP_FLAGS)

@@ -8,21 +8,19 @@ from typing import Final
 from cli.client import CLIENT, Client, Json, failing
 from cli.errors import ApiError
 from cli.flags import command
-from cli.printing import say
+from cli.output import say
 from cli.tables import print_table
 from gossip.serf.events import Member, MemberStatus
 from gossip.types import Address, Incarnation, MemberName
-from svcmesh.guest.moving.missing import (
+from svcmesh.cluster.lan.tags import is_consul_server, is_server
+from svcmesh.migration.cutover.preflight import (
     PRESENT,
     consul_servers,
     missing_hosts,
     missing_servers,
     missing_store,
 )
-from svcmesh.members.tags import is_consul_server, is_server
-from svcmesh.store.migration.word import COUNTS_TAG, Word
-from svcmesh.store.state.counting_part import CONSULS, HELD, Phase
-from svcmesh.takeover.words import (
+from svcmesh.migration.host.events import (
     HOST_EVENT,
     STORE_EVENT,
     StoreSays,
@@ -30,6 +28,8 @@ from svcmesh.takeover.words import (
     pack,
     speaker_untrusted,
 )
+from svcmesh.store.cutover.cutover_state import COUNTS_TAG, Word
+from svcmesh.store.state.cutover_component import CONSULS, HELD, Phase
 
 ANSWER_S: Final = 3.0
 LOOK_S: Final = 0.1

@@ -7,7 +7,7 @@ from typing import Final
 from cli.client import CLIENT, Client, Json, NotFoundError
 from cli.errors import ApiError, CommandError, FlagError
 from cli.flags import command, flag
-from cli.printing import say
+from cli.output import say
 
 PATH: Final = "/v1/agent/store-move"
 BACK_PATH: Final = "/v1/agent/store-return"

@@ -2,9 +2,9 @@
 
 from gossip.driver.joins import JoinResult
 from gossip.driver.keys import KeyReport
+from gossip.driver.loop_monitor import LoopMonitor, WatchedEventLoop
 from gossip.driver.queries import QueryAnswer, QueryCall
-from gossip.driver.shell import Gossip
-from gossip.driver.stalls import LoopMonitor, WatchedEventLoop
+from gossip.driver.runtime import Gossip
 
 __all__ = [
     "Gossip",

@@ -15,9 +15,8 @@ from msgspec import Struct
 
 from gossip.config import GossipConfig
 from gossip.errors import ConfigError, DecodeError, StateError
-from gossip.serf.away import away_s
+from gossip.serf.broadcasts import SerfRumors
 from gossip.serf.coordinates import Coordinates
-from gossip.serf.departure import Departure, LeaveStep
 from gossip.serf.events import (
     Effect,
     IncomingQuery,
@@ -28,16 +27,18 @@ from gossip.serf.events import (
     MemberStatus,
     QueryId,
 )
-from gossip.serf.intake import Intake
 from gossip.serf.keys import encode_answer
 from gossip.serf.lamport import LamportTimes
+from gossip.serf.leave import Departure, LeaveStep
 from gossip.serf.members import MemberRecord, Members, as_member
+from gossip.serf.message_handler import Intake
+from gossip.serf.outgoing_queries import Questions
 from gossip.serf.queries import INTERNAL_PREFIX, Answerer, Asker, QueryOptions
-from gossip.serf.questions import Questions
-from gossip.serf.redials import Redials
-from gossip.serf.rumors import SerfRumors
+from gossip.serf.reconnect import Redials
+from gossip.serf.restart_grace import away_s
 from gossip.swim import Swim, packet_room_bytes, user_rumor_bytes_max
 from gossip.swim.broadcasts import RumorNo
+from gossip.swim.context import U32_MAX, Shared
 from gossip.swim.delegate import Admit, Delegate
 from gossip.swim.effects import (
     MessageDropped,
@@ -48,8 +49,7 @@ from gossip.swim.effects import (
     SendPacket,
     StallNoticed,
 )
-from gossip.swim.exchange import Expects
-from gossip.swim.facts import (
+from gossip.swim.events import (
     NodeGone,
     NodeJoined,
     NodeUpdated,
@@ -58,7 +58,7 @@ from gossip.swim.facts import (
     UserStateReceived,
 )
 from gossip.swim.history import Accusation, History
-from gossip.swim.shared import U32_MAX, Shared
+from gossip.swim.push_pull import Expects
 from gossip.swim.versions import own_vsn
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
 from gossip.wire.limits import NAME_BYTES_MAX

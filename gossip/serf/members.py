@@ -32,8 +32,8 @@ from gossip.serf.events import (
     MemberStatus,
     MemberUpdated,
 )
+from gossip.serf.failed_peers import LostPeers
 from gossip.serf.intents import RecentIntents
-from gossip.serf.lost import LostPeers
 from gossip.swim.effects import MessageDropped
 from gossip.swim.history import History, Reason, Step
 from gossip.types import Address, LamportTime, MemberName, MemberState

@@ -1,7 +1,7 @@
 """Queries: asking the members something, and answering (10.11, 10.12).
 
 `Asker` has ours until their time is over, `Answerer` those of others. What a query is handed on
-for, and whether it was seen before, is decided in `intake.py`.
+for, and whether it was seen before, is decided in `message_handler.py`.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -22,10 +22,10 @@ from gossip.serf.events import (
     QueryReceived,
 )
 from gossip.serf.members import Members
+from gossip.swim.context import Shared
 from gossip.swim.deadlines import Deadline, Deadlines
 from gossip.swim.effects import MessageDropped, SendPacket
 from gossip.swim.ratelimit import TokenBucket
-from gossip.swim.shared import Shared
 from gossip.swim.versions import PMAX_RELAY, pmax
 from gossip.types import Address, MemberName
 from gossip.wire import reasons

@@ -7,7 +7,7 @@ refuse too. A datagram that comes back as port unreachable is a reason to dial, 
 heard nobody, or was late itself, gives the others time before it accuses them.
 """
 
-from gossip.swim.carrier import packet_room_bytes, user_rumor_bytes_max
 from gossip.swim.machine import Swim
+from gossip.swim.piggyback import packet_room_bytes, user_rumor_bytes_max
 
 __all__ = ["Swim", "packet_room_bytes", "user_rumor_bytes_max"]

@@ -6,9 +6,9 @@ out of a long split, then never hears that it has to refute (hashicorp/memberlis
 
 from typing import Final
 
-from gossip.swim.carrier import Carrier
+from gossip.swim.context import Shared
+from gossip.swim.piggyback import Carrier
 from gossip.swim.ratelimit import TokenBucket
-from gossip.swim.shared import Shared
 from gossip.swim.table import MemberEntry
 from gossip.types import Address, MemberState
 from gossip.wire.messages import Alive, Dead, Suspect

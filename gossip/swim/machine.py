@@ -10,17 +10,17 @@ from typing import assert_never
 from gossip.swim import drops
 from gossip.swim.awareness import stall_delta
 from gossip.swim.broadcasts import RumorNo
-from gossip.swim.carrier import Carrier, packet_room_bytes
-from gossip.swim.claims import Claims
+from gossip.swim.context import Shared
 from gossip.swim.delegate import Delegate
-from gossip.swim.dialer import Dialer
 from gossip.swim.effects import MessageDropped, StallNoticed
-from gossip.swim.exchange import Exchanges, Expects
-from gossip.swim.facts import Emit, UserMessageReceived
+from gossip.swim.events import Emit, UserMessageReceived
+from gossip.swim.piggyback import Carrier, packet_room_bytes
 from gossip.swim.prober import Prober
+from gossip.swim.push_pull import Exchanges, Expects
 from gossip.swim.ratelimit import TokenBucket
-from gossip.swim.shared import Shared
+from gossip.swim.state_merge import Claims
 from gossip.swim.table import MemberEntry
+from gossip.swim.tcp_ping import Dialer
 from gossip.types import Address, Incarnation, MemberName, MemberState
 from gossip.wire.messages import (
     Ack,

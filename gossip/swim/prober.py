@@ -1,6 +1,6 @@
 """Failure detection: whom to probe when, what to ask of whom, and pinging for others (8.2).
 
-One round runs at a time. A failed one becomes an accusation, which `claims.py` judges.
+One round runs at a time. A failed one becomes an accusation, which `state_merge.py` judges.
 """
 
 from typing import Final
@@ -8,16 +8,16 @@ from typing import Final
 from msgspec import Struct
 
 from gossip.swim import drops
-from gossip.swim.carrier import Carrier
-from gossip.swim.claims import Claims
+from gossip.swim.context import Shared
 from gossip.swim.deadlines import Deadline
 from gossip.swim.delegate import Delegate
-from gossip.swim.dialer import REFUSED, Dialer
 from gossip.swim.effects import MessageDropped, OpenTcpPing
-from gossip.swim.facts import Emit
+from gossip.swim.events import Emit
+from gossip.swim.piggyback import Carrier
 from gossip.swim.probe import ProbeRound, ProbeStep
-from gossip.swim.shared import Shared
+from gossip.swim.state_merge import Claims
 from gossip.swim.table import MemberEntry
+from gossip.swim.tcp_ping import REFUSED, Dialer
 from gossip.swim.versions import PMAX_NACK, PMAX_TCP_PING, pmax
 from gossip.types import Address, MemberName, MemberState, SeqNo
 from gossip.wire.messages import Ack, IndirectPing, Nack, Ping, Suspect, make

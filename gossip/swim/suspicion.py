@@ -1,7 +1,7 @@
 """How long a member is suspected before it is declared dead (Lifeguard, "dynamic suspicion"; 8.5).
 
 Every independent confirmation shortens the wait from a generous maximum towards a minimum that
-grows with the logarithm of the pool. Who is told about it is decided in `claims.py`.
+grows with the logarithm of the pool. Who is told about it is decided in `state_merge.py`.
 """
 
 from math import floor, log, log10

@@ -1,6 +1,6 @@
 """The member table: what is known of each member, and the ring in which they are probed (8.1, 8.2).
 
-It stores and chooses; when a claim changes an entry is decided in `claims.py`.
+It stores and chooses; when a claim changes an entry is decided in `state_merge.py`.
 """
 
 from collections.abc import Callable, Iterable, Iterator

@@ -10,7 +10,7 @@ from typing import Final, cast
 
 from gossip.errors import DecodeError
 from gossip.types import MemberName
-from gossip.wire import numbers, reasons
+from gossip.wire import message_types, reasons
 from gossip.wire.body import fields_untrusted, flag, nullable_blob, pack, u16, u32, unpack_untrusted
 from gossip.wire.fields import (
     full_vsn,
@@ -20,7 +20,6 @@ from gossip.wire.fields import (
     wire_meta,
     wire_source_addr,
 )
-from gossip.wire.forms import Form
 from gossip.wire.messages import (
     Ack,
     Alive,
@@ -34,11 +33,12 @@ from gossip.wire.messages import (
     UserMessage,
     make,
 )
+from gossip.wire.schemas import Form
 
 _ACCUSATION: Final = {"Incarnation": u32, "Node": member_name, "From": member_name, "Refused": flag}
 _FORMS: Final[tuple[Form[IndirectPing | Suspect | Alive | Dead | Nack], ...]] = (
     Form(
-        numbers.INDIRECT_PING,
+        message_types.INDIRECT_PING,
         IndirectPing,
         omits=("SourceAddr", "SourcePort", "SourceNode"),
         SeqNo=u32,
@@ -50,9 +50,9 @@ _FORMS: Final[tuple[Form[IndirectPing | Suspect | Alive | Dead | Nack], ...]] = 
         SourcePort=u16,
         SourceNode=member_name,
     ),
-    Form(numbers.SUSPECT, Suspect, omits=("Refused",), **_ACCUSATION),
+    Form(message_types.SUSPECT, Suspect, omits=("Refused",), **_ACCUSATION),
     Form(
-        numbers.ALIVE,
+        message_types.ALIVE,
         Alive,
         Incarnation=u32,
         Node=given_name,
@@ -61,8 +61,8 @@ _FORMS: Final[tuple[Form[IndirectPing | Suspect | Alive | Dead | Nack], ...]] = 
         Meta=wire_meta,
         Vsn=full_vsn,
     ),
-    Form(numbers.DEAD, Dead, omits=("Refused",), **_ACCUSATION),
-    Form(numbers.NACK, Nack, SeqNo=u32),
+    Form(message_types.DEAD, Dead, omits=("Refused",), **_ACCUSATION),
+    Form(message_types.NACK, Nack, SeqNo=u32),
 )
 _BY_KIND: Final = {form.kind: form for form in _FORMS}
 _BY_NUMBER: Final = {form.number: form for form in _FORMS}
@@ -93,11 +93,11 @@ def decode_message_untrusted(data: bytes) -> PacketMessage:
     if not data:
         raise DecodeError(reasons.EMPTY)
     kind, body = data[0], data[1:]
-    if kind == numbers.PING:
+    if kind == message_types.PING:
         return ping_from_body(unpack_untrusted(body))
-    if kind == numbers.ACK:
+    if kind == message_types.ACK:
         return ack_from_body(unpack_untrusted(body))
-    if kind == numbers.USER:
+    if kind == message_types.USER:
         return UserMessage(body)
     if kind not in _BY_NUMBER:
         raise DecodeError(reasons.UNKNOWN_TYPE, f"type {kind} in a packet")

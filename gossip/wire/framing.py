@@ -5,7 +5,7 @@ from typing import Final
 from zlib import crc32
 
 from gossip.errors import DecodeError
-from gossip.wire import limits, numbers, reasons
+from gossip.wire import limits, message_types, reasons
 from gossip.wire.body import blob, fields_untrusted, u64
 
 CRC_OVERHEAD_BYTES: Final = 5
@@ -22,7 +22,7 @@ def label_header(label: str) -> bytes:
     if not label:
         return b""
     encoded = label.encode()
-    return bytes((numbers.LABEL, len(encoded))) + encoded
+    return bytes((message_types.LABEL, len(encoded))) + encoded
 
 
 def split_label_untrusted(data: bytes) -> tuple[bytes, bytes]:
@@ -31,7 +31,7 @@ def split_label_untrusted(data: bytes) -> tuple[bytes, bytes]:
     Raises:
         DecodeError: There is a header, and it is cut or its label is empty.
     """
-    if not data or data[0] != numbers.LABEL:
+    if not data or data[0] != message_types.LABEL:
         return b"", data
     end = 2 + data[1] if len(data) > 1 else 0
     if end < 3 or len(data) < end:
@@ -60,7 +60,7 @@ def strip_crc_untrusted(data: bytes) -> bytes:
     Raises:
         DecodeError: It is wrong, or nothing follows it.
     """
-    if not data or data[0] != numbers.CRC:
+    if not data or data[0] != message_types.CRC:
         return data
     if len(data) < CRC_OVERHEAD_BYTES:
         raise DecodeError(reasons.UNKNOWN_TYPE, "a cut checksum")
@@ -79,7 +79,7 @@ def join_parts(parts: Sequence[bytes]) -> bytes:
     assert 2 <= len(parts) <= limits.COMPOUND_PARTS_MAX
     assert all(parts), "receivers may stop at an empty part"
     table = b"".join(len(part).to_bytes(2, "big") for part in parts)
-    return bytes((numbers.COMPOUND, len(parts))) + table + b"".join(parts)
+    return bytes((message_types.COMPOUND, len(parts))) + table + b"".join(parts)
 
 
 def split_compound_untrusted(data: bytes) -> tuple[list[bytes], bool]:

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from gossip.config import PoolConfig
 from gossip.errors import DecodeError
-from gossip.wire import limits, numbers, reasons
+from gossip.wire import limits, message_types, reasons
 from gossip.wire.body import unpack_untrusted
 from gossip.wire.codec import decode_message_untrusted
 from gossip.wire.crypto import ENCRYPTION_OVERHEAD_BYTES, Keyring, NonceSource
@@ -76,7 +76,7 @@ class PacketCodec:
             opened, key = self._open_untrusted(datagram)
             decoded = DecodedPacket([], [], key)
             packet = strip_crc_untrusted(opened)
-            if packet and packet[0] not in (numbers.COMPOUND, numbers.COMPRESS):
+            if packet and packet[0] not in (message_types.COMPOUND, message_types.COMPRESS):
                 decoded.messages.append(decode_message_untrusted(packet))
                 return decoded
         except DecodeError as error:
@@ -110,12 +110,12 @@ class _Unwrapping:
     def unwrap_untrusted(self, packet: bytes, *, layers: int, is_expanded: bool) -> None:
         kind = packet[0] if packet else None
         try:
-            if kind not in (numbers.COMPOUND, numbers.COMPRESS):
+            if kind not in (message_types.COMPOUND, message_types.COMPRESS):
                 self._decoded.messages.append(decode_message_untrusted(packet))
                 return
             if layers == limits.PACKET_LAYERS_MAX:
                 raise DecodeError(reasons.TOO_MANY_LAYERS)
-            if kind == numbers.COMPOUND:
+            if kind == message_types.COMPOUND:
                 self._unwrap_compound(packet, layers=layers + 1, is_expanded=is_expanded)
                 return
             if is_expanded:

@@ -8,7 +8,7 @@ empty. Tags, query filters and coordinates, which Serf carries as opaque bytes, 
 from typing import Final
 
 from gossip.errors import DecodeError
-from gossip.wire import numbers, reasons
+from gossip.wire import message_types, reasons
 from gossip.wire.body import (
     blob,
     fields_untrusted,
@@ -25,7 +25,6 @@ from gossip.wire.body import (
     unpack_untrusted,
 )
 from gossip.wire.fields import member_name
-from gossip.wire.forms import Form
 from gossip.wire.messages import (
     ConflictResponse,
     JoinIntent,
@@ -39,6 +38,7 @@ from gossip.wire.messages import (
     SerfState,
     UserEvent,
 )
+from gossip.wire.schemas import Form
 from gossip.wire.serf_state import decode_state_untrusted, encode_state
 from gossip.wire.serf_values import tags_from_map
 
@@ -52,11 +52,11 @@ def _texts(value: object) -> tuple[str, ...]:
 
 
 _FORMS: Final[tuple[Form[SerfMessage], ...]] = (
-    Form(numbers.SERF_LEAVE, LeaveIntent, LTime=u64, Node=member_name, Prune=flag),
-    Form(numbers.SERF_JOIN, JoinIntent, LTime=u64, Node=member_name),
-    Form(numbers.SERF_USER_EVENT, UserEvent, LTime=u64, Name=text, Payload=blob, CC=flag),
+    Form(message_types.SERF_LEAVE, LeaveIntent, LTime=u64, Node=member_name, Prune=flag),
+    Form(message_types.SERF_JOIN, JoinIntent, LTime=u64, Node=member_name),
+    Form(message_types.SERF_USER_EVENT, UserEvent, LTime=u64, Name=text, Payload=blob, CC=flag),
     Form(
-        numbers.SERF_QUERY,
+        message_types.SERF_QUERY,
         Query,
         LTime=u64,
         ID=u32,
@@ -71,7 +71,7 @@ _FORMS: Final[tuple[Form[SerfMessage], ...]] = (
         Payload=blob,
     ),
     Form(
-        numbers.SERF_QUERY_RESPONSE,
+        message_types.SERF_QUERY_RESPONSE,
         QueryResponse,
         LTime=u64,
         ID=u32,
@@ -79,9 +79,9 @@ _FORMS: Final[tuple[Form[SerfMessage], ...]] = (
         Flags=u32,
         Payload=blob,
     ),
-    Form(numbers.SERF_KEY_REQUEST, KeyRequest, Key=blob),
+    Form(message_types.SERF_KEY_REQUEST, KeyRequest, Key=blob),
     Form(
-        numbers.SERF_KEY_RESPONSE,
+        message_types.SERF_KEY_RESPONSE,
         KeyResponse,
         Result=flag,
         Message=text,
@@ -120,11 +120,11 @@ def decode_serf_untrusted(data: bytes) -> SerfMessage:
         raise DecodeError(reasons.EMPTY)
     kind, body = data[0], data[1:]
     match kind:
-        case numbers.SERF_STATE:
+        case message_types.SERF_STATE:
             return decode_state_untrusted(body)
-        case numbers.SERF_CONFLICT_RESPONSE:
+        case message_types.SERF_CONFLICT_RESPONSE:
             return _conflict(body)
-        case numbers.SERF_RELAY:
+        case message_types.SERF_RELAY:
             return _relay(body)
         case _ if kind in _BY_NUMBER:
             return _BY_NUMBER[kind].decode_untrusted(body)

@@ -6,7 +6,7 @@ from struct import Struct
 from typing import Final
 
 from gossip.errors import ConfigError, DecodeError
-from gossip.wire import limits, numbers, reasons
+from gossip.wire import limits, message_types, reasons
 from gossip.wire.body import fields_untrusted, items, pack, real, text, unpack_untrusted
 from gossip.wire.fields import member_name
 from gossip.wire.messages import Coordinate, NodeFilter, QueryFilter, TagFilter, make
@@ -34,7 +34,7 @@ def encode_tags(tags: Mapping[str, str]) -> bytes:
     """
     if not all(isinstance(text, str) for pair in tags.items() for text in pair):
         raise ConfigError(f"tags: names and values are text, got {dict(tags)}")
-    meta = bytes((numbers.TAGS_MAGIC,)) + pack(dict(sorted(tags.items())))
+    meta = bytes((message_types.TAGS_MAGIC,)) + pack(dict(sorted(tags.items())))
     if len(meta) > limits.META_BYTES_MAX:
         raise ConfigError(f"tags: at most {limits.META_BYTES_MAX} bytes encoded, got {len(meta)}")
     return meta
@@ -46,7 +46,7 @@ def decode_tags_untrusted(meta: bytes) -> dict[str, str]:
     Raises:
         DecodeError: It begins as a tag map but is none.
     """
-    if not meta or meta[0] != numbers.TAGS_MAGIC:
+    if not meta or meta[0] != message_types.TAGS_MAGIC:
         return {"role": text(meta)}
     try:
         return tags_from_map(unpack_untrusted(meta[1:]))
@@ -95,7 +95,7 @@ def decode_filter_untrusted(data: bytes) -> QueryFilter:
 def encode_coordinate(coordinate: Coordinate) -> bytes:
     """Encode a coordinate as the payload of an ack."""
     vec, error, adjustment, height = coordinate
-    return bytes((numbers.COORDINATE_VERSION,)) + pack(
+    return bytes((message_types.COORDINATE_VERSION,)) + pack(
         {"Adjustment": adjustment, "Error": error, "Height": height, "Vec": vec}
     )
 
@@ -114,7 +114,7 @@ def decode_coordinate_untrusted(payload: bytes) -> Coordinate:
             return _finite_coordinate(places[7::2], error, adjustment, height)
     if not payload:
         raise DecodeError(reasons.EMPTY)
-    if payload[0] != numbers.COORDINATE_VERSION:
+    if payload[0] != message_types.COORDINATE_VERSION:
         raise DecodeError(reasons.BAD_COORDINATE, f"version {payload[0]}")
     values = fields_untrusted(unpack_untrusted(payload[1:]), _COORDINATE)
     vec = tuple(real(item) for item in items(values[0]))

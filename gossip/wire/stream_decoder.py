@@ -13,7 +13,7 @@ from msgpack import OutOfData, Unpacker
 from gossip.config import PoolConfig
 from gossip.errors import DecodeError
 from gossip.types import Incarnation
-from gossip.wire import limits, numbers, reasons
+from gossip.wire import limits, message_types, reasons
 from gossip.wire.body import blob, fields_untrusted, flag, i64, new_unpacker, text, u16, u32
 from gossip.wire.codec import ack_from_body, ping_from_body
 from gossip.wire.crypto import Keyring
@@ -33,8 +33,8 @@ _MEMBER_STATES: Final = range(4)
 _FRAME_HEADER_BYTES: Final = 5
 _SHOWN_BYTES: Final = 60
 
-_REQUESTS: Final = (numbers.PING, numbers.PUSH_PULL, numbers.USER)
-_REPLIES: Final = (numbers.ACK, numbers.PUSH_PULL, numbers.ERROR)
+_REQUESTS: Final = (message_types.PING, message_types.PUSH_PULL, message_types.USER)
+_REPLIES: Final = (message_types.ACK, message_types.PUSH_PULL, message_types.ERROR)
 
 
 class StreamLayerError(DecodeError):
@@ -134,7 +134,7 @@ class StreamDecoder:
             yield from self._take_label()
         source = yield from self._decrypted()
         kind = (yield from source.take(1))[0]
-        if kind == numbers.COMPRESS:
+        if kind == message_types.COMPRESS:
             source = yield from self._expanded(source)
             kind = (yield from source.take(1))[0]
         if kind not in (_REPLIES if self._dialled else _REQUESTS):
@@ -142,13 +142,13 @@ class StreamDecoder:
             raise DecodeError(reasons.UNKNOWN_TYPE, why)
         reader = _Reader(source)
         match kind:
-            case numbers.PING:
+            case message_types.PING:
                 return ping_from_body((yield from reader.unpack()))
-            case numbers.ACK:
+            case message_types.ACK:
                 return ack_from_body((yield from reader.unpack()))
-            case numbers.ERROR:
+            case message_types.ERROR:
                 return ErrorReply(text(fields_untrusted((yield from reader.unpack()), _ERROR)[0]))
-            case numbers.USER:
+            case message_types.USER:
                 return (yield from _user_message(reader))
             case _:
                 return (yield from self._push_pull(reader))
@@ -158,7 +158,7 @@ class StreamDecoder:
         found = b""
         source = self._source
         first = yield from source.take(1)
-        if first[0] == numbers.LABEL:
+        if first[0] == message_types.LABEL:
             size = (yield from source.take(1))[0]
             if not size:
                 raise DecodeError(reasons.BAD_LABEL)
@@ -175,7 +175,7 @@ class StreamDecoder:
         """The plaintext, whole if it was a frame."""
         source = self._source
         first = yield from source.take(1)
-        if first[0] != numbers.ENCRYPT:
+        if first[0] != message_types.ENCRYPT:
             if self._keyring is not None and self._pool.verify_incoming:
                 why = _described(first[0], source.buffer, "the other has no gossip key")
                 raise StreamLayerError(reasons.NOT_ENCRYPTED, why)

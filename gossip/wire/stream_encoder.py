@@ -11,6 +11,7 @@ from gossip.wire.body import pack
 from gossip.wire.codec import encode_message
 from gossip.wire.crypto import ENCRYPTION_OVERHEAD_BYTES, Keyring, NonceSource
 from gossip.wire.framing import label_header
+from gossip.wire.message_types import ENCRYPT
 from gossip.wire.messages import (
     Ack,
     ErrorReply,
@@ -20,7 +21,6 @@ from gossip.wire.messages import (
     StreamMessage,
     UserMessage,
 )
-from gossip.wire.numbers import ENCRYPT
 
 _NODES_PER_SLICE = 256
 

@@ -10,11 +10,11 @@ from typing import Any, Final, Literal
 
 from msgspec import Struct
 
-from svcmesh.acl.rights import WHOLE, Access, Need, Readable, Resource, Rights, Rule, TreeNeed
+from svcmesh.acl.authorizer import WHOLE, Access, Need, Readable, Resource, Rights, Rule, TreeNeed
 from svcmesh.errors import DecodeError
-from svcmesh.golang.strings import quote
-from svcmesh.loop.latest import Latest
-from svcmesh.rpc.bodies import read_untrusted
+from svcmesh.lib.golang.strings import quote
+from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.net.rpc.bodies import read_untrusted
 
 NAMES_MAX: Final = 20
 """Of one kind for one token; with more, a rule about what many begin with takes their place."""

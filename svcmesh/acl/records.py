@@ -12,13 +12,13 @@ from typing import Any, Final, get_args
 import msgspec
 from msgspec import Struct
 
-from svcmesh.rpc import behalf
-from svcmesh.rpc.bodies import decoded_untrusted
+from svcmesh.net.rpc import token_context
+from svcmesh.net.rpc.bodies import decoded_untrusted
 
 GLOBAL_MANAGEMENT: Final = "00000000-0000-0000-0000-000000000001"
 ANONYMOUS: Final = "00000000-0000-0000-0000-000000000002"
 """The policy that allows everything, and the token of who gives none: both are always there."""
-ANONYMOUS_SECRET: Final = behalf.ANONYMOUS
+ANONYMOUS_SECRET: Final = token_context.ANONYMOUS
 RESERVED: Final = "00000000-0000-0000-0000-0000000000"
 """Ids that begin so are ours."""
 

@@ -7,13 +7,13 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from svcmesh.acl.authorizer import Need, Rights
 from svcmesh.acl.denials import Denials, strict
-from svcmesh.acl.offers import Offers, takes_node
-from svcmesh.acl.rights import Need, Rights
-from svcmesh.acl.servers import OurServers
-from svcmesh.acl.telling import AgentReports
-from svcmesh.disk.group_commit import GroupCommitter
-from svcmesh.rpc import Body
+from svcmesh.acl.report_sync import AgentReports
+from svcmesh.acl.rpc_methods import Offers, takes_node
+from svcmesh.acl.server_sync import OurServers
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.net.rpc import Body
 
 logger = logging.getLogger("acl")
 

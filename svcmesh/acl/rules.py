@@ -10,10 +10,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.rights import WHOLE, Access, Resource, Rule
+from svcmesh.acl.authorizer import WHOLE, Access, Resource, Rule
 from svcmesh.errors import SvcmeshError
-from svcmesh.golang.json_fields import with_marks
-from svcmesh.jsontext import common_mistake
+from svcmesh.lib.golang.json_fields import with_marks
+from svcmesh.lib.json_text import common_mistake
 
 NOT_PARSED: Final = "Failed to parse ACL rules"
 
@@ -80,8 +80,8 @@ def translate_rules(text: str) -> str:
     Raises:
         RulesError: They cannot be read.
     """
-    from svcmesh.golang.hcl import HclError
-    from svcmesh.golang.hcl_layout import lay_out
+    from svcmesh.lib.golang.hcl import HclError
+    from svcmesh.lib.golang.hcl_layout import lay_out
 
     if text.lstrip().startswith("{"):
         text = "\n".join(_as_hcl(_parse_json(text)))
@@ -124,7 +124,7 @@ def node_rules(name: str) -> tuple[Rule, ...]:
 
 def _parse_hcl(text: str) -> Mapping[str, object]:
     # Imported here: an agent without access control never needs it.
-    from svcmesh.golang.hcl import HclError, parse_hcl
+    from svcmesh.lib.golang.hcl import HclError, parse_hcl
 
     try:
         return parse_hcl(text)

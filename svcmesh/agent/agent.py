@@ -15,25 +15,25 @@ from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
 
 from svcmesh import __version__
-from svcmesh.acl.offers import Callers, Offer, Offers
-from svcmesh.acl.rights import EVERYTHING
-from svcmesh.acl.sight import Sight
-from svcmesh.acl.tokens import OwnTokens
-from svcmesh.agent.access import AccessControl
-from svcmesh.agent.access_copy import AccessOffer
-from svcmesh.agent.agent_calls import AgentCalls
+from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.authorizer import EVERYTHING
+from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.rpc_methods import Callers, Offer, Offers
+from svcmesh.agent.acl import AccessControl
+from svcmesh.agent.acl_replication import AccessOffer
+from svcmesh.agent.address_change import moved
 from svcmesh.agent.api_extensions import convert_consul_snapshot, cutover_routes
-from svcmesh.agent.applying import Appliers
 from svcmesh.agent.auto_reload import reload_on_change
 from svcmesh.agent.backups import DeniedBackups
-from svcmesh.agent.facts import FactFinder, hardening_facts, pool_facts
+from svcmesh.agent.diagnostics import FactFinder, hardening_facts, pool_facts
 from svcmesh.agent.integrations import integrations
 from svcmesh.agent.joining import Joining
-from svcmesh.agent.kept_state import OwnState
 from svcmesh.agent.mesh import mesh_facts, mesh_of, primary_methods, shared_records
 from svcmesh.agent.notify import host_ends, is_managed, keep_told
+from svcmesh.agent.persistent_state import OwnState
+from svcmesh.agent.reload_handlers import Appliers
 from svcmesh.agent.reloading import CurrentConfig, Reloading
-from svcmesh.agent.relocation import moved
+from svcmesh.agent.rpc import AgentCalls
 from svcmesh.agent.settings import (
     local_node,
     local_settings,
@@ -47,56 +47,56 @@ from svcmesh.api import HttpApi
 from svcmesh.api.common import forwarding, leader
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.view.coordinates import PICTURE_S, NodeCoordinates
+from svcmesh.cluster.lan.events import UserEvents
+from svcmesh.cluster.lan.lan import LanPool, gossip_config
+from svcmesh.cluster.lan.servers import FailedServers, Servers
+from svcmesh.cluster.lan.tags import CUT_OFF_TAG
+from svcmesh.cluster.remote_commands.delivery import Delivery
+from svcmesh.cluster.remote_commands.executor import Carrier
+from svcmesh.cluster.remote_commands.poller import Fetcher
+from svcmesh.cluster.wan.health import Standings
+from svcmesh.cluster.wan.rpc import RemoteCalls
+from svcmesh.cluster.wan.serving import RemoteServing
+from svcmesh.cluster.wan.wan import WanPool
+from svcmesh.cluster.wan.wan_client import WanByAsking, WanTurnedOff
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import http_listeners, tls_settings
-from svcmesh.datacenters.calls import RemoteCalls
-from svcmesh.datacenters.serving import RemoteServing
-from svcmesh.datacenters.standing import Standings
-from svcmesh.datacenters.wan import WanPool
-from svcmesh.datacenters.wan_client import WanByAsking, WanTurnedOff
-from svcmesh.diagnosis.consistency import CatalogConsistency
-from svcmesh.disk.data_dir import DataDir
-from svcmesh.disk.group_commit import GroupCommitter
+from svcmesh.diagnostics.consistency import CatalogConsistency
+from svcmesh.diagnostics.history.recorder import HistoryKeeper
 from svcmesh.dns.remote_methods import OfferedNames
 from svcmesh.dns.server import DnsRuntime
-from svcmesh.errands.carrying import Carrier
-from svcmesh.errands.delivery import Delivery
-from svcmesh.errands.fetching import Fetcher
 from svcmesh.errors import JoinError
-from svcmesh.history.keeper import HistoryKeeper
-from svcmesh.http.listeners import TcpAddress
-from svcmesh.http.messages import Response
-from svcmesh.loop.tasks import BackgroundTasks
-from svcmesh.loop.ticks import next_tick
-from svcmesh.members.events import UserEvents
-from svcmesh.members.lan import LanPool, gossip_config
-from svcmesh.members.servers import FailedServers, Servers
-from svcmesh.members.tags import CUT_OFF_TAG
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.lib.loop.ticks import next_tick
+from svcmesh.net.http.listeners import TcpAddress
+from svcmesh.net.http.messages import Response
+from svcmesh.net.rpc import RpcPool
+from svcmesh.net.tls.contexts import CallInsight, TlsMaterial
 from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.failover import QueryFailover
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.remote_methods import QueryMethods
 from svcmesh.queries.session_bound import BoundQueries
-from svcmesh.queries.token_names import TokenNames
-from svcmesh.rpc import RpcPool
+from svcmesh.queries.token_accessors import TokenNames
 from svcmesh.services.local import LocalState
 from svcmesh.services.persistence import load_kept
-from svcmesh.store.contact import Contact
 from svcmesh.store.forwarding.rate import CallRate
+from svcmesh.store.server_connectivity import Contact
 from svcmesh.store.store import ConsistentStore
 from svcmesh.telemetry.log_streams import LogStreams
 from svcmesh.telemetry.logs import log_failures
 from svcmesh.telemetry.metrics import Metrics, MetricsRuntime
-from svcmesh.tls.contexts import CallInsight, TlsMaterial
 from svcmesh.ui import Page
 
 if TYPE_CHECKING:
-    from svcmesh.agent.store_move import StoreMove
+    from svcmesh.agent.cutover import StoreMove
     from svcmesh.api.extensions import Upstream
-    from svcmesh.diagnosis.doctor import Doctor
-    from svcmesh.diagnosis.findings import Findings
-    from svcmesh.diagnosis.instances import Explainer
-    from svcmesh.guest.guest import Guest
+    from svcmesh.diagnostics.doctor import Doctor
+    from svcmesh.diagnostics.findings import Findings
+    from svcmesh.diagnostics.instances import Explainer
+    from svcmesh.migration.coexistence.coexistence import Guest
 
 logger = logging.getLogger("agent")
 
@@ -190,8 +190,8 @@ class Agent:
         self.upstream: Upstream | None = None
         if config.consul.is_guest or config.consul.datacenters:
             # Imported here, like all that only guests need.
-            from svcmesh.agent.guesthood import guest_of
-            from svcmesh.guest.api_upstream import ConsulUpstream
+            from svcmesh.agent.coexistence import guest_of
+            from svcmesh.migration.coexistence.api_upstream import ConsulUpstream
 
             self.guest = guest_of(lambda: self.config, tokens, tls, lan, catalog, local.running)
             self.upstream = ConsulUpstream(self.guest, config.consul)
@@ -209,7 +209,7 @@ class Agent:
         self.judge, self.denied, self.copied_access = access.judge, access.denied, access.copied
         self.store_move: StoreMove | None = None
         if self.guest is not None and config.consul.is_guest:
-            from svcmesh.agent import store_move
+            from svcmesh.agent import cutover as store_move
 
             self.store_move = store_move.StoreMove(
                 lambda: self.config,
@@ -239,7 +239,7 @@ class Agent:
         if self.guest is None:
             self._failover = QueryFailover(remote, wan.places)
         else:
-            from svcmesh.agent.guesthood import failover_of
+            from svcmesh.agent.coexistence import failover_of
 
             self._failover = failover_of(remote, wan.places, self.guest)
         engine = QueryEngine(view, self.coordinates, node_name=name, rng=Random())
@@ -251,7 +251,7 @@ class Agent:
         if has_dns:
             external = None
             if self.guest is not None:
-                from svcmesh.guest.dns_source import ConsulDnsSource
+                from svcmesh.migration.coexistence.dns_source import ConsulDnsSource
 
                 external = ConsulDnsSource(self.guest)
             self._dns = DnsRuntime(config, catalog, queries, remote, self.judge, external)
@@ -377,8 +377,8 @@ class Agent:
         for work in chain(self._access.work(), self.mesh.work(), shared):
             self._tasks.spawn(work)
         if (of_access := self._facts.access_at_once()) is not None:
-            from svcmesh.diagnosis.problems import sentence
-            from svcmesh.diagnosis.subjects.access import access_problems
+            from svcmesh.diagnostics.detectors.acl import access_problems
+            from svcmesh.diagnostics.problems import sentence
 
             for problem in access_problems(of_access, Sight(EVERYTHING), config.node_name):
                 logger.warning("%s", sentence(problem))
@@ -527,7 +527,7 @@ class Agent:
     @cached_property
     def explainer(self) -> "Explainer":
         """Why instances are answered, or not."""
-        from svcmesh.diagnosis.instances import Explainer
+        from svcmesh.diagnostics.instances import Explainer
 
         return Explainer(
             self.view,
@@ -540,14 +540,14 @@ class Agent:
     @cached_property
     def insight(self) -> "Doctor":
         """What we can tell of our pool."""
-        from svcmesh.diagnosis.doctor import Doctor
+        from svcmesh.diagnostics.doctor import Doctor
 
         return Doctor(self.lan.pool, gossip_config(self.config), self._facts.of_agent)
 
     @cached_property
     def findings(self) -> "Findings":
         """All that is wrong."""
-        from svcmesh.diagnosis.findings import Findings
+        from svcmesh.diagnostics.findings import Findings
 
         return Findings(self.explainer, self.insight.verdict, self._facts.gather)
 

@@ -7,7 +7,7 @@ from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.routes import LazyRoutes
 
 if TYPE_CHECKING:
-    from svcmesh.guest.moving.calls import MoveCalls
+    from svcmesh.migration.cutover.rpc import MoveCalls
     from svcmesh.store.forwarding.archive import SnapshotArchive
 
 
@@ -15,18 +15,18 @@ def cutover_routes(calls: "MoveCalls | None") -> LazyRoutes:
     """Return the endpoints for the store cutover. If `calls` is None, they respond with 400."""
 
     def add_routes(endpoints: Endpoints) -> None:
-        from svcmesh.guest.moving.endpoints import add_routes
+        from svcmesh.migration.cutover.endpoints import add_routes
 
         add_routes(endpoints, calls)
 
     prefixes = ("/v1/agent/store-move", "/v1/agent/store-return")
-    return LazyRoutes(prefixes, "svcmesh.guest.moving.endpoints", add_routes)
+    return LazyRoutes(prefixes, "svcmesh.migration.cutover.endpoints", add_routes)
 
 
 def convert_consul_snapshot(
     archive: "SnapshotArchive", skipped: Collection[str], note: Callable[[str], None]
 ) -> "SnapshotArchive":
     """Implement `svcmesh.api.extensions.SnapshotConverter` for Consul snapshots."""
-    from svcmesh.consulsnapshot.conversion import convert_untrusted
+    from svcmesh.migration.snapshot.conversion import convert_untrusted
 
     return convert_untrusted(archive, skipped, note=note)

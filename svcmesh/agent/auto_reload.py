@@ -10,8 +10,8 @@ from svcmesh.agent.reloading import CurrentConfig, Reloading
 from svcmesh.config import AgentConfig
 from svcmesh.config.stamps import Stamps, take_stamps, tls_paths
 from svcmesh.errors import ConfigError
-from svcmesh.loop.threads import in_thread
-from svcmesh.phrases import first_of
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.phrases import first_of
 
 logger = logging.getLogger("agent")
 

@@ -8,13 +8,13 @@ import ssl
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Protocol
 
-from svcmesh.api.parts import AgentParts
+from svcmesh.api.components import AgentParts
 from svcmesh.config import AgentConfig
-from svcmesh.http.limits import ConnectionBounds
+from svcmesh.net.http.limits import ConnectionBounds
 
 if TYPE_CHECKING:
     from svcmesh.dns.remote import RemoteNames
-    from svcmesh.guest.guest import Guest
+    from svcmesh.migration.coexistence.coexistence import Guest
 
 
 class Integration(Protocol):
@@ -56,14 +56,14 @@ def integrations(
         )
 
     if config.ports.grpc > 0 or config.ports.grpc_tls > 0:
-        from svcmesh.xds.endpoints import ServiceEndpoints
-        from svcmesh.xds.instances import Instances
-        from svcmesh.xds.proxies import Proxies
-        from svcmesh.xds.server import XdsServer
+        from svcmesh.integrations.xds.endpoints import ServiceEndpoints
+        from svcmesh.integrations.xds.instances import Instances
+        from svcmesh.integrations.xds.proxies import Proxies
+        from svcmesh.integrations.xds.server import XdsServer
 
         external = None
         if guest is not None:
-            from svcmesh.guest.xds_catalog import ConsulXdsCatalog
+            from svcmesh.migration.coexistence.xds_catalog import ConsulXdsCatalog
 
             external = ConsulXdsCatalog(guest.reads)
         view = agent.view
@@ -74,14 +74,14 @@ def integrations(
         )
         yield XdsServer(config, endpoints, agent.metrics, bounds(), tls, proxies)
     if config.ports.eureka > 0:
-        from svcmesh.eureka.server import EurekaServer
+        from svcmesh.integrations.eureka.server import EurekaServer
 
         yield EurekaServer(
             config, agent.view, agent.local, judge, agent.metrics, readiness, bounds()
         )
     if config.docker.socket:
-        from svcmesh.docker.containers import Placement
-        from svcmesh.docker.follower import ContainerFollower
+        from svcmesh.integrations.docker.containers import Placement
+        from svcmesh.integrations.docker.follower import ContainerFollower
 
         place = Placement(
             socket.gethostname(),

@@ -5,12 +5,12 @@ from collections.abc import Callable
 from typing import Final
 
 from gossip.types import MemberName
+from svcmesh.cluster.lan.lan import LanPool
+from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.lan.suspicion_text import silent_s
+from svcmesh.cluster.lan.tags import STORE_TAG, StoreTag
+from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.config import AgentConfig
-from svcmesh.datacenters.wan import WanPool
-from svcmesh.members.accusations import silent_s
-from svcmesh.members.lan import LanPool
-from svcmesh.members.pool import GossipPool
-from svcmesh.members.tags import STORE_TAG, StoreTag
 
 UNANSWERED_S: Final = 30.0
 """After this long nobody is expected to answer any more."""

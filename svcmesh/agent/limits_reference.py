@@ -9,26 +9,30 @@ from typing import Final
 from dnsserver.config import ServerLimits
 from dnsserver.query import QUERY_BYTES_MAX
 from gossip.config import SerfConfig
-from svcmesh import files
 from svcmesh.api.sessions import TTL_S_MAX
 from svcmesh.api.snapshot import FILE_BYTES_MAX
 from svcmesh.api.txn import OPERATIONS_MAX
 from svcmesh.catalog.records import RECORD_BYTES_MAX
 from svcmesh.catalog.view.change_log import CHANGES_MAX, DETAILED
-from svcmesh.definitions.check_forms import CHECKS_MAX
-from svcmesh.definitions.services import META_KEY_BYTES_MAX, META_PAIRS_MAX, META_VALUE_BYTES_MAX
+from svcmesh.diagnostics.history.log_file import FILE_BYTES_MAX as HISTORY_BYTES_MAX
+from svcmesh.diagnostics.history.recorder import KEPT_S, WRITE_S
 from svcmesh.dns.remote_codec import INSTANCES_MAX
-from svcmesh.files import format_size
-from svcmesh.filters.compiler import REGEXES_MAX
-from svcmesh.filters.parser import DEPTH_MAX, EXPRESSION_CHARS_MAX
-from svcmesh.history.diary import FILE_BYTES_MAX as HISTORY_BYTES_MAX
-from svcmesh.history.keeper import KEPT_S, WRITE_S
-from svcmesh.http import limits as http
-from svcmesh.http.routing import PARAMETERS_MAX
-from svcmesh.rpc.server import CONNECTIONS_MAX as CALLERS_MAX
-from svcmesh.xds.calls import MESSAGE_BYTES_MAX, UNSENT_BYTES_MAX
-from svcmesh.xds.endpoints import FOLLOWED_MAX
-from svcmesh.xds.stream import NAMES_MAX
+from svcmesh.integrations.xds.calls import MESSAGE_BYTES_MAX, UNSENT_BYTES_MAX
+from svcmesh.integrations.xds.endpoints import FOLLOWED_MAX
+from svcmesh.integrations.xds.stream import NAMES_MAX
+from svcmesh.lib import files
+from svcmesh.lib.files import format_size
+from svcmesh.lib.filters.compiler import REGEXES_MAX
+from svcmesh.lib.filters.parser import DEPTH_MAX, EXPRESSION_CHARS_MAX
+from svcmesh.net.http import limits as http
+from svcmesh.net.http.routing import PARAMETERS_MAX
+from svcmesh.net.rpc.server import CONNECTIONS_MAX as CALLERS_MAX
+from svcmesh.services.definitions.check_parsing import CHECKS_MAX
+from svcmesh.services.definitions.services import (
+    META_KEY_BYTES_MAX,
+    META_PAIRS_MAX,
+    META_VALUE_BYTES_MAX,
+)
 
 FILES: Final = (
     ("configuration, services, config entries, ACL rules, `peers.json`", files.CONFIG_FILE),

@@ -4,22 +4,22 @@ import time
 from collections.abc import Coroutine, Iterator
 from typing import TYPE_CHECKING, Final
 
-from svcmesh.acl.judge import Judge
-from svcmesh.acl.servers import OurServers
-from svcmesh.agent.mesh_copy import MeshCopier, Methods, PrimaryMesh
+from svcmesh.acl.resolver import Judge
+from svcmesh.acl.server_sync import OurServers
+from svcmesh.agent.mesh_replication import MeshCopier, Methods, PrimaryMesh
+from svcmesh.cluster.wan.rpc import RemoteCalls
 from svcmesh.config import AgentConfig
-from svcmesh.datacenters.calls import RemoteCalls
-from svcmesh.diagnosis.subjects.mesh import OVERDUE_S, MeshFacts
-from svcmesh.disk.group_commit import GroupCommitter
-from svcmesh.mesh.first_entries import write_missing
-from svcmesh.mesh.known import wait_for
+from svcmesh.diagnostics.detectors.mesh import OVERDUE_S, MeshFacts
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.mesh.bootstrap_entries import write_missing
 from svcmesh.mesh.mesh import Mesh
 from svcmesh.mesh.serving import MeshStore
+from svcmesh.mesh.state import wait_for
+from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.store.store import ConsistentStore
-from svcmesh.tls.contexts import TlsMaterial
 
 if TYPE_CHECKING:
-    from svcmesh.guest.guest import Guest
+    from svcmesh.migration.coexistence.coexistence import Guest
 
 LOOK_S: Final = 60.0
 """Of one wait for an authority."""

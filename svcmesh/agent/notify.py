@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
-from svcmesh.loop.children import start_child
+from svcmesh.lib.loop.children import start_child
 
 VARIABLE: Final = "NOTIFY_SOCKET"
 LOOK_S: Final = 0.1

@@ -16,18 +16,18 @@ from gossip.errors import GossipError
 from svcmesh import __version__
 from svcmesh.agent.agent import Agent
 from svcmesh.agent.notify import is_managed, keep_told
-from svcmesh.agent.refusal import refusal_status, refusal_text
+from svcmesh.agent.startup_error import refusal_status, refusal_text
 from svcmesh.config import AgentConfig
-from svcmesh.diagnosis.ports import port_uses, taken_ports
-from svcmesh.disk.data_dir import DataDir
+from svcmesh.diagnostics.ports import port_uses, taken_ports
 from svcmesh.errors import ConfigError, SvcmeshError
-from svcmesh.loop.children import raise_descriptor_limit
-from svcmesh.loop.collector import CollectorWatch
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.loop.children import raise_descriptor_limit
+from svcmesh.lib.loop.gc_tuning import CollectorWatch
+from svcmesh.net.tls.buffers import use_small_buffers
 from svcmesh.revision import revision
 from svcmesh.services.persistence import REGISTRATIONS
+from svcmesh.telemetry.log_sinks import Outlet, StandardOutput
 from svcmesh.telemetry.logs import set_up_logging
-from svcmesh.telemetry.outlets import Outlet, StandardOutput
-from svcmesh.tls.buffers import use_small_buffers
 
 logger = logging.getLogger("agent")
 
@@ -131,7 +131,7 @@ class _Process:
             SvcmeshError: It is not possible, or our own configuration is wrong.
         """
         # Imported here: few agents ever need it.
-        from svcmesh.takeover.beside import Successor, takes_over
+        from svcmesh.migration.host.standby import Successor, takes_over
 
         if not takes_over(self._config):
             return True

@@ -10,10 +10,10 @@ from functools import partial
 from svcmesh.config import AgentConfig
 from svcmesh.config.reloading import Reload, reload_config
 from svcmesh.config.settings.agent import SETTINGS
-from svcmesh.diagnosis.subjects.config import ConfigFacts
+from svcmesh.diagnostics.detectors.config import ConfigFacts
 from svcmesh.errors import ConfigError
-from svcmesh.loop.threads import in_thread
-from svcmesh.loop.turns import Slices
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.time_slicing import Slices
 
 logger = logging.getLogger("agent")
 

@@ -3,19 +3,19 @@
 from typing import TYPE_CHECKING
 
 from svcmesh import __version__
-from svcmesh.acl.rights import Access
+from svcmesh.acl.authorizer import Access
 from svcmesh.agent.joining import Joining
-from svcmesh.agent.kept_state import OwnState
+from svcmesh.agent.persistent_state import OwnState
 from svcmesh.catalog.catalog import LocalNode
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
+from svcmesh.cluster.lan.pool import AWAY_ALONE_S, AWAY_S
 from svcmesh.config import AgentConfig
-from svcmesh.members.pool import AWAY_ALONE_S, AWAY_S
 from svcmesh.services.checks.runner import most_probes
 from svcmesh.services.checks.table import CheckConfig
 from svcmesh.services.local import LocalSettings
-from svcmesh.services.refusals import ScriptPolicy
-from svcmesh.store.server.group_rules import AutopilotSettings
-from svcmesh.store.server.measures import Sample
+from svcmesh.services.validation import ScriptPolicy
+from svcmesh.store.server.membership_rules import AutopilotSettings
+from svcmesh.store.server.metrics import Sample
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import ServerSettings

@@ -14,32 +14,32 @@ from contextlib import closing
 from random import Random
 from typing import Final
 
-from svcmesh.agentaccess import AgentAccess, TlsFiles, parse_address
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.client.errors import ClientClosedError, ClientError
 from svcmesh.client.transport import Transport
 from svcmesh.client.watches import BlockingQuery, WatchConfig
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import http_listeners
-from svcmesh.definitions.watches import (
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.loop.backoff import retry_delays_s
+from svcmesh.lib.loop.children import running
+from svcmesh.lib.loop.sandbox import with_sandbox_hint
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.lib.redaction import redact_text
+from svcmesh.net.api_connection import AgentAccess, TlsFiles, parse_address
+from svcmesh.net.http.listeners import UnixAddress
+from svcmesh.services.definitions.watches import (
     HttpHandler,
     Json,
     ScriptHandler,
     WatchDefinition,
     events_after,
 )
-from svcmesh.golang.formats import join_host_port
-from svcmesh.http.listeners import UnixAddress
-from svcmesh.loop.backoff import retry_delays_s
-from svcmesh.loop.children import running
-from svcmesh.loop.sandbox import with_sandbox_hint
-from svcmesh.loop.tasks import BackgroundTasks
-from svcmesh.loop.turns import collect
-from svcmesh.probes.dialing import Dialer
-from svcmesh.probes.errors import ProbeError
-from svcmesh.probes.http import HttpProbe
-from svcmesh.probes.kind import ProbeContext
-from svcmesh.redaction import redact_text
+from svcmesh.services.probes.dialing import Dialer
+from svcmesh.services.probes.errors import ProbeError
+from svcmesh.services.probes.http import HttpProbe
+from svcmesh.services.probes.kind import ProbeContext
 
 logger = logging.getLogger("agent.watch")
 

@@ -6,9 +6,9 @@ from functools import partial
 from typing import Final
 
 from svcmesh.config import AgentConfig
-from svcmesh.definitions.watches import WatchDefinition
-from svcmesh.loop.tasks import BackgroundTasks, end_all
-from svcmesh.loop.threads import imported
+from svcmesh.lib.loop.tasks import BackgroundTasks, end_all
+from svcmesh.lib.loop.threads import imported
+from svcmesh.services.definitions.watches import WatchDefinition
 
 GAP_S: Final = 0.05
 """Between the starts of watches: each of them runs its command at once."""

@@ -1,6 +1,6 @@
 """The Consul-compatible HTTP API. One module per area; `parts` is what they work with."""
 
-from svcmesh.api.parts import AgentParts
+from svcmesh.api.components import AgentParts
 from svcmesh.api.routes import HttpApi
 
 __all__ = [

@@ -9,27 +9,27 @@ from operator import itemgetter
 from typing import Final
 
 from gossip.serf.events import Member, MemberStatus
-from svcmesh.acl.rights import Resource
-from svcmesh.api.common.by_content import waiting
+from svcmesh.acl.authorizer import Resource
+from svcmesh.api.common.authorization import sight_of
 from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.hash_blocking import waiting
 from svcmesh.api.common.parameters import all_of, row_filter
 from svcmesh.api.common.permissions import AGENT_READ, AGENT_WRITE, asks
-from svcmesh.api.common.rights import sight_of
+from svcmesh.api.components import AgentParts, Call
 from svcmesh.api.coordinates import coordinate_json
 from svcmesh.api.debug_config import debug_config
-from svcmesh.api.parts import AgentParts, Call
 from svcmesh.api.status import leader_address
-from svcmesh.definitions.checks import Ttl
+from svcmesh.cluster.lan.servers import server_address
+from svcmesh.cluster.lan.tags import is_server
 from svcmesh.errors import ConfigError, NobodyAnsweredError
-from svcmesh.filters.schema import Number, Schema, Text, ValueMap
-from svcmesh.golang.formats import error_list
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import empty_response, json_response
-from svcmesh.members.servers import server_address
-from svcmesh.members.tags import is_server
-from svcmesh.probes.script import ScriptProbe
+from svcmesh.lib.filters.schema import Number, Schema, Text, ValueMap
+from svcmesh.lib.golang.formats import error_list
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import empty_response, json_response
 from svcmesh.revision import revision
+from svcmesh.services.definitions.checks import Ttl
+from svcmesh.services.probes.script import ScriptProbe
 
 CONSUL_VERSION: Final = "1.8.7"
 """Whose API this is. Clients as Nomad and consul-esm go by it; ours follows as build metadata."""

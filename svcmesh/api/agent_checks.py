@@ -4,21 +4,21 @@ import asyncio
 from typing import NamedTuple
 
 from svcmesh.api.common import selectors
+from svcmesh.api.common.agent_permissions import demand_check, with_token
+from svcmesh.api.common.authorization import sight_of
 from svcmesh.api.common.endpoints import Dc, Endpoints
-from svcmesh.api.common.own_rights import demand_check, with_token
 from svcmesh.api.common.parameters import all_of, row_filter
 from svcmesh.api.common.permissions import AGENT_READ, CATALOG
-from svcmesh.api.common.rights import sight_of
 from svcmesh.api.common.rows import own_check_json
-from svcmesh.api.parts import Call, Handler
+from svcmesh.api.components import Call, Handler
 from svcmesh.catalog.records import CheckRecord, HealthStatus
-from svcmesh.definitions.check_forms import parse_check_definition
 from svcmesh.errors import UnknownServiceError
-from svcmesh.http.bodies import read_fields, read_json
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import empty_response, json_response
-from svcmesh.loop.turns import collect
+from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.net.http.bodies import read_fields, read_json
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import empty_response, json_response
+from svcmesh.services.definitions.check_parsing import parse_check_definition
 
 
 class _Node(NamedTuple):

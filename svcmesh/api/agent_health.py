@@ -6,19 +6,19 @@ The status code says it all: 200 passing, 429 warning, 503 critical or in mainte
 from collections.abc import Iterator
 from typing import Final
 
-from svcmesh.acl.rights import Access, Resource
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.api.common.authorization import demand
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.permissions import CATALOG, SERVICE_READ
-from svcmesh.api.common.rights import demand
 from svcmesh.api.common.rows import Json, definition_json, own_check_json
-from svcmesh.api.parts import AgentParts, Call
+from svcmesh.api.components import AgentParts, Call
 from svcmesh.catalog.records import NODE_MAINTENANCE, CheckRecord, HealthStatus
-from svcmesh.definitions.services import ServiceDefinition
-from svcmesh.definitions.watches import NO_DEFINITION
-from svcmesh.http.encoding import BASE_HEADERS
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
+from svcmesh.net.http.encoding import BASE_HEADERS
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
 from svcmesh.services.checks.maintenance import maintenance_id
+from svcmesh.services.definitions.services import ServiceDefinition
+from svcmesh.services.definitions.watches import NO_DEFINITION
 
 MAINTENANCE: Final = "maintenance"
 

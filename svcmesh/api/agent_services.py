@@ -7,24 +7,28 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from svcmesh.acl.rights import Access, Resource
+from svcmesh.acl.authorizer import Access, Resource
 from svcmesh.api.common import selectors
+from svcmesh.api.common.agent_permissions import demand_service, with_token
+from svcmesh.api.common.authorization import demand, judge_again, sight_of
 from svcmesh.api.common.blocking import ReadService
 from svcmesh.api.common.endpoints import Dc, Endpoints
-from svcmesh.api.common.own_rights import demand_service, with_token
 from svcmesh.api.common.parameters import all_of, begins_maintenance, row_filter, wait_options
 from svcmesh.api.common.permissions import CATALOG, own_node, takes
-from svcmesh.api.common.rights import demand, judge_again, sight_of
 from svcmesh.api.common.rows import definition_json
-from svcmesh.api.parts import Call
+from svcmesh.api.components import Call
 from svcmesh.catalog.view.topics import node_topic
-from svcmesh.definitions.services import ServiceDefinition, parse_service_definition, sidecar_of
 from svcmesh.errors import UnknownServiceError
-from svcmesh.http.bodies import read_json
-from svcmesh.http.encoding import json_bytes
-from svcmesh.http.lists import Rows, RowTest
-from svcmesh.http.messages import Answer, ApiError, Response
-from svcmesh.http.responses import empty_response, json_response
+from svcmesh.net.http.bodies import read_json
+from svcmesh.net.http.encoding import json_bytes
+from svcmesh.net.http.lists import Rows, RowTest
+from svcmesh.net.http.messages import Answer, ApiError, Response
+from svcmesh.net.http.responses import empty_response, json_response
+from svcmesh.services.definitions.services import (
+    ServiceDefinition,
+    parse_service_definition,
+    sidecar_of,
+)
 
 HASH_BYTES: Final = 8
 

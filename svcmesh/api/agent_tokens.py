@@ -2,16 +2,16 @@
 
 from typing import Final
 
+from svcmesh.acl.agent_tokens import TokenKind
+from svcmesh.acl.authorizer import Access, Resource
 from svcmesh.acl.denials import strict
-from svcmesh.acl.rights import Access, Resource
-from svcmesh.acl.tokens import TokenKind
+from svcmesh.api.common.authorization import Permission, denied, rights_of
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.permissions import own_node
-from svcmesh.api.common.rights import Permission, denied, rights_of
-from svcmesh.api.parts import Call
-from svcmesh.http.bodies import read_fields
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import empty_response
+from svcmesh.api.components import Call
+from svcmesh.net.http.bodies import read_fields
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import empty_response
 
 _KINDS: Final = {
     **{kind.value: kind for kind in TokenKind},

@@ -8,9 +8,10 @@ from collections.abc import Awaitable, Generator, Iterable
 from operator import attrgetter
 
 from dnsserver.names import CONNECT
-from svcmesh.acl import needs
-from svcmesh.acl.rights import Resource
+from svcmesh.acl import catalog_permissions
+from svcmesh.acl.authorizer import Resource
 from svcmesh.api.common import selectors
+from svcmesh.api.common.authorization import demand_all, rights_of, sight_of
 from svcmesh.api.common.blocking import CACHED, Read
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.external import publish, withdraw
@@ -25,7 +26,7 @@ from svcmesh.api.common.permissions import (
     SERVICE_READ,
     list_of,
 )
-from svcmesh.api.common.rights import demand_all, rights_of, sight_of
+from svcmesh.api.common.readiness import whole_catalog
 from svcmesh.api.common.rows import (
     catalog_service_json,
     has_shown_node,
@@ -33,19 +34,22 @@ from svcmesh.api.common.rows import (
     node_json,
     node_service_json,
 )
-from svcmesh.api.common.whole import whole_catalog
-from svcmesh.api.parts import Call
+from svcmesh.api.components import Call
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow, TagsByName
 from svcmesh.catalog.view.topics import INSTANCES, NODES, SERVICES, node_topic, service_topic
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.datacenters.summaries.listing import GlobalService
-from svcmesh.datacenters.topology import all_places
-from svcmesh.definitions.external import Deregistration, parse_deregistration, parse_registration
-from svcmesh.http.bodies import read_json
-from svcmesh.http.lists import Lengthy, Rows, RowTest
-from svcmesh.http.messages import Answer, ApiError, Response
-from svcmesh.http.responses import json_response
+from svcmesh.cluster.wan.summaries.listing import GlobalService
+from svcmesh.cluster.wan.topology import all_places
+from svcmesh.net.http.bodies import read_json
+from svcmesh.net.http.lists import Lengthy, Rows, RowTest
+from svcmesh.net.http.messages import Answer, ApiError, Response
+from svcmesh.net.http.responses import json_response
+from svcmesh.services.definitions.external import (
+    Deregistration,
+    parse_deregistration,
+    parse_registration,
+)
 from svcmesh.services.external import plan_deregistration, plan_registration, renamed_nodes
 
 
@@ -173,7 +177,7 @@ async def register(call: Call) -> Response:
     if (datacenter := elsewhere(call, registration.datacenter)) is not None:
         return await forward_write(call, datacenter)
     await whole_catalog(call)
-    demand_all(call, needs.of_registration(registration, view))
+    demand_all(call, catalog_permissions.of_registration(registration, view))
     bodies = plan_registration(registration, view)
     with view.one_step():
         for former in renamed_nodes(registration, view):
@@ -192,7 +196,7 @@ async def deregister(call: Call) -> Response:
     if (datacenter := elsewhere(call, deregistration.datacenter)) is not None:
         return await forward_write(call, datacenter)
     await whole_catalog(call)
-    demand_all(call, [needs.of_deregistration(deregistration, rights_of(call), view)])
+    demand_all(call, [catalog_permissions.of_deregistration(deregistration, rights_of(call), view)])
     if (failed := _failed_agent(deregistration, view)) is not None:
         # It cannot do so itself. Should it come back, it is there again, as in Consul.
         call.parts.lan.pool.force_leave(failed.name, prune=True)

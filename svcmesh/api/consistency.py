@@ -5,16 +5,16 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from svcmesh.api.common.by_content import INDEX, index_of, waiting
+from svcmesh.api.common.authorization import sight_of
 from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.hash_blocking import INDEX, index_of, waiting
 from svcmesh.api.common.permissions import AGENT_READ
-from svcmesh.api.common.rights import sight_of
-from svcmesh.api.parts import Call
-from svcmesh.catalog.replica.agreement import Version
-from svcmesh.diagnosis.consistency import NamedDifference, PeerReport, Report
-from svcmesh.golang.formats import instant_string
-from svcmesh.http.messages import Response
-from svcmesh.http.responses import json_response
+from svcmesh.api.components import Call
+from svcmesh.catalog.replica.peer_consistency import Version
+from svcmesh.diagnostics.consistency import NamedDifference, PeerReport, Report
+from svcmesh.lib.golang.formats import instant_string
+from svcmesh.net.http.messages import Response
+from svcmesh.net.http.responses import json_response
 
 
 def add_routes(endpoints: Endpoints) -> None:

@@ -4,21 +4,21 @@ from msgspec.structs import replace
 
 from gossip.serf import is_believable
 from gossip.wire.messages import Coordinate
-from svcmesh.acl.rights import Access, Resource
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.api.common.authorization import demand, sight_of
 from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.external import publish
 from svcmesh.api.common.forwarding import elsewhere, forward_write
 from svcmesh.api.common.permissions import CATALOG, NODE_READ, OPEN
-from svcmesh.api.common.rights import demand, sight_of
-from svcmesh.api.common.whole import whole_catalog
-from svcmesh.api.parts import Call
+from svcmesh.api.common.readiness import whole_catalog
+from svcmesh.api.components import Call
 from svcmesh.catalog.view.topics import COORDINATES
-from svcmesh.golang.json_fields import JsonFields
-from svcmesh.http.bodies import read_fields
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import empty_response, json_response
+from svcmesh.lib.golang.json_fields import JsonFields
+from svcmesh.net.http.bodies import read_fields
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import empty_response, json_response
 
 
 def add_routes(endpoints: Endpoints) -> None:

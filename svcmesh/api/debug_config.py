@@ -6,7 +6,7 @@ from typing import Final
 from svcmesh.api.common.rows import definition_json
 from svcmesh.config import AgentConfig
 from svcmesh.config.network import UNIX
-from svcmesh.golang.formats import duration_string, join_host_port
+from svcmesh.lib.golang.formats import duration_string, join_host_port
 
 HIDDEN: Final = "hidden"
 _TOKENS: Final = (

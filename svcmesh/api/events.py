@@ -5,17 +5,17 @@ import base64
 from collections.abc import Sequence
 from functools import partial
 
-from svcmesh.acl.rights import Access, Need, Resource, Rights
+from svcmesh.acl.authorizer import Access, Need, Resource, Rights
+from svcmesh.api.common.authorization import judge_again, sight_of
 from svcmesh.api.common.blocking import ReadService
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.parameters import read_options
 from svcmesh.api.common.permissions import asks, in_path, takes
-from svcmesh.api.common.rights import judge_again, sight_of
-from svcmesh.api.parts import Call
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import Response
-from svcmesh.http.responses import json_response
-from svcmesh.members.events import UserEvent
+from svcmesh.api.components import Call
+from svcmesh.cluster.lan.events import UserEvent
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import Response
+from svcmesh.net.http.responses import json_response
 
 
 def add_routes(endpoints: Endpoints) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Protocol
 
-from svcmesh.http.messages import Answer, Handle, Request
+from svcmesh.net.http.messages import Answer, Handle, Request
 
 if TYPE_CHECKING:
     from svcmesh.store.forwarding.archive import SnapshotArchive

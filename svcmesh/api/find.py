@@ -4,21 +4,21 @@ from typing import Final
 
 from msgspec import to_builtins
 
-from svcmesh.acl.rights import Resource
+from svcmesh.acl.authorizer import Resource
+from svcmesh.api.common.authorization import rights_of, sight_of
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.parameters import limit
 from svcmesh.api.common.permissions import asks
-from svcmesh.api.common.rights import rights_of, sight_of
-from svcmesh.api.parts import Call
-from svcmesh.finding.actions import maintenance_of, without_deed
-from svcmesh.finding.best import SHOWN, SHOWN_MAX, Best
-from svcmesh.finding.catalog import CatalogSearch, Found, Match
-from svcmesh.finding.words import Wanted, read_wanted
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
-from svcmesh.loop.turns import in_turns
-from svcmesh.store.answers import NoLeaderError, StoreError
-from svcmesh.store.forwarding.finding import Asked
+from svcmesh.api.components import Call
+from svcmesh.diagnostics.search.actions import maintenance_of, without_deed
+from svcmesh.diagnostics.search.catalog import CatalogSearch, Found, Match
+from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.ranking import SHOWN, SHOWN_MAX, Best
+from svcmesh.lib.search_terms import Wanted, read_wanted
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
+from svcmesh.store.forwarding.search import Asked
+from svcmesh.store.results import NoLeaderError, StoreError
 
 PLACES: Final = ("catalog", "store", "values")
 """Where to look: in what each agent knows, in what servers have, and in the values of keys."""

@@ -5,14 +5,14 @@ from typing import Any
 
 from dnsserver.names import CONNECT
 from svcmesh.api.common import selectors
+from svcmesh.api.common.authorization import sight_of
 from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.common.instances import instances
 from svcmesh.api.common.parameters import all_of, flag, near, node_meta, row_filter
 from svcmesh.api.common.permissions import CATALOG, KNOWN, ONE_NODE, ONE_SERVICE
-from svcmesh.api.common.rights import sight_of
 from svcmesh.api.common.rows import check_json, has_shown_node, health_json
-from svcmesh.api.parts import Call
+from svcmesh.api.components import Call
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.health import is_passing
 from svcmesh.catalog.view.rows import CheckRow, NodeRow
@@ -24,7 +24,7 @@ from svcmesh.catalog.view.topics import (
     service_checks_topic,
     service_topic,
 )
-from svcmesh.http.lists import Rows, RowTest
+from svcmesh.net.http.lists import Rows, RowTest
 
 
 def add_routes(endpoints: Endpoints) -> None:

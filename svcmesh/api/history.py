@@ -7,25 +7,25 @@ from functools import partial
 from operator import itemgetter
 from typing import Any, Final
 
-from svcmesh.acl.rights import Access, Resource
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.api.common.authorization import judge_again, rights_of, sight_of
 from svcmesh.api.common.blocking import ReadService
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.parameters import limit, wait_options
 from svcmesh.api.common.permissions import asks
-from svcmesh.api.common.rights import judge_again, rights_of, sight_of
-from svcmesh.api.parts import Call
+from svcmesh.api.components import Call
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.catalog.view.topics import CHECKS, INSTANCES, NODES
-from svcmesh.golang.formats import instant_string, parse_duration, parse_instant_ns, parse_uint
-from svcmesh.history.difference import Out, Versions, compare
-from svcmesh.history.keys import KeyGroup, in_groups
-from svcmesh.history.lines import TOGETHER_S, Line, Subject, tell
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
-from svcmesh.loop.tasks import end_all
-from svcmesh.loop.turns import collect, in_turns
-from svcmesh.store.answers import NoLeaderError, ReadMode, StoreError
-from svcmesh.store.state.latest import KeyNews
+from svcmesh.diagnostics.history.difference import Out, Versions, compare
+from svcmesh.diagnostics.history.grouping import TOGETHER_S, Line, Subject, tell
+from svcmesh.diagnostics.history.keys import KeyGroup, in_groups
+from svcmesh.lib.golang.formats import instant_string, parse_duration, parse_instant_ns, parse_uint
+from svcmesh.lib.loop.tasks import end_all
+from svcmesh.lib.loop.time_slicing import collect, in_turns
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
+from svcmesh.store.results import NoLeaderError, ReadMode, StoreError
+from svcmesh.store.state.recent_keys import KeyNews
 
 KEYS: Final = "keys"
 SUBJECTS: Final = (*(one.value for one in Subject), KEYS)

@@ -13,11 +13,11 @@ from typing import Final
 
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.permissions import OPERATOR_READ
-from svcmesh.api.parts import Call
-from svcmesh.files import SYSTEM_FILE, read_limited
-from svcmesh.http.messages import Response
-from svcmesh.http.responses import json_response
-from svcmesh.loop.threads import in_thread
+from svcmesh.api.components import Call
+from svcmesh.lib.files import SYSTEM_FILE, read_limited
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.net.http.messages import Response
+from svcmesh.net.http.responses import json_response
 
 PROC: Final = Path("/proc")
 DISK: Final = "/"

@@ -8,13 +8,13 @@ from typing import Final
 
 import orjson
 
-from svcmesh.acl.sight import Sight
+from svcmesh.acl.result_filter import Sight
 from svcmesh.api.common import selectors
+from svcmesh.api.common.authorization import sight_of
 from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.common.parameters import all_of, row_filter
 from svcmesh.api.common.permissions import CATALOG, ONE_NODE, SERVICE_READ
-from svcmesh.api.common.rights import sight_of
 from svcmesh.api.common.rows import (
     Json,
     check_json,
@@ -23,7 +23,7 @@ from svcmesh.api.common.rows import (
     node_json,
     node_service_json,
 )
-from svcmesh.api.parts import Call
+from svcmesh.api.components import Call
 from svcmesh.catalog.records import HealthStatus, MeshServiceRecord
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.topics import (
@@ -35,10 +35,10 @@ from svcmesh.catalog.view.topics import (
     service_checks_topic,
     service_topic,
 )
-from svcmesh.http.encoding import json_bytes
-from svcmesh.http.lists import Lengthy, Render, Rows, RowTest
-from svcmesh.http.messages import ApiError
-from svcmesh.loop.latest import Latest
+from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.net.http.encoding import json_bytes
+from svcmesh.net.http.lists import Lengthy, Render, Rows, RowTest
+from svcmesh.net.http.messages import ApiError
 
 SUMMARIES_MAX: Final = 20_000
 

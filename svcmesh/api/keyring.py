@@ -4,17 +4,17 @@ from collections.abc import Mapping
 from typing import Final
 
 from gossip import KeyOperation, KeyReport, StateError, TooLargeError
-from svcmesh.acl.rights import Access, Resource
+from svcmesh.acl.authorizer import Access, Resource
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.permissions import OPERATOR_WRITE, takes
-from svcmesh.api.parts import Call, Handler
-from svcmesh.datacenters.wan_keys import KeyChange, WanKeysError
+from svcmesh.api.components import Call, Handler
+from svcmesh.cluster.lan.tags import wan_name
+from svcmesh.cluster.wan.wan_keys import KeyChange, WanKeysError
 from svcmesh.errors import UnknownMemberError
-from svcmesh.golang.formats import decode_base64, error_list, parse_bool
-from svcmesh.http.bodies import DECODE_FAILED, read_fields
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import empty_response, json_response
-from svcmesh.members.tags import wan_name
+from svcmesh.lib.golang.formats import decode_base64, error_list, parse_bool
+from svcmesh.net.http.bodies import DECODE_FAILED, read_fields
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import empty_response, json_response
 
 RELAY_FACTOR_MAX: Final = 5
 _LAN, _WAN = "LAN", "WAN"

@@ -8,8 +8,9 @@ from operator import attrgetter, itemgetter
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
 
+from svcmesh.acl.authorizer import Access, Resource
 from svcmesh.acl.denials import strict
-from svcmesh.acl.rights import Access, Resource
+from svcmesh.api.common.authorization import rights_of, sight_of
 from svcmesh.api.common.consistent import (
     FROM_LEADER,
     NO_SESSION,
@@ -18,20 +19,19 @@ from svcmesh.api.common.consistent import (
     session_problem,
 )
 from svcmesh.api.common.endpoints import Dc, Endpoints
-from svcmesh.api.common.kept_keys import KeptKeys
+from svcmesh.api.common.kv_cache import KeptKeys
 from svcmesh.api.common.parameters import read_options, wait_options
-from svcmesh.api.common.rights import rights_of, sight_of
+from svcmesh.api.components import Call
 from svcmesh.api.kv_folder import changed_json, folder
 from svcmesh.api.kv_permissions import KEY_DELETE, KEY_READ, KEY_WRITE
-from svcmesh.api.parts import Call
-from svcmesh.http.encoding import BASE_HEADERS, COMPRESS_BYTES_MIN, JSON_HEADERS, json_bytes
-from svcmesh.http.kept import question_of
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import Answer, ApiError, Pending, Response
-from svcmesh.http.responses import dress, json_response
-from svcmesh.http.shared import SharedWork
-from svcmesh.loop.turns import collect, in_turns
-from svcmesh.store.answers import NoLeaderError
+from svcmesh.lib.loop.time_slicing import collect, in_turns
+from svcmesh.net.http.cache import question_of
+from svcmesh.net.http.encoding import BASE_HEADERS, COMPRESS_BYTES_MIN, JSON_HEADERS, json_bytes
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import Answer, ApiError, Pending, Response
+from svcmesh.net.http.responses import dress, json_response
+from svcmesh.net.http.singleflight import SharedWork
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandAnswer, CommandKind, KvEntry, folded
 
 RAW_HEADERS: Final = {

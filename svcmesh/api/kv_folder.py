@@ -6,17 +6,17 @@ from itertools import starmap
 from operator import attrgetter
 from typing import Any, Final
 
+from svcmesh.acl.authorizer import Access, Resource
 from svcmesh.acl.denials import strict
-from svcmesh.acl.rights import Access, Resource
+from svcmesh.api.common.authorization import rights_of, sight_of
 from svcmesh.api.common.consistent import ask
-from svcmesh.api.common.rights import rights_of, sight_of
-from svcmesh.api.parts import Call
-from svcmesh.golang.formats import instant_string
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import Response
-from svcmesh.http.responses import json_response
-from svcmesh.loop.turns import collect, in_turns
-from svcmesh.store.answers import StoreError
+from svcmesh.api.components import Call
+from svcmesh.lib.golang.formats import instant_string
+from svcmesh.lib.loop.time_slicing import collect, in_turns
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import Response
+from svcmesh.net.http.responses import json_response
+from svcmesh.store.results import StoreError
 from svcmesh.store.state.folders import COUNTED_MAX, Listed, add_to_folder, folder_of
 from svcmesh.store.state.steps import Steps
 

@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from svcmesh.acl.rights import Access, Need, Resource, Rights, TreeNeed
+from svcmesh.acl.authorizer import Access, Need, Resource, Rights, TreeNeed
+from svcmesh.api.common.authorization import Permission, demand, refuse, rights_of
 from svcmesh.api.common.permissions import asks
-from svcmesh.api.common.rights import Permission, demand, refuse, rights_of
-from svcmesh.api.parts import Call
-from svcmesh.http.messages import ApiError
+from svcmesh.api.components import Call
+from svcmesh.net.http.messages import ApiError
 
 _OF_TREES: Final = frozenset({"recurse", "keys", "locks", "folder"})
 """Parameters with which a path names all keys below it."""

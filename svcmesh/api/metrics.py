@@ -10,12 +10,12 @@ from typing import Final
 from gossip.serf.events import MemberStatus
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.permissions import AGENT_READ
-from svcmesh.api.parts import AgentParts, Call
+from svcmesh.api.components import AgentParts, Call
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.files import SYSTEM_FILE, read_limited
-from svcmesh.http.messages import Response
-from svcmesh.http.responses import json_response
-from svcmesh.loop.threads import imported
+from svcmesh.lib.files import SYSTEM_FILE, read_limited
+from svcmesh.lib.loop.threads import imported
+from svcmesh.net.http.messages import Response
+from svcmesh.net.http.responses import json_response
 from svcmesh.telemetry.metrics import INTERVAL_S, Distribution, Series
 
 PREFIX: Final = "consul"

@@ -5,9 +5,9 @@ from collections.abc import AsyncGenerator
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.parameters import flag
 from svcmesh.api.common.permissions import AGENT_READ
-from svcmesh.api.parts import Call
-from svcmesh.http.encoding import BASE_HEADERS
-from svcmesh.http.messages import ApiError, Stream
+from svcmesh.api.components import Call
+from svcmesh.net.http.encoding import BASE_HEADERS
+from svcmesh.net.http.messages import ApiError, Stream
 from svcmesh.telemetry.log_streams import LogStream
 
 

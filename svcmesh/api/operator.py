@@ -6,12 +6,12 @@ from svcmesh.api.common.consistent import ask, read_mode
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.parameters import check_datacenter, read_options
 from svcmesh.api.common.permissions import OPERATOR_READ, OPERATOR_WRITE
-from svcmesh.api.parts import Call
-from svcmesh.golang.formats import duration_string, format_duration, parse_duration, parse_uint
-from svcmesh.golang.json_fields import Form, JsonFields
-from svcmesh.http.bodies import read_json
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import empty_response, json_response
+from svcmesh.api.components import Call
+from svcmesh.lib.golang.formats import duration_string, format_duration, parse_duration, parse_uint
+from svcmesh.lib.golang.json_fields import Form, JsonFields
+from svcmesh.net.http.bodies import read_json
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import empty_response, json_response
 from svcmesh.store.state import CommandKind
 
 PROTOCOL_VERSION: Final = "3"

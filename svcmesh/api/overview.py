@@ -8,29 +8,29 @@ from typing import Final
 
 import orjson
 
-from svcmesh.acl.rights import Resource
-from svcmesh.acl.sight import Sight
-from svcmesh.api.common.by_content import waiting
+from svcmesh.acl.authorizer import Resource
+from svcmesh.acl.result_filter import Sight
+from svcmesh.api.common.authorization import sight_of
 from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.hash_blocking import waiting
 from svcmesh.api.common.permissions import CATALOG, OPEN, asks
-from svcmesh.api.common.rights import sight_of
-from svcmesh.api.parts import Call
+from svcmesh.api.components import Call
 from svcmesh.catalog.view.change_log import Change, ChangeKind
-from svcmesh.datacenters.standing import DcStanding
-from svcmesh.diagnosis.chains import headline
-from svcmesh.diagnosis.findings import Facts
-from svcmesh.diagnosis.problems import Cause, Problem, Severity
-from svcmesh.diagnosis.subjects.backups import SERVICE as BACKUPS
-from svcmesh.diagnosis.subjects.store import StoreFacts
-from svcmesh.diagnosis.wellbeing import count_services, last_backup_utc
-from svcmesh.golang.formats import instant_string
-from svcmesh.http.encoding import json_bytes
-from svcmesh.http.lists import Lengthy
-from svcmesh.http.messages import Response
-from svcmesh.http.responses import json_response
-from svcmesh.http.shared import SharedWork
-from svcmesh.loop.turns import in_turns
-from svcmesh.members.servers import Presence
+from svcmesh.cluster.lan.servers import Presence
+from svcmesh.cluster.wan.health import DcStanding
+from svcmesh.diagnostics.cluster_summary import count_services, last_backup_utc
+from svcmesh.diagnostics.detectors.backups import SERVICE as BACKUPS
+from svcmesh.diagnostics.detectors.store import StoreFacts
+from svcmesh.diagnostics.findings import Facts
+from svcmesh.diagnostics.problems import Cause, Problem, Severity
+from svcmesh.diagnostics.root_cause import headline
+from svcmesh.lib.golang.formats import instant_string
+from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.net.http.encoding import json_bytes
+from svcmesh.net.http.lists import Lengthy
+from svcmesh.net.http.messages import Response
+from svcmesh.net.http.responses import json_response
+from svcmesh.net.http.singleflight import SharedWork
 
 AGE_S_MAX: Final = 0.5
 CHANGES_SHOWN: Final = 100

@@ -8,27 +8,27 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from svcmesh.acl.authorizer import Access, Need, Resource
 from svcmesh.acl.denials import strict
-from svcmesh.acl.judge import NotKnownNowError, UnknownTokenError
-from svcmesh.acl.rights import Access, Need, Resource
+from svcmesh.acl.resolver import NotKnownNowError, UnknownTokenError
+from svcmesh.api.common.authorization import demand, hide, rights_of, sight_of
 from svcmesh.api.common.blocking import Read, read_headers
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.parameters import ReadOptions, agent_name, read_options
 from svcmesh.api.common.permissions import asks
-from svcmesh.api.common.rights import demand, hide, rights_of, sight_of
+from svcmesh.api.common.readiness import contact, contact_json, whole_catalog
 from svcmesh.api.common.rows import selected_json
 from svcmesh.api.common.wan_addresses import prefer_wan
-from svcmesh.api.common.whole import contact, contact_json, whole_catalog
-from svcmesh.api.parts import Call
+from svcmesh.api.components import Call
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.topics import QUERIES
-from svcmesh.golang.formats import parse_bool
-from svcmesh.http.bodies import read_json
-from svcmesh.http.encoding import JSON_HEADERS
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import Answer, ApiError, Response, awaited
-from svcmesh.http.responses import empty_response, json_response
+from svcmesh.lib.golang.formats import parse_bool
+from svcmesh.net.http.bodies import read_json
+from svcmesh.net.http.encoding import JSON_HEADERS
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import Answer, ApiError, Response, awaited
+from svcmesh.net.http.responses import empty_response, json_response
 from svcmesh.queries.definition import (
     HIDDEN_TOKEN,
     JsonObject,

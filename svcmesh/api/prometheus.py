@@ -15,10 +15,10 @@ from prometheus_client.core import (
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
 from prometheus_client.registry import Collector, CollectorRegistry
 
+from svcmesh.api.components import AgentParts
 from svcmesh.api.metrics import PREFIX
-from svcmesh.api.parts import AgentParts
-from svcmesh.http.encoding import BASE_HEADERS
-from svcmesh.http.messages import Response
+from svcmesh.net.http.encoding import BASE_HEADERS
+from svcmesh.net.http.messages import Response
 from svcmesh.telemetry.metrics import KNOWN_NAMES, Series
 
 _CONSULS: Final = frozenset(KNOWN_NAMES.values())

@@ -25,46 +25,45 @@ from svcmesh.api import (
     metrics,
     sessions,
     status,
-    unbuilt,
+    unsupported,
 )
 from svcmesh.api.common import forwarding
-from svcmesh.api.common.admission import question
+from svcmesh.api.common.acl_middleware import question
+from svcmesh.api.common.authorization import TOKEN_HEADER, secret_in
 from svcmesh.api.common.blocking import ReadService
 from svcmesh.api.common.endpoints import Dc, Endpoint, Endpoints
-from svcmesh.api.common.kept_keys import KeptKeys
+from svcmesh.api.common.kv_cache import KeptKeys
 from svcmesh.api.common.leader import METHOD
 from svcmesh.api.common.parameters import HEADERS_OF_OTHERS
 from svcmesh.api.common.permissions import OPEN
-from svcmesh.api.common.rights import TOKEN_HEADER, secret_in
-from svcmesh.api.common.whole import NotReadyError
-from svcmesh.api.parts import AgentParts, Call, Handler
+from svcmesh.api.common.readiness import NotReadyError
+from svcmesh.api.components import AgentParts, Call, Handler
+from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.config.net_settings import guard_settings, unix_socket_settings
-from svcmesh.datacenters.errors import UnreachableError
 from svcmesh.errors import SvcmeshError
-from svcmesh.http.dispatch import Dispatcher
-from svcmesh.http.encoding import TEXT_HEADERS, error_response
-from svcmesh.http.guard import RequestGuard, names_of_host
-from svcmesh.http.kept import KeptAnswers
-from svcmesh.http.limits import ConnectionBounds
-from svcmesh.http.listeners import Listen
-from svcmesh.http.messages import Answer, ApiError, Handle, Request, Response, awaited
-from svcmesh.http.reader import Asked
-from svcmesh.http.routing import split_target
-from svcmesh.http.server import HttpServer
-from svcmesh.rpc import RpcError
-from svcmesh.store.answers import NoLeaderError
+from svcmesh.net.http.cache import KeptAnswers
+from svcmesh.net.http.dispatch import Dispatcher
+from svcmesh.net.http.encoding import TEXT_HEADERS, error_response
+from svcmesh.net.http.guard import RequestGuard, names_of_host
+from svcmesh.net.http.limits import ConnectionBounds
+from svcmesh.net.http.listeners import Listen
+from svcmesh.net.http.messages import Answer, ApiError, Handle, Request, Response, awaited
+from svcmesh.net.http.reader import Asked
+from svcmesh.net.http.routing import split_target
+from svcmesh.net.http.server import HttpServer
+from svcmesh.net.rpc import RpcError
 from svcmesh.store.forwarding.forwarder import for_rpc
+from svcmesh.store.results import NoLeaderError
 from svcmesh.telemetry.metrics import Series
 
 AREAS: Final = (
     agent, agent_checks, agent_health, agent_services, agent_tokens, catalog, coordinates, events,
-    health, metrics, sessions, status, unbuilt,
+    health, metrics, sessions, status, unsupported,
 )  # fmt: skip
 
 SELDOM: Final = {
     "acl": ("/v1/acl/", "/v1/internal/acl/"),
     "consistency": ("/v1/agent/consistency",),
-    "errands": ("/v1/node/",),
     "find": ("/v1/agent/find",),
     "history": ("/v1/agent/history",),
     "host": ("/v1/agent/host",),
@@ -72,6 +71,7 @@ SELDOM: Final = {
     "keyring": ("/v1/agent/force-leave/", "/v1/operator/keyring"),
     "mesh": ("/v1/agent/connect/", "/v1/config", "/v1/connect/"),
     "monitor": ("/v1/agent/monitor",),
+    "node": ("/v1/node/",),
     "operator": ("/v1/operator/autopilot/", "/v1/operator/raft/"),
     "overview": ("/v1/agent/changes", "/v1/agent/datacenters", "/v1/agent/overview"),
     "prepared_queries": ("/v1/query",),

@@ -5,21 +5,21 @@ import time
 from typing import Any, Final
 from uuid import UUID
 
-from svcmesh.acl.rights import Access, Resource
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.api.common.authorization import demand, sight_of
 from svcmesh.api.common.consistent import ask, uuid_problem
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.parameters import agent_name, read_options
 from svcmesh.api.common.permissions import asks
-from svcmesh.api.common.rights import demand, sight_of
-from svcmesh.api.common.whole import whole_catalog
-from svcmesh.api.parts import Call
+from svcmesh.api.common.readiness import whole_catalog
+from svcmesh.api.components import Call
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
-from svcmesh.golang.formats import duration_string, parse_duration
-from svcmesh.golang.json_fields import FieldError, JsonFields
-from svcmesh.http.bodies import read_json
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
+from svcmesh.lib.golang.formats import duration_string, parse_duration
+from svcmesh.lib.golang.json_fields import FieldError, JsonFields
+from svcmesh.net.http.bodies import read_json
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
 from svcmesh.store.state import CommandKind, Session
 
 TTL_S_MAX: Final = 86_400.0

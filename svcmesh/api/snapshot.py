@@ -9,12 +9,12 @@ from svcmesh.api.common.consistent import read_mode
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.parameters import check_datacenter, read_options
 from svcmesh.api.common.permissions import ACL_WRITE
-from svcmesh.api.common.whole import contact_headers
+from svcmesh.api.common.readiness import contact_headers
+from svcmesh.api.components import Call
 from svcmesh.api.extensions import SnapshotConverter
-from svcmesh.api.parts import Call
-from svcmesh.http.encoding import BASE_HEADERS
-from svcmesh.http.messages import ApiError, Response, Stream
-from svcmesh.loop.threads import in_thread
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.net.http.encoding import BASE_HEADERS
+from svcmesh.net.http.messages import ApiError, Response, Stream
 from svcmesh.store.forwarding.archive import ArchiveError, SnapshotArchive
 
 FILE_BYTES_MAX: Final = 4 * 1024 * 1024 * 1024

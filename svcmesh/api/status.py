@@ -3,11 +3,11 @@
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.parameters import read_options
 from svcmesh.api.common.permissions import OPEN
-from svcmesh.api.parts import Call
-from svcmesh.golang.formats import join_host_port
-from svcmesh.http.messages import Response
-from svcmesh.http.responses import json_response
-from svcmesh.members.servers import Presence, server_address
+from svcmesh.api.components import Call
+from svcmesh.cluster.lan.servers import Presence, server_address
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.net.http.messages import Response
+from svcmesh.net.http.responses import json_response
 from svcmesh.store.store import ConsistentStore
 
 

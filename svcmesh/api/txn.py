@@ -13,8 +13,8 @@ from typing import Annotated, Any, Final
 from msgspec import Meta, Struct, ValidationError, convert
 from msgspec.structs import astuple
 
-from svcmesh.acl.judge import DENIED
-from svcmesh.acl.rights import Resource
+from svcmesh.acl.authorizer import Resource
+from svcmesh.acl.resolver import DENIED
 from svcmesh.api.common.consistent import session_problem
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.external import publish, withdraw
@@ -27,20 +27,20 @@ from svcmesh.api.common.key_txn import (
     run_keys,
 )
 from svcmesh.api.common.permissions import asks
+from svcmesh.api.common.readiness import contact, contact_headers, contact_json, whole_catalog
 from svcmesh.api.common.rows import check_json, node_json, node_service_json
-from svcmesh.api.common.txn_rights import judge_operations, result_test
-from svcmesh.api.common.whole import contact, contact_headers, contact_json, whole_catalog
+from svcmesh.api.common.txn_permissions import judge_operations, result_test
+from svcmesh.api.components import AgentParts, Call
 from svcmesh.api.kv import entry_json
-from svcmesh.api.parts import AgentParts, Call
 from svcmesh.catalog.records import Kind
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.definitions.external import RegistrationError
-from svcmesh.golang.formats import decode_base64
-from svcmesh.golang.json_fields import FieldError, Form, JsonFields, json_kind
-from svcmesh.http.bodies import read_json
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
+from svcmesh.lib.golang.formats import decode_base64
+from svcmesh.lib.golang.json_fields import FieldError, Form, JsonFields, json_kind
+from svcmesh.net.http.bodies import read_json
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
+from svcmesh.services.definitions.external import RegistrationError
 from svcmesh.services.external_txn import (
     KINDS,
     READ,

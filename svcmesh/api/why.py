@@ -13,26 +13,26 @@ from msgspec.structs import replace
 
 from gossip.serf.events import MemberStatus
 from gossip.swim.history import Accusation
-from svcmesh.acl.sight import Sight
-from svcmesh.api.common.by_content import waiting
+from svcmesh.acl.result_filter import Sight
+from svcmesh.api.common.authorization import is_in_need, sight_of
 from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.hash_blocking import waiting
 from svcmesh.api.common.permissions import AGENT_READ, NODE_READ, ONE_SERVICE
-from svcmesh.api.common.rights import is_in_need, sight_of
+from svcmesh.api.components import Call
 from svcmesh.api.overview import PROBLEMS_SHOWN, problem_json
-from svcmesh.api.parts import Call
 from svcmesh.catalog.view.change_log import Change
 from svcmesh.catalog.view.queries import QueryRow
-from svcmesh.diagnosis.chains import headline, story_of
-from svcmesh.diagnosis.doctor import MemberReport, Standing
-from svcmesh.diagnosis.instances import ExplainedCheck, ExplainedInstance
-from svcmesh.diagnosis.naming import node_called
-from svcmesh.diagnosis.problems import Problem, Ref, Severity, Subject, sentence
-from svcmesh.golang.formats import instant_string
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
-from svcmesh.loop.turns import collect
-from svcmesh.members import accusations
+from svcmesh.cluster.lan import suspicion_text
+from svcmesh.diagnostics.doctor import MemberReport, Standing
+from svcmesh.diagnostics.instances import ExplainedCheck, ExplainedInstance
+from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, sentence
+from svcmesh.diagnostics.redaction import node_called
+from svcmesh.diagnostics.root_cause import headline, story_of
+from svcmesh.lib.golang.formats import instant_string
+from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
 from svcmesh.queries.selection import Selection
 
 _FORGOTTEN: Final = "forgotten"
@@ -141,7 +141,7 @@ def _step_json(at_utc: float, step: Accusation, sight: Sight) -> dict[str, objec
         "By": step.by if sight.node(step.by) else "",
         "Reason": step.reason.value if step.reason is not None else "",
         "Incarnation": int(step.incarnation),
-        "Text": accusations.sentence(step, partial(node_called, sight=sight)),
+        "Text": suspicion_text.sentence(step, partial(node_called, sight=sight)),
     }
 
 

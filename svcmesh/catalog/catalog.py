@@ -42,8 +42,8 @@ from svcmesh.catalog.replica.replica import Replica
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.errors import NameReservedError
-from svcmesh.loop.alarm import Alarm
-from svcmesh.loop.collector import HeldBack, paused
+from svcmesh.lib.loop.gc_tuning import HeldBack, paused
+from svcmesh.lib.loop.timer import Alarm
 
 logger = logging.getLogger("agent.catalog")
 

@@ -12,14 +12,14 @@ from pathlib import Path
 from typing import Final
 
 from svcmesh.catalog.replica.entries import Entry, Origin
+from svcmesh.catalog.replica.persistence import SavedVersion, unpack_untrusted
 from svcmesh.catalog.replica.replica import Replica
-from svcmesh.catalog.replica.saving import SavedVersion, unpack_untrusted
-from svcmesh.disk.group_commit import answer
-from svcmesh.disk.journal import Journal
 from svcmesh.errors import StorageError
-from svcmesh.loop.events import is_set_within
-from svcmesh.loop.latest import Lately
-from svcmesh.loop.threads import in_thread
+from svcmesh.lib.disk.group_commit import answer
+from svcmesh.lib.disk.journal import Journal
+from svcmesh.lib.loop.bounded_dict import Lately
+from svcmesh.lib.loop.events import is_set_within
+from svcmesh.lib.loop.threads import in_thread
 
 logger = logging.getLogger("agent.catalog")
 

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from svcmesh.loop.events import is_set_within
+from svcmesh.lib.loop.events import is_set_within
 
 
 class Readiness:

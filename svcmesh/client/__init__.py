@@ -4,7 +4,6 @@
 imports nothing of the agent.
 """
 
-from svcmesh.agentaccess import AccessError, TlsFiles
 from svcmesh.client.asynchronous import AsyncClient, ClientConfig
 from svcmesh.client.errors import (
     AgentUnreachableError,
@@ -17,8 +16,8 @@ from svcmesh.client.errors import (
     NoInstanceError,
     RequestRefusedError,
 )
-from svcmesh.client.holding import LockConfig
 from svcmesh.client.instances import Health, HealthStatus, Instance, ServiceQuery
+from svcmesh.client.lock_lease import LockConfig
 from svcmesh.client.locks import Lock
 from svcmesh.client.picking import Freshness, Picker, PickerConfig, Standing
 from svcmesh.client.policies import LeastPending, Nearest, Policy, RandomChoice, RoundRobin
@@ -27,6 +26,7 @@ from svcmesh.client.registrations import Registration, ServiceRegistration
 from svcmesh.client.synchronous import Client, HeldLock, RegisteredService, Watch
 from svcmesh.client.watches import ServiceWatch, WatchConfig
 from svcmesh.errors import SvcmeshError
+from svcmesh.net.api_connection import AccessError, TlsFiles
 
 __all__ = [
     "AccessError",

@@ -8,12 +8,11 @@ from pathlib import Path
 from random import Random
 from typing import Self
 
-from svcmesh.agentaccess import AgentAccess, TlsFiles, agent_access
 from svcmesh.client.cachefile import CacheFile
 from svcmesh.client.errors import BadAnswerError
 from svcmesh.client.feeds import Feed
-from svcmesh.client.holding import LockConfig
 from svcmesh.client.instances import Instance, ServiceQuery
+from svcmesh.client.lock_lease import LockConfig
 from svcmesh.client.lockkeys import Kv, LockKeys, MutexKey, SemaphoreKeys
 from svcmesh.client.locks import Lock
 from svcmesh.client.picking import Picker, PickerConfig
@@ -22,7 +21,8 @@ from svcmesh.client.prepared_queries import PreparedQuery, QueryOutcome, read_ou
 from svcmesh.client.registrations import Registration, ServiceRegistration
 from svcmesh.client.transport import Transport
 from svcmesh.client.watches import ServiceWatch, WatchConfig
-from svcmesh.golang.urls import path_segment
+from svcmesh.lib.golang.urls import path_segment
+from svcmesh.net.api_connection import AgentAccess, TlsFiles, agent_access
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

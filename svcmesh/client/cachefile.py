@@ -16,7 +16,7 @@ from typing import Final
 from msgspec import ValidationError, convert, to_builtins
 
 from svcmesh.client.instances import Instance, Json, ServiceQuery
-from svcmesh.files import STATE_FILE, read_limited
+from svcmesh.lib.files import STATE_FILE, read_limited
 
 logger = logging.getLogger("svcmesh.client")
 

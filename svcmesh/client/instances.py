@@ -6,7 +6,7 @@ from enum import Enum
 from typing import Any, Final, Literal, TypeAlias
 
 from svcmesh.client.errors import BadAnswerError
-from svcmesh.golang.formats import join_host_port
+from svcmesh.lib.golang.formats import join_host_port
 
 Json: TypeAlias = Any  # an answer of the agent, checked where it is read
 

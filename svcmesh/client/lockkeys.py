@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol
 
 from svcmesh.client.errors import BadAnswerError, LockConflictError, RequestRefusedError
 from svcmesh.client.transport import Transport
-from svcmesh.golang.urls import key_path
+from svcmesh.lib.golang.urls import key_path
 
 MUTEX_FLAGS: Final = 0x2DDCCBC058A50C18
 SEMAPHORE_FLAGS: Final = 0xE0F69A2BAA414DE0

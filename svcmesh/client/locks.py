@@ -22,11 +22,11 @@ from svcmesh.client.errors import (
     LockLostError,
     RequestRefusedError,
 )
-from svcmesh.client.holding import HoldState, LockConfig
+from svcmesh.client.lock_lease import HoldState, LockConfig
 from svcmesh.client.lockkeys import LockKeys
 from svcmesh.client.transport import Transport
 from svcmesh.client.watches import WatchConfig, retry_pause_s
-from svcmesh.golang.urls import path_segment
+from svcmesh.lib.golang.urls import path_segment
 
 T = TypeVar("T")
 

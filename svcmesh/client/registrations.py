@@ -23,7 +23,7 @@ from svcmesh.client.errors import ClientClosedError, ClientError, RequestRefused
 from svcmesh.client.instances import HealthStatus
 from svcmesh.client.transport import Transport
 from svcmesh.client.watches import retry_pause_s
-from svcmesh.golang.urls import path_segment
+from svcmesh.lib.golang.urls import path_segment
 
 logger = logging.getLogger("svcmesh.client")
 

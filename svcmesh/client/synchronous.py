@@ -13,7 +13,6 @@ from functools import wraps
 from inspect import signature
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
-from svcmesh.agentaccess import TlsFiles
 from svcmesh.client.asynchronous import AsyncClient, ClientConfig
 from svcmesh.client.errors import ClientClosedError, DeadlineExceededError
 from svcmesh.client.instances import HealthStatus, Instance, ServiceQuery
@@ -21,6 +20,7 @@ from svcmesh.client.locks import Lock
 from svcmesh.client.picking import Picker
 from svcmesh.client.registrations import ServiceRegistration
 from svcmesh.client.watches import ServiceWatch
+from svcmesh.net.api_connection import TlsFiles
 
 T = TypeVar("T")
 M = TypeVar("M")

@@ -10,7 +10,6 @@ from typing import Final
 import aiohttp
 from yarl import URL
 
-from svcmesh.agentaccess import AccessError, AgentAccess
 from svcmesh.client.errors import (
     AgentUnreachableError,
     BadAnswerError,
@@ -19,7 +18,8 @@ from svcmesh.client.errors import (
     RequestRefusedError,
 )
 from svcmesh.client.instances import Json
-from svcmesh.golang.formats import parse_uint
+from svcmesh.lib.golang.formats import parse_uint
+from svcmesh.net.api_connection import AccessError, AgentAccess
 
 ANSWER_BYTES_MAX: Final = 256 * 1024 * 1024
 """A hundred thousand instances with their checks are half of it."""

@@ -26,7 +26,7 @@ from svcmesh.client.errors import (
 )
 from svcmesh.client.instances import Instance, ServiceQuery
 from svcmesh.client.transport import JsonAnswer, Transport
-from svcmesh.golang.urls import path_segment
+from svcmesh.lib.golang.urls import path_segment
 
 logger = logging.getLogger("svcmesh.client")
 

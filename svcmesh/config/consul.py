@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from svcmesh.config.settings.consul import ConsulAddress
 from svcmesh.config.values import TypedValues
 from svcmesh.errors import ConfigError
-from svcmesh.redaction import redact_url
+from svcmesh.lib.redaction import redact_url
 
 PORT: Final = 8500
 """Where Consul answers by HTTP, unless it is told otherwise."""

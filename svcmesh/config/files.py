@@ -12,13 +12,13 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.disk.folders import files_of
 from svcmesh.errors import ConfigError
-from svcmesh.files import CONFIG_FILE, read_limited
-from svcmesh.golang.formats import os_reason
-from svcmesh.golang.json_fields import with_marks
-from svcmesh.jsontext import parse_json
-from svcmesh.texts import decode_strictly, with_line_feeds
+from svcmesh.lib.disk.config_dir import files_of
+from svcmesh.lib.files import CONFIG_FILE, read_limited
+from svcmesh.lib.golang.formats import os_reason
+from svcmesh.lib.golang.json_fields import with_marks
+from svcmesh.lib.json_text import parse_json
+from svcmesh.lib.text_decoding import decode_strictly, with_line_feeds
 
 
 class Format(StrEnum):
@@ -82,7 +82,7 @@ def decode_hcl(text: str, *, name: str) -> Document:
         ConfigError: It is neither; the text begins with `name`.
     """
     # Imported here: most configurations are JSON.
-    from svcmesh.golang.hcl import HclError, parse_hcl
+    from svcmesh.lib.golang.hcl import HclError, parse_hcl
 
     if _is_json(text):
         return _decode_json(text, name=name)
@@ -98,7 +98,7 @@ def decode_entry(text: str) -> dict[str, object]:
     Raises:
         ConfigError: It is none.
     """
-    from svcmesh.golang.hcl import parse_hcl
+    from svcmesh.lib.golang.hcl import parse_hcl
 
     try:
         if _is_json(text):

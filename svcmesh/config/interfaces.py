@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.files import SYSTEM_FILE, read_limited
+from svcmesh.lib.files import SYSTEM_FILE, read_limited
 
 IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 IpNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network

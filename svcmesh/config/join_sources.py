@@ -1,6 +1,6 @@
 """What `retry_join` and its like may have in place of an address: a program, or a cloud.
 
-Only what they mean is known here; `members/finding.py` asks them.
+Only what they mean is known here; `cluster/lan/auto_join.py` asks them.
 """
 
 import shlex

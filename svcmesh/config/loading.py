@@ -23,9 +23,9 @@ from svcmesh.config.sources import (
 )
 from svcmesh.config.stamps import take_stamps, tls_paths
 from svcmesh.config.values import Kind, Value, value_from_flag
-from svcmesh.definitions.checks import SCRIPTS_DISABLED, CheckDefinition
-from svcmesh.definitions.services import CheckIds, ServiceDefinition, are_two, with_id
 from svcmesh.errors import ConfigError
+from svcmesh.services.definitions.checks import SCRIPTS_DISABLED, CheckDefinition
+from svcmesh.services.definitions.services import CheckIds, ServiceDefinition, are_two, with_id
 
 
 def load_config(

@@ -5,9 +5,9 @@ from pathlib import Path
 from svcmesh.config.network import UNIX
 from svcmesh.config.settings.agent import AgentConfig
 from svcmesh.config.settings.tls import TlsFiles
-from svcmesh.http.listeners import Listen, TcpAddress, UnixAddress
-from svcmesh.http.settings import GuardSettings, UnixSocketSettings
-from svcmesh.tls.settings import TlsProfile, TlsSettings
+from svcmesh.net.http.listeners import Listen, TcpAddress, UnixAddress
+from svcmesh.net.http.settings import GuardSettings, UnixSocketSettings
+from svcmesh.net.tls.settings import TlsProfile, TlsSettings
 
 
 def http_listeners(config: AgentConfig) -> list[Listen]:

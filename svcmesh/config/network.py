@@ -7,7 +7,7 @@ from typing import Final
 from svcmesh.config.interfaces import InterfaceAddress
 from svcmesh.config.settings.listeners import IpNetwork, Ports
 from svcmesh.errors import ConfigError
-from svcmesh.golang.formats import PORT_MAX, error_list, join_host_port
+from svcmesh.lib.golang.formats import PORT_MAX, error_list, join_host_port
 
 UNIX: Final = "unix://"
 """What the path of a Unix socket begins with among addresses."""

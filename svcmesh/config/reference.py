@@ -8,13 +8,13 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from svcmesh.config.foreign import FOREIGN
 from svcmesh.config.join_sources import COMMANDS, Arguments
 from svcmesh.config.setting import Setting
 from svcmesh.config.settings.agent import SETTINGS
 from svcmesh.config.sources import DEFINITIONS
-from svcmesh.definitions.check_forms import NOT_BUILT as CHECK_FEATURES
-from svcmesh.definitions.services import NOT_BUILT as SERVICE_FEATURES
+from svcmesh.config.unsupported import FOREIGN
+from svcmesh.services.definitions.check_parsing import NOT_BUILT as CHECK_FEATURES
+from svcmesh.services.definitions.services import NOT_BUILT as SERVICE_FEATURES
 
 _OPENING: Final = """\
 # Configuration

@@ -31,13 +31,13 @@ from svcmesh.config.settings.dns import TTL
 from svcmesh.config.settings.listeners import IpNetwork, Ports
 from svcmesh.config.tls import resolve_tls
 from svcmesh.config.values import TypedValues, Value, value_text
-from svcmesh.definitions.checks import CheckDefinition
-from svcmesh.definitions.config_entries import EntryDefinition
-from svcmesh.definitions.services import ServiceDefinition, check_metadata, dns_warnings
-from svcmesh.definitions.watches import ScriptHandler, WatchDefinition
 from svcmesh.errors import ConfigError
-from svcmesh.golang.formats import decode_base64, error_list, join_host_port
-from svcmesh.golang.strings import valid_utf8
+from svcmesh.lib.golang.formats import decode_base64, error_list, join_host_port
+from svcmesh.lib.golang.strings import valid_utf8
+from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.definitions.config_entries import EntryDefinition
+from svcmesh.services.definitions.services import ServiceDefinition, check_metadata, dns_warnings
+from svcmesh.services.definitions.watches import ScriptHandler, WatchDefinition
 
 _KEY_BYTES: Final = (16, 24, 32)
 CONSUL_DOMAIN: Final = "consul."

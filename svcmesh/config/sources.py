@@ -10,24 +10,24 @@ from typing import Final
 from msgspec import Struct, field
 
 from svcmesh.config.files import Document, Format, decode_hcl, read_documents
-from svcmesh.config.foreign import FOREIGN_BY_FLAG, FOREIGN_BY_PATH, FOREIGN_GROUPS, ForeignKey
 from svcmesh.config.setting import Setting
 from svcmesh.config.settings.agent import BY_FLAG, BY_KEY
 from svcmesh.config.settings.agent import GROUPS as OWN_GROUPS
+from svcmesh.config.unsupported import FOREIGN_BY_FLAG, FOREIGN_BY_PATH, FOREIGN_GROUPS, ForeignKey
 from svcmesh.config.values import Kind, Value, value_from_flag, value_from_json
-from svcmesh.definitions.check_forms import parse_check_definition
-from svcmesh.definitions.checks import CheckDefinition
-from svcmesh.definitions.config_entries import EntryDefinition, parse_entry
-from svcmesh.definitions.services import (
+from svcmesh.errors import ConfigError, IntentionError
+from svcmesh.lib.golang.formats import error_list
+from svcmesh.lib.golang.json_fields import FieldError, Form, JsonFields, json_kind
+from svcmesh.services.definitions.check_parsing import parse_check_definition
+from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.definitions.config_entries import EntryDefinition, parse_entry
+from svcmesh.services.definitions.services import (
     ServiceDefinition,
     definition_warnings,
     parse_service_definition,
     sidecar_of,
 )
-from svcmesh.definitions.watches import WatchDefinition, parse_watch_definition
-from svcmesh.errors import ConfigError, IntentionError
-from svcmesh.golang.formats import error_list
-from svcmesh.golang.json_fields import FieldError, Form, JsonFields, json_kind
+from svcmesh.services.definitions.watches import WatchDefinition, parse_watch_definition
 
 PROCESS_FLAGS: Final = frozenset({"dev", "config-format", "hcl"})
 """Flags that are no settings: they choose how the others are read."""

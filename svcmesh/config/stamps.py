@@ -10,7 +10,7 @@ from stat import S_ISREG
 from typing import NamedTuple
 
 from svcmesh.config.settings.tls import TlsConfig
-from svcmesh.disk.folders import files_of
+from svcmesh.lib.disk.config_dir import files_of
 
 
 class Stamp(NamedTuple):

@@ -8,8 +8,8 @@ from enum import StrEnum
 from typing import TypeAlias, TypeVar
 
 from svcmesh.errors import ConfigError
-from svcmesh.golang.formats import format_duration, parse_bool, parse_duration
-from svcmesh.golang.json_fields import json_kind
+from svcmesh.lib.golang.formats import format_duration, parse_bool, parse_duration
+from svcmesh.lib.golang.json_fields import json_kind
 
 Value: TypeAlias = (
     str | int | float | bool | tuple[str, ...] | dict[str, str | float | tuple[str, ...]]

@@ -22,8 +22,8 @@ from dnsserver.directory import (
 )
 from dnsserver.instances import NodeAnswer, ServiceAnswer, Stamp
 from dnsserver.pool import ServicePool
-from svcmesh.acl.rights import EVERYTHING, Access, Need, Resource, Rights
-from svcmesh.acl.sight import Sight
+from svcmesh.acl.authorizer import EVERYTHING, Access, Need, Resource, Rights
+from svcmesh.acl.result_filter import Sight
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.rows import NodeRow, ServiceRow, group_keys
@@ -31,7 +31,7 @@ from svcmesh.catalog.view.topics import QUERIES
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.dns.answers import health_weight, node_answer, weighed_answer
 from svcmesh.dns.queries import QueryNames
-from svcmesh.loop.turns import in_turns
+from svcmesh.lib.loop.time_slicing import in_turns
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.selection import Selection
 

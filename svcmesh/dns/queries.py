@@ -14,18 +14,18 @@ from dnsserver.instances import Stamp
 from dnsserver.pool import ServicePool
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.view.topics import COORDINATES
-from svcmesh.datacenters.errors import NoPathError
+from svcmesh.cluster.wan.errors import NoPathError
 from svcmesh.dns.answers import instance_answer
 from svcmesh.errors import SvcmeshError
-from svcmesh.golang.formats import parse_duration
-from svcmesh.loop.latest import Latest
-from svcmesh.loop.turns import in_turns
+from svcmesh.lib.golang.formats import parse_duration
+from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import Asker, QueryNotFoundError
 from svcmesh.queries.failover import QueryResult, has_failover
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.selection import Selection, nearest_first
-from svcmesh.rpc.behalf import ANONYMOUS, TOKEN
 from svcmesh.store.state.steps import at_once
 
 SORTED_MAX: Final = 64

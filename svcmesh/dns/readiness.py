@@ -3,7 +3,7 @@
 import asyncio
 from typing import Final
 
-from svcmesh.acl.judge import UNKNOWN, Judge
+from svcmesh.acl.resolver import UNKNOWN, Judge
 from svcmesh.catalog.readiness import Readiness
 
 WAIT_S: Final = 2.0

@@ -21,13 +21,13 @@ from msgspec import Struct
 from dnsserver.directory import Lost, RemoteNode, ToFetch
 from dnsserver.instances import Stamp
 from dnsserver.pool import ServicePool
-from svcmesh.datacenters.calls import Calls
-from svcmesh.datacenters.errors import NoPathError, UnreachableError
+from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.dns.remote_codec import NODE, SERVICE, unpack_node_untrusted, unpack_service_untrusted
 from svcmesh.errors import DecodeError
-from svcmesh.loop.tasks import SharedTasks, end_all
-from svcmesh.rpc import RpcError
-from svcmesh.rpc.behalf import ANONYMOUS, TOKEN
+from svcmesh.lib.loop.tasks import SharedTasks, end_all
+from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 logger = logging.getLogger("dns.wan")
 

@@ -18,7 +18,7 @@ from msgspec import Meta, Struct
 
 from dnsserver.instances import NodeAnswer, ServiceAnswer
 from svcmesh.catalog.records import U16
-from svcmesh.rpc.bodies import read_untrusted
+from svcmesh.net.rpc.bodies import read_untrusted
 
 SERVICE: Final = "names.service"
 NODE: Final = "names.node"

@@ -6,13 +6,13 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from svcmesh.acl.judge import Judge
+from svcmesh.acl.resolver import Judge
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.topics import Topic, node_topic, service_checks_topic, service_topic
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.datacenters.calls import REFUSED, UNREACHABLE
-from svcmesh.datacenters.serving import Method
+from svcmesh.cluster.wan.rpc import REFUSED, UNREACHABLE
+from svcmesh.cluster.wan.serving import Method
 from svcmesh.dns.answers import instance_answer, node_answer
 from svcmesh.dns.remote_codec import (
     INSTANCES_MAX,
@@ -22,10 +22,10 @@ from svcmesh.dns.remote_codec import (
     pack_instance,
     pack_node,
 )
-from svcmesh.loop.events import holds_within
-from svcmesh.loop.turns import collect
-from svcmesh.rpc import Body, RpcError, seconds_untrusted
-from svcmesh.rpc.behalf import TOKEN
+from svcmesh.lib.loop.events import holds_within
+from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
+from svcmesh.net.rpc.token_context import TOKEN
 
 WAIT_S_MAX: Final = 600.0
 NAME_LENGTH_MAX: Final = 255

@@ -8,13 +8,13 @@ from typing import Protocol
 from dnsserver import DnsServer
 from dnsserver.directory import Directory
 from gossip.types import Address
-from svcmesh.acl.judge import Judge
-from svcmesh.acl.rights import EVERYTHING, Need, Rights
+from svcmesh.acl.authorizer import EVERYTHING, Need, Rights
+from svcmesh.acl.resolver import Judge
 from svcmesh.catalog.catalog import Catalog
+from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.config import AgentConfig
-from svcmesh.datacenters.calls import Calls
-from svcmesh.diagnosis.problems import Cause
-from svcmesh.diagnosis.subjects.dns import DnsFacts
+from svcmesh.diagnostics.detectors.dns import DnsFacts
+from svcmesh.diagnostics.problems import Cause
 from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.readiness import DnsReadiness
 from svcmesh.dns.remote import RemoteNames

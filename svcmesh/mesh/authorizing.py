@@ -5,7 +5,7 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.golang.formats import duration_string
+from svcmesh.lib.golang.formats import duration_string
 from svcmesh.mesh.mesh import Mesh
 
 OLD_S: Final = 60.0

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.records import Authority, Leaf, Root
-from svcmesh.tls.signing import (
+from svcmesh.net.tls.signing import (
     SIGNS,
     PrivateKey,
     PublicKey,

@@ -1,6 +1,6 @@
 """Decides which lanes of a sidecar to drain, so that callers that lost access are disconnected.
 
-`svcmesh/xds/lanes.py` defines lanes. A lane is drained by changing its generation, and only if a
+`svcmesh/integrations/xds/lanes.py` defines lanes. A lane is drained by changing its generation, and only if a
 caller that is denied now was reported to have a connection open in it. Sidecars repeat these
 reports, so a lost report delays the drain but does not prevent it.
 
@@ -14,10 +14,10 @@ from typing import Final
 
 import msgspec
 
-from svcmesh.disk.group_commit import GroupCommitter
-from svcmesh.disk.kept_file import KeptFile
-from svcmesh.loop.latest import Latest
-from svcmesh.loop.watches import WatchRegistry
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.disk.write_behind import KeptFile
+from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.watches import WatchRegistry
 
 FILE: Final = "mesh-drains"
 PROXIES_MAX: Final = 1000

@@ -7,9 +7,9 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
-from svcmesh.definitions.config_entries import INTENTIONS, EntryDefinition
 from svcmesh.mesh.records import Entry, Intention, Key, Record, key_of
 from svcmesh.mesh.table import MeshTable
+from svcmesh.services.definitions.config_entries import INTENTIONS, EntryDefinition
 
 
 def as_kept(

@@ -4,16 +4,16 @@ from collections.abc import Coroutine, Iterable, Iterator
 from random import Random
 from typing import Protocol
 
-from svcmesh.acl.offers import Offers
-from svcmesh.acl.servers import OurServers
-from svcmesh.disk.group_commit import GroupCommitter
-from svcmesh.mesh.copy import MeshCopy
+from svcmesh.acl.rpc_methods import Offers
+from svcmesh.acl.server_sync import OurServers
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.mesh.connection_reports import SeenReports
 from svcmesh.mesh.drains import Drains
-from svcmesh.mesh.known import Known
-from svcmesh.mesh.leaves import Leaves
-from svcmesh.mesh.seen_reports import SeenReports
+from svcmesh.mesh.leaf_certs import Leaves
+from svcmesh.mesh.replica import MeshCopy
 from svcmesh.mesh.serving import MeshOffer, MeshStore
 from svcmesh.mesh.signing import OwnServers, Signer
+from svcmesh.mesh.state import Known
 
 
 class HostCluster(Protocol):

@@ -12,9 +12,9 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from svcmesh.definitions.config_entries import ALL
-from svcmesh.golang.formats import parse_duration
-from svcmesh.rpc.bodies import decoded_untrusted
+from svcmesh.lib.golang.formats import parse_duration
+from svcmesh.net.rpc.bodies import decoded_untrusted
+from svcmesh.services.definitions.config_entries import ALL
 
 SETTINGS: Final[Mapping[str, str]] = {
     "IntermediateCertTTL": "8760h",

@@ -13,16 +13,16 @@ from typing import Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from svcmesh.acl.offers import Offer, Offers, takes_named, takes_node
-from svcmesh.acl.rights import Resource
+from svcmesh.acl.authorizer import Resource
+from svcmesh.acl.rpc_methods import Offer, Offers, takes_named, takes_node
 from svcmesh.errors import SvcmeshError
-from svcmesh.loop.threads import imported
-from svcmesh.mesh import copy
-from svcmesh.mesh.known import Known, wait_for
+from svcmesh.lib.loop.threads import imported
+from svcmesh.mesh import replica
 from svcmesh.mesh.records import AUTHORITY, SETTINGS, Authority, Key, Record, pack_records
+from svcmesh.mesh.state import Known, wait_for
 from svcmesh.mesh.table import MeshTable
-from svcmesh.rpc import Body, RpcError
-from svcmesh.rpc.bodies import read_call_untrusted
+from svcmesh.net.rpc import Body, RpcError
+from svcmesh.net.rpc.bodies import read_call_untrusted
 
 logger = logging.getLogger("mesh")
 
@@ -103,7 +103,7 @@ class MeshOffer:
     def methods(self) -> Offers:
         """What other agents may call."""
         return {
-            copy.METHOD: Offer(self._tell, takes_node),
+            replica.METHOD: Offer(self._tell, takes_node),
             SIGN: Offer(self._sign, takes_named(Resource.SERVICE)),
         }
 
@@ -214,14 +214,14 @@ class MeshOffer:
 
     async def _tell(self, body: Body, _: float) -> Body:
         """Answer what is new, when there is something or after `copy.WAIT_S`."""
-        _, index, changed_ms = read_call_untrusted(body, tuple[str, int, int], copy.METHOD)
+        _, index, changed_ms = read_call_untrusted(body, tuple[str, int, int], replica.METHOD)
         edition = index, changed_ms
         if self.is_enabled and self._store.table.authority is None:
             try:
                 await self.authority()
             except SvcmeshError as error:
                 raise RpcError("unsigned", str(error)) from error
-        await wait_for(self._store, _is_other(edition), wait_s=copy.WAIT_S)
+        await wait_for(self._store, _is_other(edition), wait_s=replica.WAIT_S)
         await asyncio.sleep(GATHER_S)
         return await packed_news(self._store, edition)
 
@@ -252,7 +252,7 @@ async def packed_news(store: MeshStore, edition: tuple[int, int]) -> bytes:
     return msgspec.msgpack.encode(news(table, edition))
 
 
-def news(table: MeshTable, edition: tuple[int, int]) -> copy.News:
+def news(table: MeshTable, edition: tuple[int, int]) -> replica.News:
     """What is new to who knows an edition. Nobody but servers has the authority's key."""
     changed = table.changed_since(edition)
     if changed is None:
@@ -261,4 +261,4 @@ def news(table: MeshTable, edition: tuple[int, int]) -> copy.News:
         records = [one for key in sorted(changed) if (one := table.get(key)) is not None]
         gone = sorted(key for key in changed if table.get(key) is None)
     told = [replace(one, key="") if isinstance(one, Authority) else one for one in records]
-    return copy.News(table.edition, changed is None, pack_records(told), gone)
+    return replica.News(table.edition, changed is None, pack_records(told), gone)

@@ -4,13 +4,13 @@ from typing import Final, Protocol
 
 import msgspec
 
-from svcmesh.acl.servers import OurServers
+from svcmesh.acl.server_sync import OurServers
 from svcmesh.errors import SvcmeshError
-from svcmesh.mesh.known import MeshUnknownError
 from svcmesh.mesh.records import Leaf
 from svcmesh.mesh.serving import SIGN, MeshOffer
-from svcmesh.rpc import Body, RpcError
-from svcmesh.rpc.behalf import TOKEN
+from svcmesh.mesh.state import MeshUnknownError
+from svcmesh.net.rpc import Body, RpcError
+from svcmesh.net.rpc.token_context import TOKEN
 
 SIGN_S: Final = 10.0
 REFUSED: Final = "refused"

@@ -15,9 +15,8 @@ from typing import Final, TypeVar
 
 from msgspec import Struct
 
-from svcmesh.acl.news import Edition
-from svcmesh.definitions.config_entries import ALL, ALLOW
-from svcmesh.loop.latest import Latest
+from svcmesh.acl.token_sync import Edition
+from svcmesh.lib.loop.bounded_dict import Latest
 from svcmesh.mesh.records import (
     AUTHORITY,
     Authority,
@@ -27,6 +26,7 @@ from svcmesh.mesh.records import (
     Record,
     key_of,
 )
+from svcmesh.services.definitions.config_entries import ALL, ALLOW
 
 CHANGES_MAX: Final = 1000
 """The latest that are remembered."""

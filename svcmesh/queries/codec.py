@@ -19,7 +19,7 @@ from svcmesh.catalog.records import (
 from svcmesh.catalog.replica.bodies import decode_body_untrusted, encode_body
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.errors import DecodeError
-from svcmesh.rpc.bodies import read_untrusted
+from svcmesh.net.rpc.bodies import read_untrusted
 
 Packed = list[Any]
 """What msgpack carries."""

@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.replica.bodies import replication_problem
-from svcmesh.definitions.services import check_metadata
 from svcmesh.errors import SvcmeshError
-from svcmesh.golang.formats import parse_duration
-from svcmesh.golang.json_fields import FieldError, JsonFields
+from svcmesh.lib.golang.formats import parse_duration
+from svcmesh.lib.golang.json_fields import FieldError, JsonFields
 from svcmesh.queries.templates import TemplateError, compiled
+from svcmesh.services.definitions.services import check_metadata
 
 HIDDEN_TOKEN: Final = "<hidden>"  # noqa: S105 -- what Consul shows in place of one
 UUID_LENGTH: Final = 36

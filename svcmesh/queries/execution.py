@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 from msgspec import Struct
 
-from svcmesh.acl.rights import Rights
+from svcmesh.acl.authorizer import Rights
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.view.coordinates import NodeCoordinates, distance_key
 from svcmesh.catalog.view.queries import QueryRow
@@ -43,7 +43,7 @@ class Asker(Struct, frozen=True):
     address: str = ""
     """The client's address, for `_ip`."""
     rights: Rights | None = None
-    """What the client may see; None: what the token of the call may (`rpc/behalf.py`)."""
+    """What the client may see; None: what the token of the call may (`net/rpc/token_context.py`)."""
 
 
 class QueryEngine:

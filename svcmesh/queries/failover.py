@@ -21,18 +21,18 @@ from msgspec.structs import replace
 from dnsserver.names import CONNECT
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.view.rows import ServiceRow
-from svcmesh.datacenters.calls import Calls
-from svcmesh.datacenters.topology import DcPlace
+from svcmesh.cluster.wan.rpc import Calls
+from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.errors import SvcmeshError
-from svcmesh.loop.latest import Latest
-from svcmesh.loop.tasks import end_all
-from svcmesh.loop.turns import collect
+from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.tasks import end_all
+from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc.bodies import read_untrusted
+from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.codec import pack_query, unpack_query_untrusted, unpack_rows_untrusted
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryNotFoundError
-from svcmesh.rpc import RpcError
-from svcmesh.rpc.behalf import TOKEN
-from svcmesh.rpc.bodies import read_untrusted
 
 logger = logging.getLogger("agent.queries")
 

@@ -12,15 +12,16 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from dnsserver.names import CONNECT
-from svcmesh.acl.judge import UNKNOWN, Bearer, Judge, NotKnownNowError, UnknownTokenError
-from svcmesh.acl.rights import Need, Rights
-from svcmesh.acl.sight import Sight
+from svcmesh.acl.authorizer import Need, Rights
+from svcmesh.acl.resolver import UNKNOWN, Bearer, Judge, NotKnownNowError, UnknownTokenError
+from svcmesh.acl.result_filter import Sight
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import Kind, QueryRecord
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.errors import SvcmeshError
-from svcmesh.loop.turns import collect
+from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.definition import (
     QueryError,
     check_query,
@@ -32,7 +33,6 @@ from svcmesh.queries.execution import Asker, QueryEngine
 from svcmesh.queries.failover import QueryFailover, QueryResult, has_failover
 from svcmesh.queries.selection import Selection, nearest_first
 from svcmesh.queries.templates import TemplateError, compiled
-from svcmesh.rpc.behalf import TOKEN
 from svcmesh.store.forwarding.client import StoreClient
 
 BY_ACCESSOR: Final = "accessor:"

@@ -6,16 +6,16 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import QueryRecord
-from svcmesh.datacenters.errors import UnreachableError
+from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.errors import DecodeError
-from svcmesh.loop.turns import collect
+from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.net.rpc import Body, RpcError
+from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.queries.codec import pack_query, pack_rows, unpack_query_untrusted
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import Asker, QueryNotFoundError
 from svcmesh.queries.failover import EXECUTE, NAMED, NOT_FOUND, REFUSED
 from svcmesh.queries.prepared import PreparedQueries
-from svcmesh.rpc import Body, RpcError
-from svcmesh.rpc.bodies import read_call_untrusted
 
 ROWS_MAX: Final = 8192
 """Instances in one answer, drawn at random from more."""

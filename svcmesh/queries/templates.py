@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.errors import SvcmeshError
-from svcmesh.golang.regex import GoRegexError, compile_go_groups
+from svcmesh.lib.golang.regex import GoRegexError, compile_go_groups
 from svcmesh.queries.interpolation import (
     EvaluationError,
     Expression,

@@ -11,14 +11,14 @@ from itertools import chain
 
 from msgspec.structs import replace
 
-from svcmesh.definitions.checks import CheckDefinition
-from svcmesh.definitions.services import CheckIds, ServiceDefinition
-from svcmesh.disk.data_dir import Plan
-from svcmesh.disk.group_commit import GroupCommitter
-from svcmesh.probes.kind import ProbeResult
+from svcmesh.lib.disk.data_dir import Plan
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.services.active import NO_STATES, Running
+from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.definitions.services import CheckIds, ServiceDefinition
 from svcmesh.services.persistence import check_plan, check_removal, service_plan, service_removal
-from svcmesh.services.refusals import ScriptPolicy, refuse_configured
-from svcmesh.services.running import NO_STATES, Running
+from svcmesh.services.probes.kind import ProbeResult
+from svcmesh.services.validation import ScriptPolicy, refuse_configured
 
 logger = logging.getLogger("agent.checks")
 

@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import replication_problem
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.definitions.external import (
+from svcmesh.errors import beyond
+from svcmesh.services.definitions.external import (
     Deregistration,
     Registration,
     RegistrationError,
     check_service_meta,
 )
-from svcmesh.errors import beyond
 from svcmesh.services.external_draft import ItemKey, NodeDraft
 
 

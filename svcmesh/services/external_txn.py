@@ -13,7 +13,8 @@ from msgspec.structs import replace
 from svcmesh.catalog.records import Body, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import replication_problem
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.definitions.external import (
+from svcmesh.lib.golang.json_fields import JsonFields
+from svcmesh.services.definitions.external import (
     RegistrationError,
     check_service_meta,
     parse_check,
@@ -21,7 +22,6 @@ from svcmesh.definitions.external import (
     parse_service,
     read_empty_maps,
 )
-from svcmesh.golang.json_fields import JsonFields
 from svcmesh.services.external import refuse_agents
 from svcmesh.services.external_draft import ItemKey, NodeDraft, WrittenRecord
 

@@ -11,13 +11,13 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from svcmesh.definitions.checks import Maintenance, Ttl
-from svcmesh.disk.data_dir import Plan
-from svcmesh.disk.group_commit import GroupCommitter
 from svcmesh.errors import StorageError
-from svcmesh.files import SYSTEM_FILE, read_limited
-from svcmesh.loop.backoff import RETRY_S_MAX
+from svcmesh.lib.disk.data_dir import Plan
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.files import SYSTEM_FILE, read_limited
+from svcmesh.lib.loop.backoff import RETRY_S_MAX
 from svcmesh.services.checks.table import CheckTable
+from svcmesh.services.definitions.checks import Maintenance, Ttl
 from svcmesh.services.persistence import LastState, last_state_plan
 
 logger = logging.getLogger("agent.checks")

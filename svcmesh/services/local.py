@@ -5,11 +5,11 @@ its file is read again at the next start.
 
 | | |
 | --- | --- |
-| what there is: in memory, as probes, and in the catalog | `running.py` |
+| what there is: in memory, as probes, and in the catalog | `active.py` |
 | what files define | `configured.py` |
 | proxies beside services | `sidecars.py` |
 | what is on disk | `persistence.py`, `last_states.py` |
-| what is refused | `refusals.py` |
+| what is refused | `validation.py` |
 """
 
 import asyncio
@@ -25,18 +25,18 @@ from msgspec import Struct, field
 
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import HealthStatus, Kind
-from svcmesh.definitions.checks import SCRIPTS_DISABLED, CheckDefinition, Maintenance, Ttl
-from svcmesh.definitions.mesh import SIDECAR
-from svcmesh.definitions.services import ServiceDefinition, definition_warnings
-from svcmesh.disk.data_dir import Plan
-from svcmesh.disk.group_commit import GroupCommitter
 from svcmesh.errors import StorageError, UnknownCheckError, UnknownServiceError
-from svcmesh.loop.tasks import BackgroundTasks
-from svcmesh.loop.turns import in_turns
-from svcmesh.probes.kind import ProbeResult
+from svcmesh.lib.disk.data_dir import Plan
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.services.active import Running
 from svcmesh.services.checks.maintenance import maintenance_check, maintenance_id
 from svcmesh.services.checks.table import CheckConfig
 from svcmesh.services.configured import Configured
+from svcmesh.services.definitions.checks import SCRIPTS_DISABLED, CheckDefinition, Maintenance, Ttl
+from svcmesh.services.definitions.mesh import SIDECAR
+from svcmesh.services.definitions.services import ServiceDefinition, definition_warnings
 from svcmesh.services.last_states import LastStateKeeper
 from svcmesh.services.persistence import (
     KeptState,
@@ -46,9 +46,9 @@ from svcmesh.services.persistence import (
     service_plan,
     service_removal,
 )
-from svcmesh.services.refusals import ScriptPolicy, refuse_check, refuse_service
-from svcmesh.services.running import Running
+from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.sidecars import Sidecars
+from svcmesh.services.validation import ScriptPolicy, refuse_check, refuse_service
 
 logger = logging.getLogger("agent.checks")
 services_logger = logging.getLogger("agent.services")

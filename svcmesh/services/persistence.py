@@ -9,17 +9,17 @@ from msgspec import Struct, convert
 from msgspec.structs import asdict, replace
 
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.definitions.check_forms import check_to_json, parse_check_definition
-from svcmesh.definitions.checks import CheckDefinition, Maintenance
-from svcmesh.definitions.mesh import with_listening_defaults
-from svcmesh.definitions.services import (
+from svcmesh.lib.disk.data_dir import DataDir, Plan
+from svcmesh.lib.golang.json_fields import Form, JsonFields
+from svcmesh.services.checks.maintenance import maintenance_check
+from svcmesh.services.definitions.check_parsing import check_to_json, parse_check_definition
+from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
+from svcmesh.services.definitions.mesh import with_listening_defaults
+from svcmesh.services.definitions.services import (
     ServiceDefinition,
     definition_to_json,
     parse_service_definition,
 )
-from svcmesh.disk.data_dir import DataDir, Plan
-from svcmesh.golang.json_fields import Form, JsonFields
-from svcmesh.services.checks.maintenance import maintenance_check
 
 SERVICES: Final = "services"
 CHECKS: Final = "checks"

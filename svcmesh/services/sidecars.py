@@ -12,11 +12,11 @@ from typing import Final, NoReturn
 import msgspec
 
 from svcmesh.catalog.records import MeshServiceRecord
-from svcmesh.definitions.mesh import SAID, SIDECAR, listener_ports
-from svcmesh.definitions.services import ServiceDefinition, sidecar_of
-from svcmesh.disk.group_commit import GroupCommitter
-from svcmesh.golang.json_fields import FieldError, JsonFields
-from svcmesh.probes.localnet import is_port_in_use
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.golang.json_fields import FieldError, JsonFields
+from svcmesh.services.definitions.mesh import SAID, SIDECAR, listener_ports
+from svcmesh.services.definitions.services import ServiceDefinition, sidecar_of
+from svcmesh.services.probes.localnet import is_port_in_use
 
 logger = logging.getLogger("agent.services")
 

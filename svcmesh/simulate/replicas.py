@@ -25,8 +25,8 @@ from svcmesh.simulate.bursts import expect_bursts
 from svcmesh.simulate.clock import Posting, cancel
 from svcmesh.simulate.member import SimulatedMember
 from svcmesh.simulate.pool import SimulatedPool
+from svcmesh.simulate.propagation import VERSION, ServiceChange, Spread
 from svcmesh.simulate.sharing import STEPS_MAX, SharedStore, Steps
-from svcmesh.simulate.spread import VERSION, ServiceChange, Spread
 from svcmesh.simulate.traffic import Traffic
 
 EPOCH_MS: Final = 1_800_000_000_000

@@ -7,7 +7,7 @@ from svcmesh.simulate.checkers.convergence import converged_at
 from svcmesh.simulate.checkers.spreading import reached_after_s
 from svcmesh.simulate.recorder import FailureKind
 from svcmesh.simulate.replicas import CatalogOutcome
-from svcmesh.simulate.running import Run
+from svcmesh.simulate.runner import Run
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,6 @@
 """Scenarios: how many members, on what network, with which settings, and what happens to them when.
 
-A scenario is a value. `scenario_files.py` reads one from TOML or JSON, `running.py` plays it.
+A scenario is a value. `scenario_files.py` reads one from TOML or JSON, `runner.py` plays it.
 """
 
 from dataclasses import dataclass, field, fields

@@ -15,8 +15,9 @@ from typing import Any, Final, TypeVar, get_type_hints
 from gossip.config import GossipConfig, SerfConfig, SwimConfig, lan, local, wan
 from gossip.errors import ConfigError as GossipConfigError
 from svcmesh.errors import ConfigError
-from svcmesh.files import SCENARIO_FILE, read_limited
-from svcmesh.jsontext import parse_json
+from svcmesh.lib.files import SCENARIO_FILE, read_limited
+from svcmesh.lib.json_text import parse_json
+from svcmesh.lib.text_decoding import decode_strictly, with_line_feeds
 from svcmesh.simulate.network import Link
 from svcmesh.simulate.scenario import (
     Action,
@@ -27,7 +28,6 @@ from svcmesh.simulate.scenario import (
     Start,
     Write,
 )
-from svcmesh.texts import decode_strictly, with_line_feeds
 
 E = TypeVar("E", Start, Action, Write)
 T = TypeVar("T", Fault, CatalogWrite)

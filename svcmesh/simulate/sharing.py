@@ -12,8 +12,8 @@ from svcmesh.catalog.replica.changes import CatalogEffect
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import Page
-from svcmesh.catalog.replica.own import OwnStore, Space
-from svcmesh.loop.latest import Latest
+from svcmesh.catalog.replica.node_records import OwnStore, Space
+from svcmesh.lib.loop.bounded_dict import Latest
 
 STEPS_MAX: Final = 8192
 """Steps remembered; the oldest ones go first."""

@@ -8,34 +8,34 @@ from collections.abc import Mapping, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from svcmesh.acl.offers import Callers, Note, Offer, Offers, takes
-from svcmesh.acl.rights import Access, Resource
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.rpc_methods import Callers, Note, Offer, Offers, takes
 from svcmesh.catalog.catalog import Catalog
+from svcmesh.cluster.lan.servers import KnownServer, Presence, Servers
 from svcmesh.errors import SvcmeshError
-from svcmesh.golang.formats import duration_string
-from svcmesh.members.servers import KnownServer, Presence, Servers
-from svcmesh.rpc import Address, RpcPool
+from svcmesh.lib.golang.formats import duration_string
+from svcmesh.net.rpc import Address, RpcPool
+from svcmesh.raft.effects import Role
+from svcmesh.raft.types import ServerId
+from svcmesh.store.cutover.pause_tracker import METHOD as ATTEND
+from svcmesh.store.cutover.pause_tracker import Attendance
 from svcmesh.store.forwarding import snapshots
-from svcmesh.store.forwarding.access import AccessStore
-from svcmesh.store.forwarding.book import BookOffer
+from svcmesh.store.forwarding.acl import AccessStore
+from svcmesh.store.forwarding.authorized import judged_queries, judged_renewals, judged_writes
 from svcmesh.store.forwarding.client import StoreClient
-from svcmesh.store.forwarding.finding import StoreSearch
 from svcmesh.store.forwarding.forwarder import QUERY, RENEW, WRITES, Forwarder
-from svcmesh.store.forwarding.judged import judged_queries, judged_renewals, judged_writes
+from svcmesh.store.forwarding.leader_wait import ELECTION_S
 from svcmesh.store.forwarding.mesh import StoredMesh
 from svcmesh.store.forwarding.operator import METHOD as OPERATE
 from svcmesh.store.forwarding.operator import GroupOperator, missing_to_operate
-from svcmesh.store.forwarding.patience import ELECTION_S
 from svcmesh.store.forwarding.rate import CallRate
+from svcmesh.store.forwarding.search import StoreSearch
 from svcmesh.store.forwarding.snapshots import SnapshotService
+from svcmesh.store.forwarding.token_sync_endpoint import BookOffer
 from svcmesh.store.forwarding.tokens import StoredTokens
-from svcmesh.store.migration.attendance import METHOD as ATTEND
-from svcmesh.store.migration.attendance import Attendance
-from svcmesh.store.raft.effects import Role
-from svcmesh.store.raft.types import ServerId
-from svcmesh.store.server.group_watch import problems_of
-from svcmesh.store.server.outlook import Fate, Outlook, uncertain
-from svcmesh.store.server.standing import STATUS, Silence, Standing, ask_standing
+from svcmesh.store.server.mismatch_monitor import problems_of
+from svcmesh.store.server.no_leader import Fate, Outlook, uncertain
+from svcmesh.store.server.status import STATUS, Silence, Standing, ask_standing
 
 if TYPE_CHECKING:
     from svcmesh.store.server.consensus import Consensus
@@ -210,8 +210,8 @@ class ConsistentStore:
         """What other agents may call of a server."""
         if self.server is None:
             return {}
+        from svcmesh.store.server.duplicate_ids import METHOD as TWIN
         from svcmesh.store.server.transport import RAFT, SNAPSHOT
-        from svcmesh.store.server.twins import METHOD as TWIN
 
         group, state, service = self.server.methods, self.server.state, self.service
         assert self.tokens is not None

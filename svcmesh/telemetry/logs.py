@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Final, TextIO
 
 from svcmesh.config import AgentConfig
-from svcmesh.disk.durable import write_all
 from svcmesh.errors import ConfigError
-from svcmesh.phrases import harmless
-from svcmesh.telemetry.outlets import Outlet
+from svcmesh.lib.disk.durable import write_all
+from svcmesh.lib.phrases import harmless
+from svcmesh.telemetry.log_sinks import Outlet
 
 LEVELS: Final = {
     "TRACE": 5,

@@ -7,9 +7,9 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final
 
-from svcmesh.http.encoding import BASE_HEADERS, GZIP
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.routing import Call
+from svcmesh.net.http.encoding import BASE_HEADERS, GZIP
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.routing import Call
 
 FILES: Final = Path(__file__).parent / "files"
 ASSETS: Final = "assets/"

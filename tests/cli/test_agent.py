@@ -9,7 +9,7 @@ import pytest
 
 from svcmesh.config import AgentConfig
 from tests.cli.conftest import Run
-from tests.svcmesh.tls.certificates import make_certificate
+from tests.svcmesh.net.tls.certificates import make_certificate
 
 
 @pytest.fixture

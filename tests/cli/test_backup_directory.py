@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from cli.backup_directory import BackupDirectory
+from svcmesh.raft.cluster_meta import Charter, GroupId
+from svcmesh.raft.types import LogIndex, Membership, ServerId, SnapshotMeta, Term
 from svcmesh.store.forwarding.archive import write_archive
-from svcmesh.store.raft.charter import Charter, GroupId
-from svcmesh.store.raft.types import LogIndex, Membership, ServerId, SnapshotMeta, Term
 
 CLOCK_MS = count()
 

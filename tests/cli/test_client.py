@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from cli.client import Client
-from svcmesh.agentaccess import parse_address
+from svcmesh.net.api_connection import parse_address
 from tests.cli.conftest import Run, StubApi
 
 

@@ -8,7 +8,7 @@ import pytest
 from cli.acl.commands import read_rules
 from cli.errors import CommandError
 from cli.inputs import read_stdin
-from svcmesh.files import KV_EXPORT, FileLimit
+from svcmesh.lib.files import KV_EXPORT, FileLimit
 from tests.cli.conftest import Run, StubApi
 
 

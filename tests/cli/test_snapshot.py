@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from svcmesh.raft.types import LogIndex, Membership, SnapshotMeta, Term
 from svcmesh.store.forwarding.archive import write_archive
-from svcmesh.store.raft.types import LogIndex, Membership, SnapshotMeta, Term
 from svcmesh.store.state import CommandKind, StoreState, encode_command
 from tests.cli.conftest import Run, StubApi
 
-CONSULS = Path(__file__).parents[1] / "svcmesh/consulsnapshot/samples/mesh.snap"
+CONSULS = Path(__file__).parents[1] / "svcmesh/migration/snapshot/samples/mesh.snap"
 TOKENS = (("a", ""), ("b", "ann"))
 
 

@@ -8,7 +8,7 @@ import pytest
 from cli import snapshot_agent
 from cli.backup_directory import BackupDirectory
 from cli.client import Client
-from svcmesh.agentaccess import AgentAccess
+from svcmesh.net.api_connection import AgentAccess
 
 
 def test_a_command_that_fails_gets_the_same_file_again(

@@ -160,7 +160,7 @@ def test_what_cannot_be_made_is_refused_with_the_reason_and_leaves_no_file(
 
 
 def test_an_authority_that_has_expired_does_not_sign() -> None:
-    from svcmesh.tls.certificates import (
+    from svcmesh.net.tls.certificates import (
         CertificateError,
         Purpose,
         Subject,

@@ -11,7 +11,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from dnsserver import AskOthers, DnsConfig, DnsCounters, QueryAnswer, Responder, ServerLimits
-from dnsserver.finishing import Finisher
+from dnsserver.deferred import Finisher
 from dnsserver.recursion import Recursors
 from dnsserver.tcp import BATCH_BYTES, BUFFER_BYTES, TcpConnection, TcpListener
 from tests.dnsserver.fakes import FakeDirectory, decode, query

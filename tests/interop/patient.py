@@ -9,7 +9,7 @@ from math import inf
 from unittest.mock import patch
 
 from cli.main import main
-from svcmesh.diagnosis.subjects import agent, host
+from svcmesh.diagnostics.detectors import agent, host
 
 if __name__ == "__main__":
     with (

@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from dnslib import RCODE, DNSRecord
 
 from cli.client import Client
-from cli.debugging import TARGETS, Capture
-from svcmesh.agentaccess import agent_access
+from cli.debug import TARGETS, Capture
+from svcmesh.net.api_connection import agent_access
 from tests.interop.processes import Svcmesh, ended_afterwards, fetch, wait_until
 
 pytestmark = pytest.mark.interop

@@ -144,7 +144,7 @@ def test_script_check_that_fails_only_under_svcmesh_rolls_the_host_back(
     ours = Child(["env", "SVCMESH_SANDBOX=/drop-in.conf", *command], tmp_path / "svcmesh.log")
     with ended_afterwards(ours):
         wait_until(lambda: " ready: " in ours.output(), what=ours.output)
-        monkeypatch.setattr("cli.migrate.going_over.COMPLETE_S", 5.0)
+        monkeypatch.setattr("cli.migrate.migrate_host.COMPLETE_S", 5.0)
         flags = [f"-config-file={host.ours}", f"-stop={host.stop}", f"-start={host.start}"]
         with pytest.raises(CommandError, match='check "service:shop" is critical, and was passing'):
             migrate_host.main(flags, standalone_mode=False)

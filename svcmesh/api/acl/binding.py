@@ -11,9 +11,9 @@ from svcmesh.acl.records import AuthMethod, BindingRule, NodeIdentity, Role, Ser
 from svcmesh.api.acl.links import IDENTITY
 from svcmesh.api.acl.records import is_name
 from svcmesh.errors import SvcmeshError
-from svcmesh.filters.compiler import compile_filter
-from svcmesh.filters.errors import FilterError
-from svcmesh.filters.schema import Field, Schema, Text, TextList, ValueMap
+from svcmesh.lib.filters.compiler import compile_filter
+from svcmesh.lib.filters.errors import FilterError
+from svcmesh.lib.filters.schema import Field, Schema, Text, TextList, ValueMap
 from svcmesh.queries.interpolation import EvaluationError, SyntaxProblemError, evaluate, parse
 from svcmesh.store.state import AccessPart
 

@@ -10,12 +10,12 @@ from uuid import uuid4
 from svcmesh.acl.records import GLOBAL_MANAGEMENT, Token, encode_record
 from svcmesh.api.acl.tokens import made
 from svcmesh.api.common.parameters import check_datacenter
-from svcmesh.api.parts import Call
-from svcmesh.files import STATE_FILE, read_limited
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.loop.threads import in_thread
+from svcmesh.api.components import Call
+from svcmesh.lib.files import STATE_FILE, read_limited
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.text_decoding import decoded
+from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.store.state import CommandKind
-from svcmesh.texts import decoded
 
 logger = logging.getLogger("acl")
 

@@ -5,16 +5,16 @@ from collections.abc import Generator, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from gossip.serf.events import MemberStatus
+from svcmesh.acl.authorizer import Rights
 from svcmesh.acl.denials import Denials, missing_rules
-from svcmesh.acl.judge import UNKNOWN
 from svcmesh.acl.records import Token
-from svcmesh.acl.rights import Rights
+from svcmesh.acl.resolver import UNKNOWN
 from svcmesh.api.common.parameters import check_datacenter
-from svcmesh.api.parts import Call
-from svcmesh.golang.formats import instant_string
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
-from svcmesh.loop.turns import in_turns
+from svcmesh.api.components import Call
+from svcmesh.lib.golang.formats import instant_string
+from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
 from svcmesh.store.state import AccessPart
 
 if TYPE_CHECKING:

@@ -10,10 +10,10 @@ from urllib.parse import urlsplit
 from msgspec import Struct
 
 from svcmesh.acl.logins import LoginConfig, LoginError, load_key
-from svcmesh.http.shared import SharedWork
-from svcmesh.loop.latest import Latest
-from svcmesh.loop.threads import in_thread
-from svcmesh.redaction import redact_url
+from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.redaction import redact_url
+from svcmesh.net.http.singleflight import SharedWork
 
 FRESH_S: Final = 300.0
 """So long fetched keys count; then they are fetched again."""
@@ -102,7 +102,7 @@ def _fetch(url: str, authority: str) -> dict[str, Any]:
         )
     try:
         context = ssl.create_default_context(cadata=authority or None)
-        # As for agents (`agentaccess.py`): an authority is no stricter with a newer Python.
+        # As for agents (`net/api_connection.py`): an authority is no stricter with a newer Python.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         with urlopen(url, timeout=TIMEOUT_S, context=context) as answer:  # noqa: S310 -- as above
             found = json.loads(answer.read(ANSWER_BYTES_MAX))

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from svcmesh.acl.records import NodeIdentity, Policy, Role, ServiceIdentity, Token
 from svcmesh.api.common.consistent import uuid_problem
-from svcmesh.golang.json_fields import JsonFields
-from svcmesh.http.messages import ApiError
+from svcmesh.lib.golang.json_fields import JsonFields
+from svcmesh.net.http.messages import ApiError
 from svcmesh.store.state import AccessPart
 
 IDENTITY: Final = re.compile(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")

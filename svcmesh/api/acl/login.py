@@ -20,9 +20,9 @@ from svcmesh.api.acl.binding import bound
 from svcmesh.api.acl.issuers import IssuerKeys
 from svcmesh.api.acl.records import NotFoundError, delete, write
 from svcmesh.api.acl.tokens import made, own_token
-from svcmesh.api.parts import Call
-from svcmesh.http.bodies import read_fields
-from svcmesh.http.messages import ApiError, Response
+from svcmesh.api.components import Call
+from svcmesh.net.http.bodies import read_fields
+from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.store.state import AccessPart
 
 logger = logging.getLogger("acl")

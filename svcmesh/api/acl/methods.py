@@ -12,11 +12,11 @@ from svcmesh.api.acl import records
 from svcmesh.api.acl.binding import BindingError, check_rule
 from svcmesh.api.acl.issuers import IssuerKeys
 from svcmesh.api.acl.tokens import LASTS_S_MAX, LASTS_S_MIN
-from svcmesh.api.parts import Call
-from svcmesh.golang.formats import duration_string
-from svcmesh.http.bodies import read_fields
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
+from svcmesh.api.components import Call
+from svcmesh.lib.golang.formats import duration_string
+from svcmesh.net.http.bodies import read_fields
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
 from svcmesh.store.state import AccessPart
 
 KINDS: Final = "Type should be one of: [jwt kubernetes]"

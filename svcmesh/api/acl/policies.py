@@ -11,12 +11,12 @@ from svcmesh.acl.records import GLOBAL_MANAGEMENT, Policy
 from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
 from svcmesh.api.acl import records
 from svcmesh.api.common.consistent import uuid_problem
-from svcmesh.api.parts import Call
-from svcmesh.http.bodies import read_fields
-from svcmesh.http.encoding import TEXT_HEADERS
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
+from svcmesh.api.components import Call
+from svcmesh.net.http.bodies import read_fields
+from svcmesh.net.http.encoding import TEXT_HEADERS
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
 from svcmesh.store.state import AccessPart
 
 logger = logging.getLogger("acl")

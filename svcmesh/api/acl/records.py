@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from svcmesh.acl.records import AuthMethod, BindingRule, Policy, Role, Token, encode_record
 from svcmesh.api.common.consistent import from_leader, read_records, uuid_problem
-from svcmesh.api.parts import Call
-from svcmesh.golang.json_fields import JsonFields
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
+from svcmesh.api.components import Call
+from svcmesh.lib.golang.json_fields import JsonFields
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
 from svcmesh.store.state import AccessPart, CommandKind
 
 TRIES_MAX: Final = 5

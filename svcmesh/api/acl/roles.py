@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from svcmesh.acl.records import Role
 from svcmesh.api.acl import records
 from svcmesh.api.acl.links import give, holdings_json, read_holdings
-from svcmesh.api.parts import Call
-from svcmesh.http.bodies import read_fields
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
+from svcmesh.api.components import Call
+from svcmesh.net.http.bodies import read_fields
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
 from svcmesh.store.state import AccessPart
 
 

@@ -3,22 +3,22 @@
 from functools import partial
 from typing import Final
 
+from svcmesh.acl.authorizer import Access, Need, Resource
 from svcmesh.acl.denials import rule_text, strict
-from svcmesh.acl.rights import Access, Need, Resource
 from svcmesh.api.acl import bootstrap, denied, login, methods, policies, roles, tokens
 from svcmesh.api.acl.issuers import IssuerKeys
-from svcmesh.api.common.by_content import waiting
+from svcmesh.api.common.authorization import Permission, rights_of
 from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.hash_blocking import waiting
 from svcmesh.api.common.leader import at_leader, at_primary
 from svcmesh.api.common.parameters import check_datacenter
 from svcmesh.api.common.permissions import ACL_READ, ACL_WRITE, KNOWN, OPEN
-from svcmesh.api.common.rights import Permission, rights_of
-from svcmesh.api.parts import Call, CopyStatus, Handler
-from svcmesh.golang.formats import instant_ns_string
-from svcmesh.golang.json_fields import Form, JsonFields
-from svcmesh.http.bodies import read_json
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
+from svcmesh.api.components import Call, CopyStatus, Handler
+from svcmesh.lib.golang.formats import instant_ns_string
+from svcmesh.lib.golang.json_fields import Form, JsonFields
+from svcmesh.net.http.bodies import read_json
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
 
 ACL_DISABLED: Final = "ACL support disabled"
 """Consul's words: its clients look for them."""

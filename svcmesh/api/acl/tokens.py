@@ -9,20 +9,20 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
+from svcmesh.acl.authorizer import Access, Resource
 from svcmesh.acl.records import ANONYMOUS, RESERVED, Token
-from svcmesh.acl.rights import Access, Resource
 from svcmesh.api.acl import records
 from svcmesh.api.acl.links import give, holdings_json, read_holdings
+from svcmesh.api.common.authorization import rights_of
 from svcmesh.api.common.consistent import uuid_problem
 from svcmesh.api.common.leader import in_primary
-from svcmesh.api.common.rights import rights_of
-from svcmesh.api.parts import Call
-from svcmesh.golang.formats import duration_string, instant_ns_string, parse_instant_ns
-from svcmesh.golang.json_fields import JsonFields
-from svcmesh.http.bodies import read_fields
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
+from svcmesh.api.components import Call
+from svcmesh.lib.golang.formats import duration_string, instant_ns_string, parse_instant_ns
+from svcmesh.lib.golang.json_fields import JsonFields
+from svcmesh.net.http.bodies import read_fields
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
 from svcmesh.store.state import AccessPart
 
 LASTS_S_MIN: Final = 60

@@ -12,20 +12,20 @@ from typing import Final
 
 from msgspec import Struct
 
+from svcmesh.api.common.authorization import filtered_header, is_still_let_in, judge_again
 from svcmesh.api.common.parameters import ReadOptions, read_options
-from svcmesh.api.common.rights import filtered_header, is_still_let_in, judge_again
-from svcmesh.api.common.whole import contact, whole_catalog
-from svcmesh.api.parts import Call
+from svcmesh.api.common.readiness import contact, whole_catalog
+from svcmesh.api.components import Call
 from svcmesh.catalog.view.topics import COORDINATES, Topic
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.http.encoding import JSON_HEADERS
-from svcmesh.http.kept import KeptAnswer, KeptAnswers, Question, Topics, question_of
-from svcmesh.http.lists import Fragments, encode
-from svcmesh.http.messages import Answer, Response, awaited
-from svcmesh.http.responses import COMPRESS_INLINE_BYTES_MAX, packed, packed_long
-from svcmesh.http.shared import SharedWork
-from svcmesh.http.waiting import Waiter, WaitingQueries
-from svcmesh.loop.turns import if_short, in_turns
+from svcmesh.lib.loop.time_slicing import if_short, in_turns
+from svcmesh.net.http.blocking import Waiter, WaitingQueries
+from svcmesh.net.http.cache import KeptAnswer, KeptAnswers, Question, Topics, question_of
+from svcmesh.net.http.encoding import JSON_HEADERS
+from svcmesh.net.http.lists import Fragments, encode
+from svcmesh.net.http.messages import Answer, Response, awaited
+from svcmesh.net.http.responses import COMPRESS_INLINE_BYTES_MAX, packed, packed_long
+from svcmesh.net.http.singleflight import SharedWork
 
 DIRECT_BYTES_MAX: Final = 64 * 1024
 """A longer answer is written by each waiting query itself, which waits for a slow reader."""

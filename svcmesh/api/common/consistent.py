@@ -7,14 +7,14 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 from urllib.parse import quote
 
+from svcmesh.api.common.authorization import judge_again
 from svcmesh.api.common.parameters import ReadOptions, read_options
-from svcmesh.api.common.rights import judge_again
-from svcmesh.api.common.whole import contact_headers
-from svcmesh.api.parts import Call
-from svcmesh.golang.formats import parse_uint
-from svcmesh.http.encoding import JSON_HEADERS
-from svcmesh.http.messages import ApiError
-from svcmesh.store.answers import QueryAnswer, ReadMode
+from svcmesh.api.common.readiness import contact_headers
+from svcmesh.api.components import Call
+from svcmesh.lib.golang.formats import parse_uint
+from svcmesh.net.http.encoding import JSON_HEADERS
+from svcmesh.net.http.messages import ApiError
+from svcmesh.store.results import QueryAnswer, ReadMode
 
 T = TypeVar("T")
 

@@ -9,16 +9,16 @@ from operator import attrgetter
 
 from msgspec import Struct
 
-from svcmesh.acl.judge import Judge
+from svcmesh.acl.resolver import Judge
 from svcmesh.api.common import blocking
-from svcmesh.api.common.admission import admitting
+from svcmesh.api.common.acl_middleware import admitting
+from svcmesh.api.common.authorization import Permission
 from svcmesh.api.common.blocking import ReadService
 from svcmesh.api.common.forwarding import DatacenterForwarder, Dc, elsewhere
 from svcmesh.api.common.parameters import check_ours
-from svcmesh.api.common.rights import Permission
-from svcmesh.api.parts import AgentParts, Call, Handler
-from svcmesh.http.messages import Answer
-from svcmesh.http.routing import Router
+from svcmesh.api.components import AgentParts, Call, Handler
+from svcmesh.net.http.messages import Answer
+from svcmesh.net.http.routing import Router
 
 __all__ = ["Dc", "Endpoint", "Endpoints"]
 

@@ -14,21 +14,21 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from svcmesh.acl.rights import Resource
+from svcmesh.acl.authorizer import Resource
+from svcmesh.api.common.authorization import FILTERED_HEADER, given_secret
 from svcmesh.api.common.parameters import agent_name, wait_options
-from svcmesh.api.common.remote_answers import RemoteAnswers, freshness
-from svcmesh.api.common.rights import FILTERED_HEADER, given_secret
+from svcmesh.api.common.readiness import contact_headers
+from svcmesh.api.common.remote_cache import RemoteAnswers, freshness
 from svcmesh.api.common.wan_addresses import translated_answer
-from svcmesh.api.common.whole import contact_headers
-from svcmesh.api.parts import Call
-from svcmesh.datacenters.errors import NoPathError, UnreachableError
-from svcmesh.golang.formats import parse_uint
-from svcmesh.http.encoding import TEXT_HEADERS
-from svcmesh.http.kept import question_of
-from svcmesh.http.messages import ApiError, Request, Response, without_token
-from svcmesh.loop.latest import Latest
-from svcmesh.rpc import OutcomeUnknownError, RpcError
-from svcmesh.rpc.behalf import TOKEN
+from svcmesh.api.components import Call
+from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.lib.golang.formats import parse_uint
+from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.net.http.cache import question_of
+from svcmesh.net.http.encoding import TEXT_HEADERS
+from svcmesh.net.http.messages import ApiError, Request, Response, without_token
+from svcmesh.net.rpc import OutcomeUnknownError, RpcError
+from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.state import VALUE_BYTES_MAX
 
 METHOD: Final = "http"
@@ -49,7 +49,7 @@ STATUS_MAX: Final = 599
 CLIENT_HEADER: Final = "X-Forwarded-For"
 """Whom a query is for: those near it come first in the answer."""
 PASSED_HEADERS: Final = ("Accept-Encoding", CLIENT_HEADER)
-"""Not the token: the call names that (`rpc/behalf.py`)."""
+"""Not the token: the call names that (`net/rpc/token_context.py`)."""
 
 
 class Dc(Enum):

@@ -1,14 +1,14 @@
 """Lists of a service's instances, which the catalog and health answer from the same rows."""
 
+from svcmesh.api.common.authorization import sight_of
 from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.parameters import all_of, near, node_meta, row_filter
-from svcmesh.api.common.rights import sight_of
 from svcmesh.api.common.rows import has_shown_node
-from svcmesh.api.parts import Call
+from svcmesh.api.components import Call
 from svcmesh.catalog.view.health import has_tags
 from svcmesh.catalog.view.topics import Topic
-from svcmesh.filters.schema import Schema
-from svcmesh.http.lists import Render, Rows, RowTest
+from svcmesh.lib.filters.schema import Schema
+from svcmesh.net.http.lists import Render, Rows, RowTest
 
 
 def instances(

@@ -12,8 +12,8 @@ from typing import Any, Final
 from msgspec import Struct
 
 from svcmesh.api.common.consistent import ask
-from svcmesh.api.parts import Call
-from svcmesh.http.messages import ApiError
+from svcmesh.api.components import Call
+from svcmesh.net.http.messages import ApiError
 from svcmesh.store.state import WRITES, CommandKind, KvEntry
 
 GET_OR_EMPTY: Final = "get-or-empty"

@@ -9,10 +9,10 @@ from typing import Final
 
 from svcmesh.api.common.forwarding import pack_request, response_untrusted
 from svcmesh.api.common.parameters import wait_options
-from svcmesh.api.parts import Call, Handler
-from svcmesh.datacenters.errors import NoPathError, UnreachableError
-from svcmesh.http.messages import Answer, ApiError, Response
-from svcmesh.rpc import OutcomeUnknownError, RpcError
+from svcmesh.api.components import Call, Handler
+from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.net.http.messages import Answer, ApiError, Response
+from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 
 METHOD: Final = "acl.request"
 """The call that takes a request to the leader: [the request as `forwarding` packs it, how many

@@ -8,16 +8,16 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from svcmesh.api.parts import Call
+from svcmesh.api.components import Call
 from svcmesh.catalog.view.coordinates import distance_key
 from svcmesh.catalog.view.health import has_node_meta
 from svcmesh.catalog.view.rows import NodeRow
-from svcmesh.datacenters.errors import NoPathError
-from svcmesh.filters.errors import FilterError, FilterTooLargeError
-from svcmesh.filters.schema import Schema
-from svcmesh.golang.formats import parse_bool, parse_duration, parse_uint
-from svcmesh.http.lists import RowTest
-from svcmesh.http.messages import ApiError
+from svcmesh.cluster.wan.errors import NoPathError
+from svcmesh.lib.filters.errors import FilterError, FilterTooLargeError
+from svcmesh.lib.filters.schema import Schema
+from svcmesh.lib.golang.formats import parse_bool, parse_duration, parse_uint
+from svcmesh.net.http.lists import RowTest
+from svcmesh.net.http.messages import ApiError
 
 FILTER_PROBLEM: Final = "Failed to create boolean expression evaluator"
 
@@ -174,7 +174,7 @@ def row_filter(call: Call, schema: Schema) -> RowTest | None:
     expression = call.param("filter")
     if not expression:
         return None
-    from svcmesh.filters.compiler import compile_filter  # with a parser that few agents need
+    from svcmesh.lib.filters.compiler import compile_filter  # with a parser that few agents need
 
     try:
         return compile_filter(expression, schema)

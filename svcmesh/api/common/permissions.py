@@ -14,9 +14,9 @@ endpoints, and fails for one that asks nobody.
 from collections.abc import Callable
 from typing import Final
 
-from svcmesh.acl.rights import Access, Need, Resource, Rights, TreeNeed
-from svcmesh.api.common.rights import Check, Permission, Unseen, Who, demand
-from svcmesh.api.parts import Call
+from svcmesh.acl.authorizer import Access, Need, Resource, Rights, TreeNeed
+from svcmesh.api.common.authorization import Check, Permission, Unseen, Who, demand
+from svcmesh.api.components import Call
 
 READ, WRITE = Access.READ, Access.WRITE
 

@@ -11,7 +11,7 @@ import orjson
 
 from svcmesh.catalog.records import CheckRecord, MeshServiceRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
-from svcmesh.definitions.services import ServiceDefinition
+from svcmesh.services.definitions.services import ServiceDefinition
 
 Json = dict[str, object]
 

@@ -5,9 +5,18 @@ from typing import Any, Final
 
 import orjson
 
-from svcmesh.acl.sight import Sight
+from svcmesh.acl.result_filter import Sight
 from svcmesh.api.common.rows import agent_addresses, row_addresses
-from svcmesh.filters.schema import Flag, Group, GroupList, Number, Schema, Text, TextList, ValueMap
+from svcmesh.lib.filters.schema import (
+    Flag,
+    Group,
+    GroupList,
+    Number,
+    Schema,
+    Text,
+    TextList,
+    ValueMap,
+)
 
 
 def _in_json(name: str, absent: object) -> Callable[[Any], Any]:

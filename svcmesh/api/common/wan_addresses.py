@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import orjson
 
-from svcmesh.http.encoding import GZIP
+from svcmesh.net.http.encoding import GZIP
 
 Json = Any
 """An answer's value, whose shape is our own API's."""

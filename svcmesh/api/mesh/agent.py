@@ -6,27 +6,27 @@ Both are answered here, by what this agent knows, and so also while no server an
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from svcmesh.acl.rights import Access, Resource
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.api.common.authorization import demand, given_secret, judge_again
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.leader import pass_on
 from svcmesh.api.common.parameters import flag, wait_options
 from svcmesh.api.common.permissions import OPEN, asks, in_path, takes
-from svcmesh.api.common.rights import demand, given_secret, judge_again
+from svcmesh.api.components import Call, Handler
 from svcmesh.api.mesh.records import authority_of
-from svcmesh.api.parts import Call, Handler
 from svcmesh.errors import SvcmeshError
-from svcmesh.golang.formats import instant_string
-from svcmesh.http.bodies import DECODE_FAILED, read_fields
-from svcmesh.http.encoding import BASE_HEADERS
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
+from svcmesh.lib.golang.formats import instant_string
 from svcmesh.mesh import authorizing
 from svcmesh.mesh.authorizing import NoCallerError
-from svcmesh.mesh.known import MeshUnknownError, wait_for
-from svcmesh.mesh.leaves import ServiceLeaf
+from svcmesh.mesh.leaf_certs import ServiceLeaf
 from svcmesh.mesh.records import Authority, Root
 from svcmesh.mesh.serving import NotEnabledError
+from svcmesh.mesh.state import MeshUnknownError, wait_for
 from svcmesh.mesh.table import MeshTable
+from svcmesh.net.http.bodies import DECODE_FAILED, read_fields
+from svcmesh.net.http.encoding import BASE_HEADERS
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
 
 PEM_HEADERS: Final = {**BASE_HEADERS, "Content-Type": "application/pem-certificate-chain"}
 

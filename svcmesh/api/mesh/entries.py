@@ -4,23 +4,23 @@ import time
 from functools import partial
 from typing import Any, Final
 
-from svcmesh.acl.rights import Access, Need, Resource
+from svcmesh.acl.authorizer import Access, Need, Resource
+from svcmesh.api.common.authorization import demand, rights_of
 from svcmesh.api.common.consistent import from_leader
 from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.common.permissions import asks
-from svcmesh.api.common.rights import demand, rights_of
+from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
-from svcmesh.api.parts import Call
-from svcmesh.definitions.config_entries import INTENTIONS, PROXY, kind_problem, parse_entry
-from svcmesh.golang.formats import parse_uint
-from svcmesh.golang.json_fields import Form, JsonFields
-from svcmesh.http.bodies import read_json
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
-from svcmesh.loop.turns import collect
+from svcmesh.lib.golang.formats import parse_uint
+from svcmesh.lib.golang.json_fields import Form, JsonFields
+from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.mesh.entries import as_kept, kept_as, to
 from svcmesh.mesh.records import Intention, key_of
 from svcmesh.mesh.table import MeshTable
+from svcmesh.net.http.bodies import read_json
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
+from svcmesh.services.definitions.config_entries import INTENTIONS, PROXY, kind_problem, parse_entry
 
 PATH: Final = "/v1/config"
 FAILED: Final = "Bad request: Request decoding failed"

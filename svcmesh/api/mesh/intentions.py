@@ -7,26 +7,26 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
-from svcmesh.acl.rights import Access, Resource
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.api.common.authorization import demand, rights_of
 from svcmesh.api.common.consistent import from_leader, uuid_problem
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.parameters import all_of, row_filter
 from svcmesh.api.common.permissions import asks
-from svcmesh.api.common.rights import demand, rights_of
+from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.api.mesh.agent import by_copy
-from svcmesh.api.parts import Call
-from svcmesh.definitions.config_entries import ALL, check_intention, refuse_tenants
-from svcmesh.filters.schema import Schema, Text, ValueMap
-from svcmesh.golang.formats import instant_ns_string
-from svcmesh.golang.json_fields import JsonFields
-from svcmesh.http.bodies import read_fields
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import ApiError, Response
-from svcmesh.http.responses import json_response
-from svcmesh.loop.turns import collect
+from svcmesh.lib.filters.schema import Schema, Text, ValueMap
+from svcmesh.lib.golang.formats import instant_ns_string
+from svcmesh.lib.golang.json_fields import JsonFields
+from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.mesh.records import Intention, key_of
 from svcmesh.mesh.table import MeshTable
+from svcmesh.net.http.bodies import read_fields
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
+from svcmesh.services.definitions.config_entries import ALL, check_intention, refuse_tenants
 
 PATH: Final = "/v1/connect/intentions"
 FAILED: Final = "Bad request: Failed to decode request body"

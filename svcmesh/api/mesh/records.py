@@ -3,16 +3,16 @@
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from svcmesh.api.common.authorization import Permission
 from svcmesh.api.common.consistent import read_records
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.leader import at_leader, kept_by_primary
-from svcmesh.api.common.rights import Permission
-from svcmesh.api.parts import Call, Handler
+from svcmesh.api.components import Call, Handler
 from svcmesh.errors import SvcmeshError
-from svcmesh.http.messages import ApiError
 from svcmesh.mesh.records import Authority, Key, Record, key_of
 from svcmesh.mesh.serving import NotEnabledError
 from svcmesh.mesh.table import MeshTable
+from svcmesh.net.http.messages import ApiError
 
 CHANGED: Final = "Somebody else goes on changing this: try again"
 

@@ -3,22 +3,22 @@
 import time
 from typing import Any
 
-from svcmesh.acl.rights import Access, Resource
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.api.common.authorization import demand, rights_of
 from svcmesh.api.common.endpoints import Dc, Endpoints
 from svcmesh.api.common.leader import at_leader
 from svcmesh.api.common.permissions import asks
-from svcmesh.api.common.rights import demand, rights_of
+from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.api.mesh.intentions import PATH, intention_json, pair_of
-from svcmesh.api.parts import Call
-from svcmesh.definitions.config_entries import check_intention
-from svcmesh.golang.formats import instant_string
-from svcmesh.http.lists import Rows
-from svcmesh.http.messages import Response
-from svcmesh.http.responses import json_response
+from svcmesh.lib.golang.formats import instant_string
+from svcmesh.mesh.connection_stats import KEPT_S, Pair, Seen
 from svcmesh.mesh.records import Intention
-from svcmesh.mesh.seen import KEPT_S, Pair, Seen
 from svcmesh.mesh.table import MeshTable
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import Response
+from svcmesh.net.http.responses import json_response
+from svcmesh.services.definitions.config_entries import check_intention
 
 
 def add_routes(endpoints: Endpoints) -> None:

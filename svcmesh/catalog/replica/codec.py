@@ -40,7 +40,7 @@ from svcmesh.catalog.replica.messages import (
     Wants,
 )
 from svcmesh.errors import DecodeError
-from svcmesh.rpc.bodies import read_untrusted
+from svcmesh.net.rpc.bodies import read_untrusted
 
 CATALOG_BYTE: Final = 0x80
 """First byte of every catalog message: outside Serf's types."""

@@ -29,7 +29,7 @@ from svcmesh.catalog.replica.hlc import HybridClock
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import ExternalPage, Page, Summary, Want, WantExternal
 from svcmesh.catalog.replica.paging import advance, loose_pages, next_page, size_bytes
-from svcmesh.catalog.replica.saving import (
+from svcmesh.catalog.replica.persistence import (
     SavedVersion,
     Unsaved,
     pack_record,
@@ -176,7 +176,7 @@ class ExternalStore:
         return bool(self._unsaved)
 
     def take_unsaved(self, values_max: int) -> dict[str, bytes | None]:
-        """Hand out what has changed, at most so many values, in the order that `saving.py` asks."""
+        """Hand out what has changed, at most so many values, in the order that `persistence.py` asks."""
         changes: dict[str, bytes | None] = {}
         unsaved, space = self._unsaved, self._space
         if unsaved is None:

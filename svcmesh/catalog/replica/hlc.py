@@ -7,7 +7,7 @@ No reading is refused. An agent whose clock is hours ahead therefore wins every 
 others' readings have caught up, and is warned as soon as its clock is off the median of its peers'.
 """
 
-from svcmesh.loop.latest import Latest
+from svcmesh.lib.loop.bounded_dict import Latest
 
 COUNTER_BITS = 16
 READING_MAX = 2**63 - 1

@@ -2,7 +2,7 @@
 
 An origin is one run of one agent, (node id, epoch). It numbers its writes 1, 2, 3, ...; a later
 write of a key replaces the earlier one, whose number then vanishes. Deletes stay for a while as
-tombstones. Whose record wins a key is decided above: by sequence for own records (`own.py`), by the
+tombstones. Whose record wins a key is decided above: by sequence for own records (`node_records.py`), by the
 hybrid logical clock for external ones (`external.py`).
 """
 

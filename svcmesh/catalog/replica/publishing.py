@@ -1,20 +1,20 @@
 """Our own writes: numbered, stored, and sent out as rumors within a budget.
 
-How a log is cut into rumors and who gets them is `spreading.py`'s business.
+How a log is cut into rumors and who gets them is `broadcast.py`'s business.
 """
 
 from collections.abc import Iterable, Sequence
 
 from svcmesh.catalog.records import Body, Kind, NodeId
 from svcmesh.catalog.replica.bodies import body_key, decode_body_untrusted, encode_body
+from svcmesh.catalog.replica.broadcast import OutgoingLog, PublishBudget
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError, RecordTooLargeError
 from svcmesh.catalog.replica.external import WrittenRecord
-from svcmesh.catalog.replica.holdings import Holdings
+from svcmesh.catalog.replica.local_state import Holdings
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import Pages, Summaries
-from svcmesh.catalog.replica.spreading import OutgoingLog, PublishBudget
 
 
 class Publisher:

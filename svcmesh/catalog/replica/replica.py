@@ -2,8 +2,8 @@
 
 One agent's replica. It is fed own writes, the member table, messages and time, and returns what to
 send and what has become known (`changes.py`). Here these meet: own writes and rumors are
-`publishing.py`'s, repair is `exchange.py`'s, the records themselves `holdings.py`'s, names and ids
-`identity.py`'s and `contest.py`'s.
+`publishing.py`'s, repair is `anti_entropy.py`'s, the records themselves `local_state.py`'s, names and ids
+`identity.py`'s and `name_conflict.py`'s.
 """
 
 from collections import Counter, deque
@@ -12,7 +12,8 @@ from random import Random
 from typing import Any, Final, assert_never
 
 from svcmesh.catalog.records import Body, Kind, NodeId
-from svcmesh.catalog.replica.agreement import PeerAgreement
+from svcmesh.catalog.replica.anti_entropy import Exchange
+from svcmesh.catalog.replica.broadcast import rumor_targets
 from svcmesh.catalog.replica.changes import (
     AnswerSource,
     CatalogDropped,
@@ -33,13 +34,11 @@ from svcmesh.catalog.replica.codec import (
     unpack_envelope_untrusted,
 )
 from svcmesh.catalog.replica.config import ReplicaConfig
-from svcmesh.catalog.replica.contest import Contest
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
-from svcmesh.catalog.replica.exchange import Exchange
 from svcmesh.catalog.replica.fields import EPOCH_MAX
 from svcmesh.catalog.replica.hlc import PeerClocks
-from svcmesh.catalog.replica.holdings import Holdings
 from svcmesh.catalog.replica.identity import BindingChange, Bindings
+from svcmesh.catalog.replica.local_state import Holdings
 from svcmesh.catalog.replica.messages import (
     Buckets,
     CatalogMessage,
@@ -54,13 +53,14 @@ from svcmesh.catalog.replica.messages import (
     WantExternal,
     Wants,
 )
-from svcmesh.catalog.replica.own import OwnStore
+from svcmesh.catalog.replica.name_conflict import Contest
+from svcmesh.catalog.replica.node_records import OwnStore
+from svcmesh.catalog.replica.peer_consistency import PeerAgreement
+from svcmesh.catalog.replica.persistence import SavedVersion
 from svcmesh.catalog.replica.publishing import Publisher
-from svcmesh.catalog.replica.saving import SavedVersion
-from svcmesh.catalog.replica.spreading import rumor_targets
 from svcmesh.catalog.replica.syncing import SyncState
 from svcmesh.errors import DecodeError
-from svcmesh.loop.latest import Lately
+from svcmesh.lib.loop.bounded_dict import Lately
 
 HOUSEKEEPING_S = 10.0
 """Between looks for old tombstones and nodes that nobody knows."""

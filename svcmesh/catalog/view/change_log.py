@@ -3,7 +3,7 @@
 It is fed with what changes the catalog view, and costs nothing for a check that keeps its state.
 Whoever explains a check asks for its history, whoever asks what has changed for the news: both are
 the same entries. What changes again and again takes the place of a few. Keeping them on disk is
-`svcmesh/history/`'s business. No I/O.
+`svcmesh/diagnostics/history/`'s business. No I/O.
 """
 
 from collections.abc import Iterable, Iterator
@@ -32,8 +32,8 @@ from svcmesh.catalog.replica.changes import (
     RecordChanged,
     ViewChange,
 )
+from svcmesh.catalog.view.flapping import Unsteady
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
-from svcmesh.catalog.view.unsteady import Unsteady
 from svcmesh.catalog.view.versions import version_of
 
 CHANGES_MAX: Final = 20_000
@@ -65,8 +65,8 @@ class ChangeKind(StrEnum):
     AWAY = "agent away"
     """This agent did not run, and saw nothing."""
     TALLY = "tally"
-    """How many instances a service has of each version, or that a node is there (`tallies.py` of
-    `svcmesh/history/`). It is for who compares, and no news."""
+    """How many instances a service has of each version, or that a node is there (`diagnostics/history/inventory.py` of
+    `svcmesh/diagnostics/history/`). It is for who compares, and no news."""
 
 
 class Change(Struct, frozen=True, array_like=True, gc=False):

@@ -1,4 +1,4 @@
-"""What a blocking query can wait for. Who waits is kept by `svcmesh.loop.watches`.
+"""What a blocking query can wait for. Who waits is kept by `svcmesh.lib.loop.watches`.
 
 A topic names the part of the catalog that an answer was made from. The view keeps an index for
 each and wakes the watches of the topics that a change touches, so a watch of `web` sleeps through
@@ -8,7 +8,7 @@ changes of `db`.
 from enum import StrEnum
 from typing import NamedTuple
 
-from svcmesh.loop import watches
+from svcmesh.lib.loop import watches
 
 
 class Part(StrEnum):

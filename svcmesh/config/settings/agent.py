@@ -38,11 +38,11 @@ from svcmesh.config.settings.listeners import (
 from svcmesh.config.settings.tls import TlsConfig
 from svcmesh.config.stamps import Stamps
 from svcmesh.config.values import Kind, Value
-from svcmesh.definitions.checks import OUTPUT_BYTES_MAX, CheckDefinition
-from svcmesh.definitions.config_entries import EntryDefinition
-from svcmesh.definitions.services import ServiceDefinition
-from svcmesh.definitions.watches import WatchDefinition
 from svcmesh.errors import ConfigError
+from svcmesh.services.definitions.checks import OUTPUT_BYTES_MAX, CheckDefinition
+from svcmesh.services.definitions.config_entries import EntryDefinition
+from svcmesh.services.definitions.services import ServiceDefinition
+from svcmesh.services.definitions.watches import WatchDefinition
 
 if TYPE_CHECKING:
     from dnsserver.config import DnsConfig as DnsServerConfig

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from svcmesh.config.setting import STRINGS, S, setting
 from svcmesh.config.values import Kind
-from svcmesh.golang.formats import join_host_port
+from svcmesh.lib.golang.formats import join_host_port
 
 
 class ConsulAddress(Struct, frozen=True):

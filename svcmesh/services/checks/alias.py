@@ -15,10 +15,10 @@ from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import CheckRecord, HealthStatus
 from svcmesh.catalog.view.topics import node_checks_topic, node_topic
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.definitions.checks import Alias, CheckDefinition
-from svcmesh.probes.kind import ProbeResult
 from svcmesh.services.checks.runner import CheckRunner
 from svcmesh.services.checks.table import CheckTable
+from svcmesh.services.definitions.checks import Alias, CheckDefinition
+from svcmesh.services.probes.kind import ProbeResult
 
 
 def alias_result(checks: Iterable[CheckRecord]) -> ProbeResult:

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from svcmesh.catalog.records import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
-from svcmesh.definitions.checks import CheckDefinition, Maintenance
+from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
 
 _NO_REASON: Final = (
     "Maintenance mode is enabled for this {}, but no reason was provided. This is a default "

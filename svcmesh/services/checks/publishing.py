@@ -4,11 +4,11 @@ import logging
 from typing import Final
 
 from svcmesh.catalog.records import CheckRecord, HealthStatus
-from svcmesh.definitions.checks import CheckDefinition
-from svcmesh.definitions.services import ServiceDefinition
-from svcmesh.golang.strings import valid_utf8
-from svcmesh.redaction import redact_text
+from svcmesh.lib.golang.strings import valid_utf8
+from svcmesh.lib.redaction import redact_text
 from svcmesh.services.checks.table import CheckState
+from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.definitions.services import ServiceDefinition
 
 logger = logging.getLogger("agent.checks")
 

@@ -8,12 +8,8 @@ from typing import Final
 
 from gossip import LoopMonitor
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.definitions.checks import CheckDefinition
-from svcmesh.loop.alarm import Alarm
-from svcmesh.loop.tasks import end_all
-from svcmesh.probes.dialing import Dialer
-from svcmesh.probes.errors import ProbeError
-from svcmesh.probes.kind import ProbeContext, ProbeResult
+from svcmesh.lib.loop.tasks import end_all
+from svcmesh.lib.loop.timer import Alarm
 from svcmesh.services.checks.table import (
     LATE_S,
     CancelProbe,
@@ -23,6 +19,10 @@ from svcmesh.services.checks.table import (
     ServiceExpired,
     StartProbe,
 )
+from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.probes.dialing import Dialer
+from svcmesh.services.probes.errors import ProbeError
+from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 
 logger = logging.getLogger("agent.checks")
 

@@ -27,9 +27,9 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.definitions.checks import OUTPUT_BYTES_MAX, CheckDefinition, Ttl
-from svcmesh.golang.strings import valid_utf8
-from svcmesh.probes.kind import ProbeResult
+from svcmesh.lib.golang.strings import valid_utf8
+from svcmesh.services.definitions.checks import OUTPUT_BYTES_MAX, CheckDefinition, Ttl
+from svcmesh.services.probes.kind import ProbeResult
 
 FIRST_AT_ONCE: Final = 4
 """First runs of critical checks at the same time: all may be for one small server."""

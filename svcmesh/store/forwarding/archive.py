@@ -25,11 +25,11 @@ from msgspec import Struct
 from svcmesh.catalog.records import Body
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.errors import DecodeError, SvcmeshError
-from svcmesh.loop.threads import ahead
-from svcmesh.rpc.packing import pack
+from svcmesh.lib.loop.threads import ahead
+from svcmesh.net.rpc.packing import pack
+from svcmesh.raft.types import SnapshotMeta
 from svcmesh.store.forwarding import external_records
-from svcmesh.store.raft.types import SnapshotMeta
-from svcmesh.store.state.acl_part import count_access
+from svcmesh.store.state.acl_component import count_access
 from svcmesh.store.state.snapshot import DELETIONS, ENTRIES, HISTORY, StateReader
 
 VERSION: Final = 1
@@ -104,7 +104,7 @@ class SnapshotArchive:
             raise _unreadable(str(error)) from error
 
     def head(self) -> dict[str, Any]:
-        """How the state begins; some of it not every release can read (`levels.py`).
+        """How the state begins; some of it not every release can read (`store/state/cluster_version.py`).
 
         Raises:
             ArchiveError: The state is none.

@@ -9,13 +9,13 @@ from functools import partial
 from typing import Any, Final
 
 from svcmesh.errors import DecodeError, SvcmeshError
-from svcmesh.loop.outcomes import Done, awaited, tell
-from svcmesh.loop.tasks import BackgroundTasks
-from svcmesh.rpc import OutcomeUnknownError
-from svcmesh.rpc.behalf import TOKEN
-from svcmesh.rpc.packing import pack, unpack_untrusted
-from svcmesh.store.answers import NoLeaderError
-from svcmesh.store.forwarding.patience import ASK_AGAIN_S, Patience
+from svcmesh.lib.loop.callbacks import Done, awaited, tell
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.net.rpc import OutcomeUnknownError
+from svcmesh.net.rpc.packing import pack, unpack_untrusted
+from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.store.forwarding.leader_wait import ASK_AGAIN_S, Patience
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandAnswer, CommandKind
 
 BATCH_WRITES_MAX: Final = 512
@@ -30,7 +30,7 @@ KINDS: Final = {kind.value: kind for kind in CommandKind}
 
 PackedWrite = bytes
 _Waiting = tuple[PackedWrite, Done, str | None]
-"""And for which token (`rpc/behalf.py`)."""
+"""And for which token (`net/rpc/token_context.py`)."""
 
 
 def unpack_write_untrusted(packed: object) -> tuple[CommandKind, list[Any]]:

@@ -10,10 +10,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from svcmesh.errors import DecodeError, SvcmeshError
-from svcmesh.loop.outcomes import Done
-from svcmesh.rpc import Body, RpcError, seconds_untrusted
-from svcmesh.rpc.bodies import read_call_untrusted
-from svcmesh.store.answers import NoLeaderError, QueryAnswer, ReadMode, StoreError
+from svcmesh.lib.loop.callbacks import Done
+from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
+from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.store.forwarding.batches import (
     PackedWrite,
     WriteBatches,
@@ -31,8 +30,9 @@ from svcmesh.store.forwarding.forwarder import (
     Forwarder,
     for_rpc,
 )
+from svcmesh.store.forwarding.leader_wait import Patience
 from svcmesh.store.forwarding.local_reads import LocalReads, be_fresh
-from svcmesh.store.forwarding.patience import Patience
+from svcmesh.store.results import NoLeaderError, QueryAnswer, ReadMode, StoreError
 from svcmesh.store.state import CommandAnswer, CommandKind, KeySpace
 from svcmesh.store.state.queries import QUERIES
 

@@ -14,7 +14,7 @@ from svcmesh.catalog.records import Body, Kind
 from svcmesh.catalog.replica.bodies import decode_body_untrusted, encode_body
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.errors import DecodeError
-from svcmesh.loop.turns import collect, in_turns
+from svcmesh.lib.loop.time_slicing import collect, in_turns
 
 HEAD_KEY: Final = "external"
 

@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
+from svcmesh.cluster.lan.servers import KnownServer, levels_read
 from svcmesh.errors import DecodeError, SvcmeshError
-from svcmesh.loop.outcomes import Done
-from svcmesh.members.servers import KnownServer, levels_read
-from svcmesh.rpc import (
+from svcmesh.lib.loop.callbacks import Done
+from svcmesh.net.rpc import (
     Address,
     Body,
     OutcomeUnknownError,
@@ -21,11 +21,11 @@ from svcmesh.rpc import (
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.store.answers import NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.forwarding.batches import NO_LEADER, UNKNOWN, formless
 from svcmesh.store.forwarding.rate import CallRate
+from svcmesh.store.results import NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.state import CommandKind
-from svcmesh.store.state.levels import LATEST, new_in, refusal
+from svcmesh.store.state.cluster_version import LATEST, new_in, refusal
 
 if TYPE_CHECKING:
     from svcmesh.store.server.consensus import Consensus

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Struct, field
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.loop.events import holds_within
-from svcmesh.loop.outcomes import settle
-from svcmesh.loop.tasks import BackgroundTasks
-from svcmesh.loop.turns import in_turns
-from svcmesh.loop.watches import Watch
-from svcmesh.rpc.packing import pack
-from svcmesh.store.answers import NoLeaderError, QueryAnswer, ReadMode, StoreError
+from svcmesh.lib.loop.callbacks import settle
+from svcmesh.lib.loop.events import holds_within
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.watches import Watch
+from svcmesh.net.rpc.packing import pack
+from svcmesh.store.results import NoLeaderError, QueryAnswer, ReadMode, StoreError
 from svcmesh.store.state import CommandError, Topic
 from svcmesh.store.state.queries import Found, StoreQuery
 from svcmesh.store.state.steps import Steps

@@ -4,13 +4,13 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from svcmesh.mesh.known import MeshUnknownError
 from svcmesh.mesh.records import Key, Record, pack_records
+from svcmesh.mesh.state import MeshUnknownError
 from svcmesh.mesh.table import MeshTable
-from svcmesh.store.answers import NoLeaderError, ReadMode
 from svcmesh.store.forwarding.client import StoreClient
+from svcmesh.store.forwarding.leader_wait import Patience
 from svcmesh.store.forwarding.local_reads import be_fresh, wait_for_news
-from svcmesh.store.forwarding.patience import Patience
+from svcmesh.store.results import NoLeaderError, ReadMode
 from svcmesh.store.state import MESH, CommandKind, MeshPart
 
 if TYPE_CHECKING:

@@ -10,21 +10,21 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from svcmesh.acl.authorizer import Access, Need, Resource, Rights
 from svcmesh.acl.denials import strict
-from svcmesh.acl.offers import takes
-from svcmesh.acl.rights import Access, Need, Resource, Rights
+from svcmesh.acl.rpc_methods import takes
+from svcmesh.cluster.lan.servers import KnownServer, Presence
 from svcmesh.errors import StorageError, SvcmeshError
-from svcmesh.golang.formats import join_host_port
-from svcmesh.members.servers import KnownServer, Presence
-from svcmesh.rpc import Body, OutcomeUnknownError
-from svcmesh.rpc.bodies import read_call_untrusted
-from svcmesh.store.answers import ReadMode, StoreError
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.net.rpc import Body, OutcomeUnknownError
+from svcmesh.net.rpc.bodies import read_call_untrusted
+from svcmesh.raft.types import Membership, ServerId
 from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc
-from svcmesh.store.forwarding.patience import Patience
-from svcmesh.store.raft.types import Membership, ServerId
+from svcmesh.store.forwarding.leader_wait import Patience
+from svcmesh.store.results import ReadMode, StoreError
 
 if TYPE_CHECKING:
-    from svcmesh.store.server.group import ServerGroup
+    from svcmesh.store.server.cluster import ServerGroup
 
 METHOD: Final = "raft.operate"
 TIMEOUT_S: Final = 10.0

@@ -19,11 +19,11 @@ from msgspec.structs import replace
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import Body
 from svcmesh.catalog.replica.entries import RecordKey
-from svcmesh.disk.reading import read_at
+from svcmesh.cluster.lan.servers import KnownServer
 from svcmesh.errors import StorageError, SvcmeshError
-from svcmesh.loop.threads import in_thread
-from svcmesh.members.servers import KnownServer
-from svcmesh.rpc import (
+from svcmesh.lib.disk.reading import read_at
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.net.rpc import (
     Address,
     OutcomeUnknownError,
     RpcClosedError,
@@ -32,15 +32,15 @@ from svcmesh.rpc import (
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.rpc.bodies import read_call_untrusted
-from svcmesh.rpc.packing import pack
-from svcmesh.store.answers import NoLeaderError, ReadMode, SavedSnapshot, StoreError
+from svcmesh.net.rpc.bodies import read_call_untrusted
+from svcmesh.net.rpc.packing import pack
+from svcmesh.raft.types import LogIndex
 from svcmesh.store.forwarding import external_records
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import REFUSED, for_rpc
-from svcmesh.store.forwarding.restoration import PIECE_BYTES as RESTORED_PIECE_BYTES
-from svcmesh.store.forwarding.restoration import Restoration
-from svcmesh.store.raft.types import LogIndex
+from svcmesh.store.forwarding.restore import PIECE_BYTES as RESTORED_PIECE_BYTES
+from svcmesh.store.forwarding.restore import Restoration
+from svcmesh.store.results import NoLeaderError, ReadMode, SavedSnapshot, StoreError
 from svcmesh.store.state import CommandKind
 from svcmesh.store.state.machine import RESTORED_INDEX_MAX
 

@@ -6,20 +6,20 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from msgspec import Meta
 
-from svcmesh.acl.asking import ACCESSOR, METHOD, SECRETS, pack_rules
-from svcmesh.acl.judge import Bearer, NotKnownNowError
-from svcmesh.acl.news import is_random
-from svcmesh.acl.offers import Callers, Offer, Offers, takes
+from svcmesh.acl.authorizer import Access, Resource
 from svcmesh.acl.records import ANONYMOUS, Token
-from svcmesh.acl.rights import Access, Resource
-from svcmesh.rpc import Body, RpcError
-from svcmesh.rpc.behalf import TOKEN
-from svcmesh.rpc.bodies import read_call_untrusted
-from svcmesh.store.answers import NoLeaderError, ReadMode
+from svcmesh.acl.resolver import Bearer, NotKnownNowError
+from svcmesh.acl.rpc_methods import Callers, Offer, Offers, takes
+from svcmesh.acl.token_cache import ACCESSOR, METHOD, SECRETS, pack_rules
+from svcmesh.acl.token_sync import is_random
+from svcmesh.net.rpc import Body, RpcError
+from svcmesh.net.rpc.bodies import read_call_untrusted
+from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.raft.types import EntryKind
 from svcmesh.store.forwarding.local_reads import be_fresh, wait_for_news
-from svcmesh.store.raft.types import EntryKind
+from svcmesh.store.results import NoLeaderError, ReadMode
 from svcmesh.store.state import ACCESS, AccessPart
-from svcmesh.store.state.ahead import access_ahead
+from svcmesh.store.state.uncommitted_acls import access_ahead
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
@@ -190,7 +190,7 @@ class StoredTokens:
             raise NotKnownNowError from error
 
     async def _handle(self, body: Body, _: float) -> Body:
-        """`acl.bearer`: see `acl/asking.py`."""
+        """`acl.bearer`: see `acl/token_cache.py`."""
         kind, which = read_call_untrusted(body, _Asked, METHOD)
         if kind == ACCESSOR and not self._is_named(which):
             # An accessor is no secret: who knows one is not to learn what it may do.

@@ -16,7 +16,7 @@ have been acknowledged.
 What somebody deletes while the server runs is written again from what that has in memory: see
 `RaftDisk.is_gone`.
 
-`snapshot` is a sealed one (`sealing.py`). `leaving` is there while both are moved into the folder
+`snapshot` is a sealed one (`snapshot_format.py`). `leaving` is there while both are moved into the folder
 that it names, because they count no more: a crash or a refusal may come at any moment.
 """
 
@@ -34,12 +34,11 @@ import msgpack
 import msgspec
 from msgspec import Struct
 
-from svcmesh.disk.durable import fsync_folder, is_for_want_of_room, replace_file, write_all
 from svcmesh.errors import DecodeError, StorageError
-from svcmesh.files import RAFT_LOG, STATE_FILE, read_limited
-from svcmesh.store.log.sealing import SealedSnapshot, sealed, sealed_in_memory
-from svcmesh.store.raft.log import of_log
-from svcmesh.store.raft.types import (
+from svcmesh.lib.disk.durable import fsync_folder, is_for_want_of_room, replace_file, write_all
+from svcmesh.lib.files import RAFT_LOG, STATE_FILE, read_limited
+from svcmesh.raft.log import of_log
+from svcmesh.raft.types import (
     EntryKind,
     HardState,
     LogEntry,
@@ -48,6 +47,7 @@ from svcmesh.store.raft.types import (
     SnapshotMeta,
     Term,
 )
+from svcmesh.store.log.snapshot_format import SealedSnapshot, sealed, sealed_in_memory
 
 LOG_HEADER: Final = b"svcmesh raft log 1\n"
 FRAME_BYTES_MAX: Final = 256 * 1024 * 1024

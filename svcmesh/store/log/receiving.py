@@ -13,11 +13,11 @@ from typing import Any, BinaryIO, Final
 from msgspec import Struct
 
 from svcmesh.errors import DecodeError, StorageError
-from svcmesh.loop.threads import in_thread
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.raft.types import ServerId, SnapshotMeta, Term
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk
-from svcmesh.store.log.sealing import SealedSnapshot, nameless_file
+from svcmesh.store.log.snapshot_format import SealedSnapshot, nameless_file
 from svcmesh.store.log.writer import RaftWriter
-from svcmesh.store.raft.types import ServerId, SnapshotMeta, Term
 
 logger = logging.getLogger("raft")
 

@@ -11,16 +11,16 @@ from functools import partial
 from typing import Final, Protocol
 
 from svcmesh.errors import StorageError
-from svcmesh.loop.threads import in_thread
-from svcmesh.store.answers import NoLeaderError
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.raft.effects import SendSnapshot
+from svcmesh.raft.log import RaftLog
+from svcmesh.raft.machine import Raft
+from svcmesh.raft.types import LogIndex, SnapshotMeta
 from svcmesh.store.log.disk import CHUNK_BYTES, MemoryDisk, RaftDisk
 from svcmesh.store.log.on_loop import OnLoop
-from svcmesh.store.log.sealing import SealedSnapshot, nameless_file, sealed
+from svcmesh.store.log.snapshot_format import SealedSnapshot, nameless_file, sealed
 from svcmesh.store.log.writer import RaftWriter
-from svcmesh.store.raft.effects import SendSnapshot
-from svcmesh.store.raft.log import RaftLog
-from svcmesh.store.raft.machine import Raft
-from svcmesh.store.raft.types import LogIndex, SnapshotMeta
+from svcmesh.store.results import NoLeaderError
 
 logger = logging.getLogger("raft")
 

@@ -20,11 +20,11 @@ from queue import SimpleQueue
 from typing import Final
 
 from svcmesh.errors import StorageError
-from svcmesh.loop.outcomes import settle
-from svcmesh.loop.threads import in_thread
+from svcmesh.lib.loop.callbacks import settle
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.raft.effects import Save
+from svcmesh.raft.types import HardState, LogEntry, SaveToken
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk, replace_entries
-from svcmesh.store.raft.effects import Save
-from svcmesh.store.raft.types import HardState, LogEntry, SaveToken
 
 logger = logging.getLogger("raft")
 

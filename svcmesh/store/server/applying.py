@@ -10,9 +10,9 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from types import GeneratorType
 from typing import Any, Final, Protocol
 
-from svcmesh.loop.outcomes import settle
-from svcmesh.store.raft.machine import Raft
-from svcmesh.store.raft.types import EntryKind, LogEntry, LogIndex
+from svcmesh.lib.loop.callbacks import settle
+from svcmesh.raft.machine import Raft
+from svcmesh.raft.types import EntryKind, LogEntry, LogIndex
 
 APPLY_S_MAX: Final = 0.004
 """So long entries are applied before the loop gets its turn ..."""

@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.golang.formats import format_duration, parse_duration
+from svcmesh.lib.golang.formats import format_duration, parse_duration
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.group_rules import AutopilotSettings
+from svcmesh.store.server.membership_rules import AutopilotSettings
 from svcmesh.store.state import AUTOPILOT_UNSET, AutopilotPart, CommandKind, StoreState
 
 logger = logging.getLogger("raft")

@@ -5,11 +5,18 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
-from svcmesh.loop.outcomes import Done, awaited
-from svcmesh.members.servers import KnownServer, levels_read
+from svcmesh.cluster.lan.servers import KnownServer, levels_read
+from svcmesh.lib.loop.callbacks import Done, awaited
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.state import CommandAnswer, CommandKind, StoreState, encode_command
-from svcmesh.store.state.levels import MARKS, NOVELTIES, SEQUENCE_PRUNING, Novelty, new_in, refusal
+from svcmesh.store.state.cluster_version import (
+    MARKS,
+    NOVELTIES,
+    SEQUENCE_PRUNING,
+    Novelty,
+    new_in,
+    refusal,
+)
 
 MEASURED: Final = {
     **{kind: "kvs.apply" for kind in CommandKind if kind.startswith("kv.")},

@@ -15,18 +15,12 @@ from random import Random
 from typing import Any, Final, Protocol
 
 from svcmesh.errors import DecodeError, StorageError
-from svcmesh.loop.collector import paused
-from svcmesh.loop.outcomes import Done, awaited, settle
-from svcmesh.loop.tasks import BackgroundTasks
-from svcmesh.store.answers import NoLeaderError
-from svcmesh.store.log.disk import MemoryDisk, RaftDisk
-from svcmesh.store.log.on_loop import OnLoop
-from svcmesh.store.log.receiving import SnapshotReceiver
-from svcmesh.store.log.snapshots import SnapshotMaker, SnapshotParts
-from svcmesh.store.log.writer import RaftWriter
-from svcmesh.store.raft.charter import NAMELESS, Charter, GroupId, Heading
-from svcmesh.store.raft.config import RaftConfig
-from svcmesh.store.raft.effects import (
+from svcmesh.lib.loop.callbacks import Done, awaited, settle
+from svcmesh.lib.loop.gc_tuning import paused
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.raft.cluster_meta import NAMELESS, Charter, GroupId, Heading
+from svcmesh.raft.config import RaftConfig
+from svcmesh.raft.effects import (
     Committed,
     Effect,
     MembersChanged,
@@ -40,9 +34,9 @@ from svcmesh.store.raft.effects import (
     SnapshotInstalled,
     StrangerHeard,
 )
-from svcmesh.store.raft.machine import Busy, NotLeader, Raft
-from svcmesh.store.raft.messages import Message, ReadRequest
-from svcmesh.store.raft.types import (
+from svcmesh.raft.machine import Busy, NotLeader, Raft
+from svcmesh.raft.messages import Message, ReadRequest
+from svcmesh.raft.types import (
     HardState,
     LogEntry,
     LogIndex,
@@ -53,13 +47,19 @@ from svcmesh.store.raft.types import (
     SnapshotMeta,
     Term,
 )
+from svcmesh.store.log.disk import MemoryDisk, RaftDisk
+from svcmesh.store.log.on_loop import OnLoop
+from svcmesh.store.log.receiving import SnapshotReceiver
+from svcmesh.store.log.snapshots import SnapshotMaker, SnapshotParts
+from svcmesh.store.log.writer import RaftWriter
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.applying import Applier, StateMachine
-from svcmesh.store.server.founding import founding_log, successor
-from svcmesh.store.server.group_log import GroupLog
-from svcmesh.store.server.measures import Measures, Sample
+from svcmesh.store.server.bootstrap import founding_log, successor
+from svcmesh.store.server.cluster_log import GroupLog
+from svcmesh.store.server.metrics import Measures, Sample
 from svcmesh.store.server.proposals import Proposals
 from svcmesh.store.server.read_index import ReadRounds
-from svcmesh.store.state.levels import LATEST
+from svcmesh.store.state.cluster_version import LATEST
 
 logger = logging.getLogger("raft")
 
@@ -363,7 +363,7 @@ class Consensus:
         """The same without a task; the time until it is applied may be a sample of a `metric`.
 
         `done` is told in the midst of our work, and not in the name of whoever called this
-        (`rpc/behalf.py`).
+        (`net/rpc/token_context.py`).
         """
         if self._proposals.add(command, done, metric):
             # Whoever proposes in this turn of the loop goes along.

@@ -14,14 +14,14 @@ from typing import Any, Final
 from uuid import UUID
 
 from dnsserver.addresses import spell_address
+from svcmesh.cluster.lan.servers import KnownServer
 from svcmesh.errors import StorageError
-from svcmesh.files import CONFIG_FILE, read_limited
-from svcmesh.golang.formats import join_host_port
-from svcmesh.jsontext import parse_json
-from svcmesh.members.servers import KnownServer
-from svcmesh.store.raft.charter import Charter
-from svcmesh.store.raft.types import Membership, ServerId
-from svcmesh.store.server.standing import LogEnd, Standing
+from svcmesh.lib.files import CONFIG_FILE, read_limited
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.json_text import parse_json
+from svcmesh.raft.cluster_meta import Charter
+from svcmesh.raft.types import Membership, ServerId
+from svcmesh.store.server.status import LogEnd, Standing
 
 FILE: Final = "peers.json"
 

@@ -10,11 +10,11 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.loop.outcomes import Done, tell
-from svcmesh.rpc import OutcomeUnknownError
-from svcmesh.store.answers import NoLeaderError
-from svcmesh.store.raft.types import LogEntry, LogIndex, ServerId, Term
-from svcmesh.store.server.measures import Sample
+from svcmesh.lib.loop.callbacks import Done, tell
+from svcmesh.net.rpc import OutcomeUnknownError
+from svcmesh.raft.types import LogEntry, LogIndex, ServerId, Term
+from svcmesh.store.results import NoLeaderError
+from svcmesh.store.server.metrics import Sample
 
 PROPOSAL_TIMEOUT_S: Final = 10.0
 """A proposal that is not applied so long is answered; it may still be."""

@@ -8,8 +8,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from svcmesh.loop.outcomes import seen, settle
-from svcmesh.store.answers import NoLeaderError
+from svcmesh.lib.loop.callbacks import seen, settle
+from svcmesh.store.results import NoLeaderError
 
 LEADER_TIMEOUT_S: Final = 10.0
 FOLLOWER_TIMEOUT_S: Final = 0.5

@@ -7,17 +7,17 @@ from collections.abc import Callable, Sequence
 from secrets import token_hex
 from typing import Final
 
-from svcmesh.members.servers import KnownServer, Presence
-from svcmesh.members.tags import STATE_WITHOUT_GROUP
-from svcmesh.rpc import RpcPool
-from svcmesh.store.answers import StoreError
-from svcmesh.store.raft.charter import GroupId
-from svcmesh.store.raft.types import ServerId
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.tags import STATE_WITHOUT_GROUP
+from svcmesh.net.rpc import RpcPool
+from svcmesh.raft.cluster_meta import GroupId
+from svcmesh.raft.types import ServerId
+from svcmesh.store.results import StoreError
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.lookout import Lookout
-from svcmesh.store.server.outlook import Fate, further
+from svcmesh.store.server.no_leader import Fate, further
+from svcmesh.store.server.peer_discovery import Lookout
 from svcmesh.store.server.peers_file import PeersFile, Verdict, verdict
-from svcmesh.store.server.standing import Standing, ask_standing
+from svcmesh.store.server.status import Standing, ask_standing
 
 logger = logging.getLogger("raft")
 

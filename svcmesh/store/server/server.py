@@ -8,32 +8,32 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.rights import Access
+from svcmesh.acl.authorizer import Access
 from svcmesh.catalog.view.topics import node_checks_topic, node_topic
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.cluster.lan.servers import Servers
+from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.errors import DecodeError
-from svcmesh.loop.tasks import BackgroundTasks
-from svcmesh.members.servers import Servers
-from svcmesh.members.tags import StoreTag
-from svcmesh.rpc import Body, RpcError, RpcPool
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.net.rpc import Body, RpcError, RpcPool
+from svcmesh.raft.cluster_meta import Heading
+from svcmesh.raft.codec import unpack_message_untrusted
+from svcmesh.raft.effects import RoleChanged
+from svcmesh.raft.types import ServerId, Term
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk
-from svcmesh.store.raft.charter import Heading
-from svcmesh.store.raft.codec import unpack_message_untrusted
-from svcmesh.store.raft.effects import RoleChanged
-from svcmesh.store.raft.types import ServerId, Term
 from svcmesh.store.server.autopilot import InitialAutopilot
+from svcmesh.store.server.cluster import ServerGroup
 from svcmesh.store.server.commands import Commands
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.group import ServerGroup
-from svcmesh.store.server.group_rules import AutopilotSettings
-from svcmesh.store.server.measures import Sample
+from svcmesh.store.server.duplicate_ids import Twins
+from svcmesh.store.server.membership_rules import AutopilotSettings
+from svcmesh.store.server.metrics import Sample
 from svcmesh.store.server.recovery import Recovery
 from svcmesh.store.server.session_expiry import SessionKeeper, Wellness
-from svcmesh.store.server.token_keeper import TokenKeeper
+from svcmesh.store.server.token_manager import TokenKeeper
 from svcmesh.store.server.transport import SNAPSHOT, PeerTransport
-from svcmesh.store.server.twins import Twins
 from svcmesh.store.state import AccessPart, StoreState
-from svcmesh.store.state.counting_part import CountingPart, Phase
+from svcmesh.store.state.cutover_component import CountingPart, Phase
 
 LAST_ANSWERS_S: Final = 0.25
 """What a leader that has a successor gets to answer what it was asked."""

@@ -22,9 +22,9 @@ from typing import Any, Final
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
 from svcmesh.errors import SvcmeshError
-from svcmesh.golang.formats import parse_duration
-from svcmesh.loop.turns import Slices
-from svcmesh.store.raft.types import Term
+from svcmesh.lib.golang.formats import parse_duration
+from svcmesh.lib.loop.time_slicing import Slices
+from svcmesh.raft.types import Term
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.state import CommandKind, Session, StoreState
 

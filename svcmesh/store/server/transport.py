@@ -3,14 +3,14 @@
 import logging
 from collections.abc import Callable
 
-from svcmesh.rpc import Address, RpcPool
-from svcmesh.store.raft.charter import Heading
-from svcmesh.store.raft.codec import pack_message
-from svcmesh.store.raft.effects import SendSnapshot
-from svcmesh.store.raft.messages import Message
-from svcmesh.store.raft.types import ServerId
+from svcmesh.net.rpc import Address, RpcPool
+from svcmesh.raft.cluster_meta import Heading
+from svcmesh.raft.codec import pack_message
+from svcmesh.raft.effects import SendSnapshot
+from svcmesh.raft.messages import Message
+from svcmesh.raft.types import ServerId
 from svcmesh.store.server.consensus import SNAPSHOT_CHUNK_TIMEOUT_S
-from svcmesh.store.server.standing import RPC_FAILURES
+from svcmesh.store.server.status import RPC_FAILURES
 
 logger = logging.getLogger("raft")
 

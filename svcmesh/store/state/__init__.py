@@ -1,12 +1,12 @@
 """The state machine on top of Raft: the public names."""
 
-from svcmesh.store.state.acl_part import AccessPart
-from svcmesh.store.state.autopilot_part import AUTOPILOT_UNSET, AutopilotPart
+from svcmesh.store.state.acl_component import AccessPart
+from svcmesh.store.state.autopilot_component import AUTOPILOT_UNSET, AutopilotPart
 from svcmesh.store.state.commands import CommandAnswer, CommandError, CommandKind, encode_command
+from svcmesh.store.state.component import ACCESS, MESH, SESSIONS, Topic
 from svcmesh.store.state.keys import CompactedError, KeySpace
 from svcmesh.store.state.machine import StoreState
-from svcmesh.store.state.mesh_part import MeshPart
-from svcmesh.store.state.part import ACCESS, MESH, SESSIONS, Topic
+from svcmesh.store.state.mesh_component import MeshPart
 from svcmesh.store.state.records import VALUE_BYTES_MAX, KvEntry, Row, Session
 from svcmesh.store.state.snapshot import LoadedState, StateLoader
 from svcmesh.store.state.spans import folded

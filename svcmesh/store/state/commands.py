@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, get_args
 import msgspec
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.rpc.packing import pack, reader_of
+from svcmesh.net.rpc.packing import pack, reader_of
 
 CommandAnswer = list[Any]
 
@@ -64,7 +64,7 @@ class CommandKind(StrEnum):
     ACCESS_BOOTSTRAP = "access.bootstrap"
     """a packed token, the index of the first one before it (0: there is none); answers the same"""
     ACCESS_MADE = "access.made"
-    """the digest of the secret of a token that the configuration has; see `made_part.py`"""
+    """the digest of the secret of a token that the configuration has; see `initial_tokens_component.py`"""
     RESTORE_BEGIN = "restore.begin"
     """an id of the restoration"""
     RESTORE_PART = "restore.part"
@@ -74,7 +74,7 @@ class CommandKind(StrEnum):
     RESTORE_ABOVE = "restore.above"
     """the same, and the next index is above all that were restored"""
     RESTORE_MOVED = "restore.moved"
-    """id, the edition of `counting_part.py`: the same, and from now on this store counts; answers
+    """id, the edition of `cutover_component.py`: the same, and from now on this store counts; answers
     the new edition"""
     MESH_CHANGE = "mesh.change"
     """packed records (`svcmesh.mesh.records`), keys of those to delete, and keys with the index

@@ -2,8 +2,8 @@
 
 from typing import Final, NamedTuple
 
+from svcmesh.store.state.key_audit import Marks
 from svcmesh.store.state.keys import KeySpace
-from svcmesh.store.state.marks import Marks
 from svcmesh.store.state.records import KvEntry
 from svcmesh.store.state.steps import Steps
 

@@ -15,13 +15,13 @@ from weakref import WeakSet
 from msgspec import Struct
 from sortedcontainers import SortedList
 
-from svcmesh.rpc.packing import has_raw_text
+from svcmesh.net.rpc.packing import has_raw_text
+from svcmesh.store.state.iterator import Walk
 from svcmesh.store.state.prefixes import Counted, PrefixIndexes
 from svcmesh.store.state.records import CREATE_INDEX, MODIFY_INDEX, SESSION, KvEntry, Row
 from svcmesh.store.state.spans import MANY, Span, after, below, folded, prefixes_of
 from svcmesh.store.state.steps import Steps, in_order
 from svcmesh.store.state.table import RowTable
-from svcmesh.store.state.walking import Walk
 
 TOMBSTONES_MAX: Final = 65_536
 HISTORY_CHANGES_MAX: Final = 10_000

@@ -11,7 +11,8 @@ from typing import Any, Final, TypeVar
 from msgspec import structs
 
 from svcmesh.errors import DecodeError
-from svcmesh.loop.watches import Watch, WatchRegistry
+from svcmesh.lib.loop.watches import Watch, WatchRegistry
+from svcmesh.store.state.cluster_version import MARKS_KEY
 from svcmesh.store.state.commands import (
     CommandAnswer,
     CommandError,
@@ -19,7 +20,9 @@ from svcmesh.store.state.commands import (
     Decoded,
     decode_command,
 )
-from svcmesh.store.state.counting_part import (
+from svcmesh.store.state.component import Apply, Shared, Topic
+from svcmesh.store.state.components import PARTS
+from svcmesh.store.state.cutover_component import (
     CLOSED,
     LEFT_KEY,
     OWN_KEYS,
@@ -27,12 +30,9 @@ from svcmesh.store.state.counting_part import (
     CountingPart,
     Phase,
 )
-from svcmesh.store.state.key_part import KeyPart
+from svcmesh.store.state.key_audit import Marks
+from svcmesh.store.state.key_component import KeyPart
 from svcmesh.store.state.keys import KeySpace
-from svcmesh.store.state.levels import MARKS_KEY
-from svcmesh.store.state.marks import Marks
-from svcmesh.store.state.part import Apply, Shared, Topic
-from svcmesh.store.state.parts import PARTS
 from svcmesh.store.state.sessions import SessionTable
 from svcmesh.store.state.snapshot import (
     AHEAD_KEY,

@@ -8,13 +8,13 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from svcmesh.store.state.autopilot_part import AutopilotPart
+from svcmesh.store.state.autopilot_component import AutopilotPart
 from svcmesh.store.state.commands import CommandError, is_transaction
+from svcmesh.store.state.component import SESSIONS, Topic
 from svcmesh.store.state.folders import find_listed
 from svcmesh.store.state.keys import CompactedError
-from svcmesh.store.state.latest import find_news
 from svcmesh.store.state.machine import StoreState
-from svcmesh.store.state.part import SESSIONS, Topic
+from svcmesh.store.state.recent_keys import find_news
 from svcmesh.store.state.records import Row
 from svcmesh.store.state.steps import Steps, at_once
 from svcmesh.store.state.transactions import WRITES, run_transaction

@@ -10,9 +10,9 @@ Pruning is enabled by a command in the log, so that all servers start at the sam
 from collections.abc import Iterable
 from typing import Any, Final
 
+from svcmesh.store.state.cluster_version import SEQUENCE_FLOOR_KEY
+from svcmesh.store.state.component import Head
 from svcmesh.store.state.keys import KeySpace
-from svcmesh.store.state.levels import SEQUENCE_FLOOR_KEY
-from svcmesh.store.state.part import Head
 
 DIGITS: Final = 10
 

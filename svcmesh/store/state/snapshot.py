@@ -16,14 +16,14 @@ from msgspec.msgpack import encode
 
 from svcmesh.acl.records import Record
 from svcmesh.errors import DecodeError
-from svcmesh.rpc.bodies import read_untrusted
-from svcmesh.rpc.packing import has_raw_text, pack, read_extension
-from svcmesh.store.state.acl_part import Frozen, LoadedAccess, Records, access_index
+from svcmesh.net.rpc.bodies import read_untrusted
+from svcmesh.net.rpc.packing import has_raw_text, pack, read_extension
+from svcmesh.store.state.acl_component import Frozen, LoadedAccess, Records, access_index
+from svcmesh.store.state.cluster_version import ACCESS_KEY, RAW_NAMES_KEY
 from svcmesh.store.state.commands import Decoded
+from svcmesh.store.state.components import check_head_untrusted
+from svcmesh.store.state.key_audit import Mark, Marks
 from svcmesh.store.state.keys import Change, KeySpace
-from svcmesh.store.state.levels import ACCESS_KEY, RAW_NAMES_KEY
-from svcmesh.store.state.marks import Mark, Marks
-from svcmesh.store.state.parts import check_head_untrusted
 from svcmesh.store.state.records import MODIFY_INDEX, Row, Session
 
 FORMAT: Final = 2

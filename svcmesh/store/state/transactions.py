@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from svcmesh.store.state.commands import CommandError
+from svcmesh.store.state.iterator import Walk
 from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.locking import KeyWriter
 from svcmesh.store.state.records import KvEntry
 from svcmesh.store.state.sessions import SessionTable
 from svcmesh.store.state.steps import Steps
-from svcmesh.store.state.walking import Walk
 
 WRITES: Final = frozenset({"set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"})
 

@@ -1,4 +1,4 @@
-// What a check's output says in a line, as svcmesh/diagnosis/gist.py makes it for problems.
+// What a check's output says in a line, as svcmesh/diagnostics/output_summary.py makes it for problems.
 
 const WELL = /^(up|ok|pass|passing|passed|healthy|success|green)$/i;
 const SAYS = ["error", "message", "description", "output", "reason", "exception", "detail"];

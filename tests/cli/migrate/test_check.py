@@ -2,9 +2,9 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.takeover.consul_dir import NODE_ID
+from svcmesh.migration.host.consul_dir import NODE_ID
 from tests.cli.conftest import Run, StubApi
-from tests.svcmesh.takeover.recorded import SIDECAR, WORKER, write_consul_dir
+from tests.svcmesh.migration.host.recorded import SIDECAR, WORKER, write_consul_dir
 
 
 @pytest.fixture

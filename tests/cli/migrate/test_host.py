@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.definitions.services import parse_service_definition
-from svcmesh.disk.data_dir import DataDir
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.migration.host.handover import Handover, Waiting
+from svcmesh.net.tls.certificate import Certificate
+from svcmesh.net.tls.contexts import TlsMaterial
+from svcmesh.services.definitions.services import parse_service_definition
 from svcmesh.services.persistence import REGISTRATIONS, service_plan
-from svcmesh.takeover.handover import Handover, Waiting
-from svcmesh.tls.certificate import Certificate
-from svcmesh.tls.contexts import TlsMaterial
 from tests.cli.conftest import Result, Run, StubApi
-from tests.svcmesh.takeover.recorded import write_consul_dir
+from tests.svcmesh.migration.host.recorded import write_consul_dir
 
 SERVICES = {"worker-7": {"ID": "worker-7"}}
 COMMANDS = ("-stop=touch {}/ended", "-start=touch {}/started")
@@ -166,8 +166,8 @@ def test_a_host_that_nobody_takes_over_is_consuls_again_as_it_was(
     left: str,
     why: str,
 ) -> None:
-    monkeypatch.setattr("cli.migrate.going_over.COMPLETE_S", 0.0)
-    monkeypatch.setattr("cli.migrate.going_back.svcmesh_ended", lambda _: closing(waiting))
+    monkeypatch.setattr("cli.migrate.migrate_host.COMPLETE_S", 0.0)
+    monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_ended", lambda _: closing(waiting))
     answer(api)
     itself = api.answers["/v1/agent/self"]
     # Consul's agent has ended, and starts again.
@@ -186,7 +186,7 @@ def test_a_host_that_nobody_takes_over_is_consuls_again_as_it_was(
 def test_a_stop_that_does_not_end_consuls_agent_is_told_so_and_nothing_is_started(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.migrate.going_over.COMPLETE_S", 0.0)
+    monkeypatch.setattr("cli.migrate.migrate_host.COMPLETE_S", 0.0)
     answer(api)
     api.answer("/v1/agent/services", SERVICES)
     result = run("migrate", "host", *flags(tmp_path, config))
@@ -211,7 +211,7 @@ def test_ctrl_c_between_two_agents_leaves_no_host_without_one(
 def test_without_an_agent_of_ours_nothing_is_ended(
     run: Run, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.migrate.going_over.STARTS_S", 0.0)
+    monkeypatch.setattr("cli.migrate.migrate_host.STARTS_S", 0.0)
     result = run("migrate", "host", *flags(tmp_path, config))
     assert result.status == 1
     assert "No agent of svcmesh runs on this host" in result.err
@@ -227,7 +227,7 @@ def test_who_has_not_gone_over_cannot_go_back(run: Run, config: Path, tmp_path: 
 def test_consul_gets_its_host_back_although_what_came_since_cannot_be_read(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.migrate.going_back.svcmesh_ended", lambda _: nullcontext())
+    monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_ended", lambda _: nullcontext())
     Handover(tmp_path / "own").say_over()
     answer(api)
     result = run("migrate", "host", "-back", *flags(tmp_path, config))
@@ -239,7 +239,7 @@ def test_consul_gets_its_host_back_although_what_came_since_cannot_be_read(
 def test_what_consuls_agent_does_not_take_is_named_and_it_has_its_host_all_the_same(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.migrate.going_back.SERVERS_S", 0.0)
+    monkeypatch.setattr("cli.migrate.rollback_host.SERVERS_S", 0.0)
     late = parse_service_definition({"ID": "late-1", "Name": "late"}, where="", strict=True)
     data_dir = DataDir(tmp_path / "own", journaled=REGISTRATIONS)
     data_dir.commit(service_plan(late.id, late))
@@ -278,7 +278,7 @@ def test_the_host_of_a_consul_server_goes_back_with_the_store_and_all_that_is_in
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data_dir = DataDir(tmp_path / "own")
-    monkeypatch.setattr("cli.migrate.going_back.svcmesh_ended", lambda _: closing(data_dir))
+    monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_ended", lambda _: closing(data_dir))
     (tmp_path / "consul/raft/snapshots/1-1-1").mkdir(parents=True)
     Handover(tmp_path / "own").begin()
     Handover(tmp_path / "own").say_over()
@@ -334,8 +334,8 @@ def test_check_that_fails_under_svcmesh_rolls_the_host_back(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rollbacks = []
-    monkeypatch.setattr("cli.migrate.going_over.COMPLETE_S", 0.0)
-    monkeypatch.setattr("cli.migrate.going_over.go_back", lambda *args: rollbacks.append(args))
+    monkeypatch.setattr("cli.migrate.migrate_host.COMPLETE_S", 0.0)
+    monkeypatch.setattr("cli.migrate.migrate_host.go_back", lambda *args: rollbacks.append(args))
     result = migrate_with_results(run, api, config, tmp_path, [None, None, "critical"])
     assert (result.status, len(rollbacks)) == (1, 1)
     assert 'stayed with Consul: check "shop" is critical, and was passing' in result.err

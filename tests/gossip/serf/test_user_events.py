@@ -9,8 +9,8 @@ from gossip.serf.events import UserEventReceived
 from gossip.types import LamportTime
 from gossip.wire.messages import UserEvent
 from tests.gossip.machines import Bench, of_type, user
-from tests.gossip.serf.test_intake import event, quiet_bench
 from tests.gossip.serf.test_members import give_state, handed_on, state_of
+from tests.gossip.serf.test_message_handler import event, quiet_bench
 from tests.svcmesh.simulate.pools import Pool
 
 

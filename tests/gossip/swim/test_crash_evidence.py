@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from gossip.config import SwimConfig, lan
 from gossip.serf.events import Effect, MemberFailed
+from gossip.swim.crash_evidence import Refusals, choose_witnesses
 from gossip.swim.effects import OpenTcpPing
-from gossip.swim.refusals import Refusals, choose_witnesses
 from gossip.swim.table import MemberEntry
 from gossip.types import Address, Incarnation, MemberName, MemberState
 from gossip.wire.codec import decode_message_untrusted, encode_message

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from gossip.config import SwimConfig, lan
 from gossip.serf.events import MemberFailed
-from gossip.swim.shared import Hearing
+from gossip.swim.context import Hearing
 from tests.gossip.machines import Bench, alive, name, of_type, suspect
 
 QUIET = replace(lan(), crash_evidence=False, own_stalls=False, push_pull_interval_s=0.0)

@@ -7,8 +7,8 @@ import pytest
 from msgspec import structs
 
 from gossip.config import GossipConfig, PoolConfig, SwimConfig, lan
-from gossip.swim.carrier import packet_room_bytes
 from gossip.swim.effects import SendPacket
+from gossip.swim.piggyback import packet_room_bytes
 from gossip.types import Address, MemberName
 from gossip.wire.messages import Ack, Alive, Ping, Suspect
 from tests.gossip.machines import (

@@ -5,18 +5,18 @@ from random import Random
 
 import pytest
 
-from svcmesh.acl import reports, telling
+from svcmesh.acl import report_sync, reports
+from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.authorizer import Access, Need, Resource, Rights
 from svcmesh.acl.denials import NAME_CHARS_MAX, NAMES_MAX, Denials, missing_rules
-from svcmesh.acl.judge import Judge
-from svcmesh.acl.rights import Access, Need, Resource, Rights
+from svcmesh.acl.resolver import Judge
 from svcmesh.acl.rules import parse_policy
-from svcmesh.acl.servers import OurServers
-from svcmesh.acl.tokens import OwnTokens
+from svcmesh.acl.server_sync import OurServers
 from svcmesh.config import load_config
-from svcmesh.disk.data_dir import DataDir
-from svcmesh.disk.group_commit import GroupCommitter
 from svcmesh.errors import DecodeError
-from svcmesh.rpc import RpcError, RpcPool
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.net.rpc import RpcError, RpcPool
 from tests.svcmesh.api.test_permissions import Tokens
 
 WEB = Need(Resource.SERVICE, Access.READ, "web")
@@ -123,7 +123,7 @@ def test_a_flood_of_names_and_tokens_takes_little_room(monkeypatch: pytest.Monke
 async def test_agents_that_are_gone_leave_their_room_to_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(telling, "REPORTS_MAX", 1)
+    monkeypatch.setattr(report_sync, "REPORTS_MAX", 1)
     now = 0.0
     monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
     disk = GroupCommitter(DataDir(None))
@@ -135,7 +135,7 @@ async def test_agents_that_are_gone_leave_their_room_to_others(
     with pytest.raises(RpcError):
         await tell(["n2", True, []], 1.0)
     assert subject.reports().keys() == {"n1", "s1"}
-    now = 3 * telling.ALIVE_S
+    now = 3 * report_sync.ALIVE_S
     assert subject.reports().keys() == {"s1"}
     await tell(["n2", True, []], 1.0)
     assert subject.reports().keys() == {"n2", "s1"}

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.acl.rights import WHOLE, Access, Resource, Rights, Rule
+from svcmesh.acl.authorizer import WHOLE, Access, Resource, Rights, Rule
 from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
 
 NAMES = ("", "a", "ab", "abc", "b", "b/c")

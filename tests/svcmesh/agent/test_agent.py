@@ -1,6 +1,6 @@
 from svcmesh.agent.agent import Agent
 from svcmesh.config import load_config
-from svcmesh.disk.data_dir import DataDir
+from svcmesh.lib.disk.data_dir import DataDir
 
 
 async def test_every_setting_that_can_be_reloaded_has_somebody_who_applies_it() -> None:

@@ -9,11 +9,11 @@ import aiohttp
 
 from svcmesh.agent.agent import Agent
 from svcmesh.config import load_config
-from svcmesh.disk.data_dir import DataDir
-from svcmesh.golang.protobuf import text
-from svcmesh.xds.messages import ENDPOINTS, METHOD
+from svcmesh.integrations.xds.messages import ENDPOINTS, METHOD
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.golang.protobuf import text
 from tests.networks import OWN_ADDRESS as ADDRESS
-from tests.svcmesh.docker.standin import Docker, container
+from tests.svcmesh.integrations.docker.standin import Docker, container
 
 AGENT = f"http://{ADDRESS}:8500/v1"
 EUREKA = f"http://{ADDRESS}:8761/eureka/apps"

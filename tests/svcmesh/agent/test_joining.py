@@ -11,10 +11,10 @@ import pytest
 from gossip import JoinResult
 from svcmesh.agent import joining
 from svcmesh.agent.joining import Joining
+from svcmesh.cluster.lan.joining import Joiner
+from svcmesh.cluster.lan.lan import LanPool
+from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.config import load_config
-from svcmesh.members.joining import Joiner
-from svcmesh.members.lan import LanPool
-from svcmesh.members.pool import GossipPool
 from tests.patience import until
 
 

@@ -3,7 +3,7 @@ from unittest.mock import MagicMock
 from svcmesh.agent.settings import restart_wait_s, server_settings
 from svcmesh.config import load_config
 from svcmesh.store.server.autopilot import unpack_settings
-from svcmesh.store.state.autopilot_part import AUTOPILOT_DEFAULTS
+from svcmesh.store.state.autopilot_component import AUTOPILOT_DEFAULTS
 
 
 def test_autopilot_that_is_not_configured_is_that_of_a_new_store() -> None:

@@ -3,10 +3,10 @@ from collections.abc import Mapping
 
 import pytest
 
-from svcmesh.agent.kept_state import StateKeeper
-from svcmesh.disk.data_dir import DataDir
-from svcmesh.disk.group_commit import GroupCommitter
+from svcmesh.agent.persistent_state import StateKeeper
 from svcmesh.errors import StorageError
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
 
 
 class Disk(DataDir):

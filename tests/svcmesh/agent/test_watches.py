@@ -12,8 +12,8 @@ from aiohttp import web
 from svcmesh.agent.watch_loop import decoded, encoded, own_access
 from svcmesh.agent.watches import Watches
 from svcmesh.config import AgentConfig, load_config
-from svcmesh.definitions.watches import event_index
-from svcmesh.loop import backoff, turns
+from svcmesh.lib.loop import backoff, time_slicing
+from svcmesh.services.definitions.watches import event_index
 from tests.patience import until
 
 
@@ -174,8 +174,8 @@ async def test_failed_handler_names_the_sandbox(monkeypatch: pytest.MonkeyPatch)
 async def test_a_long_answer_is_read_and_written_in_turns(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(turns, "SHORT_S", 0.0)
-    monkeypatch.setattr(turns, "SLICE_S", 0.0)
+    monkeypatch.setattr(time_slicing, "SHORT_S", 0.0)
+    monkeypatch.setattr(time_slicing, "SLICE_S", 0.0)
     rows, had_turns = [{"Node": f"n{number}", "Tags": ["], ["]} for number in range(100)], 0
 
     async def another() -> None:

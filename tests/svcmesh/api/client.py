@@ -12,7 +12,7 @@ from yarl import URL
 from svcmesh.agent.api_extensions import cutover_routes
 from svcmesh.api import HttpApi
 from svcmesh.api.common.endpoints import Endpoint
-from svcmesh.http.listeners import TcpAddress
+from svcmesh.net.http.listeners import TcpAddress
 from tests.svcmesh.api.fakes import FakeAgent
 
 

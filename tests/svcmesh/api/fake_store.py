@@ -5,17 +5,17 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from functools import partial
 from typing import IO, Any
 
-from svcmesh.acl.rights import Rights
-from svcmesh.finding.best import Best
-from svcmesh.loop.events import is_set_within
-from svcmesh.loop.outcomes import settle
-from svcmesh.loop.turns import in_turns
-from svcmesh.members.servers import KnownServer, Presence
+from svcmesh.acl.authorizer import Rights
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.lib.loop.callbacks import settle
+from svcmesh.lib.loop.events import is_set_within
+from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.ranking import Best
 from svcmesh.mesh.records import pack_records
 from svcmesh.mesh.table import MeshTable
-from svcmesh.store.answers import NoLeaderError, QueryAnswer, ReadMode, SavedSnapshot, StoreError
-from svcmesh.store.forwarding.finding import Asked, StoreFound, StoreMatch, search
-from svcmesh.store.raft.types import ServerId
+from svcmesh.raft.types import ServerId
+from svcmesh.store.forwarding.search import Asked, StoreFound, StoreMatch, search
+from svcmesh.store.results import NoLeaderError, QueryAnswer, ReadMode, SavedSnapshot, StoreError
 from svcmesh.store.state import (
     MESH,
     AccessPart,

@@ -19,14 +19,14 @@ from gossip import (
 )
 from gossip.serf.events import Member, MemberStatus
 from gossip.types import Address, Incarnation, MemberName
-from svcmesh.acl.judge import Judge
 from svcmesh.acl.reports import DenialReports
-from svcmesh.acl.servers import OurServers
-from svcmesh.acl.sight import Sight
+from svcmesh.acl.resolver import Judge
+from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.server_sync import OurServers
 from svcmesh.agent.api_extensions import convert_consul_snapshot
-from svcmesh.agent.facts import store_facts
+from svcmesh.agent.diagnostics import store_facts
+from svcmesh.api.components import CopyStatus
 from svcmesh.api.extensions import Upstream
-from svcmesh.api.parts import CopyStatus
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Body, Kind, NodeId, NodeRecord
 from svcmesh.catalog.replica.bodies import body_key
@@ -34,27 +34,27 @@ from svcmesh.catalog.replica.changes import ExternalNode, NodeBound, Owner, OwnN
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.coordinates import NodeCoordinates
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.cluster.lan.events import UserEvents
+from svcmesh.cluster.wan.errors import NoPathError
+from svcmesh.cluster.wan.summaries.listing import GlobalService
+from svcmesh.cluster.wan.topology import DcPlace, DcServer
+from svcmesh.cluster.wan.wan_keys import KeyChange
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.reloading import DefinitionChanges, Reload
-from svcmesh.datacenters.errors import NoPathError
-from svcmesh.datacenters.summaries.listing import GlobalService
-from svcmesh.datacenters.topology import DcPlace, DcServer
-from svcmesh.datacenters.wan_keys import KeyChange
-from svcmesh.diagnosis.consistency import PeerReport, Report
-from svcmesh.diagnosis.doctor import Examination, Standing
-from svcmesh.diagnosis.findings import Facts, Findings
-from svcmesh.diagnosis.instances import Explainer
-from svcmesh.diagnosis.subjects.agent import AgentFacts
-from svcmesh.diagnosis.verdicts import Verdict
-from svcmesh.disk.data_dir import DataDir
-from svcmesh.disk.group_commit import GroupCommitter
+from svcmesh.diagnostics.consistency import PeerReport, Report
+from svcmesh.diagnostics.detectors.agent import AgentFacts
+from svcmesh.diagnostics.doctor import Examination, Standing
+from svcmesh.diagnostics.failure_cause import Verdict
+from svcmesh.diagnostics.findings import Facts, Findings
+from svcmesh.diagnostics.instances import Explainer
 from svcmesh.errors import JoinError, NobodyAnsweredError, UnknownMemberError
-from svcmesh.guest.guest import Guest
-from svcmesh.members.events import UserEvents
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.mesh import Mesh
+from svcmesh.migration.coexistence.coexistence import Guest
+from svcmesh.net.rpc import Callers
 from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.prepared import PreparedQueries
-from svcmesh.rpc import Callers
 from svcmesh.services.checks.table import CheckConfig
 from svcmesh.services.local import LocalSettings, LocalState
 from svcmesh.telemetry.log_streams import LogStreams

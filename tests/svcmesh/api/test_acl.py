@@ -17,15 +17,15 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from jwt.algorithms import ECAlgorithm
 
-from svcmesh.acl.judge import Bearer, Judge
+from svcmesh.acl.agent_tokens import OwnTokens
 from svcmesh.acl.logins import LoginError, identify, read_config
 from svcmesh.acl.records import ANONYMOUS, GLOBAL_MANAGEMENT, Token, encode_record
-from svcmesh.acl.tokens import OwnTokens
+from svcmesh.acl.resolver import Bearer, Judge
 from svcmesh.api import HttpApi, acl
 from svcmesh.api.acl.issuers import IssuerKeys
-from svcmesh.disk.data_dir import DataDir
-from svcmesh.disk.group_commit import GroupCommitter
-from svcmesh.store.answers import NoLeaderError
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import AccessPart, CommandKind
 from tests.svcmesh.api.client import Answer, Client, run, serving
 from tests.svcmesh.api.fake_store import FakeStoreParts

@@ -7,12 +7,12 @@ import pytest
 
 from gossip.serf.events import MemberStatus
 from svcmesh.catalog.records import TaggedAddress
+from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.config.reloading import DefinitionChanges, Reload, SettingChange
 from svcmesh.config.settings.agent import BY_PATH
-from svcmesh.datacenters.topology import DcPlace
 from svcmesh.errors import ConfigError, NameReservedError, StorageError
+from svcmesh.net.rpc import Callers
 from svcmesh.revision import revision
-from svcmesh.rpc import Callers
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent, FakePool, config, member
 

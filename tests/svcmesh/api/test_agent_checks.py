@@ -8,9 +8,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from svcmesh.definitions.checks import CheckDefinition
-from svcmesh.probes.http import HttpProbe
-from svcmesh.probes.tcp import TcpProbe
+from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.probes.http import HttpProbe
+from svcmesh.services.probes.tcp import TcpProbe
 from tests.svcmesh.api.client import Client, run
 from tests.svcmesh.api.fakes import FakeAgent
 

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import NodeId, NodeRecord, ServiceRecord, TaggedAddress
 from svcmesh.catalog.replica.changes import ExternalNode, NodeHealthChanged, OwnNode
-from svcmesh.datacenters.summaries.listing import DatacenterCount, GlobalService
-from svcmesh.datacenters.topology import DcPlace
+from svcmesh.cluster.wan.summaries.listing import DatacenterCount, GlobalService
+from svcmesh.cluster.wan.topology import DcPlace
 from tests.svcmesh.api.client import Client, serving, waiting
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
 

@@ -2,8 +2,8 @@
 
 from datetime import UTC, datetime
 
-from svcmesh.catalog.replica.agreement import Version
-from svcmesh.diagnosis.consistency import NamedDifference, PeerReport
+from svcmesh.catalog.replica.peer_consistency import Version
+from svcmesh.diagnostics.consistency import NamedDifference, PeerReport
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 

@@ -8,7 +8,7 @@ import pytest
 from gossip import Coordinate
 from svcmesh.catalog.records import NodeRecord
 from svcmesh.catalog.replica.changes import ExternalNode
-from svcmesh.datacenters.topology import DcPlace
+from svcmesh.cluster.wan.topology import DcPlace
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
 

@@ -7,7 +7,7 @@ import pytest
 from svcmesh.acl.records import AuthMethod, BindingRule, encode_record
 from svcmesh.catalog.records import CheckRecord, NodeId, NodeRecord, QueryRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, OwnNode
-from svcmesh.store.answers import NoLeaderError
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandKind, Session
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from svcmesh.api import HttpApi, unbuilt
+from svcmesh.api import HttpApi, unsupported
 from svcmesh.store.state.queries import QUERIES
 from tests.svcmesh.api import test_fuzz as seeds
 from tests.svcmesh.api.client import Client, serving
@@ -105,7 +105,7 @@ ENDLESS = {"/v1/agent/monitor"}
 
 ROUTES = sorted(HttpApi(FakeAgent()).endpoints.said)
 TRIED = [(method, path) for method, path in ROUTES if path not in ENDLESS]
-BUILT = [each for each in TRIED if each[1] not in unbuilt.UNBUILT]
+BUILT = [each for each in TRIED if each[1] not in unsupported.UNBUILT]
 """Most of the effort goes to these: the others refuse everything."""
 
 ARGUMENTS = st.one_of(

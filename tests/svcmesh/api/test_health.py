@@ -4,8 +4,8 @@ import pytest
 
 from svcmesh.catalog.records import CheckRecord, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, NodeHealthChanged, OwnNode
-from svcmesh.members.servers import KnownServer, Presence
-from svcmesh.store.raft.types import ServerId
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.raft.types import ServerId
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent, member
 

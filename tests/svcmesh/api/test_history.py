@@ -6,8 +6,8 @@ import time
 import pytest
 
 from svcmesh.catalog.view.change_log import Change, ChangeKind
-from svcmesh.golang.formats import instant_string
-from svcmesh.store.answers import NoLeaderError, StoreError
+from svcmesh.lib.golang.formats import instant_string
+from svcmesh.store.results import NoLeaderError, StoreError
 from svcmesh.store.state import CommandKind, encode_command
 from tests.svcmesh.api.client import Client, serving, waiting
 from tests.svcmesh.api.fakes import FakeAgent

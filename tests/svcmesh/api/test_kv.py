@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
+from svcmesh.api.components import Call
 from svcmesh.api.kv import SHARED_BYTES_MIN
-from svcmesh.api.parts import Call
-from svcmesh.http.responses import dress
-from svcmesh.rpc import OutcomeUnknownError
-from svcmesh.store.answers import NoLeaderError, ReadMode
+from svcmesh.net.http.responses import dress
+from svcmesh.net.rpc import OutcomeUnknownError
+from svcmesh.store.results import NoLeaderError, ReadMode
 from svcmesh.store.state import keys
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
@@ -47,7 +47,7 @@ async def test_of_a_long_answer_there_is_one_copy_for_all(
         dressed.append(value)
         return await dress(call, value, *more)
 
-    for module in ("svcmesh.api.kv", "svcmesh.http.responses"):
+    for module in ("svcmesh.api.kv", "svcmesh.net.http.responses"):
         monkeypatch.setattr(f"{module}.dress", note_and_dress)
     for number in range(keys_count):
         await client.put(f"/v1/kv/t/{number}", data=b"v" * value_bytes)

@@ -4,7 +4,7 @@ import base64
 
 import pytest
 
-from svcmesh.store.answers import StoreError
+from svcmesh.store.results import StoreError
 from svcmesh.store.state import CommandKind, encode_command, folders
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from svcmesh.mesh.seen import Seen
+from svcmesh.mesh.connection_stats import Seen
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 

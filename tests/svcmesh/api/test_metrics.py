@@ -13,9 +13,9 @@ from gossip.serf.events import MemberStatus
 from svcmesh.api.extensions import Upstream
 from svcmesh.api.metrics import gauges
 from svcmesh.catalog.view.topics import NODES
-from svcmesh.diagnosis.findings import Facts
-from svcmesh.diagnosis.subjects.agent import AgentFacts
-from svcmesh.rpc import Callers
+from svcmesh.diagnostics.detectors.agent import AgentFacts
+from svcmesh.diagnostics.findings import Facts
+from svcmesh.net.rpc import Callers
 from svcmesh.telemetry.metrics import LONGEST_STALL, Metrics, MetricsRuntime, Series
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent, member

@@ -6,7 +6,7 @@ import pytest
 
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.changes import NodeHealthChanged
-from svcmesh.errands.errand import UNREACHED, Errand, ErrandError
+from svcmesh.cluster.remote_commands.command import UNREACHED, Errand, ErrandError
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
 

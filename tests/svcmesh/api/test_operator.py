@@ -4,8 +4,8 @@ from urllib.parse import quote
 
 import pytest
 
-from svcmesh.datacenters.topology import DcPlace
-from svcmesh.store.answers import NoLeaderError, StoreError
+from svcmesh.cluster.wan.topology import DcPlace
+from svcmesh.store.results import NoLeaderError, StoreError
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 

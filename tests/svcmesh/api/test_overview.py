@@ -8,10 +8,9 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.api.common.by_content import PACE_S
+from svcmesh.api.common.hash_blocking import PACE_S
 from svcmesh.api.overview import PROBLEMS_SHOWN
 from svcmesh.catalog.records import CheckRecord, Kind, NodeId, ServiceRecord
-from svcmesh.catalog.replica.agreement import Version
 from svcmesh.catalog.replica.changes import (
     ExternalNode,
     NodeBound,
@@ -19,11 +18,12 @@ from svcmesh.catalog.replica.changes import (
     OwnNode,
     RecordChanged,
 )
-from svcmesh.datacenters.standing import DcStanding
-from svcmesh.diagnosis.consistency import NamedDifference, PeerReport
-from svcmesh.guest.guest import Guest
-from svcmesh.members.servers import KnownServer, Presence
-from svcmesh.store.raft.types import ServerId
+from svcmesh.catalog.replica.peer_consistency import Version
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.wan.health import DcStanding
+from svcmesh.diagnostics.consistency import NamedDifference, PeerReport
+from svcmesh.migration.coexistence.coexistence import Guest
+from svcmesh.raft.types import ServerId
 from tests.svcmesh.api.client import Client, waiting
 from tests.svcmesh.api.fakes import FakeAgent, member
 
@@ -165,7 +165,7 @@ async def test_a_waiting_query_does_not_look_at_every_change_of_a_busy_catalog(
 async def test_a_change_that_is_no_news_makes_no_query_wait_longer_than_it_asked_for(
     client: Client, agent: FakeAgent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("svcmesh.api.common.by_content.PACE_S", 3600.0)
+    monkeypatch.setattr("svcmesh.api.common.hash_blocking.PACE_S", 3600.0)
     path = "/v1/agent/consistency"
     index = (await client.get(path)).index
     task = asyncio.create_task(client.get(f"{path}?index={index}&wait=200ms"))

@@ -10,20 +10,20 @@ import pytest
 from gossip import Coordinate
 from gossip.swim.history import Accusation, Reason, Step
 from gossip.types import Incarnation, MemberName
+from svcmesh.acl.agent_tokens import OwnTokens, TokenKind
+from svcmesh.acl.authorizer import Access, Resource, Rights, Rule
 from svcmesh.acl.denials import missing_rules
-from svcmesh.acl.judge import Bearer, Judge, NotKnownNowError
-from svcmesh.acl.rights import Access, Resource, Rights, Rule
-from svcmesh.acl.tokens import OwnTokens, TokenKind
-from svcmesh.api.common.rights import FILTERED_HEADER, Who
+from svcmesh.acl.resolver import Bearer, Judge, NotKnownNowError
+from svcmesh.api.common.authorization import FILTERED_HEADER, Who
 from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
-from svcmesh.diagnosis.consistency import PeerReport
-from svcmesh.diagnosis.doctor import Standing
-from svcmesh.diagnosis.findings import Facts
-from svcmesh.diagnosis.subjects.agent import AgentFacts
-from svcmesh.disk.data_dir import DataDir
-from svcmesh.disk.group_commit import GroupCommitter
-from svcmesh.mesh.seen import Seen
+from svcmesh.diagnostics.consistency import PeerReport
+from svcmesh.diagnostics.detectors.agent import AgentFacts
+from svcmesh.diagnostics.doctor import Standing
+from svcmesh.diagnostics.findings import Facts
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.mesh.connection_stats import Seen
 from tests.patience import until
 from tests.svcmesh.api.client import Answer, Client, all_endpoints, serving
 from tests.svcmesh.api.fakes import FakeAgent, config

@@ -15,7 +15,7 @@ from svcmesh.catalog.records import (
 from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.errors import NameReservedError, StorageError
 from svcmesh.queries.failover import QueryResult
-from svcmesh.store.answers import NoLeaderError
+from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent, config
 

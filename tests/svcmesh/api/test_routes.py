@@ -13,7 +13,7 @@ import pytest
 from svcmesh import api
 from svcmesh.api import kv
 from svcmesh.api.routes import AREAS, SELDOM
-from svcmesh.http.messages import ApiError
+from svcmesh.net.http.messages import ApiError
 from tests.svcmesh.api.client import all_endpoints, http_api, serving
 from tests.svcmesh.api.fakes import FakeAgent
 

@@ -3,9 +3,9 @@
 import pytest
 
 from svcmesh.api import snapshot
-from svcmesh.datacenters.topology import DcPlace
-from svcmesh.store.answers import NoLeaderError, ReadMode
+from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.store.forwarding.archive import ArchiveError
+from svcmesh.store.results import NoLeaderError, ReadMode
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 

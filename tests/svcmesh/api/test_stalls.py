@@ -8,21 +8,21 @@ from types import SimpleNamespace
 
 import pytest
 
+from svcmesh.acl.authorizer import Access, Need, Resource
 from svcmesh.acl.denials import Denials
-from svcmesh.acl.judge import UNKNOWN
 from svcmesh.acl.reports import Report
-from svcmesh.acl.rights import Access, Need, Resource
+from svcmesh.acl.resolver import UNKNOWN
 from svcmesh.catalog.records import Body, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.catalog.view.change_log import Change, ChangeKind
+from svcmesh.mesh.connection_stats import Seen
 from svcmesh.mesh.records import Intention
-from svcmesh.mesh.seen import Seen
 from tests.stalls import longest_turn
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, by, guarded
-from tests.svcmesh.http.wire import wired
+from tests.svcmesh.net.http.wire import wired
 
 NODES = 300
 SERVICES = 40

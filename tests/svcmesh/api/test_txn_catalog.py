@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from svcmesh.store.answers import NoLeaderError
+from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 

@@ -6,9 +6,9 @@ from gossip.swim.history import Accusation, Reason, Step
 from gossip.types import Address, Incarnation, MemberName
 from svcmesh.catalog.records import CheckRecord, NodeId, ServiceRecord
 from svcmesh.catalog.replica.changes import OwnNode
-from svcmesh.diagnosis.doctor import Examination, MemberReport, Standing
-from svcmesh.diagnosis.findings import Facts
-from svcmesh.diagnosis.subjects.agent import AgentFacts
+from svcmesh.diagnostics.detectors.agent import AgentFacts
+from svcmesh.diagnostics.doctor import Examination, MemberReport, Standing
+from svcmesh.diagnostics.findings import Facts
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent, member
 

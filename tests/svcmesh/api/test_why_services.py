@@ -10,7 +10,7 @@ from svcmesh.catalog.records import (
     ServiceRecord,
 )
 from svcmesh.catalog.replica.changes import ExternalNode, OwnNode, RecordChanged
-from svcmesh.diagnosis.doctor import Standing
+from svcmesh.diagnostics.doctor import Standing
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent, member
 

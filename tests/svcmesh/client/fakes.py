@@ -12,7 +12,7 @@ from typing import Any
 from aiohttp import web
 
 from svcmesh.client import AsyncClient, ClientConfig, PickerConfig, WatchConfig
-from svcmesh.loop.accepting import stop_accepting
+from svcmesh.lib.loop.accepting import stop_accepting
 from tests.networks import OWN_ADDRESS
 from tests.patience import DEADLINE_S
 

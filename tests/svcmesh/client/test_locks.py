@@ -8,7 +8,6 @@ from random import Random
 
 import pytest
 
-from svcmesh.agentaccess import agent_access
 from svcmesh.client import (
     AsyncClient,
     DeadlineExceededError,
@@ -20,6 +19,7 @@ from svcmesh.client import (
 )
 from svcmesh.client.lockkeys import MUTEX_FLAGS, Attempt, Kv, MutexKey
 from svcmesh.client.transport import Transport
+from svcmesh.net.api_connection import agent_access
 from tests.patience import until
 from tests.svcmesh.client.fakes import EAGER, FakeAgent, agent_and_client
 

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from svcmesh.agentaccess import agent_access, parse_address
 from svcmesh.client import AgentUnreachableError, AsyncClient, RequestRefusedError, TlsFiles
 from svcmesh.client.transport import Transport
+from svcmesh.net.api_connection import agent_access, parse_address
 from tests.svcmesh.client.fakes import EAGER, FakeAgent
-from tests.svcmesh.http.test_listeners import make_certificate
+from tests.svcmesh.net.http.test_listeners import make_certificate
 
 
 def server_context(folder: Path) -> ssl.SSLContext:

@@ -4,8 +4,8 @@ import pytest
 
 from svcmesh.catalog.records import MeshServiceRecord
 from svcmesh.config.loading import load_services
-from svcmesh.definitions.services import sidecar_of
-from svcmesh.definitions.watches import HttpHandler, ScriptHandler
+from svcmesh.services.definitions.services import sidecar_of
+from svcmesh.services.definitions.watches import HttpHandler, ScriptHandler
 from tests.svcmesh.config.conftest import Write, load, refusal
 
 

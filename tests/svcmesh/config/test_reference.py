@@ -1,8 +1,8 @@
 from pathlib import Path
 
-from svcmesh.config.foreign import FOREIGN
 from svcmesh.config.reference import reference
 from svcmesh.config.settings.agent import SETTINGS
+from svcmesh.config.unsupported import FOREIGN
 
 FILE = Path(__file__).parents[3] / "docs" / "configuration.md"
 

@@ -7,11 +7,11 @@ import dnsserver
 import gossip
 import svcmesh
 from svcmesh.api import debug_config
-from svcmesh.config.foreign import FOREIGN
 from svcmesh.config.setting import settings_of
 from svcmesh.config.settings.agent import BY_KEY, GROUPS, SETTINGS, AgentConfig
 from svcmesh.config.settings.listeners import Ports
 from svcmesh.config.sources import DEFINITIONS
+from svcmesh.config.unsupported import FOREIGN
 from svcmesh.config.values import Kind
 
 # Top-level keys of Consul 1.8 to 1.18, from its configuration structure.

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from dnsserver.directory import Directory, ServerAnswer
 from dnsserver.instances import NodeAnswer, ServiceAnswer
-from svcmesh.acl.judge import Judge
-from svcmesh.acl.rights import Access, Need, Resource, Rights, Rule
-from svcmesh.acl.tokens import OwnTokens
+from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.authorizer import Access, Need, Resource, Rights, Rule
+from svcmesh.acl.resolver import Judge
 from svcmesh.catalog.records import (
     Body,
     CheckRecord,
@@ -31,11 +31,11 @@ from svcmesh.catalog.replica.changes import (
 )
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import load_config
-from svcmesh.disk.data_dir import DataDir
-from svcmesh.disk.group_commit import GroupCommitter
 from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.remote_methods import OfferedNames
-from svcmesh.rpc.behalf import TOKEN
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.net.rpc.token_context import TOKEN
 from tests.dnsserver.fakes import Client, query
 from tests.svcmesh.api.test_permissions import Tokens
 

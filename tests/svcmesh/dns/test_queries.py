@@ -20,12 +20,12 @@ from svcmesh.catalog.records import (
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.catalog.view.coordinates import NodeCoordinates
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.datacenters.errors import NoPathError, UnreachableError
+from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.dns.directory import SELECTIONS_MAX, CatalogDirectory
+from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.execution import QueryEngine, QueryNotFoundError
 from svcmesh.queries.failover import QueryResult
 from svcmesh.queries.prepared import PreparedQueries
-from svcmesh.rpc.behalf import TOKEN
 from tests.dnsserver.fakes import Client
 from tests.svcmesh.queries.records import query_record
 

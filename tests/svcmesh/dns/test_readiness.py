@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from svcmesh.acl.judge import UNKNOWN
-from svcmesh.acl.rights import EVERYTHING
+from svcmesh.acl.authorizer import EVERYTHING
+from svcmesh.acl.resolver import UNKNOWN
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.dns import readiness
 from svcmesh.dns.readiness import DnsReadiness

@@ -20,14 +20,14 @@ from svcmesh.catalog.records import (
 )
 from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.datacenters.errors import NoPathError, UnreachableError
+from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.dns import remote, remote_codec
 from svcmesh.dns.remote import RemoteNames
 from svcmesh.dns.remote_codec import NODE, SERVICE
 from svcmesh.dns.remote_methods import OfferedNames
 from svcmesh.errors import DecodeError
-from svcmesh.rpc import RpcError
-from svcmesh.rpc.behalf import TOKEN
+from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc.token_context import TOKEN
 from tests.patience import until
 
 A = NodeId("aaaaaaaa-0000-0000-0000-000000000000")

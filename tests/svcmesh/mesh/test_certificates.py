@@ -20,7 +20,7 @@ from svcmesh.mesh.certificates import (
     with_root,
 )
 from svcmesh.mesh.records import SETTINGS, Authority
-from svcmesh.tls.signing import SIGNS, common_name, key_pem, sign
+from svcmesh.net.tls.signing import SIGNS, common_name, key_pem, sign
 
 NOW = time.time()
 DAY_S = 86400

@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from svcmesh.disk.data_dir import DataDir
-from svcmesh.disk.group_commit import GroupCommitter
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh import drains as module
 from svcmesh.mesh.drains import FILE, Drains
 

@@ -11,15 +11,15 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import CheckRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
-from svcmesh.datacenters.errors import NoPathError, UnreachableError
-from svcmesh.datacenters.topology import DcPlace
+from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.cluster.wan.topology import DcPlace
+from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries import failover
 from svcmesh.queries.codec import pack_query
 from svcmesh.queries.execution import Asker, QueryNotFoundError
 from svcmesh.queries.failover import EXECUTE, QueryFailover, QueryResult
 from svcmesh.queries.remote_methods import QueryMethods
-from svcmesh.rpc import RpcError
-from svcmesh.rpc.behalf import TOKEN
 from tests.patience import until
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, guarded

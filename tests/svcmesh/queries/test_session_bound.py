@@ -11,7 +11,7 @@ from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.queries import session_bound
 from svcmesh.queries.session_bound import BoundQueries
-from svcmesh.store.answers import NoLeaderError, QueryAnswer
+from svcmesh.store.results import NoLeaderError, QueryAnswer
 from svcmesh.store.state import CommandKind, Session, StoreState, encode_command
 from tests.svcmesh.api.fakes import FakeRecords
 from tests.svcmesh.queries.records import query_record

@@ -6,20 +6,20 @@ import pytest
 
 from svcmesh.catalog.records import Body, CheckRecord, HealthStatus, Kind, ServiceRecord
 from svcmesh.catalog.replica.bodies import replication_problem
-from svcmesh.definitions.checks import CheckDefinition
-from svcmesh.definitions.services import ServiceDefinition, parse_service_definition
-from svcmesh.disk.data_dir import DataDir
 from svcmesh.errors import (
     ConfigError,
     ScriptsDisabledError,
     StorageError,
     UnknownServiceError,
 )
-from svcmesh.probes.script import ScriptProbe
+from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.services import local as local_module
+from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.definitions.services import ServiceDefinition, parse_service_definition
 from svcmesh.services.local import LocalState
 from svcmesh.services.persistence import REGISTRATIONS, KeptState, load_kept
-from svcmesh.services.refusals import ScriptPolicy
+from svcmesh.services.probes.script import ScriptProbe
+from svcmesh.services.validation import ScriptPolicy
 from tests.svcmesh.services.world import (
     Published,
     kept,

@@ -9,22 +9,22 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.definitions.checks import Alias, CheckDefinition, CheckSource, Ttl
-from svcmesh.definitions.services import parse_service_definition
-from svcmesh.disk.data_dir import DataDir, Plan
-from svcmesh.disk.group_commit import GroupCommitter
 from svcmesh.errors import StorageError
-from svcmesh.probes.grpc import GrpcProbe
-from svcmesh.probes.http import HttpProbe
-from svcmesh.probes.script import ScriptProbe
-from svcmesh.probes.tcp import TcpProbe
-from svcmesh.probes.udp import UdpProbe
+from svcmesh.lib.disk.data_dir import DataDir, Plan
+from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.services import last_states
 from svcmesh.services import local as local_module
+from svcmesh.services.definitions.checks import Alias, CheckDefinition, CheckSource, Ttl
+from svcmesh.services.definitions.services import parse_service_definition
 from svcmesh.services.last_states import RESTART_S, SAVED_AT_ONCE, LastStateKeeper
 from svcmesh.services.local import LocalState
 from svcmesh.services.persistence import REGISTRATIONS, KeptState, load_kept
-from svcmesh.services.refusals import ScriptPolicy
+from svcmesh.services.probes.grpc import GrpcProbe
+from svcmesh.services.probes.http import HttpProbe
+from svcmesh.services.probes.script import ScriptProbe
+from svcmesh.services.probes.tcp import TcpProbe
+from svcmesh.services.probes.udp import UdpProbe
+from svcmesh.services.validation import ScriptPolicy
 from tests.patience import until
 from tests.svcmesh.services.world import (
     Published,

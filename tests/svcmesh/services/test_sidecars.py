@@ -6,10 +6,10 @@ import pytest
 
 from svcmesh.agent.settings import local_settings
 from svcmesh.config import load_config
-from svcmesh.definitions.services import ServiceDefinition, parse_service_definition
-from svcmesh.disk.data_dir import DataDir
-from svcmesh.disk.group_commit import GroupCommitter
-from svcmesh.golang.json_fields import FieldError
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.golang.json_fields import FieldError
+from svcmesh.services.definitions.services import ServiceDefinition, parse_service_definition
 from svcmesh.services.sidecars import Sidecars
 
 

@@ -7,13 +7,13 @@ from typing import Any
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeId, ServiceRecord
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.definitions.checks import CheckDefinition, Ttl
-from svcmesh.definitions.services import ServiceDefinition
-from svcmesh.disk.data_dir import DataDir
-from svcmesh.disk.group_commit import GroupCommitter
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.services.definitions.checks import CheckDefinition, Ttl
+from svcmesh.services.definitions.services import ServiceDefinition
 from svcmesh.services.local import LocalSettings, LocalState
 from svcmesh.services.persistence import REGISTRATIONS, load_kept
-from svcmesh.services.refusals import ScriptPolicy
+from svcmesh.services.validation import ScriptPolicy
 
 
 class Published:

@@ -7,14 +7,15 @@ import pytest
 
 from svcmesh.catalog.records import Body, ServiceRecord
 from svcmesh.catalog.replica.codec import encode_envelope
-from svcmesh.catalog.replica.own import OwnStore
+from svcmesh.catalog.replica.node_records import OwnStore
 from svcmesh.errors import ConfigError
 from svcmesh.simulate.checkers.catalog import check
 from svcmesh.simulate.network import Link
 from svcmesh.simulate.pool import SimulatedPool
+from svcmesh.simulate.propagation import Spread
 from svcmesh.simulate.replicas import SimulatedCatalog, SimulatedReplica, node_id
 from svcmesh.simulate.results import summarize, to_json
-from svcmesh.simulate.running import run
+from svcmesh.simulate.runner import run
 from svcmesh.simulate.scenario import (
     Action,
     CatalogWrite,
@@ -25,7 +26,6 @@ from svcmesh.simulate.scenario import (
     Write,
 )
 from svcmesh.simulate.scenario_files import parse
-from svcmesh.simulate.spread import Spread
 from svcmesh.simulate.views import Views
 from tests.svcmesh.catalog.replica.replicas import decode_envelope_untrusted
 

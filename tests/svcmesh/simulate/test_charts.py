@@ -4,8 +4,8 @@ from dataclasses import replace
 from xml.etree import ElementTree
 
 from svcmesh.simulate.charts import HEIGHT, WIDTH, Chart, Line, Span
-from svcmesh.simulate.pictures import pictures
-from svcmesh.simulate.running import run
+from svcmesh.simulate.plots import pictures
+from svcmesh.simulate.runner import run
 from svcmesh.simulate.scenario_files import load
 
 SVG = "{http://www.w3.org/2000/svg}"

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from svcmesh.simulate.results import summarize
-from svcmesh.simulate.running import run
+from svcmesh.simulate.runner import run
 from svcmesh.simulate.scenario import Fault, Scenario
 from svcmesh.simulate.scenario_files import builtin_names, load
 

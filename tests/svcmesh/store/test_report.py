@@ -2,9 +2,9 @@
 
 import asyncio
 
-from svcmesh.rpc import RpcPool
+from svcmesh.net.rpc import RpcPool
+from svcmesh.raft.types import ServerId
 from svcmesh.store.log.disk import MemoryDisk
-from svcmesh.store.raft.types import ServerId
 from svcmesh.store.server.commands import Commands
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.transport import PeerTransport

@@ -12,19 +12,19 @@ from typing import Any, cast
 import pytest
 
 from svcmesh.acl.records import Token
-from svcmesh.http.lists import Rows, encode
-from svcmesh.loop.turns import in_turns
-from svcmesh.store.answers import QueryAnswer, ReadMode
+from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.net.http.lists import Rows, encode
+from svcmesh.raft.effects import Role
+from svcmesh.raft.types import ServerId
 from svcmesh.store.forwarding.local_reads import LocalReads
-from svcmesh.store.forwarding.restoration import PIECE_BYTES
+from svcmesh.store.forwarding.restore import PIECE_BYTES
 from svcmesh.store.log.disk import MemoryDisk
-from svcmesh.store.raft.effects import Role
-from svcmesh.store.raft.types import ServerId
+from svcmesh.store.results import QueryAnswer, ReadMode
 from svcmesh.store.server.consensus import Consensus, Transport
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandKind, StoreState, encode_command
-from svcmesh.store.state.acl_part import AccessPart, pack_access
-from svcmesh.store.state.levels import ACCESS_KEY
+from svcmesh.store.state.acl_component import AccessPart, pack_access
+from svcmesh.store.state.cluster_version import ACCESS_KEY
 from svcmesh.store.state.queries import QUERIES
 from tests.stalls import longest_turn
 

@@ -11,18 +11,18 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from gossip.serf.events import MemberStatus
-from svcmesh.acl.news import NOTHING
-from svcmesh.acl.offers import Offer
-from svcmesh.acl.rights import EVERYTHING
+from svcmesh.acl.authorizer import EVERYTHING
+from svcmesh.acl.rpc_methods import Offer
+from svcmesh.acl.token_sync import NOTHING
 from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.cluster.lan.servers import Servers
 from svcmesh.errors import SvcmeshError
-from svcmesh.members.servers import Servers
 from svcmesh.mesh.serving import packed_news
-from svcmesh.rpc import RpcError, RpcPool, RpcRefusedError
-from svcmesh.store.answers import ReadMode
-from svcmesh.store.forwarding.finding import Asked
-from svcmesh.store.forwarding.patience import Patience
-from svcmesh.store.server.group_rules import AutopilotSettings
+from svcmesh.net.rpc import RpcError, RpcPool, RpcRefusedError
+from svcmesh.store.forwarding.leader_wait import Patience
+from svcmesh.store.forwarding.search import Asked
+from svcmesh.store.results import ReadMode
+from svcmesh.store.server.membership_rules import AutopilotSettings
 from svcmesh.store.server.server import ServerSettings
 from svcmesh.store.state import CommandKind, encode_command
 from svcmesh.store.store import ConsistentStore

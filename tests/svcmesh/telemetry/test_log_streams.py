@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from svcmesh.config import load_config
+from svcmesh.telemetry.log_sinks import Outlet, StandardOutput
 from svcmesh.telemetry.log_streams import LINES_MAX, LogStream, LogStreams
 from svcmesh.telemetry.logs import set_up_logging
-from svcmesh.telemetry.outlets import Outlet, StandardOutput
 
 logger = logging.getLogger("agent.test")
 

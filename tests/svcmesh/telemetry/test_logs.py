@@ -10,10 +10,10 @@ import pytest
 
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.errors import ConfigError
-from svcmesh.golang.formats import error_list
+from svcmesh.lib.golang.formats import error_list
 from svcmesh.telemetry import logs
+from svcmesh.telemetry.log_sinks import Outlet
 from svcmesh.telemetry.logs import LogFiles, Syslog, log_failures, set_up_logging
-from svcmesh.telemetry.outlets import Outlet
 
 
 def config(**flags: object) -> AgentConfig:

@@ -5,8 +5,8 @@ import re
 
 import pytest
 
-from svcmesh.http.messages import ApiError, Request, Response
-from svcmesh.http.routing import Call, Router
+from svcmesh.net.http.messages import ApiError, Request, Response
+from svcmesh.net.http.routing import Call, Router
 from svcmesh.ui.page import FILES, Page
 
 

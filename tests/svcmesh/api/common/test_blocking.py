@@ -7,7 +7,7 @@ import pytest
 from svcmesh.api import HttpApi
 from svcmesh.catalog.records import CheckRecord, Kind, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, NodeHealthChanged, OwnNode, RecordChanged
-from svcmesh.http.listeners import TcpAddress
+from svcmesh.net.http.listeners import TcpAddress
 from tests.svcmesh.api.client import Client, serving, waiting
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent, config
 

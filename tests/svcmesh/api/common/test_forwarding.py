@@ -6,15 +6,15 @@ from dataclasses import replace
 
 import pytest
 
-from svcmesh.acl.judge import Bearer
-from svcmesh.acl.rights import Rights
+from svcmesh.acl.authorizer import Rights
+from svcmesh.acl.resolver import Bearer
 from svcmesh.api import HttpApi
 from svcmesh.api.common import forwarding
-from svcmesh.api.common.rights import FILTERED_HEADER
+from svcmesh.api.common.authorization import FILTERED_HEADER
 from svcmesh.catalog.records import NodeRecord
-from svcmesh.datacenters.errors import UnreachableError
-from svcmesh.rpc import OutcomeUnknownError, RpcError
-from svcmesh.store.answers import NoLeaderError
+from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.net.rpc import OutcomeUnknownError, RpcError
+from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.api.client import Client, run, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
 from tests.svcmesh.api.test_permissions import Tokens, guarded
@@ -346,7 +346,7 @@ def test_a_cached_answer_is_taken_while_it_is_fresh_and_says_its_age() -> None:
 
 def test_a_cached_answer_is_not_taken_when_it_is_old(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [1000.0]
-    monkeypatch.setattr("svcmesh.api.common.remote_answers.monotonic", lambda: now[0])
+    monkeypatch.setattr("svcmesh.api.common.remote_cache.monotonic", lambda: now[0])
 
     async def scenario(client: Client, _: FakeAgent, __: FakeAgent) -> None:
         path = "/v1/catalog/nodes?dc=dc2&cached"
@@ -410,7 +410,7 @@ def test_an_unreachable_data_center_is_answered_as_it_was_if_that_is_allowed(
     by: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = [1000.0]
-    monkeypatch.setattr("svcmesh.api.common.remote_answers.monotonic", lambda: now[0])
+    monkeypatch.setattr("svcmesh.api.common.remote_cache.monotonic", lambda: now[0])
 
     async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
         path = "/v1/catalog/nodes?dc=dc2"

@@ -30,8 +30,8 @@ from svcmesh.catalog.replica.changes import (
 from svcmesh.catalog.replica.codec import read_envelope_untrusted, unpack_envelope_untrusted
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Envelope
+from svcmesh.catalog.replica.persistence import unpack_untrusted
 from svcmesh.catalog.replica.replica import Replica
-from svcmesh.catalog.replica.saving import unpack_untrusted
 from svcmesh.simulate.clock import Posting, VirtualClock, cancel
 from svcmesh.simulate.network import Link, SimulatedNetwork
 from tests.svcmesh.catalog.replica.rows import RowId, Shown, node_record

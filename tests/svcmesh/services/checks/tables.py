@@ -4,9 +4,6 @@ from collections.abc import Callable, Iterable
 from random import Random
 
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.definitions.checks import CheckDefinition, CheckSource, Ttl
-from svcmesh.probes.kind import ProbeResult
-from svcmesh.probes.tcp import TcpProbe
 from svcmesh.services.checks.table import (
     CancelProbe,
     CheckChanged,
@@ -16,6 +13,9 @@ from svcmesh.services.checks.table import (
     ServiceExpired,
     StartProbe,
 )
+from svcmesh.services.definitions.checks import CheckDefinition, CheckSource, Ttl
+from svcmesh.services.probes.kind import ProbeResult
+from svcmesh.services.probes.tcp import TcpProbe
 
 PASSING, WARNING, CRITICAL = HealthStatus
 

@@ -1,8 +1,8 @@
 import pytest
 
 from svcmesh.catalog.records import CheckRecord
-from svcmesh.definitions.checks import Alias
 from svcmesh.services.checks.alias import alias_result, followed_services
+from svcmesh.services.definitions.checks import Alias
 
 GOOD, SO_SO, BAD = (
     CheckRecord("1", "g", "passing"),

@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 
-from svcmesh.probes.kind import ProbeResult
-from svcmesh.probes.tcp import TcpProbe
 from svcmesh.services.checks.runner import CheckRunner, Fact
 from svcmesh.services.checks.table import CheckConfig, CheckTable, ServiceExpired
+from svcmesh.services.probes.kind import ProbeResult
+from svcmesh.services.probes.tcp import TcpProbe
 from tests import virtual
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING, check, ttl_check
 

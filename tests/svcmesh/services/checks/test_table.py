@@ -6,8 +6,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.probes.kind import ProbeResult
-from svcmesh.probes.tcp import TcpProbe
 from svcmesh.services.checks.table import (
     BATCH,
     FIRST_AT_ONCE,
@@ -15,6 +13,8 @@ from svcmesh.services.checks.table import (
     CheckConfig,
     shorten,
 )
+from svcmesh.services.probes.kind import ProbeResult
+from svcmesh.services.probes.tcp import TcpProbe
 from tests.svcmesh.services.checks.tables import (
     CRITICAL,
     PASSING,

@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from svcmesh.raft.types import LogIndex, Membership, ServerId, SnapshotMeta, Term
 from svcmesh.store.forwarding.archive import (
     ArchiveError,
     SnapshotArchive,
@@ -18,7 +19,6 @@ from svcmesh.store.forwarding.archive import (
     read_archive_untrusted,
     write_archive,
 )
-from svcmesh.store.raft.types import LogIndex, Membership, ServerId, SnapshotMeta, Term
 from svcmesh.store.state import CommandKind, StoreState, encode_command
 
 META = SnapshotMeta(LogIndex(12), Term(2), Membership.of({ServerId("a")}, {ServerId("b")}))

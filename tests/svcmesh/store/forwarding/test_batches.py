@@ -8,8 +8,7 @@ import msgpack
 import pytest
 
 from svcmesh.errors import DecodeError
-from svcmesh.rpc import OutcomeUnknownError
-from svcmesh.store.answers import NoLeaderError
+from svcmesh.net.rpc import OutcomeUnknownError
 from svcmesh.store.forwarding.batches import (
     BATCH_BYTES_MAX,
     PackedWrite,
@@ -17,7 +16,8 @@ from svcmesh.store.forwarding.batches import (
     unpack_write_untrusted,
     verdict_of,
 )
-from svcmesh.store.forwarding.patience import Patience
+from svcmesh.store.forwarding.leader_wait import Patience
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandKind
 
 

@@ -9,15 +9,15 @@ from typing import Any, cast
 import msgpack
 import pytest
 
-from svcmesh.members.servers import KnownServer, Presence
-from svcmesh.members.tags import StoreTag
-from svcmesh.rpc import RpcError, RpcPool
-from svcmesh.store.answers import NoLeaderError, QueryAnswer, StoreError
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.tags import StoreTag
+from svcmesh.net.rpc import RpcError, RpcPool
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import Forwarder
+from svcmesh.store.results import NoLeaderError, QueryAnswer, StoreError
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandKind
-from svcmesh.store.state.levels import ACCESS, MESH, SMALL_BYTES_MAX
+from svcmesh.store.state.cluster_version import ACCESS, MESH, SMALL_BYTES_MAX
 
 
 def nobody() -> Forwarder:

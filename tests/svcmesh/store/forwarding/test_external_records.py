@@ -16,9 +16,9 @@ from svcmesh.catalog.records import (
     ServiceRecord,
 )
 from svcmesh.catalog.replica.entries import RecordKey
+from svcmesh.raft.types import LogIndex, Membership, ServerId, SnapshotMeta, Term
 from svcmesh.store.forwarding import external_records
 from svcmesh.store.forwarding.archive import count_state, read_archive_untrusted, write_archive
-from svcmesh.store.raft.types import LogIndex, Membership, ServerId, SnapshotMeta, Term
 from svcmesh.store.state import StoreState
 from tests.stalls import longest_turn
 

@@ -9,11 +9,11 @@ from typing import Any, cast
 
 import pytest
 
+from svcmesh.cluster.lan.servers import KnownServer, Presence
 from svcmesh.config import load_config
 from svcmesh.config.settings.listeners import LimitsConfig
 from svcmesh.errors import SvcmeshError
-from svcmesh.members.servers import KnownServer, Presence
-from svcmesh.rpc import (
+from svcmesh.net.rpc import (
     OutcomeUnknownError,
     RpcClosedError,
     RpcError,
@@ -21,10 +21,10 @@ from svcmesh.rpc import (
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.store.answers import NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.forwarding.batches import NO_LEADER, UNKNOWN
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.rate import CallRate
+from svcmesh.store.results import NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.server.consensus import Consensus
 
 SERVERS = [

@@ -7,9 +7,9 @@ from typing import Any, cast
 
 import pytest
 
-from svcmesh.loop import turns
-from svcmesh.store.answers import QueryAnswer, ReadMode
+from svcmesh.lib.loop import time_slicing
 from svcmesh.store.forwarding.local_reads import LocalReads
+from svcmesh.store.results import QueryAnswer, ReadMode
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandKind, StoreState, encode_command
 from svcmesh.store.state.queries import QUERIES
@@ -105,8 +105,8 @@ def test_followers_are_told_of_changes_of_what_they_follow_only(prefix: str) -> 
 def test_no_moment_is_too_early_for_a_change_that_somebody_waits_for(
     monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    monkeypatch.setattr(turns, "SHORT_S", 0.0)
-    monkeypatch.setattr(turns, "SLICE_S", 0.0)
+    monkeypatch.setattr(time_slicing, "SHORT_S", 0.0)
+    monkeypatch.setattr(time_slicing, "SLICE_S", 0.0)
 
     async def scenario(_: Local) -> None:
         for moment in range(10):

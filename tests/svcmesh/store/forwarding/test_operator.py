@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from svcmesh.members.servers import KnownServer, Presence
-from svcmesh.rpc import RpcPool
-from svcmesh.store.answers import ReadMode, StoreError
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.net.rpc import RpcPool
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.operator import GroupOperator
-from svcmesh.store.server.group import ServerGroup
+from svcmesh.store.results import ReadMode, StoreError
+from svcmesh.store.server.cluster import ServerGroup
 from svcmesh.store.state import StoreState
 from tests.patience import until
 from tests.svcmesh.store.server.test_consensus import IDS, Group, group

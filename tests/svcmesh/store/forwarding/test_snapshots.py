@@ -12,14 +12,14 @@ import pytest
 
 from svcmesh.catalog.catalog import Catalog, LocalNode
 from svcmesh.catalog.records import NodeRecord
-from svcmesh.rpc import OutcomeUnknownError, RpcError, RpcPool
-from svcmesh.store.answers import QueryAnswer, ReadMode, StoreError
+from svcmesh.net.rpc import OutcomeUnknownError, RpcError, RpcPool
 from svcmesh.store.forwarding.archive import SnapshotArchive
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.snapshots import SnapshotService
+from svcmesh.store.results import QueryAnswer, ReadMode, StoreError
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandKind, StoreState, encode_command
-from svcmesh.store.state.levels import IDENTITY, LATEST, new_in, refusal
+from svcmesh.store.state.cluster_version import IDENTITY, LATEST, new_in, refusal
 from tests.patience import until
 from tests.svcmesh.store.forwarding.test_external_records import META, SAVED, saved_file
 

@@ -6,18 +6,18 @@ from typing import Any, cast
 
 import pytest
 
-from svcmesh.acl.asking import METHOD
+from svcmesh.acl.authorizer import Access, Resource
 from svcmesh.acl.records import GLOBAL_MANAGEMENT, Token, encode_record
-from svcmesh.acl.rights import Access, Resource
-from svcmesh.rpc import RpcError
+from svcmesh.acl.token_cache import METHOD
+from svcmesh.net.rpc import RpcError
+from svcmesh.raft.cluster_meta import Charter, GroupId
+from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Term
 from svcmesh.store.forwarding.tokens import StoredTokens
-from svcmesh.store.raft.charter import Charter, GroupId
-from svcmesh.store.raft.types import EntryKind, LogEntry, LogIndex, Term
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.server import StoreServer
-from svcmesh.store.server.token_keeper import TokenKeeper
+from svcmesh.store.server.token_manager import TokenKeeper
 from svcmesh.store.state import CommandAnswer, CommandKind, StoreState, encode_command
-from svcmesh.store.state.levels import LATEST
+from svcmesh.store.state.cluster_version import LATEST
 
 
 def command(kind: CommandKind, body: list[object]) -> bytes:

@@ -12,10 +12,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from svcmesh.errors import DecodeError, StorageError
-from svcmesh.store.log import disk as disk_module
-from svcmesh.store.log.disk import LOG_HEADER, CorruptLogError, LoadedState, RaftDisk, frame_of
-from svcmesh.store.log.sealing import HEADER, sealed, sealed_in_memory
-from svcmesh.store.raft.types import (
+from svcmesh.raft.types import (
     EntryKind,
     HardState,
     LogEntry,
@@ -25,7 +22,10 @@ from svcmesh.store.raft.types import (
     SnapshotMeta,
     Term,
 )
-from tests.svcmesh.disk.faults import Crash, Disk, failing, refusal
+from svcmesh.store.log import disk as disk_module
+from svcmesh.store.log.disk import LOG_HEADER, CorruptLogError, LoadedState, RaftDisk, frame_of
+from svcmesh.store.log.snapshot_format import HEADER, sealed, sealed_in_memory
+from tests.svcmesh.lib.disk.faults import Crash, Disk, failing, refusal
 
 ONE = ServerId("one")
 

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from svcmesh.errors import DecodeError
+from svcmesh.raft.types import LogIndex, Membership, ServerId, SnapshotMeta, Term
 from svcmesh.store.log import receiving
 from svcmesh.store.log.receiving import Incoming, SnapshotInbox
-from svcmesh.store.log.sealing import sealed
-from svcmesh.store.raft.types import LogIndex, Membership, ServerId, SnapshotMeta, Term
+from svcmesh.store.log.snapshot_format import sealed
 
 OWN, OTHER = ServerId("own"), ServerId("other")
 TERM = Term(1)

@@ -8,16 +8,10 @@ from typing import Any
 import pytest
 
 from svcmesh.errors import StorageError
-from svcmesh.store.log import snapshots
-from svcmesh.store.log.disk import ENTRY_BYTES, MemoryDisk
-from svcmesh.store.log.on_loop import OnLoop
-from svcmesh.store.log.sealing import sealed
-from svcmesh.store.log.snapshots import SnapshotMaker, trailing_entries
-from svcmesh.store.log.writer import RaftWriter
-from svcmesh.store.raft.config import RaftConfig
-from svcmesh.store.raft.effects import SendSnapshot
-from svcmesh.store.raft.machine import Raft
-from svcmesh.store.raft.types import (
+from svcmesh.raft.config import RaftConfig
+from svcmesh.raft.effects import SendSnapshot
+from svcmesh.raft.machine import Raft
+from svcmesh.raft.types import (
     EntryKind,
     HardState,
     LogEntry,
@@ -27,6 +21,12 @@ from svcmesh.store.raft.types import (
     SnapshotMeta,
     Term,
 )
+from svcmesh.store.log import snapshots
+from svcmesh.store.log.disk import ENTRY_BYTES, MemoryDisk
+from svcmesh.store.log.on_loop import OnLoop
+from svcmesh.store.log.snapshot_format import sealed
+from svcmesh.store.log.snapshots import SnapshotMaker, trailing_entries
+from svcmesh.store.log.writer import RaftWriter
 
 OWN, OTHER = ServerId("own"), ServerId("other")
 TERM = Term(1)

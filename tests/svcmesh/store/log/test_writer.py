@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from svcmesh.errors import StorageError
+from svcmesh.raft.effects import Save
+from svcmesh.raft.types import EntryKind, HardState, LogEntry, LogIndex, SaveToken, Term
 from svcmesh.store.log import disk as disk_files
 from svcmesh.store.log import writer
 from svcmesh.store.log.disk import RaftDisk, frame_of
 from svcmesh.store.log.writer import RaftWriter, sleep_again_at
-from svcmesh.store.raft.effects import Save
-from svcmesh.store.raft.types import EntryKind, HardState, LogEntry, LogIndex, SaveToken, Term
 from tests.patience import until
 
 

@@ -6,7 +6,7 @@ from typing import Any, cast
 
 import pytest
 
-from svcmesh.store.answers import NoLeaderError
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server import autopilot
 from svcmesh.store.server.autopilot import (
     InitialAutopilot,
@@ -14,7 +14,7 @@ from svcmesh.store.server.autopilot import (
     unpack_settings,
 )
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.group_rules import AutopilotSettings
+from svcmesh.store.server.membership_rules import AutopilotSettings
 from svcmesh.store.state import (
     AUTOPILOT_UNSET,
     AutopilotPart,
@@ -22,7 +22,7 @@ from svcmesh.store.state import (
     StoreState,
     encode_command,
 )
-from svcmesh.store.state.autopilot_part import AUTOPILOT_DEFAULTS
+from svcmesh.store.state.autopilot_component import AUTOPILOT_DEFAULTS
 
 OWN = AutopilotSettings(
     cleanup_dead_servers=False,

@@ -11,16 +11,13 @@ import msgpack
 import pytest
 
 from svcmesh.errors import DecodeError, StorageError
-from svcmesh.rpc import OutcomeUnknownError
-from svcmesh.store.log import disk as log_disk
-from svcmesh.store.log import snapshots, writer
-from svcmesh.store.log.disk import MemoryDisk, RaftDisk
-from svcmesh.store.raft.charter import GroupId, Heading
-from svcmesh.store.raft.codec import pack_message, unpack_message_untrusted
-from svcmesh.store.raft.config import RaftConfig
-from svcmesh.store.raft.effects import Role, SendSnapshot
-from svcmesh.store.raft.messages import Message
-from svcmesh.store.raft.types import (
+from svcmesh.net.rpc import OutcomeUnknownError
+from svcmesh.raft.cluster_meta import GroupId, Heading
+from svcmesh.raft.codec import pack_message, unpack_message_untrusted
+from svcmesh.raft.config import RaftConfig
+from svcmesh.raft.effects import Role, SendSnapshot
+from svcmesh.raft.messages import Message
+from svcmesh.raft.types import (
     HardState,
     LogEntry,
     LogIndex,
@@ -28,6 +25,9 @@ from svcmesh.store.raft.types import (
     ServerId,
     SnapshotMeta,
 )
+from svcmesh.store.log import disk as log_disk
+from svcmesh.store.log import snapshots, writer
+from svcmesh.store.log.disk import MemoryDisk, RaftDisk
 from svcmesh.store.server import applying, proposals
 from svcmesh.store.server.consensus import Consensus, NoLeaderError
 from tests.patience import until

@@ -6,12 +6,12 @@ from typing import cast
 
 import pytest
 
-from svcmesh.members.servers import KnownServer, Presence
-from svcmesh.members.tags import StoreTag
-from svcmesh.rpc import RpcPool
-from svcmesh.store.raft.types import Membership, ServerId
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.tags import StoreTag
+from svcmesh.net.rpc import RpcPool
+from svcmesh.raft.types import Membership, ServerId
+from svcmesh.store.server.cluster import STEADY_S, NewestLeads
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.group import STEADY_S, NewestLeads
 
 OLD, NEW = 3, 4
 

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from svcmesh.cluster.lan.servers import KnownServer, Presence
 from svcmesh.errors import StorageError
-from svcmesh.members.servers import KnownServer, Presence
-from svcmesh.store.raft.charter import NAMELESS, Charter, GroupId
-from svcmesh.store.raft.types import Membership, ServerId
+from svcmesh.raft.cluster_meta import NAMELESS, Charter, GroupId
+from svcmesh.raft.types import Membership, ServerId
 from svcmesh.store.server.peers_file import PeersFile, Verdict, verdict
-from svcmesh.store.server.standing import Standing
+from svcmesh.store.server.status import Standing
 
 A, B, C = (ServerId(name) for name in "abc")
 OLD = Charter(GroupId("old"), 1)

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from svcmesh.rpc import OutcomeUnknownError
-from svcmesh.store.answers import NoLeaderError
-from svcmesh.store.raft.types import EntryKind, LogEntry, LogIndex, ServerId, Term
+from svcmesh.net.rpc import OutcomeUnknownError
+from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, ServerId, Term
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server import proposals as module
 from svcmesh.store.server.proposals import Proposals
 from tests.patience import until

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from svcmesh.store.answers import NoLeaderError
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server import read_index
 from svcmesh.store.server.read_index import ReadRounds
 

@@ -8,13 +8,13 @@ from typing import cast
 
 import pytest
 
-from svcmesh.members.servers import KnownServer, Presence
-from svcmesh.members.tags import StoreTag
-from svcmesh.rpc import RpcPool, RpcRefusedError
-from svcmesh.store.answers import StoreError
-from svcmesh.store.raft.types import Membership
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.tags import StoreTag
+from svcmesh.net.rpc import RpcPool, RpcRefusedError
+from svcmesh.raft.types import Membership
+from svcmesh.store.results import StoreError
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.lookout import Lookout
+from svcmesh.store.server.peer_discovery import Lookout
 from svcmesh.store.server.peers_file import PeersFile
 from svcmesh.store.server.recovery import Recovery
 from tests.patience import until

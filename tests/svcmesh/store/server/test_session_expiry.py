@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from svcmesh.catalog.view.rows import NodeRow
-from svcmesh.store.answers import NoLeaderError
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server import session_expiry as sessions_module
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.session_expiry import SessionKeeper, Wellness

@@ -10,7 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from svcmesh.store.state import CompactedError, KeySpace, KvEntry, Row, walking
+from svcmesh.store.state import CompactedError, KeySpace, KvEntry, Row, iterator
 from svcmesh.store.state import keys as keys_module
 from svcmesh.store.state.steps import at_once
 
@@ -44,14 +44,14 @@ def test_keys_come_in_order_and_up_to_the_separator_once() -> None:
 
 
 def test_a_folder_that_is_a_key_itself_is_listed_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(walking, "ENTRIES_PER_PART", 1)
+    monkeypatch.setattr(iterator, "ENTRIES_PER_PART", 1)
     keys = filled("a", "b/", "b/c", "b/d", "e/", "f")
     assert at_once(keys.find_keys("", "/")) == ["a", "b/", "e/", "f"]
     assert at_once(keys.find_keys("b/", "/")) == ["b/", "b/c", "b/d"]
 
 
 def test_names_are_those_of_when_the_walk_began(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(walking, "ENTRIES_PER_PART", 2)
+    monkeypatch.setattr(iterator, "ENTRIES_PER_PART", 2)
     keys = KeySpace()
     for index, key in enumerate("abcdf", 1):
         keys.put(KvEntry(key, b"", modify_index=index))
@@ -359,8 +359,8 @@ class AgainstDictionary(RuleBasedStateMachine):
 
 @pytest.fixture(autouse=True)
 def _short_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(walking, "ENTRIES_PER_PART", 2)
-    monkeypatch.setattr(walking, "ENTRIES_AFTER_SKIP", 1)
+    monkeypatch.setattr(iterator, "ENTRIES_PER_PART", 2)
+    monkeypatch.setattr(iterator, "ENTRIES_AFTER_SKIP", 1)
     monkeypatch.setattr(keys_module, "KEYS_PER_STEP", 1)
     monkeypatch.setattr(keys_module, "DROPPED_MIN", 2)
 

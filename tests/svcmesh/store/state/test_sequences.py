@@ -5,8 +5,14 @@ from collections.abc import Callable
 import pytest
 
 from svcmesh.store.state import CommandKind, StoreState
+from svcmesh.store.state.cluster_version import (
+    LATEST,
+    RAW_NAMES,
+    SEQUENCE_FLOOR_KEY,
+    new_in,
+    refusal,
+)
 from svcmesh.store.state.keys import DROPPED_MIN
-from svcmesh.store.state.levels import LATEST, RAW_NAMES, SEQUENCE_FLOOR_KEY, new_in, refusal
 from tests.svcmesh.store.state.logs import Log, restored
 
 

@@ -10,7 +10,7 @@ from svcmesh.store.state import (
     CommandKind,
     StoreState,
 )
-from svcmesh.store.state.autopilot_part import AutopilotPart
+from svcmesh.store.state.autopilot_component import AutopilotPart
 from svcmesh.store.state.snapshot import PART_BYTES, ROWS_PER_PART, StateReader
 from svcmesh.store.state.steps import at_once
 from tests.svcmesh.store.state.logs import Log, restored, rich

@@ -1,0 +1,114 @@
+"""The host of a Consul server goes back with the store (`svcmesh/migration/cutover/rollback.py`)."""
+
+import time
+from collections.abc import Iterator
+from io import BytesIO
+from typing import Final
+
+from cli.errors import ApiError, CommandError
+from cli.migrate.host_context import Site
+from cli.migrate.process_control import ConsulProgram
+from cli.migrate.rollback_host import go_back
+from cli.output import say
+from svcmesh.cluster.lan.tags import SERVER_ROLE
+from svcmesh.migration.host.raft_dir import RaftFolder, RaftState
+from svcmesh.store.cutover.cutover_state import Word
+from svcmesh.store.state.cutover_component import CONSULS, Phase
+
+PATH: Final = "/v1/agent/store-return"
+ANSWER_S: Final = 10.0
+RETRY_S: Final = 0.2
+HEARD_S: Final = 5.0
+"""So long all others may take to hear that Consul's store counts, before an agent of ours ends that
+may be one of those who tell them."""
+LOOK_S: Final = 0.05
+ALIVE: Final = 1
+"""As the API has the status of a member."""
+
+
+def go_back_with_store(site: Site, consul: ConsulProgram) -> None:
+    """Wait until Consul's store counts again, and give this host back, with a server that has all.
+
+    Raises:
+        CommandError: It cannot; or our agent here has ended.
+    """
+    raft = RaftFolder(site.consul_dir)
+    if (refusal := raft.refusal) is not None:
+        raise CommandError(refusal)
+    say(
+        f"{site.config.node_name} had a Consul server, which starts again with `svcmesh migrate "
+        "store -back`: waiting for that"
+    )
+    if site.word().phase is Phase.SVCMESH:
+        # An earlier attempt may have left something.
+        raft.take_back()
+    has, complaint = 0, ""
+    while True:
+        if not site.has_agent():
+            raise CommandError("svcmesh's agent on this host has ended: its log says why")
+        word = site.word()
+        if word.phase in CONSULS and word.edition > has > 0:
+            break
+        if word.phase is Phase.SVCMESH and word.edition > has > 0:
+            raft.take_back()
+            has = 0
+            say("The store stays with svcmesh for now: waiting for another attempt")
+        try:
+            has = _take_offer(site, raft, has)
+        except ApiError as error:
+            if str(error) != complaint:
+                complaint = str(error)
+                say(f"svcmesh does not say whether there is something to do: {error}", err=True)
+            time.sleep(RETRY_S)
+    raft.settle()
+    _await_others(site, word)
+    go_back(site, consul)
+
+
+def _take_offer(site: Site, raft: RaftFolder, has: int) -> int:
+    """Put what there is onto the disk of Consul's server; the edition of what is there now."""
+    query = [("node", site.config.node_name), ("has", str(has))]
+    offer = site.agent.read(f"{PATH}/offer", query, timeout_s=ANSWER_S).value
+    edition: int = offer["Edition"]
+    wanted = Phase.RETURNING if offer["Voters"] else Phase.SVCMESH
+    if edition in (0, has) or offer["After"] not in (0, has) or site.word().phase is not wanted:
+        return has
+    pieces = _pieces(site, edition, offer["Bytes"])
+    if offer["Voters"]:
+        about = RaftState(offer["Index"], offer["Term"], offer["Voters"])
+        raft.put(pieces, about, gone=offer["Gone"])
+    else:
+        raft.keep_ahead(pieces)
+    return edition
+
+
+def _pieces(site: Site, edition: int, size_bytes: int) -> Iterator[bytes]:
+    offset = 0
+    while offset < size_bytes:
+        piece = BytesIO()
+        site.agent.download(f"{PATH}/state?edition={edition}&offset={offset}", piece)
+        if not piece.tell():
+            raise ApiError("svcmesh's servers gave less than they have")
+        yield piece.getvalue()
+        offset += piece.tell()
+
+
+def _await_others(site: Site, word: Word) -> None:
+    """Return when all others have heard it, or it takes too long.
+
+    They have to be guests before a server of Consul's is there, which would make our servers its
+    own.
+    """
+    heard_by = time.monotonic() + HEARD_S
+    while time.monotonic() < heard_by:
+        try:
+            members = site.agent.get("/v1/agent/members")
+        except ApiError:
+            return
+        tags = [one["Tags"] for one in members if one["Status"] == ALIVE]
+        ours = [one for one in tags if "svcmesh" in one]
+        if all(
+            Word.of(one).edition >= word.edition and one.get("role") != SERVER_ROLE for one in ours
+        ):
+            return
+        time.sleep(LOOK_S)

@@ -1,0 +1,123 @@
+"""What a write to the catalog takes, for nodes without an agent.
+
+Whoever replaces or removes something needs the right for what is there, too: names in the catalog
+know no letter case, and ids can be taken over.
+"""
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from svcmesh.acl.authorizer import Access, Need, Resource, Rights
+from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
+from svcmesh.catalog.view.rows import NodeRow
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.services.definitions.external import Deregistration, Registration
+from svcmesh.services.external_txn import Operation, node_name
+
+
+def first_missing(rights: Rights, needs: Iterator[Need]) -> Need | None:
+    """The first need that is not allowed."""
+    return next((need for need in needs if not rights.allows(*need)), None)
+
+
+def of_registration(registration: Registration, view: CatalogView) -> Iterator[Need]:
+    """As in Consul, a node that stays as it is needs no right."""
+    node = _node(registration.node, view)
+    record = None if node is None else node.record
+    wanted = replace(
+        registration.node_record,
+        datacenter=view.datacenter,
+        coordinate=None if record is None else record.coordinate,
+    )
+    if record is None or not (registration.keeps_node or record == wanted):
+        yield from _node_write(registration.node, node)
+        for former in view.external_nodes_with(wanted.id) if wanted.id else ():
+            if (there := view.external_node(former)) is not None:
+                yield Need(Resource.NODE, Access.WRITE, _name_of(there))
+    service = registration.service
+    if service is not None:
+        yield from _service_write(service, service.id, node)
+    for check in registration.checks:
+        yield from _check_write(registration.node, check.id, check, node, service)
+
+
+def of_deregistration(deregistration: Deregistration, rights: Rights, view: CatalogView) -> Need:
+    """As in Consul, who may write a node may take away all that is on it."""
+    node = _node(deregistration.node, view)
+    of_node = Need(Resource.NODE, Access.WRITE, deregistration.node if node is None else node.name)
+    if node is None or rights.allows(*of_node):
+        return of_node
+    name = ""
+    if deregistration.service_id:
+        service = node.services.get(deregistration.service_id)
+        name = "" if service is None else service.record.name
+    elif deregistration.check_id:
+        check = node.checks.get(deregistration.check_id)
+        name = "" if check is None else check.record.service_name
+    return Need(Resource.SERVICE, Access.WRITE, name) if name else of_node
+
+
+def of_operation(operation: Operation, view: CatalogView) -> Iterator[Need]:
+    """What an operation of a transaction takes, if it writes."""
+    name = node_name(operation, view)
+    node = _node(name, view)
+    match operation.kind:
+        case Kind.NODE:
+            yield from _node_write(name, node)
+        case Kind.SERVICE:
+            record = operation.record
+            service = record if isinstance(record, ServiceRecord) else None
+            yield from _service_write(service, operation.id, node)
+            if service is None and (node is None or operation.id not in node.services):
+                yield from _node_write(name, node)
+        case Kind.CHECK:
+            check = operation.record if isinstance(operation.record, CheckRecord) else None
+            yield from _check_write(name, operation.id, check, node, None)
+
+
+def _node(name: str, view: CatalogView) -> NodeRow | None:
+    return view.external_node(name) or view.node(name)
+
+
+def _node_write(name: str, there: NodeRow | None) -> Iterator[Need]:
+    for one in dict.fromkeys((name, name if there is None else _name_of(there))):
+        yield Need(Resource.NODE, Access.WRITE, one)
+
+
+def _name_of(node: NodeRow) -> str:
+    record: NodeRecord | None = node.record
+    return node.name or ("" if record is None else record.name)
+
+
+def _service_write(
+    service: ServiceRecord | None, service_id: str, node: NodeRow | None
+) -> Iterator[Need]:
+    there = None if node is None else node.services.get(service_id)
+    records = (service, None if there is None else there.record)
+    for name in dict.fromkeys(one.name for one in records if one is not None):
+        yield Need(Resource.SERVICE, Access.WRITE, name)
+
+
+def _check_write(
+    node_name: str,
+    check_id: str,
+    check: CheckRecord | None,
+    node: NodeRow | None,
+    beside: ServiceRecord | None,
+) -> Iterator[Need]:
+    """A check belongs to its service, or else to the node; `beside` is written with it."""
+    there = None if node is None else node.checks.get(check_id)
+    for one in (check, None if there is None else there.record):
+        if one is None:
+            continue
+        if not one.service_id:
+            yield from _node_write(node_name, node)
+        elif beside is not None and beside.id == one.service_id:
+            yield Need(Resource.SERVICE, Access.WRITE, beside.name)
+        else:
+            row = None if node is None else node.services.get(one.service_id)
+            name = one.service_name if row is None else row.record.name
+            yield Need(Resource.SERVICE, Access.WRITE, name)
+    if check is None and there is None:
+        yield from _node_write(node_name, node)

@@ -1,0 +1,296 @@
+"""Policies, roles and global tokens of the primary data center, in every other one.
+
+The server that leads here asks there what there is: an id and a digest of each record, again as
+soon as something has changed. What is missing or another here it asks for, and what is too many it
+deletes. So nothing depends on what happened before, be it a restored snapshot on either side.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from typing import Annotated, Final
+
+from msgspec import Meta
+from msgspec.structs import replace
+
+from svcmesh.acl.agent_tokens import TokenKind, TokenReplacedError
+from svcmesh.acl.authorizer import Access, Need, Resource
+from svcmesh.acl.records import (
+    KINDS,
+    Policy,
+    Role,
+    Token,
+    decode_record_untrusted,
+    digest_of,
+    encode_record,
+    is_global,
+    kind_of,
+)
+from svcmesh.acl.resolver import Judge, NotKnownNowError, UnknownTokenError
+from svcmesh.acl.rpc_methods import Callers, Offer, Offers
+from svcmesh.api.components import CopyStatus
+from svcmesh.cluster.wan.rpc import RemoteCalls
+from svcmesh.errors import DecodeError, SvcmeshError
+from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
+from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
+from svcmesh.store.forwarding.acl import AccessStore
+from svcmesh.store.forwarding.forwarder import for_rpc
+from svcmesh.store.results import NoLeaderError
+from svcmesh.store.state import AccessPart, CommandKind
+from svcmesh.store.state.steps import Steps
+from svcmesh.store.store import ConsistentStore
+
+logger = logging.getLogger("acl")
+
+DIGESTS: Final = "acl.digests"
+"""Asks for all records that count everywhere: [token, index, seconds to wait]; answers an index and
+their digests by kind and id, as soon as there is another index."""
+RECORDS: Final = "acl.records"
+"""Asks for some of them: [token, [[kind, id], ...]]; answers those that are there."""
+COPIED: Final = "acl.copied"
+"""Asks the server that copies how that goes: [None, how many agents this has passed]; answers why
+it fails, or an empty text, and since when."""
+
+PAUSE_S: Final = 0.25
+"""Between two answers: tokens are made in bursts."""
+RETRY_S: Final = 2.0
+CHECK_S: Final = 30.0
+"""So often a server that does not copy sees whether it could."""
+WAIT_S: Final = 60.0
+TIMEOUT_S: Final = 10.0
+RECORDS_MAX: Final = 500
+_Keys = Annotated[list[tuple[str, str]], Meta(max_length=RECORDS_MAX)]
+"""In one answer."""
+DIGESTS_PER_STEP: Final = 100
+MANAGES: Final = Need(Resource.ACL, Access.WRITE)
+"""What it takes to be told secrets."""
+TO_COPY: Final = "another data center to copy policies and tokens"
+"""Whom we refuse what, for the log."""
+
+Key = tuple[str, str]
+"""Kind and id."""
+
+
+class AccessOffer:
+    """What a server of the primary data center answers to others."""
+
+    def __init__(self, access: AccessStore, judge: Judge) -> None:
+        self._access, self._judge = access, judge
+
+    @property
+    def methods(self) -> dict[str, Callable[[Body, float], Awaitable[Body]]]:
+        """What servers of other data centers may call."""
+        return {DIGESTS: self.digests, RECORDS: self.records}
+
+    async def digests(self, body: Body, _: float) -> Body:
+        """Answer `DIGESTS`."""
+        secret, index, wait_s = read_call_untrusted(body, tuple[str, int, float], DIGESTS)
+        wait_s = seconds_untrusted(wait_s, most_s=WAIT_S)
+        await self._check(secret)
+        try:
+            part = await self._access.wait(lambda now: now.global_index != index, wait_s=wait_s)
+        except NoLeaderError as error:
+            raise RpcError("no-leader", str(error)) from error
+        await self._check(secret)
+        # Taken first: what changes meanwhile is told next time.
+        index = part.global_index
+        found = await in_turns(_digests(part))
+        return [index, [[kind, id_, digest] for (kind, id_), digest in found.items()]]
+
+    async def records(self, body: Body, _: float) -> Body:
+        """Answer `RECORDS`."""
+        secret, keys = read_call_untrusted(body, tuple[str, _Keys], RECORDS)
+        if not {kind for kind, _ in keys} <= KINDS.keys():
+            raise RpcError("refused", f"{RECORDS}: a kind that is none")
+        await self._check(secret)
+        part = await self._access.wait(lambda _: True, wait_s=0.0)
+        found = [part.find(kind, id_) for kind, id_ in keys]
+        return [encode_record(one) for one in found if one is not None and is_global(one)]
+
+    async def _check(self, secret: str) -> None:
+        await check_secret(self._judge, secret, MANAGES, TO_COPY)
+
+
+async def check_secret(judge: Judge, secret: str, need: Need, what: str) -> None:
+    """Go on if a token that another data center shows allows it `what`.
+
+    Raises:
+        RpcError: It does not.
+    """
+    try:
+        bearer = await judge.find(secret)
+    except UnknownTokenError as error:
+        judge.refusals.note_unknown("another data center", f"refused {what}", str(error))
+        raise RpcError("refused", str(error)) from error
+    except NotKnownNowError as error:
+        raise RpcError("refused", str(error)) from error
+    if not bearer.rights.allows(*need):
+        raise RpcError("refused", judge.refuse(bearer, need, what))
+
+
+class AccessCopier:
+    """Copies them to our data center, on the server that leads, from `run` on."""
+
+    def __init__(
+        self, store: ConsistentStore, remote: RemoteCalls, judge: Judge, *, primary: str
+    ) -> None:
+        """`primary` is the data center that is copied."""
+        self._store, self._remote, self._judge, self._primary = store, remote, judge, primary
+        self.status = CopyStatus()
+        self._failures = 0
+        """Attempts to copy since the last one that succeeded."""
+        self._tried_at = -CHECK_S
+
+    @property
+    def methods(self) -> Offers:
+        """What other agents of our data center may call."""
+        return {COPIED: Offer(self._tell, Callers.ALL)}
+
+    async def run(self) -> None:
+        """Copy, until cancelled; while another server does, see whether we could."""
+        index = 0
+        while True:
+            pause_s = PAUSE_S
+            try:
+                async with self._judge.tokens.in_use():
+                    if self._store.access.is_here:
+                        index = await self._copy(index)
+                        self.status.index, self.status.succeeded_ns_utc = index, time.time_ns()
+                        self._note_success()
+                    else:
+                        index = 0
+                        await self._try_out()
+            except TokenReplacedError:
+                # The answer would have been about the old one.
+                self._tried_at = -CHECK_S
+            except SvcmeshError as error:
+                if self._store.access.is_here:
+                    logger.warning("policies and tokens of %s: %s", self._primary, error)
+                self._note_failure(str(error))
+                index, pause_s = 0, RETRY_S
+            await asyncio.sleep(pause_s)
+
+    async def _try_out(self) -> None:
+        """See now and then whether we may copy, before we have to.
+
+        Raises:
+            SvcmeshError: We may not, or cannot.
+        """
+        now = time.monotonic()
+        if now - self._tried_at >= CHECK_S:
+            await self._ask(RECORDS, [], timeout_s=TIMEOUT_S)
+            self._tried_at = now
+            self._note_success()
+
+    def _note_success(self) -> None:
+        self.status.failure, self._failures = "", 0
+
+    def _note_failure(self, why: str) -> None:
+        status = self.status
+        status.failed_ns_utc = time.time_ns()
+        self._failures += 1
+        if self._failures == 1:
+            status.failing_since_ns_utc = status.failed_ns_utc
+        else:
+            # Once is a server that has just ended.
+            status.failure = why
+
+    async def _tell(self, body: Body, _: float) -> Body:
+        """Answer `COPIED`."""
+        _, hops = read_call_untrusted(body, tuple[None, int], COPIED)
+        if self._store.access.is_here:
+            return [self.status.failure, self.status.failing_since_ns_utc]
+        return await for_rpc(self._store.access.pass_on(COPIED, None, hops=hops, is_write=False))
+
+    async def _ask(self, method: str, *body: Body, timeout_s: float, waits_s: float = 0.0) -> Body:
+        """Ask the primary data center, by our token.
+
+        Raises:
+            SvcmeshError: There is none, or no answer.
+        """
+        secret = self._judge.tokens.get(TokenKind.REPLICATION)
+        if not secret:
+            raise SvcmeshError("acl.tokens.replication is missing: a token with acl:write there")
+        return await self._remote.call(
+            self._primary, method, [secret, *body], timeout_s=timeout_s, waits_s=waits_s
+        )
+
+    async def _copy(self, known_index: int) -> int:
+        """Wait for news, and have the same here; the index that this is of.
+
+        Raises:
+            SvcmeshError: It cannot be had, or not written.
+        """
+        answer = await self._ask(
+            DIGESTS, known_index, WAIT_S, timeout_s=TIMEOUT_S + WAIT_S, waits_s=WAIT_S
+        )
+        index, theirs = _digests_untrusted(answer)
+        part = await self._store.access.read()
+        ours = await in_turns(_digests(part))
+        too_many = [key for key in ours if key not in theirs]
+        for kind in KINDS:
+            if ids := [id_ for one, id_ in too_many if one == kind]:
+                await self._store.service.write(CommandKind.ACCESS_DELETE, [kind, ids])
+        others = [key for key, digest in theirs.items() if ours.get(key) != digest]
+        for start in range(0, len(others), RECORDS_MAX):
+            keys = [list(key) for key in others[start : start + RECORDS_MAX]]
+            found = await self._ask(RECORDS, keys, timeout_s=TIMEOUT_S)
+            await self._write(part, found)
+        return index
+
+    async def _write(self, part: AccessPart, found: Body) -> None:
+        now_ms = time.time_ns() // 1_000_000
+        for packed in read_untrusted(found, list[bytes], "access-copy"):
+            record = decode_record_untrusted(packed)
+            if isinstance(record, Token) and record.is_expired(wall_ms=now_ms):
+                continue
+            if isinstance(record, Policy | Role):
+                await self._free_name(part, record)
+            before = part.find(kind_of(record), record.id)
+            seen = 0 if before is None else before.modify_index
+            await self._store.service.write(CommandKind.ACCESS_SET, [packed, seen])
+
+    async def _free_name(self, part: AccessPart, record: Policy | Role) -> None:
+        """Rename who has a record's name here. There it has another one, and gets that soon."""
+        holder: Policy | Role | None
+        if isinstance(record, Policy):
+            holder = part.named(Policy, record.name)
+        else:
+            holder = part.named(Role, record.name)
+        if holder is not None and holder.id != record.id:
+            renamed = encode_record(replace(holder, name=holder.id))
+            body = [renamed, holder.modify_index]
+            await self._store.service.write(CommandKind.ACCESS_SET, body)
+
+
+async def failing_copy(store: ConsistentStore) -> tuple[str, float]:
+    """Why our data center cannot copy the primary one now, and since when, as its leader says.
+
+    Empty if it can.
+
+    Raises:
+        SvcmeshError: There is no answer.
+    """
+    answer = await store.access.pass_on(COPIED, None, hops=0, is_write=False)
+    failure, since_ns_utc = read_untrusted(answer, tuple[str, int], "access-copy")
+    return failure, since_ns_utc / 1e9
+
+
+def _digests(part: AccessPart) -> Steps[dict[Key, bytes]]:
+    """Digests of all records that count everywhere."""
+    found: dict[Key, bytes] = {}
+    for number, record in enumerate(part.every()):
+        if is_global(record):
+            found[kind_of(record), record.id] = digest_of(record)
+        if number % DIGESTS_PER_STEP == 0:
+            yield
+    return found
+
+
+def _digests_untrusted(answer: Body) -> tuple[int, dict[Key, bytes]]:
+    index, rows = read_untrusted(answer, tuple[int, list[tuple[str, str, bytes]]], "access-copy")
+    if not {kind for kind, _, _ in rows} <= KINDS.keys():
+        raise DecodeError("access-copy", "a record of an unknown kind")
+    return index, {(kind, id_): digest for kind, id_, digest in rows}

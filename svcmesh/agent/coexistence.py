@@ -1,0 +1,70 @@
+"""The agent as a guest in a cluster of Consul's: what of it `svcmesh/migration/coexistence/` works with."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.agent.settings import node_record
+from svcmesh.api.common.rows import definition_json, own_check_json
+from svcmesh.api.coordinates import coordinate_json
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.cluster.lan.lan import LanPool
+from svcmesh.cluster.wan.rpc import RemoteCalls
+from svcmesh.cluster.wan.topology import DcPlace, all_places
+from svcmesh.config import AgentConfig
+from svcmesh.migration.coexistence.active_store import Counting, Counts
+from svcmesh.migration.coexistence.catalog_sync import Agent
+from svcmesh.migration.coexistence.coexistence import Guest
+from svcmesh.migration.coexistence.queries import query_methods
+from svcmesh.migration.coexistence.reads import GuestCalls
+from svcmesh.net.tls.contexts import TlsMaterial
+from svcmesh.queries.failover import QueryFailover
+from svcmesh.services.active import Running
+from svcmesh.services.checks.alias import CatalogNodes
+
+
+def guest_of(
+    config: Callable[[], AgentConfig],
+    tokens: OwnTokens,
+    tls: TlsMaterial,
+    lan: LanPool,
+    catalog: Catalog,
+    running: Running,
+) -> Guest:
+    """This agent's part in a cluster of Consul's."""
+    at_start = config()
+
+    def node() -> dict[str, object]:
+        record = node_record(config())
+        return {
+            "ID": lan.node_id,
+            "Address": record.address,
+            "TaggedAddresses": record.tagged_addresses,
+            "Meta": record.meta,
+        }
+
+    agent = Agent(
+        node_name=at_start.node_name,
+        datacenter=at_start.datacenter,
+        running=running,
+        view=catalog.view,
+        others=CatalogNodes(catalog.view, catalog.readiness, own_name=at_start.node_name),
+        node=node,
+        service=definition_json,
+        check=lambda record: own_check_json(at_start.node_name, record),
+        agent_token=lambda: at_start.consul.token or tokens.agent,
+        default_token=lambda: tokens.default,
+        place=lambda: coordinate_json(lan.pool.gossip.coordinate()),
+        members=lan.pool.present_count,
+        expect_nobody=partial(catalog.expect_nobody, any_more=True),
+    )
+    counting = Counting(Counts.CONSUL if at_start.consul.is_guest else Counts.SVCMESH)
+    return Guest(at_start, counting, agent, tls.consul_rules, lan)
+
+
+def failover_of(
+    remote: RemoteCalls, places: Callable[[], Awaitable[Sequence[DcPlace]]], guest: Guest
+) -> QueryFailover:
+    """Make the way of prepared queries to other data centers, of which some are Consul's."""
+    calls = GuestCalls(remote, guest.reads, query_methods(guest.reads))
+    return QueryFailover(calls, lambda: all_places(places, guest.datacenters))

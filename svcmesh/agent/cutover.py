@@ -1,0 +1,150 @@
+"""Which store counts, for an agent in a cluster of Consul's: wires what decides it to the agent."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.rpc_methods import Callers, Offer, Offers, takes
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.cluster.lan.events import UserEvents
+from svcmesh.cluster.lan.lan import LanPool
+from svcmesh.cluster.lan.tags import CUT_OFF_TAG
+from svcmesh.config import AgentConfig
+from svcmesh.diagnostics.detectors.host import FREE_BYTES_MIN, measure
+from svcmesh.errors import StorageError
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.loop.coalesced import Coalesced
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.migration.coexistence.active_store import Counting
+from svcmesh.migration.cutover.coordinator import Mover
+from svcmesh.migration.cutover.preflight import missing_store
+from svcmesh.migration.cutover.request import Surroundings
+from svcmesh.migration.cutover.rpc import BACK_METHOD, METHOD, MoveCalls
+from svcmesh.migration.cutover.survey import AgentReport, SurveyResponder, survey
+from svcmesh.migration.host.preflight import expired_certificates
+from svcmesh.migration.host.protections import protections
+from svcmesh.net.http.messages import Response
+from svcmesh.net.tls.contexts import TlsMaterial
+from svcmesh.store.cutover.cutover_state import COUNTS_FILE, COUNTS_TAG, NOTHING_SAID, Word
+from svcmesh.store.store import ConsistentStore
+
+LOOK_S: Final = 0.1
+"""After members have changed: a pool that comes together changes many times."""
+
+
+class StoreMove:
+    """Follows whose store counts, and as a server can move Consul's; from `start` to `close`."""
+
+    def __init__(
+        self,
+        config: Callable[[], AgentConfig],
+        counting: Counting,
+        data_dir: DataDir,
+        disk: GroupCommitter,
+        lan: LanPool,
+        catalog: Catalog,
+        events: UserEvents,
+        store: ConsistentStore,
+        tls: TlsMaterial,
+        read: Callable[[str, str], Awaitable[Response]],
+    ) -> None:
+        """Take up what earlier runs knew. `read` answers as our API does.
+
+        Raises:
+            StorageError: The disk refuses.
+        """
+        self._name, self._counting, self._disk = config().node_name, counting, disk
+        self._config, self._lan, self._store, self._tls = config, lan, store, tls
+        self._responder = SurveyResponder(lambda: lan.pool.gossip, self._report)
+        self._tasks = BackgroundTasks()
+        self._looking = Coalesced(self._look, delay_s=LOOK_S)
+        counting.begin(data_dir.load(COUNTS_FILE, _read_word) or NOTHING_SAID)
+        self._mover = None
+        if store.server is not None:
+            self._mover = Mover(
+                Surroundings(
+                    config,
+                    store.server,
+                    store.attendance,
+                    catalog,
+                    events,
+                    lan.members,
+                    tls.consul_rules,
+                    tls.dial_rules,
+                    read,
+                    lambda nodes: survey(lan.pool.gossip, nodes),
+                )
+            )
+        self.calls = MoveCalls(store.forwarder, self._mover, counting.force, self._missing)
+
+    @property
+    def methods(self) -> Offers:
+        """What other agents may call."""
+        if self._mover is None:
+            return {}
+        return {
+            # Consul's servers judge the token that comes along.
+            METHOD: Offer(self.calls.handle, Callers.ALL),
+            BACK_METHOD: Offer(self.calls.handle_back, takes(Resource.ACL, Access.WRITE)),
+        }
+
+    def start(self) -> None:
+        """Be told by servers and members; gossip has begun."""
+        self._lan.listen(self._looking.soon)
+        self._lan.on_query = self._responder.handle
+        self._tasks.spawn(self._counting.run(self._ask, self._save, self._tell))
+        if self._mover is not None:
+            self._mover.start()
+
+    async def close(self) -> None:
+        """End; whoever waits for a settlement is let go of by others."""
+        self._looking.close()
+        self._lan.on_query = lambda _query: None
+        await self._responder.close()
+        if self._mover is not None:
+            await self._mover.close()
+        await self._tasks.end()
+        self._counting.close()
+
+    async def _missing(self) -> str | None:
+        """Why none of svcmesh's servers leads, as far as it is known."""
+        if (why := missing_store(self._lan.members())) is not None:
+            return why
+        found = await self._store.outlook()
+        return None if found is None else f"svcmesh's servers: {found.text}"
+
+    async def _report(self) -> AgentReport:
+        """Describe this agent for the survey before the cutover."""
+        config = self._config()
+        faults = expired_certificates(self._tls.certificates)
+        disk = (await in_thread(partial(measure, config.data_dir, config.bind_addr))).disk
+        if disk is not None and disk.error:
+            faults.append(f"cannot write to data_dir: {disk.error}")
+        elif disk is not None and config.server and disk.free_bytes < FREE_BYTES_MIN:
+            faults.append(f"only {disk.free_bytes // 2**20} MB are free in data_dir")
+        if why := self._lan.pool.gossip.local.tags.get(CUT_OFF_TAG):
+            faults.append(f"cannot reach svcmesh's servers ({why}): run `svcmesh doctor` there")
+        return AgentReport(config.server, protections(config), tuple(faults))
+
+    async def _ask(self, known: Word, is_held: bool) -> Word:
+        return await self._store.attendance.ask(self._name, known, is_held=is_held)
+
+    async def _save(self, word: Word) -> bool:
+        try:
+            await self._disk.commit({COUNTS_FILE: word.pack().encode()})
+        except StorageError:
+            return False
+        return True
+
+    def _tell(self, word: Word) -> None:
+        self._lan.pool.set_tag(COUNTS_TAG, word.pack())
+
+    def _look(self) -> None:
+        self._counting.hear({Word.of(one.tags) for one in self._lan.members()})
+
+
+def _read_word(raw: bytes) -> Word:
+    return Word.unpack(raw.decode("ascii"))

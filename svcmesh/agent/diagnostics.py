@@ -1,0 +1,302 @@
+"""What the agent knows of itself and of others, gathered for the list of problems.
+
+Which of it is a problem is decided in `svcmesh/diagnostics/detectors/`.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from msgspec.structs import replace
+
+from svcmesh.agent.acl import AccessControl
+from svcmesh.agent.rpc import older_servers
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.records import ServiceRecord
+from svcmesh.cluster.lan.lan import LanPool
+from svcmesh.cluster.wan.health import DcStanding
+from svcmesh.cluster.wan.wan import WanPool
+from svcmesh.config import AgentConfig
+from svcmesh.config.security import gossip_gaps, server_tls_gaps
+from svcmesh.diagnostics.consistency import CatalogConsistency
+from svcmesh.diagnostics.detectors.acl import AccessFacts
+from svcmesh.diagnostics.detectors.agent import AgentFacts, Minutes
+from svcmesh.diagnostics.detectors.backups import is_unregistered
+from svcmesh.diagnostics.detectors.certificates import CertificateFacts
+from svcmesh.diagnostics.detectors.config import ConfigFacts
+from svcmesh.diagnostics.detectors.dns import DnsFacts
+from svcmesh.diagnostics.detectors.hardening import HardeningFacts
+from svcmesh.diagnostics.detectors.host import DiskFacts, HostFacts, measure
+from svcmesh.diagnostics.detectors.mesh import MeshFacts
+from svcmesh.diagnostics.detectors.pool import JoinFacts, Namesakes, PoolFacts
+from svcmesh.diagnostics.detectors.store import StoreFacts
+from svcmesh.diagnostics.member_summary import Census, take_census
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.sandbox import sandbox_drop_in
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.net.rpc import RpcPool
+from svcmesh.net.tls.contexts import TlsMaterial
+from svcmesh.services.checks.table import CheckTable
+from svcmesh.services.definitions.watches import ScriptHandler
+from svcmesh.services.probes.script import ScriptProbe
+from svcmesh.store.store import ConsistentStore
+
+if TYPE_CHECKING:
+    from svcmesh.diagnostics.findings import Facts
+    from svcmesh.migration.coexistence.coexistence import Guest
+
+logger = logging.getLogger("agent")
+
+T = TypeVar("T")
+
+ALONE: Final = Census()
+"""As long as nobody has gone through the member table."""
+UNSEEN: Final = "cannot look for problems of %s"
+HEALTH_S: Final = 2.0
+"""The leader may take so long to say how the servers do."""
+MINUTE_S: Final = 60.0
+HOST_S: Final = 60.0
+"""The host is not measured more often: that writes to its disk."""
+DISK_S_MAX: Final = 5.0
+"""A disk that takes longer for a few bytes stands still."""
+
+
+async def store_facts(store: ConsistentStore, guest: "Guest | None") -> StoreFacts:
+    """What is known of the servers; this asks all of them, and the leader."""
+    found = StoreFacts(store.known_servers())
+    if guest is not None:
+        counts = not guest.asks_consul
+        found = replace(
+            found,
+            counts=counts,
+            is_missed=counts or guest.is_stranded,
+            lost_consul=await guest.lost_consul(),
+        )
+    if not found.servers or await store.find_leader() is None:
+        return replace(found, outlook=await store.outlook() if found.servers else None)
+    said, unreached, health = await asyncio.gather(
+        store.problems(), store.unreached(), _health(store)
+    )
+    leader = next((one["name"] for one in health.get("servers", ()) if one["is_leader"]), "")
+    return replace(
+        found,
+        has_leader=True,
+        leader=leader,
+        spare=health.get("tolerance"),
+        said=said,
+        unreached=unreached,
+    )
+
+
+async def _health(store: ConsistentStore) -> Mapping[str, Any]:
+    """How the leader sees the servers; nothing if it cannot be asked."""
+    with suppress(SvcmeshError, TimeoutError):
+        async with asyncio.timeout(HEALTH_S):
+            return await store.operator.health()
+    return {}
+
+
+def pool_facts(lan: LanPool, wan: WanPool | None, catalog: Catalog) -> PoolFacts:
+    """How we stand in our pools."""
+    readiness, lost = catalog.readiness, catalog.lost_identity
+    holder = "" if lost is None else lost.holder
+    joiners = [lan.joiner] if wan is None else [lan.joiner, wan.joiner]
+    return PoolFacts(
+        is_ready=readiness.is_ready,
+        is_alone=readiness.is_alone,
+        since_utc=readiness.since_utc,
+        joins=[
+            JoinFacts(one.what, one.failure.why, one.failure.since_utc)
+            for one in joiners
+            if one.failure is not None
+        ],
+        namesakes=[
+            Namesakes(one.name, str(one.holder), str(one.claimant), one.since_utc)
+            for one in lan.name_claims()
+        ],
+        name_is_at=lan.namesake(holder) if lost is not None and lost.what == "name" else "",
+        id_is_of=holder if lost is not None and lost.what == "id" else "",
+    )
+
+
+def hardening_facts(config: AgentConfig, lan: LanPool, checks: CheckTable) -> HardeningFacts:
+    """Collect the agent's security gaps and what it runs in the sandbox."""
+    handler_count = sum(isinstance(watch.handler, ScriptHandler) for watch in config.watches)
+    has_key = lan.pool.keys is not None
+    return HardeningFacts(
+        gaps=[*server_tls_gaps(config), *gossip_gaps(config, has_gossip_key=has_key)],
+        sandbox_drop_in=sandbox_drop_in(),
+        program_count=checks.count(ScriptProbe) + handler_count,
+    )
+
+
+@dataclass(kw_only=True)
+class FactFinder:
+    """Gathers the facts from the parts that have them."""
+
+    node: str
+    """The name of our own."""
+    data_dir: Path | None
+    bind_addr: str
+    lan: LanPool
+    tls: TlsMaterial
+    store: ConsistentStore
+    access: AccessControl
+    guest: "Guest | None"
+    consistency: CatalogConsistency
+    reloading: Callable[[], ConfigFacts]
+    hardening: Callable[[], HardeningFacts]
+    failures: Callable[[], Mapping[str, str]]
+    """What does not do what the configuration asks of it, and why."""
+    calls: RpcPool
+    clock_drift_s: Callable[[], float]
+    """Our clock against the median of the peers'."""
+    pool: Callable[[], PoolFacts]
+    """Our place among the others."""
+    dns: Callable[[], DnsFacts | None]
+    """How our DNS server does; None: there is none."""
+    mesh: Callable[[], MeshFacts]
+    """Certificates of services, and who decides about calls."""
+    datacenters: Callable[[], Awaitable[Sequence[DcStanding]]]
+    """How each data center does, ours first."""
+    services: Callable[[], Sequence[ServiceRecord]]
+    """The services that are registered with this agent."""
+    _minutes: Minutes = field(default_factory=Minutes)
+    _host: HostFacts | None = None
+    _measured_at: float = 0.0
+
+    async def gather(self) -> "Facts":
+        """All there is now. What cannot be looked at is left out: the rest is told."""
+        from svcmesh.diagnostics.findings import Facts  # with all subjects: few agents need them
+
+        # All readers share it, whatever whoever asked first may do.
+        self.access.act_as_agent()
+        census = await in_turns(take_census(self.lan.members()))
+        store, access, host, datacenters = await asyncio.gather(
+            _if_possible(store_facts(self.store, self.guest), "the store"),
+            _if_possible(self._access(census), "access control"),
+            _if_possible(self._measured_host(), "the host"),
+            _if_possible(self.datacenters(), "data centers"),
+        )
+        return Facts(
+            node=self.node,
+            at_utc=time.time(),
+            census=census,
+            store=store,
+            access=access,
+            agent=_at_once(self.of_agent, "the agent"),
+            pool=_at_once(self.pool, "the pool"),
+            host=host,
+            datacenters=datacenters or (),
+            dns=_at_once(self.dns, "DNS"),
+            certificates=_at_once(self._certificates, "certificates") or (),
+            config=_at_once(self.reloading, "the configuration"),
+            hardening=_at_once(self.hardening, "security settings"),
+            failures=_at_once(self.failures, "parts of the agent") or {},
+            agreement=_at_once(self.consistency.report, "what others know"),
+            mesh=_at_once(self.mesh, "the service mesh"),
+            is_snapshot_agent_unregistered=is_unregistered(self.services()),
+        )
+
+    def access_at_once(self, census: Census = ALONE) -> AccessFacts | None:
+        """What is known of access control without asking anybody; None while it is off."""
+        if self.access.judge is None:
+            return None
+        tokens = self.store.tokens
+        others = (one for one in self.store.known_servers() if one.name != self.node)
+        return AccessFacts(
+            census=census,
+            older_servers=older_servers(others),
+            guessable_tokens=() if tokens is None else tokens.guessable(),
+            has_gossip_key=self.lan.pool.keys is not None,
+            checks_names=bool(self.tls.accept_rules().server_names),
+            # Agents of earlier releases tell servers only.
+            lenient={*census.lenient, *self.access.lenient()},
+            lacks=self.access.problems,
+        )
+
+    async def _access(self, census: Census) -> AccessFacts | None:
+        facts, judge = self.access_at_once(census), self.access.judge
+        if facts is None or judge is None:
+            return None
+        left_s, now_utc = await judge.own_left_s(), time.time()
+        copying = await _if_possible(self.access.failing_copy(), "copied tokens")
+        return replace(
+            facts,
+            failing_copy=copying,
+            own_end_utc={kind: left and now_utc + left for kind, left in left_s.items()},
+        )
+
+    def of_agent(self) -> AgentFacts:
+        """What is known of this agent itself."""
+        gossip, minutes = self.lan.pool.gossip, self._minutes
+        return AgentFacts(
+            gossip.loop_lag_s,
+            self.clock_drift_s(),
+            int(gossip.stats()["health_score"]),
+            minutes.late,
+            minutes.doubted,
+        )
+
+    async def count_minutes(self) -> None:
+        """See what lasts, for ever."""
+        while True:
+            await asyncio.sleep(MINUTE_S)
+            now = self.of_agent()
+            self._minutes.note(loop_lag_s=now.loop_lag_s, health_score=now.health_score)
+
+    def _certificates(self) -> list[CertificateFacts]:
+        """Ours, and those that servers have shown us."""
+        ours = [
+            CertificateFacts(
+                self.node,
+                f"{'the authority of its certificate' if one.is_authority else 'its certificate'} "
+                f"({one.path})",
+                one.expires_utc,
+            )
+            for one in self.tls.certificates
+        ]
+        ends = self.calls.certificate_ends()
+        return ours + [
+            CertificateFacts(one.name, "its certificate", datetime.fromtimestamp(end_utc, tz=UTC))
+            for one in self.store.known_servers()
+            if one.name != self.node and (end_utc := ends.get(one.address)) is not None
+        ]
+
+    async def _measured_host(self) -> HostFacts:
+        now = time.monotonic()
+        if self._host is None or now - self._measured_at >= HOST_S:
+            try:
+                async with asyncio.timeout(DISK_S_MAX):
+                    self._host = await in_thread(partial(measure, self.data_dir, self.bind_addr))
+            except TimeoutError:
+                error = f"it has taken more than {DISK_S_MAX:.0f} s for a few bytes"
+                self._host = HostFacts(DiskFacts(str(self.data_dir), error=error))
+            self._measured_at = now
+        return self._host
+
+
+async def _if_possible(facts: Awaitable[T], subject: str) -> T | None:
+    try:
+        return await facts
+    except Exception:
+        # The list is needed most when something is broken that nobody has thought of.
+        logger.exception(UNSEEN, subject)
+        return None
+
+
+def _at_once(look: Callable[[], T], subject: str) -> T | None:
+    """The same where nobody has to be asked."""
+    try:
+        return look()
+    except Exception:
+        logger.exception(UNSEEN, subject)
+        return None

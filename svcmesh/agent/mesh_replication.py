@@ -1,0 +1,163 @@
+"""The service mesh of the primary data center, in every other one.
+
+There is one trust domain and one set of intentions. The server that leads here asks the primary one
+what there is, and has an authority of its own signed there: so all goes on while that is cut off,
+but for changes of intentions and settings.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from svcmesh.acl.agent_tokens import TokenKind
+from svcmesh.acl.authorizer import Access, Need, Resource
+from svcmesh.acl.resolver import Judge
+from svcmesh.acl.token_sync import NOTHING, Edition
+from svcmesh.agent.acl_replication import check_secret
+from svcmesh.cluster.wan.rpc import RemoteCalls
+from svcmesh.errors import SvcmeshError
+from svcmesh.mesh.records import AUTHORITY, Authority, Key, Record, key_of, unpack_records_untrusted
+from svcmesh.mesh.replica import WAIT_S, unpack_news_untrusted
+from svcmesh.mesh.serving import MeshOffer, MeshStore, packed_news
+from svcmesh.mesh.state import wait_for
+from svcmesh.mesh.table import MeshTable
+from svcmesh.net.rpc import Body, RpcError
+from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
+
+logger = logging.getLogger("mesh")
+
+COPY: Final = "mesh.copy-primary"
+"""Asks a server of the primary data center for what is new: [secret, *edition]."""
+CERTIFY: Final = "mesh.certify"
+"""Has it sign for the authority of another data center: [secret, data center, public key]."""
+TIMEOUT_S: Final = 10.0
+RETRY_S: Final = 5.0
+PAUSE_S: Final = 0.5
+NEEDS: Final = Need(Resource.OPERATOR, Access.WRITE)
+TO_COPY: Final = "another data center to copy the service mesh"
+"""Whom we refuse what, for the log."""
+
+Methods = Mapping[str, Callable[[Body, float], Awaitable[Body]]]
+
+
+class PrimaryMesh:
+    """What a server of the primary data center answers to others."""
+
+    def __init__(self, store: MeshStore, offer: MeshOffer, judge: Judge | None) -> None:
+        self._store, self._offer, self._judge = store, offer, judge
+
+    @property
+    def methods(self) -> Methods:
+        """What servers of other data centers may call."""
+        return {COPY: self._copy, CERTIFY: self._certify}
+
+    async def _copy(self, body: Body, _: float) -> Body:
+        secret, index, changed_ms = read_call_untrusted(body, tuple[str, int, int], COPY)
+        await self._check(secret)
+        edition: Edition = (index, changed_ms)
+        try:
+            await self._offer.authority()
+        except SvcmeshError as error:
+            raise RpcError("unsigned", str(error)) from error
+        await wait_for(self._store, lambda table: table.edition != edition, wait_s=WAIT_S)
+        return await packed_news(self._store, edition)
+
+    async def _certify(self, body: Body, _: float) -> Body:
+        secret, datacenter, key = read_call_untrusted(body, tuple[str, str, bytes], CERTIFY)
+        await self._check(secret)
+        from svcmesh.mesh.certificates import certify_authority
+
+        try:
+            authority = await self._offer.authority()
+            return certify_authority(authority, key, datacenter=datacenter, now_utc=time.time())
+        except SvcmeshError as error:
+            raise RpcError("unsigned", str(error)) from error
+
+    async def _check(self, secret: str) -> None:
+        if self._judge is not None:
+            await check_secret(self._judge, secret, NEEDS, TO_COPY)
+
+
+class MeshCopier:
+    """Has the same here, on the server that leads, from `run` on."""
+
+    def __init__(
+        self,
+        store: MeshStore,
+        remote: RemoteCalls,
+        judge: Judge | None,
+        *,
+        primary: str,
+        datacenter: str,
+    ) -> None:
+        """`primary` is the data center that is copied, `datacenter` ours."""
+        self._store, self._remote, self._judge = store, remote, judge
+        self._primary, self._datacenter = primary, datacenter
+
+    async def run(self) -> None:
+        """Copy, until cancelled."""
+        edition, complaint = NOTHING, ""
+        while True:
+            pause_s = PAUSE_S
+            if self._store.leads:
+                try:
+                    edition, complaint = await self._copy(edition), ""
+                except SvcmeshError as error:
+                    edition, pause_s = NOTHING, RETRY_S
+                    if str(error) != complaint:
+                        complaint = str(error)
+                        logger.warning("the service mesh of %s: %s", self._primary, complaint)
+            else:
+                edition = NOTHING
+            await asyncio.sleep(pause_s)
+
+    async def _ask(self, method: str, *body: object, waits_s: float = 0.0) -> Body:
+        secret = "" if self._judge is None else self._judge.tokens.get(TokenKind.REPLICATION)
+        return await self._remote.call(
+            self._primary, method, [secret, *body], timeout_s=TIMEOUT_S + waits_s, waits_s=waits_s
+        )
+
+    async def _copy(self, edition: Edition) -> Edition:
+        """Wait for news, and have the same here; what that is of.
+
+        Raises:
+            SvcmeshError: It cannot be had, or not written.
+        """
+        found = unpack_news_untrusted(await self._ask(COPY, *edition, waits_s=WAIT_S))
+        theirs = {key_of(one): one for one in unpack_records_untrusted(found.records)}
+        ours = await self._store.read()
+        written = [one for key, one in theirs.items() if key != AUTHORITY and _differs(ours, one)]
+        gone: list[Key] = [key for key in found.gone if ours.get(key) is not None]
+        if found.is_whole:
+            known = map(key_of, ours.every())
+            gone = [key for key in known if key not in theirs and key != AUTHORITY]
+        authority = theirs.get(AUTHORITY)
+        if isinstance(authority, Authority):
+            changed = await self._own(ours.authority, authority)
+            if _differs(ours, changed):
+                written.append(changed)
+        if written or gone:
+            await self._store.change(written, gone)
+        return found.edition
+
+    async def _own(self, ours: Authority | None, theirs: Authority) -> Authority:
+        """Our authority below the present root of the primary data center."""
+        from svcmesh.mesh.certificates import make_key, public_key
+
+        changed = replace(theirs, create_index=0, modify_index=0)
+        if ours is not None and ours.intermediate and ours.roots[:1] == theirs.roots[:1]:
+            return replace(changed, key=ours.key, intermediate=ours.intermediate)
+        key = make_key()
+        answer = await self._ask(CERTIFY, self._datacenter, public_key(key))
+        return replace(changed, key=key, intermediate=read_untrusted(answer, str, "mesh-certify"))
+
+
+def _differs(table: MeshTable, record: Record) -> bool:
+    before = table.get(key_of(record))
+    return before is None or replace(before, create_index=0, modify_index=0) != replace(
+        record, create_index=0, modify_index=0
+    )

@@ -1,0 +1,92 @@
+"""Who takes up which setting when the configuration of a running agent is read again."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from msgspec import Struct
+
+from svcmesh.acl.agent_tokens import OwnTokens, TokenKind
+from svcmesh.agent.integrations import Integration
+from svcmesh.agent.joining import Joining
+from svcmesh.agent.reloading import Apply, applied_with_files, read_at_use
+from svcmesh.agent.rpc import AgentCalls
+from svcmesh.agent.settings import node_record
+from svcmesh.agent.watches import Watches
+from svcmesh.api.components import AgentParts
+from svcmesh.config import AgentConfig
+from svcmesh.config.setting import settings_of
+from svcmesh.config.settings.agent import SETTINGS
+from svcmesh.config.settings.listeners import LimitsConfig
+from svcmesh.config.settings.tls import TlsConfig
+from svcmesh.dns.server import DnsRuntime
+
+DNS_SETTINGS: Final = (
+    "recursors",
+    *(one.path for one in SETTINGS if one.path.startswith("dns_config.")),
+)
+"""Settings whose change the DNS server is told of."""
+
+TLS_SETTINGS: Final = tuple(
+    one.path for group in (TlsConfig, LimitsConfig) for one in settings_of(group) if one.reloadable
+)
+"""Settings that are applied together with the certificate files."""
+
+ACL_TOKENS: Final = tuple(f"acl.tokens.{kind}" for kind in TokenKind)
+"""Settings that replace the agent's own tokens."""
+
+RETRY_JOIN: Final = (
+    *("retry_join", "retry_interval", "retry_max"),
+    *("retry_join_wan", "retry_interval_wan", "retry_max_wan"),
+)
+"""Settings whose change starts joining anew."""
+
+READ_AT_USE: Final = (
+    *("default_query_time", "max_query_time", "discovery_max_stale", "session_ttl_min"),
+    *("limits.rpc_rate", "limits.rpc_max_burst"),
+    *("limits.kv_max_value_size", "limits.txn_max_req_len", "limits.http_max_request_body_size"),
+    *("limits.http_max_conns_per_client",),
+    *("leave_on_terminate", "skip_leave_on_interrupt", "restart_wait"),
+)
+"""Settings that are looked up whenever they are needed."""
+
+
+class Appliers(Struct, frozen=True):
+    """The parts of an agent that do something about it."""
+
+    agent: AgentParts
+    joining: Joining
+    tokens: OwnTokens
+    watches: Watches
+    calls: AgentCalls
+    dns: DnsRuntime | None
+    integrations: Sequence[Integration]
+
+    def by_setting(self) -> Mapping[str, Apply]:
+        """What to call when a setting has changed."""
+        return {
+            "node_meta": lambda new: self.agent.catalog.put_own(node_record(new)),
+            **dict.fromkeys(RETRY_JOIN, self.joining.retry_join),
+            **dict.fromkeys(ACL_TOKENS, lambda new: self.tokens.reconfigure(new.acl)),
+            "log_level": lambda new: self.agent.logs.set_own_level(new.log_level),
+            **dict.fromkeys(DNS_SETTINGS, self._reconfigure_dns),
+            "acl.enforce": self.agent.lan.tell_enforced,
+            **dict.fromkeys(READ_AT_USE, read_at_use),
+            **dict.fromkeys(TLS_SETTINGS, applied_with_files),
+        }
+
+    def _reconfigure_dns(self, config: AgentConfig) -> None:
+        if self.dns is not None:
+            self.dns.reconfigure(config)
+        for integration in self.integrations:
+            integration.reconfigure(config)
+
+    async def apply_files(self, config: AgentConfig) -> Sequence[str]:
+        """Take up what is in files and may be new there without a changed setting; what it was.
+
+        Raises:
+            ConfigError: It cannot be taken up.
+        """
+        certificates = await self.calls.prepare(config)
+        await self.agent.local.reconfigure(config.services, config.checks)
+        self.watches.run(config)
+        return self.calls.take_up(config, certificates)

@@ -1,0 +1,119 @@
+"""Calls between this agent and others: by certificates, and by proofs of what a server is."""
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from hashlib import sha256
+from hmac import new as hmac
+from typing import Final
+
+from msgspec.structs import replace
+
+from svcmesh.acl.resolver import Judge
+from svcmesh.acl.rpc_methods import Offers
+from svcmesh.agent.reloading import CurrentConfig
+from svcmesh.agent.rpc_authorization import served
+from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.config import AgentConfig
+from svcmesh.config.net_settings import tls_settings
+from svcmesh.errors import ConfigError
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.net.rpc import AcceptRules, DialRules, RpcPool, RpcServer
+from svcmesh.net.tls.contexts import Contexts, TlsMaterial
+from svcmesh.store.state.cluster_version import ACCESS
+
+
+def older_servers(servers: Iterable[KnownServer]) -> list[str]:
+    """Alive servers whose release has no access control: they cannot show what they are."""
+    alive = (one for one in servers if one.presence is Presence.ALIVE)
+    return sorted(one.name for one in alive if one.store.reads < ACCESS)
+
+
+class AgentCalls:
+    """The way to others, and from `offer` on theirs to us."""
+
+    server: RpcServer
+
+    def __init__(
+        self,
+        in_force: CurrentConfig,
+        tls: TlsMaterial,
+        pool: GossipPool,
+        known_servers: Callable[[], Iterable[KnownServer]],
+    ) -> None:
+        self._in_force, self._tls, self._known_servers = in_force, tls, known_servers
+        self._proofs = ServerProofs(
+            lambda: () if pool.keys is None else pool.keys.keys,
+            can_all_prove=lambda: not self._older_servers(),
+        )
+        self.pool = RpcPool(rules=self._dial_rules())
+
+    def offer(self, offers: Offers, judge: Judge | None) -> None:
+        """Say what others may call."""
+        self.server = RpcServer(served(offers, judge), rules=self._accept_rules())
+
+    async def prepare(self, config: AgentConfig) -> Contexts:
+        """Load certificates that are to count.
+
+        Raises:
+            ConfigError: They cannot be used; or servers would be refused by `acl.enforce`.
+        """
+        begins = config.acl.enabled and config.acl.enforce and not self._in_force.config.acl.enforce
+        if begins and (older := self._older_servers()):
+            raise ConfigError(
+                f"acl.enforce: the release of {', '.join(older)} has no access control: upgrade "
+                "all servers first"
+            )
+        return await in_thread(partial(self._tls.prepare, tls_settings(config)))
+
+    def take_up(self, config: AgentConfig, prepared: Contexts) -> Sequence[str]:
+        """Have them count, and say which they are if there are others than before."""
+        if not self._tls.take_up(tls_settings(config), prepared):
+            return ()
+        self.pool.reconfigure(self._dial_rules())
+        self.server.reconfigure(self._accept_rules())
+        return [f"certificates: {one}" for one in self._tls.certificates]
+
+    def _older_servers(self) -> list[str]:
+        own = self._in_force.config.node_name
+        return older_servers(one for one in self._known_servers() if one.name != own)
+
+    def _dial_rules(self) -> DialRules:
+        rules, is_server = self._tls.dial_rules(), self._in_force.config.server
+        return replace(rules, prove=self._proofs.answer) if is_server else rules
+
+    def _accept_rules(self) -> AcceptRules:
+        rules, has_tokens = self._tls.accept_rules(), self._in_force.config.acl.enabled
+        return replace(rules, proofs=self._proofs.expected) if has_tokens else rules
+
+
+# How servers without certificates show each other what they are: by the gossip key.
+#
+# Who is let in answers a question that is asked once, with a code that only a holder of the key can
+# make. So whoever is in the gossip pool could pass for a server; a certificate says more.
+
+_PURPOSE: Final = b"svcmesh server: "
+
+
+class ServerProofs:
+    """Makes and expects answers; `keys` gives those of the gossip pool, the primary one first."""
+
+    def __init__(
+        self, keys: Callable[[], Sequence[bytes]], *, can_all_prove: Callable[[], bool]
+    ) -> None:
+        """`can_all_prove`: whether every server's release knows how."""
+        self._keys, self._can_all_prove = keys, can_all_prove
+
+    def answer(self, question: str) -> str:
+        """The code for a question, made with the primary key; empty without a key."""
+        return next((_code(key, question) for key in self._keys()), "")
+
+    def expected(self, question: str) -> list[str]:
+        """The codes that are taken as an answer, one for each key; none: nobody has to answer."""
+        if not self._can_all_prove():
+            return []
+        return [_code(key, question) for key in self._keys()]
+
+
+def _code(key: bytes, question: str) -> str:
+    return hmac(key, _PURPOSE + question.encode(), sha256).hexdigest()

@@ -1,0 +1,89 @@
+"""Stands before the endpoints of an agent with access control: lets in who has the permission."""
+
+from collections.abc import Awaitable
+from functools import partial
+from typing import TypeVar
+
+from svcmesh.acl.deferred_authorizer import decided
+from svcmesh.acl.resolver import Judge
+from svcmesh.api.common.authorization import (
+    OF_AGENT,
+    Asker,
+    Permission,
+    Who,
+    filtered_header,
+    given_secret,
+    seen,
+)
+from svcmesh.api.common.permissions import CATALOG, OPEN
+from svcmesh.api.components import Call, Handler
+from svcmesh.net.http.cache import Question
+from svcmesh.net.http.messages import Answer, Pending, Response
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+
+T = TypeVar("T")
+
+
+def admitting(judge: Judge, path: str, handler: Handler, permission: Permission) -> Handler:
+    """A handler that lets in who may."""
+    of_agent = path.startswith(OF_AGENT)
+    # Whoever asks for what is open to everybody has no token, and no rights.
+    nobody = Asker(judge, OPEN, "", gives_token=False)
+
+    def open_to_all(call: Call) -> Answer | Awaitable[Answer]:
+        TOKEN.set(ANONYMOUS)
+        call.asker = nobody
+        return handler(call)
+
+    def handle(call: Call) -> Answer | Awaitable[Answer]:
+        given = given_secret(call)
+        # Other agents ask with a token or without, and have no part in our own one.
+        secret = given or ("" if call.origin is not None else judge.tokens.default)
+        TOKEN.set(secret or ANONYMOUS)
+        asker = call.asker = Asker(judge, permission, secret, gives_token=bool(given))
+        bearer = judge.known(secret, of_agent=of_agent)
+        if bearer is None:
+            return _find_first(call, asker, handler)
+        asker.enter(call, bearer)
+        return _told(call, handler(call)) if permission.about else handler(call)
+
+    def handle_asked(call: Call) -> Answer | Awaitable[Answer]:
+        return decided(partial(handle, call)) if judge.asks_others else handle(call)
+
+    return open_to_all if permission.who is Who.ANYBODY else handle_asked
+
+
+async def _find_first(call: Call, asker: Asker, handler: Handler) -> Answer:
+    await asker.find(call)
+    answer = _told(call, handler(call))
+    return await answer if isinstance(answer, Awaitable) else answer
+
+
+def question(judge: Judge, target: str, gzip: bool, secret: str = "") -> Question | None:
+    """What answers about the catalog are kept by; None: the request has to be looked at."""
+    if "token=" in target or "%" in target:
+        return None
+    bearer = judge.known(secret or judge.tokens.default)
+    return None if bearer is None else (target, gzip, seen(bearer, bool(secret), CATALOG))
+
+
+def _told(call: Call, answer: Answer | Awaitable[Answer]) -> Answer | Awaitable[Answer]:
+    """The answer, which says so if something was left out of it."""
+    if not call.asker.gives_token:
+        return answer
+    if isinstance(answer, Pending):
+        return answer.then(partial(_tell, call))
+    if isinstance(answer, Awaitable):
+        return _told_later(call, answer)
+    return _tell(call, answer)
+
+
+async def _told_later(call: Call, awaited: Awaitable[Answer]) -> Answer:
+    return _tell(call, await awaited)
+
+
+def _tell(call: Call, answer: T) -> T:
+    # A new mapping: headers may be shared.
+    if (told := filtered_header(call)) and isinstance(answer, Response):
+        answer.headers = answer.headers | told
+    return answer

@@ -1,0 +1,73 @@
+"""What it takes to change this agent's services and checks: `write` for a service, or the node."""
+
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.api.common.authorization import demand, given_secret
+from svcmesh.api.components import Call
+from svcmesh.services.definitions.checks import Alias, CheckDefinition
+from svcmesh.services.definitions.services import ServiceDefinition
+
+D = TypeVar("D", ServiceDefinition, CheckDefinition)
+
+
+def demand_service(call: Call, service_id: str, new: ServiceDefinition | None = None) -> None:
+    """Go on if the service of this id may be written, and `new` in its place.
+
+    Raises:
+        ApiError: 403.
+    """
+    if (there := call.parts.local.running.services.get(service_id)) is not None:
+        demand(call, Resource.SERVICE, Access.WRITE, there.name)
+    if new is not None:
+        demand(call, Resource.SERVICE, Access.WRITE, new.name)
+        for check in new.checks:
+            # It may be somebody else's so far.
+            demand_check(call, check.id)
+            _demand_original(call, check)
+
+
+def demand_check(call: Call, check_id: str, new: CheckDefinition | None = None) -> None:
+    """Go on if the check of this id may be written, and `new` in its place.
+
+    Raises:
+        ApiError: 403.
+    """
+    table = call.parts.local.running.table
+    if check_id in table:
+        _demand_owner(call, table[check_id].definition.service_id)
+    if new is not None:
+        _demand_owner(call, new.service_id)
+        _demand_original(call, new)
+
+
+def with_token(call: Call, definition: D) -> D:
+    """Return `definition` with the registering token if the upstream needs it, else with none."""
+    upstream = call.parts.upstream
+    keeps_token = upstream is not None and upstream.needs_registration_tokens
+    token = (given_secret(call) or definition.token) if keeps_token else ""
+    return replace(definition, token=token)
+
+
+def _demand_original(call: Call, check: CheckDefinition) -> None:
+    """An alias tells how something else is, which must be readable."""
+    alias = check.source
+    if not isinstance(alias, Alias):
+        return
+    node = call.parts.view.node(alias.node or call.parts.config.node_name)
+    if alias.node:
+        demand(call, Resource.NODE, Access.READ, alias.node if node is None else node.name)
+    if alias.service_id:
+        row = None if node is None else node.services.get(alias.service_id)
+        own = None if alias.node else call.parts.local.running.services.get(alias.service_id)
+        name = own.name if own is not None else alias.service_id if row is None else row.record.name
+        demand(call, Resource.SERVICE, Access.READ, name)
+
+
+def _demand_owner(call: Call, service_id: str) -> None:
+    if service_id in call.parts.local.running.services:
+        demand_service(call, service_id)
+    else:
+        demand(call, Resource.NODE, Access.WRITE, call.parts.config.node_name)

@@ -1,0 +1,84 @@
+"""What the operations of a transaction take: one write that is refused stops all of it.
+
+As in Consul, what may not be read is left out of the results.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from svcmesh.acl import catalog_permissions
+from svcmesh.acl.authorizer import Access, Need, Resource, Rights, TreeNeed
+from svcmesh.acl.result_filter import Sight
+from svcmesh.api.common.authorization import hide, refuse, rights_of, sight_of
+from svcmesh.api.common.key_txn import GET_OR_EMPTY, KeyOperation
+from svcmesh.api.components import Call
+from svcmesh.catalog.records import Kind
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.services.external_txn import READ, Operation, node_name
+from svcmesh.store.state import WRITES
+
+
+def judge_operations(
+    call: Call, operations: Sequence[KeyOperation | Operation]
+) -> tuple[list[int], list[int]]:
+    """Numbers of the operations to carry out, and of those that are refused."""
+    if call.asker is None:
+        return list(range(len(operations))), []
+    sight, view = sight_of(call), call.parts.view
+    wanted, refused = list[int](), list[int]()
+    for number, operation in enumerate(operations):
+        if (sees := _sees(sight, operation, view)) is not None:
+            if sees:
+                wanted.append(number)
+            elif not isinstance(operation, Operation):
+                hide(call, Need(Resource.KEY, Access.READ, operation[1]))
+        elif (need := _missing(rights_of(call), operation, view)) is None:
+            wanted.append(number)
+        else:
+            refuse(call, need)
+            refused.append(number)
+    return wanted, refused
+
+
+def result_test(call: Call) -> Callable[[Any], bool] | None:
+    """Whether a result may be read: an entry of a tree may not, though the tree was asked for."""
+    sees = sight_of(call).named(Resource.KEY, lambda one: one[0][0])
+    return sees and (lambda one: isinstance(one, dict) or sees(one))
+
+
+def _missing(rights: Rights, operation: KeyOperation | Operation, view: CatalogView) -> Need | None:
+    """What an operation takes that stops the transaction, and is not allowed."""
+    if isinstance(operation, Operation):
+        return catalog_permissions.first_missing(
+            rights, catalog_permissions.of_operation(operation, view)
+        )
+    verb, key, *_ = operation
+    if verb == "delete-tree":
+        tree = TreeNeed(Resource.KEY, Access.WRITE, key)
+        return None if rights.allows_tree(*tree) else tree
+    # Others check something, by which its value shows.
+    need = Need(Resource.KEY, Access.WRITE if verb in WRITES else Access.READ, key)
+    return None if rights.allows(*need) else need
+
+
+def _sees(sight: Sight, operation: KeyOperation | Operation, view: CatalogView) -> bool | None:
+    """Whether what a read asks for may be read; None: it is no mere read."""
+    if isinstance(operation, Operation):
+        return _sees_row(sight, operation, view) if operation.verb == READ else None
+    verb, key, *_ = operation
+    if verb == "get-tree":
+        return True  # `result_test`
+    return sight.may_read(Resource.KEY, key) if verb in ("get", GET_OR_EMPTY) else None
+
+
+def _sees_row(sight: Sight, operation: Operation, view: CatalogView) -> bool:
+    """Whether what is asked for may be read: as in Consul, a service also without its node."""
+    name = node_name(operation, view)
+    node = view.node(name)
+    owner = ""
+    if node is not None:
+        if operation.kind is Kind.SERVICE and (service := node.services.get(operation.id)):
+            owner = service.record.name
+        elif operation.kind is Kind.CHECK and (check := node.checks.get(operation.id)):
+            owner = check.record.service_name
+    return sight.service(owner) if owner else sight.node(name if node is None else node.name)

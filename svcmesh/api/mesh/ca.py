@@ -1,0 +1,122 @@
+"""`/v1/connect/ca/configuration`: what the authority works by, and another root."""
+
+import logging
+import time
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.leader import at_leader, kept_by_primary
+from svcmesh.api.common.permissions import OPERATOR_READ, OPERATOR_WRITE
+from svcmesh.api.components import Call
+from svcmesh.api.mesh import records
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.golang.formats import parse_duration
+from svcmesh.lib.golang.json_fields import Form, JsonFields
+from svcmesh.mesh.records import SETTINGS, Authority
+from svcmesh.net.http.bodies import read_fields
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import empty_response, json_response
+
+logger = logging.getLogger("mesh")
+
+PATH: Final = "/v1/connect/ca/configuration"
+PROVIDER: Final = "consul"
+LEAF_S_MIN: Final = 3600.0
+FAILED: Final = "Bad request: Request decode failed"
+
+
+def add_routes(endpoints: Endpoints) -> None:
+    """Add this area's endpoints."""
+    endpoints.add("GET", PATH, at_leader(get), OPERATOR_READ, Dc.ANY)
+    endpoints.add("PUT", PATH, at_leader(kept_by_primary(put)), OPERATOR_WRITE, Dc.ANY)
+
+
+async def get(call: Call) -> Response:
+    """The settings. The key is nobody's business."""
+    authority = await records.authority_of(call)
+    shown = {
+        "Provider": PROVIDER,
+        "Config": dict(sorted(authority.settings.items())),
+        "State": None,
+        "ForceWithoutCrossSigning": False,
+        "CreateIndex": authority.create_index,
+        "ModifyIndex": authority.modify_index,
+    }
+    return await json_response(call, shown)
+
+
+async def put(call: Call) -> Response:
+    """Change them; with another `PrivateKey` another root signs from now on.
+
+    `DistrustOld`, which Consul has not, ends the trust in all others at once.
+    """
+    fields = await read_fields(call.request, failed=FAILED)
+    provider = fields.string("Provider") or PROVIDER
+    config = fields.nested("Config") or JsonFields({}, Form(failed=FAILED))
+    key, certificate = config.string("PrivateKey"), config.string("RootCert")
+    given = {name: config.raw(name) for name in SETTINGS}
+    if not key and config.string("PrivateKeyType") not in ("", "ec"):
+        text = "PrivateKeyType: roots are made with EC keys; give another one as PrivateKey"
+        raise ApiError(400, text)
+    config.skip("PrivateKeyType", "PrivateKeyBits", "CSRMaxPerSecond", "CSRMaxConcurrent")
+    config.skip("DisableCrossSigning")
+    config.finish()
+    distrusts_old = fields.boolean("DistrustOld")
+    fields.skip("State", "ForceWithoutCrossSigning", "CreateIndex", "ModifyIndex")
+    fields.finish()
+    if provider != PROVIDER:
+        text = f"the certificate authority is built in: Provider {provider!r} is not built"
+        raise ApiError(500, text)
+    if certificate and not key:
+        raise ApiError(500, "RootCert: its PrivateKey is missing")
+    authority = await records.authority_of(call)
+    table = await records.read(call)
+    changed = replace(authority, settings=authority.settings | _settings(given))
+    if distrusts_old and not key and not authority.roots[0].is_ours:
+        text = (
+            "DistrustOld: the present root is a company's own: PrivateKey and RootCert of the next"
+        )
+        raise ApiError(500, f"{text} are missing")
+    if key or distrusts_old:
+        changed = _with_root(changed, key, certificate, distrusts_old=distrusts_old)
+    await records.put(call, table, changed)
+    return empty_response()
+
+
+def _with_root(
+    authority: Authority, key: str, certificate: str, *, distrusts_old: bool
+) -> Authority:
+    from svcmesh.mesh.certificates import with_root, without_former
+
+    now = time.time()
+    try:
+        changed = with_root(
+            authority, key, certificate, leaf_life_s=authority.leaf_life_s, now_utc=now
+        )
+    except SvcmeshError as error:
+        raise ApiError(500, f"error configuring the certificate authority: {error}") from error
+    if changed is not authority:
+        logger.info("another root signs the certificates of services: %s", changed.roots[0].id)
+    return without_former(changed) if distrusts_old else changed
+
+
+def _settings(given: dict[str, Any]) -> dict[str, str]:
+    """Those that are given, as they are kept.
+
+    Raises:
+        ApiError: 500: one is no duration, or certificates would end too soon.
+    """
+    found: dict[str, str] = {}
+    for name, value in given.items():
+        if value is None:
+            continue
+        try:
+            seconds = parse_duration(value) if isinstance(value, str) else float(value) / 1e9
+        except (ValueError, TypeError):
+            raise ApiError(500, f'{name}: expected a duration such as "72h"') from None
+        if name == "LeafCertTTL" and seconds < LEAF_S_MIN:
+            raise ApiError(500, "leaf cert TTL must be greater or equal than 1h0m0s")
+        found[name] = value if isinstance(value, str) else f"{int(seconds)}s"
+    return found

@@ -1,0 +1,118 @@
+"""`/v1/node/...`: maintenance and deregistering on any node, whichever agent is asked.
+
+Consul's endpoints for it (`agent_services.py`) are about the agent that is asked.
+"""
+
+import asyncio
+import time
+from typing import Final
+
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.api.common.authorization import demand
+from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.external import withdraw
+from svcmesh.api.common.parameters import begins_maintenance
+from svcmesh.api.common.permissions import CATALOG
+from svcmesh.api.common.readiness import whole_catalog
+from svcmesh.api.components import Call
+from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
+from svcmesh.cluster.remote_commands.command import UNREACHED, Action, Errand, ErrandError
+from svcmesh.lib.golang.formats import parse_duration
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import empty_response
+from svcmesh.services.definitions.external import Deregistration
+from svcmesh.services.external import plan_deregistration
+
+LASTS_S_MAX: Final = 366 * 86_400.0
+"""Of a maintenance that ends by itself."""
+
+
+def add_routes(endpoints: Endpoints) -> None:
+    """Add this area's endpoints."""
+    endpoints.add("PUT", "/v1/node/maintenance/", maintain, CATALOG, Dc.ANY)
+    endpoints.add("PUT", "/v1/node/deregister/", deregister, CATALOG, Dc.ANY)
+
+
+async def maintain(call: Call) -> Response:
+    """Put a node or one of its services into maintenance, or end it; with `for` only so long."""
+    begins, ends_utc = begins_maintenance(call), _ends_utc(call)
+    reason = call.param("reason") or ""
+    if not begins and (reason or ends_utc):
+        raise ApiError(400, "reason and for are for the beginning of maintenance (enable=true)")
+    node, service_id = await _target(call)
+    if not node.is_own:
+        raise ApiError(400, f"{node.name} has no agent: only that could put it into maintenance")
+    action = Action.BEGIN_MAINTENANCE if begins else Action.END_MAINTENANCE
+    return await _send(call, node, Errand(node.name, action, service_id, reason, ends_utc))
+
+
+async def deregister(call: Call) -> Response:
+    """Remove an instance of a service with its checks."""
+    node, service_id = await _target(call)
+    if not service_id:
+        raise ApiError(400, "Missing service: the id of what is to be deregistered")
+    if node.is_own:
+        return await _send(call, node, Errand(node.name, Action.DEREGISTER, service_id))
+    view = call.parts.view
+    keys = plan_deregistration(Deregistration(node.name, service_id=service_id), view)
+    with view.one_step():
+        withdraw(call.parts.catalog, node.name, keys)
+    await asyncio.shield(call.parts.catalog.saved())
+    return empty_response()
+
+
+async def _target(call: Call) -> tuple[NodeRow, str]:
+    """The node that the path names, and the id of a service on it; empty: all of the node.
+
+    Raises:
+        ApiError: 403, or 404 for who may know that there is none.
+    """
+    if not call.rest:
+        raise ApiError(400, "Missing node name")
+    await whole_catalog(call)
+    service_id = call.param("service") or ""
+    node = call.parts.view.node(call.rest)
+    service = None if node is None else node.services.get(service_id)
+    if service is not None:
+        demand(call, Resource.SERVICE, Access.WRITE, service.record.name)
+    else:
+        demand(call, Resource.NODE, Access.WRITE, call.rest if node is None else node.name)
+    if node is None:
+        raise ApiError(404, f'No node with name "{call.rest}"')
+    if service_id and service is None:
+        raise ApiError(404, f'No service registered with ID "{service_id}" on {node.name}')
+    return node, service_id
+
+
+def _has_failed(node: NodeRow) -> bool:
+    check = node.checks.get(SERF_CHECK_ID)
+    return check is not None and check.record.status == HealthStatus.CRITICAL
+
+
+async def _send(call: Call, node: NodeRow, errand: Errand) -> Response:
+    try:
+        # It goes on when the client hangs up.
+        await asyncio.shield(call.parts.errands.send(errand))
+    except ErrandError as error:
+        if error.code != UNREACHED or not _has_failed(node):
+            raise
+        text = (
+            f"the agent of {node.name} has failed, so its services are already excluded from DNS. "
+            f"Retry when it is back, or remove the node with `svcmesh force-leave {node.name}`"
+        )
+        raise ApiError(500, text) from error
+    return empty_response()
+
+
+def _ends_utc(call: Call) -> float:
+    """When it ends by itself; 0: it does not."""
+    if not (text := call.param("for")):
+        return 0.0
+    try:
+        lasts_s = parse_duration(text)
+    except ValueError:
+        lasts_s = 0.0
+    if not 0 < lasts_s <= LASTS_S_MAX:
+        raise ApiError(400, f'Invalid value for for: "{text}"; expected a duration such as 2h')
+    return time.time() + lasts_s

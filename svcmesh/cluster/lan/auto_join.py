@@ -1,0 +1,186 @@
+"""Finding whom to join where no address is given: by a program, or in Kubernetes."""
+
+import asyncio
+import logging
+import os
+from asyncio.subprocess import DEVNULL, PIPE
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote, urlencode
+
+import msgspec
+from msgspec import Struct, field
+
+from svcmesh.config.join_sources import Pods, Program, parse_join_source
+from svcmesh.errors import ConfigError, JoinError
+from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
+from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
+from svcmesh.lib.loop.children import running
+from svcmesh.lib.loop.sandbox import with_sandbox_hint
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.net.api_connection import AccessError, TlsFiles
+
+logger = logging.getLogger("agent.join")
+
+TIMEOUT_S: Final = 30.0
+SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+"""Where Kubernetes puts a pod's token, and the authority of its API server."""
+PORT_ANNOTATION: Final = "consul.hashicorp.com/auto-join-port"
+"""Of a pod: the number or name of the port to join, as for Consul."""
+
+
+class _Listed(Struct):
+    items: list[msgspec.Raw]
+    """Each is read by itself: one that is odd costs nobody the others."""
+
+
+class _Metadata(Struct):
+    name: str = ""
+    annotations: dict[str, str] | None = None
+
+
+class _Port(Struct, rename="camel"):
+    name: str = ""
+    container_port: int = 0
+    host_port: int = 0
+
+
+class _Container(Struct):
+    ports: list[_Port] | None = None
+
+
+class _Spec(Struct):
+    containers: list[_Container] | None = None
+
+
+class _Condition(Struct):
+    type: str
+    status: str
+
+
+class _Status(Struct):
+    phase: str = ""
+    pod_ip: str = field(name="podIP", default="")
+    host_ip: str = field(name="hostIP", default="")
+    conditions: list[_Condition] | None = None
+
+
+class _Pod(Struct):
+    """What Kubernetes says of a pod, as far as it matters here."""
+
+    metadata: _Metadata
+    spec: _Spec
+    status: _Status
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether it runs, and is ready if it can say so."""
+        states = {one.status for one in self.status.conditions or () if one.type == "Ready"}
+        return self.status.phase == "Running" and states <= {"True"}
+
+    def port(self, wanted: str, *, of_host: bool) -> int:
+        """The port that is given by its name or number; 0: there is none."""
+        for container in self.spec.containers or ():
+            for one in container.ports or ():
+                if one.name == wanted:
+                    return one.host_port if of_host else one.container_port
+        is_port = wanted.isascii() and wanted.isdecimal() and len(wanted) <= len(str(PORT_MAX))
+        return int(wanted) if is_port and int(wanted) <= PORT_MAX else 0
+
+
+async def find_addresses(places: Sequence[str]) -> list[str]:
+    """Replace what is no address among `places` by the addresses that it finds now.
+
+    Raises:
+        JoinError: Nothing is found, and nothing else is given; the text says why.
+    """
+    found: list[str] = []
+    problems = []
+    for place in places:
+        try:
+            match parse_join_source(place, at="join"):
+                case None:
+                    found.append(place)
+                case Program(command):
+                    found += await _run(command)
+                case Pods() as pods:
+                    found += await in_thread(partial(_ask_kubernetes, pods))
+        except (ConfigError, JoinError) as error:
+            problems.append(str(error))
+    if problems and not found:
+        raise JoinError("; ".join(problems))
+    return found
+
+
+async def _run(command: Sequence[str]) -> list[str]:
+    try:
+        async with running(command, stdin=DEVNULL, stdout=PIPE, stderr=PIPE) as child:
+            out, err = await asyncio.wait_for(child.communicate(), TIMEOUT_S)
+    except TimeoutError:
+        raise JoinError(f"{command[0]}: no answer in {TIMEOUT_S:g}s") from None
+    except OSError as error:
+        raise JoinError(with_sandbox_hint(f"{command[0]}: {error.strerror}")) from error
+    addresses = out.decode(errors="replace").split()
+    if child.returncode or not addresses:
+        why = " ".join(err.decode(errors="replace").split()) or "it printed no address"
+        raise JoinError(with_sandbox_hint(f"{command[0]}: exit status {child.returncode}: {why}"))
+    return addresses
+
+
+def _ask_kubernetes(pods: Pods) -> list[str]:
+    """Ask the API server for the pods; blocking."""
+    # Imported here: most agents are elsewhere.
+    from http.client import HTTPException, HTTPSConnection
+
+    host, port = (os.environ.get(f"KUBERNETES_SERVICE_{name}") for name in ("HOST", "PORT"))
+    if not host:
+        raise JoinError("provider=k8s: this agent runs in no pod of Kubernetes")
+    selectors = {"labelSelector": pods.label_selector, "fieldSelector": pods.field_selector}
+    query = urlencode({key: value for key, value in selectors.items() if value})
+    path = f"/api/v1/namespaces/{quote(pods.namespace, safe='')}/pods?{query}"
+    try:
+        token = read_limited(SERVICE_ACCOUNT / "token", CREDENTIAL_FILE).decode().strip()
+        tls = TlsFiles(ca_file=str(SERVICE_ACCOUNT / "ca.crt")).context()
+        connection = HTTPSConnection(host, int(port or 443), timeout=TIMEOUT_S, context=tls)
+        try:
+            connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
+            answer = connection.getresponse()
+            body = answer.read()
+        finally:
+            connection.close()
+        if answer.status != 200:
+            raise JoinError(f"provider=k8s: the API server says {answer.status} {answer.reason}")
+        items = msgspec.json.decode(body, type=_Listed).items
+    except (AccessError, OSError, HTTPException, ValueError) as error:
+        raise JoinError(f"provider=k8s: {error}") from error
+    addresses, odd = _addresses(items, pods)
+    if not addresses:
+        why = "; ".join(odd) or "no pod is running that is asked for"
+        raise JoinError(f"provider=k8s: {why}")
+    if odd:
+        logger.warning("provider=k8s: pods are left out: %s", "; ".join(odd))
+    return addresses
+
+
+def _addresses(items: Sequence[msgspec.Raw], pods: Pods) -> tuple[list[str], list[str]]:
+    """Where the pods are that run, and what is wrong with those that nobody can be sent to."""
+    found, odd = [], []
+    for item in items:
+        try:
+            pod = msgspec.json.decode(item, type=_Pod)
+        except msgspec.DecodeError as error:
+            odd.append(str(error))
+            continue
+        host = pod.status.host_ip if pods.host_network else pod.status.pod_ip
+        if not pod.is_ready or not host:
+            continue
+        wanted = (pod.metadata.annotations or {}).get(PORT_ANNOTATION, "")
+        if not wanted:
+            found.append(host)
+        elif port := pod.port(wanted, of_host=pods.host_network):
+            found.append(join_host_port(host, port))
+        else:
+            odd.append(f"{pod.metadata.name}: {PORT_ANNOTATION}: it has no port {wanted!r}")
+    return found, odd

@@ -1,0 +1,56 @@
+"""Names that two members claim. Gossip repeats each claim as long as there are both."""
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from gossip.swim.effects import NameConflict
+from gossip.types import Address
+from svcmesh.lib.loop.bounded_dict import Latest
+
+SILENT_S: Final = 120.0
+"""A claim that is not repeated for so long has ended."""
+NAMES_MAX: Final = 64
+
+
+class NameClaim(Struct, frozen=True):
+    """Two agents with one name, and where they are."""
+
+    name: str
+    holder: Address
+    claimant: Address
+    since_utc: float
+    heard_at: float
+    """Monotonic seconds."""
+
+
+class NameClaims:
+    """The latest conflicts of one pool."""
+
+    def __init__(self) -> None:
+        self._claims: Latest[str, NameClaim] = Latest(NAMES_MAX)
+
+    def note(self, conflict: NameConflict, *, now: float, now_utc: float) -> None:
+        """Take in a conflict, or that there still is one."""
+        name, other = conflict.name, conflict.claimant
+        claimant = Address.from_packed(other.addr, other.port)
+        old = self._claims.get(name)
+        if old is not None and old.claimant == claimant and now - old.heard_at < SILENT_S:
+            self._claims[name] = replace(old, heard_at=now)
+            return
+        self._claims[name] = NameClaim(name, conflict.holder, claimant, now_utc, now)
+
+    def current(
+        self, *, now: float, place_of: Callable[[str], Address | None]
+    ) -> Sequence[NameClaim]:
+        """The conflicts that go on, as far as is known; `place_of` says where a member is.
+
+        Who has moved was a claimant until the others had noticed.
+        """
+        return [
+            one
+            for one in self._claims.values()
+            if now - one.heard_at < SILENT_S and place_of(one.name) == one.holder
+        ]

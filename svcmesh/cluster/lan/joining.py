@@ -1,0 +1,245 @@
+"""Joining a gossip pool: once, or in the background until somebody answers.
+
+Who was to be joined counts again whenever somebody is missing that gossip cannot find: all servers
+may have been replaced by others, at addresses that nobody here has known.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from random import Random
+from typing import Final
+
+from msgspec import Struct
+
+from svcmesh.cluster.lan.auto_join import find_addresses
+from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.errors import JoinError, NobodyAnsweredError
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.lib.loop.ticks import next_tick
+
+logger = logging.getLogger("agent.join")
+
+CLUSTER: Final = "the cluster"
+LOOK_S: Final = 5.0
+"""Between two looks whether somebody is missing."""
+SHARED_BY: Final = 16
+"""So many members try as often as one alone does; more of them together, too."""
+
+Join = Callable[[Sequence[str]], Awaitable[object]]
+"""Joins by any of these addresses, or raises `JoinError`."""
+
+
+class JoinFailure(Struct, frozen=True):
+    """Why those whom the configuration names are not joined."""
+
+    why: str
+    since_utc: float
+
+
+class Joiner:
+    """Joins one pool, once it is started."""
+
+    def __init__(
+        self,
+        pool: GossipPool,
+        *,
+        replays: bool,
+        what: str = CLUSTER,
+        who_is_missing: Callable[[], str] = str,
+        is_complete: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """Prepare.
+
+        Args:
+            pool: To join others with.
+            replays: Joining by ourselves, we want the events that were missed meanwhile.
+            what: The pool, for the log.
+            who_is_missing: Says who has to be looked for again; empty: nobody.
+            is_complete: Whether the pool has all the members that it needs. Until it does, a join
+                in which some configured addresses did not respond is repeated.
+        """
+        self._pool, self._replays, self.what = pool, replays, what
+        self._who_is_missing, self._rng = who_is_missing, Random()
+        self._is_complete = is_complete
+        self._has_unreached = False
+        """Whether a configured address did not respond in the last attempt."""
+        self._tasks = BackgroundTasks()
+        self.has_answer = False
+        """Whether somebody has let us join, now or earlier."""
+        self.failure: JoinFailure | None = None
+        """Of joining in the background, as long as it fails."""
+        self.on_only_ourselves: Callable[[], object] = lambda: None
+        """Called when all addresses that were to be joined are our own."""
+        self._reaches_itself = False
+        self._retrying: asyncio.Task[None] | None = None
+
+    async def close(self) -> None:
+        """Stop trying to join."""
+        await self._tasks.end()
+
+    async def join(
+        self, addresses: Sequence[str], *, is_start: bool = False, seeks_others: bool = False
+    ) -> int:
+        """Join by any of these addresses; the number of members reached.
+
+        Args:
+            addresses: All are tried. Ours may be among them.
+            is_start: This belongs to starting, and nobody has asked for it since. Only then may
+                programs and clouds stand for addresses: who reaches the API must not name programs.
+            seeks_others: While others are silent, it is not enough to have reached ourselves.
+
+        Raises:
+            JoinError: None was reached.
+        """
+        if is_start:
+            addresses = await find_addresses(addresses)
+        count = self._pool.present_count
+        present = count()
+        result = await self._pool.gossip.join(addresses, replay=is_start and self._replays)
+        self._reaches_itself = bool(result.contacted)
+        if is_start:
+            self._has_unreached = bool(result.errors)
+        if not result.contacted or (seeks_others and result.errors and count() < 2):
+            raise NobodyAnsweredError(result.errors)
+        is_news = not (is_start and self.has_answer and count() == present)
+        self.has_answer = True
+        if is_start and not result.errors and count() < 2:
+            self.on_only_ourselves()
+        if is_news:
+            logger.info("joined %s: contacted=%d", self.what, result.contacted)
+        return result.contacted
+
+    def keep_trying(
+        self,
+        addresses: Sequence[str],
+        *,
+        interval_s: float,
+        attempts_max: int,
+        on_exhausted: Callable[[], None],
+    ) -> None:
+        """Join by these addresses in the background, in place of what was tried so far.
+
+        `on_exhausted` is called when nobody has answered in `attempts_max` attempts. Later, when
+        somebody is missing again, there is no such end.
+        """
+        if self._retrying is not None:
+            self._retrying.cancel()
+            self._retrying = self.failure = None
+        if addresses:
+            work = self._keep_trying(addresses, interval_s, attempts_max, on_exhausted)
+            self._retrying = self._tasks.spawn(work)
+
+    async def _keep_trying(
+        self,
+        addresses: Sequence[str],
+        interval_s: float,
+        attempts_max: int,
+        on_exhausted: Callable[[], None],
+    ) -> None:
+        has_joined = await retry_join(
+            self._join_as_configured,
+            addresses,
+            what=self.what,
+            interval_s=interval_s,
+            attempts_max=attempts_max,
+        )
+        # The first of a cluster may be joined by the others yet.
+        if not has_joined and not self._reaches_itself:
+            on_exhausted()
+            return
+        # Whom it sees now may be missing later.
+        self._who_is_missing()
+        clock = asyncio.get_running_loop().time
+        tried_at = clock()
+        while True:
+            await next_tick(min(LOOK_S, interval_s))
+            if who := self._who_is_missing():
+                logger.warning("%s: joining %s again", who, self.what)
+                await self._join_again(addresses, interval_s)
+            elif self._has_unreached and clock() - tried_at >= interval_s:
+                tried_at = clock()
+                await self._join_unreached(addresses)
+
+    async def _join_unreached(self, addresses: Sequence[str]) -> None:
+        """Repeat a partly successful join. In a large pool, about `SHARED_BY` members do so."""
+        if self._is_complete() or self._rng.random() * self._pool.present_count() > SHARED_BY:
+            return
+        try:
+            await self.join(addresses, is_start=True)
+        except JoinError as error:
+            logger.debug("joining %s failed: %s", self.what, error)
+        else:
+            self.failure = None
+
+    async def _join_again(self, addresses: Sequence[str], interval_s: float) -> None:
+        """Join until nobody is missing. Of many members that miss the same, a few try at a time."""
+        pauses_s = first_pauses_s(interval_s)
+        said = ""
+        while True:
+            share = max(1.0, self._pool.present_count() / SHARED_BY)
+            if share > 1.0:
+                await asyncio.sleep(share * pauses_s[0] * self._rng.random())
+            if not self._who_is_missing():
+                self.failure = None
+                return
+            try:
+                await self._join_as_configured(addresses)
+            except JoinError as error:
+                if str(error) != said:
+                    said = str(error)
+                    logger.warning("joining %s failed, and is tried on: %s", self.what, said)
+            await asyncio.sleep(pauses_s.pop(0) if len(pauses_s) > 1 else interval_s)
+
+    async def _join_as_configured(self, addresses: Sequence[str]) -> None:
+        try:
+            await self.join(addresses, is_start=True, seeks_others=True)
+        except JoinError as error:
+            since_utc = time.time() if self.failure is None else self.failure.since_utc
+            self.failure = JoinFailure(str(error), since_utc)
+            raise
+        self.failure = None
+
+
+async def retry_join(
+    join: Join,
+    addresses: Sequence[str],
+    *,
+    what: str = CLUSTER,
+    interval_s: float,
+    attempts_max: int,
+) -> bool:
+    """Try until somebody answers; False when nobody has in `attempts_max` attempts, 0: for ever.
+
+    Within the first interval it is tried more often (`first_pauses_s`); that does not count.
+    """
+    attempt, pauses_s = 1, first_pauses_s(interval_s)
+    while True:
+        try:
+            await join(addresses)
+            return True
+        except JoinError as error:
+            why = error
+        if not pauses_s:
+            attempt, pauses_s = attempt + 1, [interval_s]
+        if attempts_max and attempt >= attempts_max:
+            logger.error("joining %s failed for the last time: %s", what, why)
+            return False
+        pause_s = pauses_s.pop(0)
+        logger.warning("joining %s failed, next attempt in %gs: %s", what, pause_s, why)
+        await asyncio.sleep(pause_s)
+
+
+def first_pauses_s(interval_s: float) -> list[float]:
+    """How the first interval is divided: 1, 2, 4 s and so on, then what is left of it.
+
+    Differs from Consul, which waits for all of it: agents that are started together find nobody
+    with their first attempt, and somebody a second later.
+    """
+    pauses_s: list[float] = []
+    left_s, pause_s = interval_s, 1.0
+    while left_s > 2 * pause_s:
+        pauses_s.append(pause_s)
+        left_s, pause_s = left_s - pause_s, 2 * pause_s
+    return [*pauses_s, left_s]

@@ -1,0 +1,337 @@
+"""This agent's member of its data center's gossip pool: settings, tags, and what its events do."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from gossip.config import GossipConfig, PoolConfig, SerfConfig
+from gossip.errors import DecodeError
+from gossip.serf.events import (
+    Event,
+    IncomingQuery,
+    Member,
+    MemberEvent,
+    MemberFailed,
+    MemberJoined,
+    MemberLeft,
+    MemberReaped,
+    MemberStatus,
+    MemberUpdated,
+    QueryReceived,
+    UserEventReceived,
+    UserPayloadReceived,
+)
+from gossip.serf.restart_grace import AWAY_TAG
+from gossip.swim.effects import NameConflict
+from gossip.types import Address, MemberName
+from gossip.wire import decode_tags_untrusted
+from gossip.wire.messages import Coordinate
+from svcmesh import __version__
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.cluster.lan.conflicts import NameClaim, NameClaims
+from svcmesh.cluster.lan.events import UserEvents
+from svcmesh.cluster.lan.joining import Joiner
+from svcmesh.cluster.lan.keyring import PoolKeyring
+from svcmesh.cluster.lan.missing import MissingMembers
+from svcmesh.cluster.lan.peers import LAN_FILES, PoolState
+from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.lan.pool_log import PoolLog
+from svcmesh.cluster.lan.tags import (
+    ENFORCED_TAG,
+    LanAdmission,
+    is_consul_server,
+    is_server,
+    local_tags,
+    server_port,
+)
+from svcmesh.config import AgentConfig
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.revision import revision
+
+logger = logging.getLogger("agent.serf")
+
+WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104 -- compared with, not bound
+
+DEAD_NODE_RECLAIM_S: Final = 5.0
+"""After this long a failed member's name may return from another address, as that of a container
+that was killed and made anew. Consul's 30 s are an outage for what runs there."""
+
+
+class LanPool:
+    """Our member of the data center's pool, from `start` to `close`."""
+
+    def __init__(
+        self, config: AgentConfig, disk: GroupCommitter, node_id: str, state: PoolState
+    ) -> None:
+        """Load the pool's keys; `state` is what earlier runs knew of it.
+
+        Raises:
+            StorageError: The data directory refuses.
+        """
+        self._config, self.node_id = config, node_id
+        self.knew_others = bool(state.known_peers)
+        """Whether there are members of the last run to be looked for."""
+        self.pool = GossipPool(
+            state,
+            PoolKeyring(
+                disk,
+                LAN_FILES,
+                config.encrypt,
+                setting="encrypt",
+                is_kept=not config.disable_keyring_file,
+            ),
+        )
+        missing = MissingMembers(
+            self.pool.present_count,
+            lambda: [one for one in self.servers if one.name != config.node_name],
+            kind=lambda _: "other server" if config.server else "server",
+        )
+        self.joiner = Joiner(
+            self.pool,
+            replays=state.replays,
+            who_is_missing=missing.look,
+            is_complete=lambda: bool(missing.present_kinds()),
+        )
+        self._log = PoolLog(logger, role="member", own_name=config.node_name)
+        self._claims = NameClaims()
+        self._on_twin: list[Callable[[tuple[str, int]], None]] = []
+        self.on_query: Callable[[IncomingQuery], None] = lambda _query: None
+        """Called with each Serf query that the gossip library does not handle itself."""
+        self._on_change: list[Callable[[], None]] = [state.note_change]
+        self._is_guest = config.consul.is_guest
+        self.servers: tuple[Member, ...] = ()
+        """The members whose tags say so, Consul's included, as gossip last told of them: not of who
+        is about to leave, or stays after all. Another tuple whenever one of them has changed.
+
+        The only place that finds them: they are asked for all the time, and a pool has thousands of
+        members."""
+        self._changed: dict[MemberName, None] = {}
+        """Members that came, went or changed since `moves` was last asked."""
+        self._moves_seen = 0
+
+    async def start(self, members: Catalog, events: UserEvents) -> None:
+        """Become a member, of a pool of one as yet, and tell of the others and of user events.
+
+        Raises:
+            GossipError, OSError: The address cannot be bound.
+        """
+        config = self._config
+        if not self.knew_others:
+            self.joiner.on_only_ourselves = members.expect_nobody
+        advertise = Address(config.advertise_addr, config.ports.serf_lan)
+        await self.pool.start(
+            gossip_config(config),
+            name=config.node_name,
+            bind=Address(config.serf_lan_addr, config.ports.serf_lan),
+            advertise=advertise,
+            tags=_tags(config, self.node_id, is_guest=self._is_guest),
+            admit=LanAdmission(
+                name=config.node_name,
+                node_id=self.node_id,
+                address=advertise,
+                datacenter=config.datacenter,
+                is_server=config.server,
+                is_guest=self._is_guest,
+                on_twin=lambda member: self._meet_twin(member.address.host, member.tags),
+            ),
+            on_event=partial(self._on_event, members, events),
+        )
+        self._recall_failed(members)
+
+    def _recall_failed(self, members: Catalog) -> None:
+        """Tell of members that failed while an earlier run was there: they have not come back."""
+        for member, _ in self.pool.gossip.failed():
+            self._note_server(member)
+            node_id = member.tags.get("id")
+            if node_id is not None and member.tags.get("dc") == self._config.datacenter:
+                members.member_alive(member.name, node_id, is_peer=False)
+                members.member_failed(member.name)
+        for on_change in self._on_change:
+            on_change()
+
+    async def close(self) -> None:
+        """End without leaving: to the others we have failed."""
+        await self.joiner.close()
+        await self.pool.close()
+
+    def listen(self, on_change: Callable[[], None]) -> None:
+        """Call `on_change` whenever a member has joined, changed, failed or gone."""
+        self._on_change.append(on_change)
+
+    def listen_for_twins(self, on_twin: Callable[[tuple[str, int]], None]) -> None:
+        """Call `on_twin` with where a server takes calls that has our node id."""
+        self._on_twin.append(on_twin)
+
+    def _meet_twin(self, host: str, tags: Mapping[str, str]) -> None:
+        if tags.get("id") == self.node_id and is_server(tags):
+            for on_twin in self._on_twin:
+                on_twin((host, server_port(tags)))
+
+    def members(self) -> Sequence[Member]:
+        """The member table, ourselves included."""
+        return self.pool.members()
+
+    @property
+    def consul_servers(self) -> dict[str, Member]:
+        """Those that are real Consul's, by name; who has failed may come back."""
+        return {
+            member.name: member
+            for member in self.servers
+            if is_consul_server(member.tags) and member.status is not MemberStatus.LEFT
+        }
+
+    def name_claims(self) -> Sequence[NameClaim]:
+        """Names that two agents use."""
+        now = asyncio.get_running_loop().time()
+        return self._claims.current(now=now, place_of=self._place_of)
+
+    def _place_of(self, name: str) -> Address | None:
+        member = self.pool.gossip.member(MemberName(name))
+        return None if member is None else member.address
+
+    def namesake(self, node_id: str) -> str:
+        """Where another agent is that has our name, or else its node id."""
+        own_name = self._config.node_name
+        found = (one for one in self.name_claims() if one.name == own_name)
+        return next((str(one.claimant) for one in found), node_id)
+
+    def moves(self) -> Iterator[tuple[str, Coordinate | None]]:
+        """Who may have moved since this was last asked, and where they are; None: nobody knows.
+
+        Nobody moves if we do not say where we are either.
+        """
+        changed, self._changed = self._changed, {}
+        if self._config.disable_coordinates:
+            return
+        gossip = self.pool.gossip
+        self._moves_seen, heard = gossip.coordinate_news(self._moves_seen)
+        for name in dict.fromkeys([gossip.local.name, *heard, *changed]):
+            member = gossip.member(name)
+            is_here = member is not None and member.status is not MemberStatus.LEFT
+            yield name, gossip.cached_coordinate(name) if is_here else None
+
+    def be_guest(self, *, is_guest: bool) -> None:
+        """Say that we live in Consul's pool, or no longer do: so servers of both tell each other.
+
+        A server of ours that is no guest would be made a voter by Consul's.
+        """
+        if is_guest is self._is_guest:
+            return
+        self._is_guest = is_guest
+        before = _tags(self._config, self.node_id, is_guest=not is_guest)
+        # The others were set while we ran.
+        kept = {
+            name: value
+            for name, value in self.pool.gossip.local.tags.items()
+            if name not in before or name == ENFORCED_TAG
+        }
+        self.pool.set_tags(_tags(self._config, self.node_id, is_guest=is_guest) | kept)
+
+    def tell_enforced(self, config: AgentConfig) -> None:
+        """Tell the others whether access control refuses anybody here from now on."""
+        if config.acl.enabled:
+            self.pool.set_tag(ENFORCED_TAG, str(int(config.acl.enforce)))
+
+    def send_user_event(self, name: str, payload: bytes) -> int:
+        """Send a user event to every member; its Lamport time.
+
+        Raises:
+            TooLargeError: It exceeds what gossip carries.
+        """
+        return self.pool.gossip.user_event(name, payload)
+
+    def _on_event(self, members: Catalog, events: UserEvents, event: Event) -> None:
+        if isinstance(event, UserPayloadReceived):
+            # First, as nearly all events are such.
+            members.receive(event.payload, event.source)
+            return
+        now = asyncio.get_running_loop().time()
+        self._log.note(event, self.pool, now=now)
+        if isinstance(event, NameConflict):
+            self._claims.note(event, now=now, now_utc=time.time())
+            claimant = event.claimant
+            if event.name == self._config.node_name:
+                host = Address.from_packed(claimant.addr, claimant.port).host
+                with suppress(DecodeError):
+                    self._meet_twin(host, decode_tags_untrusted(claimant.meta))
+        elif isinstance(event, UserEventReceived):
+            events.receive(event)
+        elif isinstance(event, MemberEvent):
+            self._on_member_event(event, members)
+        elif isinstance(event, QueryReceived):
+            self.on_query(event.query)
+
+    def _on_member_event(self, event: MemberEvent, members: Catalog) -> None:
+        member = event.member
+        tags = member.tags
+        self._changed[member.name] = None
+        self._note_server(member, is_known=not isinstance(event, MemberReaped))
+        for on_change in self._on_change:
+            on_change()
+        match event:
+            case MemberJoined() | MemberUpdated():
+                node_id = tags.get("id")
+                if node_id is not None and tags.get("dc") == self._config.datacenter:
+                    members.member_alive(
+                        member.name, node_id, is_peer="svcmesh" in tags, is_away=AWAY_TAG in tags
+                    )
+            case MemberFailed():
+                members.member_failed(member.name)
+            case MemberLeft() | MemberReaped():
+                members.member_gone(member.name)
+
+    def _note_server(self, member: Member, *, is_known: bool = True) -> None:
+        by_name = {one.name: one for one in self.servers}
+        if is_known and is_server(member.tags):
+            by_name[member.name] = member
+        elif by_name.pop(member.name, None) is None:
+            return
+        self.servers = tuple(by_name.values())
+        if self.pool.is_started:
+            # While there are servers of Consul's, we are as patient as its agents: they forgive a
+            # restart of some seconds, and know no tag that asks them to wait.
+            self.pool.gossip.heed_refusals(is_heeded=not self.consul_servers)
+
+
+def gossip_config(config: AgentConfig) -> GossipConfig:
+    """The gossip library's settings in the LAN pool."""
+    return GossipConfig(
+        pool=PoolConfig(
+            verify_incoming=config.encrypt_verify_incoming,
+            verify_outgoing=config.encrypt_verify_outgoing,
+        ),
+        swim=replace(config.swim_config(), dead_node_reclaim_s=DEAD_NODE_RECLAIM_S),
+        serf=SerfConfig(
+            reconnect_timeout_s=config.reconnect_timeout_s,
+            coordinates=not config.disable_coordinates,
+            # As in Consul: the name's first holder keeps it, and the catalog shows no other.
+            resolve_name_conflicts=False,
+            # What Consul's agents speak.
+            delegate_version=4,
+        ),
+    )
+
+
+def _tags(config: AgentConfig, node_id: str, *, is_guest: bool) -> dict[str, str]:
+    # Our servers look for us in the WAN pool where we are in the LAN, unless told otherwise.
+    is_elsewhere = config.serf_wan_addr not in (config.bind_addr, *WILDCARDS)
+    return local_tags(
+        version=__version__,
+        revision=revision(),
+        node_id=node_id,
+        datacenter=config.datacenter,
+        is_server=config.server,
+        server_port=config.ports.server,
+        bootstrap=config.bootstrap,
+        bootstrap_expect=config.bootstrap_expect,
+        wan_join_port=config.ports.serf_wan,
+        wan_join_addr=config.serf_wan_addr if is_elsewhere else "",
+        has_acls=config.acl.enabled,
+        enforces_acls=config.acl.enforce,
+        is_guest=is_guest,
+    )

@@ -1,0 +1,81 @@
+"""What an operator reads of a gossip pool: who came and went, name conflicts, our own stalls."""
+
+from logging import Logger
+from typing import Final
+
+from gossip.serf.events import (
+    Event,
+    Member,
+    MemberFailed,
+    MemberJoined,
+    MemberLeft,
+    MemberReaped,
+    PeerFound,
+)
+from gossip.swim.effects import NameConflict, StallNoticed
+from gossip.types import Address
+from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.lan.suspicion_text import verdict
+from svcmesh.lib.loop.bounded_dict import Lately
+
+CONFLICT_LOG_S: Final = 60.0
+"""A name conflict is logged once in this time; gossip repeats it every few seconds."""
+
+STALL_LOG_S: Final = 10.0
+"""At most one line about stalls in this time; `svcmesh info` counts all of them."""
+
+LOST_S_MIN: Final = 1.0
+"""Who is found sooner was not lost: an agent that starts dials all whom it knew."""
+
+
+class PoolLog:
+    """The log of one pool. `role` is what its members are called, `own_name` ours among them."""
+
+    def __init__(self, logger: Logger, *, role: str, own_name: str) -> None:
+        self._logger, self._role, self._own_name = logger, role, own_name
+        self._conflicts, self._stalls = Lately(CONFLICT_LOG_S), Lately(STALL_LOG_S)
+
+    def note(self, event: Event, pool: GossipPool, *, now: float) -> None:
+        """Log an event, if it is one for an operator; the first ones come while `pool` starts."""
+        match event:
+            case MemberJoined(member):
+                self._log_member("joined", member)
+            case MemberFailed(member):
+                self._log_member("failed", member, f", {verdict(pool.gossip, member.name)}")
+            case MemberLeft(member):
+                self._log_member("left", member)
+            case MemberReaped(member):
+                self._log_member("reaped", member)
+            case PeerFound(peer, lost_s) if lost_s >= LOST_S_MIN:
+                self._logger.info(
+                    "found a lost %s again: %s %s after %.0f s", self._role, *peer, lost_s
+                )
+            case NameConflict():
+                self._log_conflict(event, now=now)
+            case StallNoticed(stalled_s) if self._stalls.is_due(now=now):
+                self._logger.warning(
+                    "this process did not run for %.2f s: nobody is accused for it (health score "
+                    "%d)",
+                    stalled_s,
+                    pool.gossip.stats()["health_score"],
+                )
+            case _:
+                return
+
+    def _log_member(self, what: str, member: Member, more: str = "") -> None:
+        host = member.address.host
+        self._logger.info("%s %s: %s %s%s", self._role, what, member.name, host, more)
+
+    def _log_conflict(self, conflict: NameConflict, *, now: float) -> None:
+        if not self._conflicts.is_due(conflict.name, now=now):
+            return
+        claimant = Address.from_packed(conflict.claimant.addr, conflict.claimant.port)
+        if conflict.name == self._own_name:
+            self._logger.error("another agent at %s uses our node name %s", claimant, conflict.name)
+        else:
+            self._logger.warning(
+                "name conflict: %s is at %s, also claimed from %s",
+                conflict.name,
+                conflict.holder,
+                claimant,
+            )

@@ -1,0 +1,193 @@
+"""Brings an errand to the agent that is to do it. On a server, agents wait here for theirs."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from itertools import count
+from typing import Final
+
+import msgspec
+
+from svcmesh.acl.reports import missing_to_report
+from svcmesh.acl.resolver import Judge
+from svcmesh.acl.rpc_methods import Callers, Offer, Offers
+from svcmesh.cluster.lan.servers import KnownServer
+from svcmesh.cluster.remote_commands.command import (
+    FETCH,
+    SEND,
+    UNCONFIRMED,
+    UNREACHED,
+    Errand,
+    ErrandError,
+    Handed,
+    Outcome,
+)
+from svcmesh.cluster.remote_commands.executor import Carrier, known_bearer
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.callbacks import settle
+from svcmesh.net.rpc import Body, RpcError, RpcPool, RpcTimeoutError
+from svcmesh.net.rpc.bodies import read_call_untrusted
+from svcmesh.net.rpc.token_context import TOKEN
+
+WAIT_S: Final = 60.0
+"""After which an agent that waits is told that there is nothing; it comes again."""
+SEARCH_S: Final = 2.0
+"""So long an agent is looked for: it may just be on its way back."""
+LOOK_AGAIN_S: Final = 0.25
+DONE_S: Final = 8.0
+"""What an agent gets to do it."""
+ANSWER_S: Final = SEARCH_S + DONE_S + 1.0
+WAITING_MAX: Final = 20_000
+
+
+class Delivery:
+    """The way to other agents' errands, on every agent."""
+
+    def __init__(
+        self,
+        carrier: Carrier,
+        calls: RpcPool,
+        servers: Callable[[], Sequence[KnownServer]],
+        judge: Judge | None,
+        *,
+        node_name: str,
+        is_server: bool,
+    ) -> None:
+        """`servers` gives those that are alive, ourselves included."""
+        self._carrier, self._calls, self._servers, self._judge = carrier, calls, servers, judge
+        self._node_name, self._is_server = node_name, is_server
+        self._numbers = count(1)
+        self._waiting: dict[str, asyncio.Future[Handed | None]] = {}
+        """Agents that are no servers, by the names of their nodes."""
+        self._outcomes: dict[int, asyncio.Future[Outcome]] = {}
+
+    @property
+    def methods(self) -> Offers:
+        """What other agents may call of a server. An errand is judged by who does it."""
+        if not self._is_server:
+            return {}
+        return {
+            SEND: Offer(self._handle_send, Callers.ALL),
+            FETCH: Offer(self._handle_fetch, missing_to_report),
+        }
+
+    def close(self) -> None:
+        """Let all go who wait here."""
+        for waiting in self._waiting.values():
+            settle(waiting, None)
+
+    async def send(self, errand: Errand) -> None:
+        """Have an errand done for the token of the request that is being worked on.
+
+        Raises:
+            ErrandError: It was not, or nobody knows.
+        """
+        if errand.node == self._node_name:
+            await self._carrier.carry_out(errand)
+        elif self._is_server:
+            await self._search(errand)
+        else:
+            await self._ask(self._servers(), errand, passed=0)
+
+    async def _search(self, errand: Errand) -> None:
+        """As a server: hand it over, or have the server do so where the agent waits."""
+        others = [one for one in self._servers() if one.name != self._node_name]
+        there = [one for one in others if one.name == errand.node]
+        ends_at = asyncio.get_running_loop().time() + SEARCH_S
+        while True:
+            try:
+                if errand.node in self._waiting:
+                    await self._hand_over(errand)
+                else:
+                    await self._ask(there or others, errand, passed=1)
+                return
+            except ErrandError as error:
+                is_late = asyncio.get_running_loop().time() >= ends_at
+                if error.code != UNREACHED or is_late:
+                    raise
+            await asyncio.sleep(LOOK_AGAIN_S)
+
+    async def _ask(self, servers: Sequence[KnownServer], errand: Errand, *, passed: int) -> None:
+        """Ask one server after the other, as long as nobody was told."""
+        for server in servers:
+            try:
+                body = [msgspec.to_builtins(errand), passed]
+                await self._calls.call(server.address, SEND, body, timeout_s=ANSWER_S)
+                return
+            except RpcError as error:
+                if error.code not in (UNREACHED, "unknown-method"):
+                    raise ErrandError(error.code, error.text) from error
+            except RpcTimeoutError as error:
+                raise _unconfirmed(errand) from error
+            except SvcmeshError:
+                continue  # another may know
+        why = (
+            "it is cut off, of an older release, or has no token that may write its node"
+            if servers or self._is_server
+            else "no server is alive that could tell it"
+        )
+        raise ErrandError(UNREACHED, f"the agent of {errand.node} cannot be asked: {why}")
+
+    # -- on a server ----------------------------------------------------------------------------
+
+    async def _handle_send(self, body: Body, _: float) -> Body:
+        errand, passed = read_call_untrusted(body, tuple[Errand, int], SEND)
+        try:
+            if not passed or errand.node == self._node_name:
+                await self.send(errand)
+            elif errand.node in self._waiting:
+                await self._hand_over(errand)
+            else:
+                raise ErrandError(UNREACHED, f"{errand.node} does not wait here")
+        except ErrandError as error:
+            raise error.for_rpc() from error
+        return None
+
+    async def _hand_over(self, errand: Errand) -> None:
+        accessor = await self._accessor()
+        waiting = self._waiting.pop(errand.node, None)
+        if waiting is None or waiting.done():
+            raise ErrandError(UNREACHED, f"{errand.node} does not wait here any more")
+        number = next(self._numbers)
+        outcome = self._outcomes[number] = asyncio.get_running_loop().create_future()
+        waiting.set_result(Handed(number, errand, accessor))
+        try:
+            async with asyncio.timeout(DONE_S):
+                done = await outcome
+        except TimeoutError as error:
+            raise _unconfirmed(errand) from error
+        finally:
+            del self._outcomes[number]
+        if done.code:
+            raise ErrandError(done.code, done.text)
+
+    async def _accessor(self) -> str:
+        """Of the token that the present call is for. Its secret is no other agent's business."""
+        if self._judge is None:
+            return ""
+        return (await known_bearer(self._judge.find(TOKEN.get() or ""))).accessor
+
+    async def _handle_fetch(self, body: Body, _: float) -> Body:
+        node, last = read_call_untrusted(body, tuple[str, Outcome | None], FETCH)
+        if last is not None and (told := self._outcomes.get(last.id)) and not told.done():
+            told.set_result(last)
+        if len(self._waiting) >= WAITING_MAX:
+            raise RpcError("refused", "too many agents wait here")
+        waiting: asyncio.Future[Handed | None] = asyncio.get_running_loop().create_future()
+        if (before := self._waiting.get(node)) is not None and not before.done():
+            before.set_result(None)
+        self._waiting[node] = waiting
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(WAIT_S):
+                    return msgspec.to_builtins(await waiting)
+        finally:
+            if self._waiting.get(node) is waiting:
+                del self._waiting[node]
+        return None
+
+
+def _unconfirmed(errand: Errand) -> ErrandError:
+    return ErrandError(
+        UNCONFIRMED, f"the agent of {errand.node} has not confirmed it, and may have done it"
+    )

@@ -1,0 +1,85 @@
+"""Waits at a server for errands, on an agent that cannot be called."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import Final
+
+import msgspec
+
+from svcmesh.cluster.remote_commands.command import FAILED, FETCH, ErrandError, Handed, Outcome
+from svcmesh.cluster.remote_commands.delivery import WAIT_S
+from svcmesh.cluster.remote_commands.executor import Carrier
+from svcmesh.errors import SvcmeshError
+from svcmesh.net.rpc import Address, RpcError, RpcPool
+from svcmesh.net.rpc.bodies import read_untrusted
+
+logger = logging.getLogger("agent")
+
+ANSWER_S: Final = 10.0
+"""What an answer may take longer than `WAIT_S`."""
+RETRY_S: Final = 1.0
+NO_SERVER_S: Final = 5.0
+"""Between two looks for servers where there are none: in a large pool that is some work."""
+REFUSED_S: Final = 30.0
+"""Until a server is asked again that refuses, or whose release knows of no errands."""
+
+
+class Fetcher:
+    """Asks for the errands that are meant for this agent."""
+
+    def __init__(
+        self,
+        carrier: Carrier,
+        calls: RpcPool,
+        servers: Callable[[], Sequence[Address]],
+        act_as_agent: Callable[[], None],
+        rng: Random,
+        *,
+        node_name: str,
+    ) -> None:
+        """`act_as_agent` makes the calls of a task for the agent itself."""
+        self._carrier, self._calls, self._servers = carrier, calls, servers
+        self._act_as_agent, self._rng, self._node_name = act_as_agent, rng, node_name
+
+    async def run(self) -> None:
+        """Fetch and carry out, until cancelled."""
+        server: Address | None = None
+        last: Outcome | None = None
+        while True:
+            if server is None:
+                alive = self._servers()
+                server = self._rng.choice(alive) if alive else None
+            if server is None:
+                await asyncio.sleep(NO_SERVER_S)
+                continue
+            self._act_as_agent()
+            body = [self._node_name, msgspec.to_builtins(last)]
+            try:
+                told = await self._calls.call(server, FETCH, body, timeout_s=WAIT_S + ANSWER_S)
+                handed = read_untrusted(told, Handed | None, FETCH)
+            except SvcmeshError as error:
+                logger.debug("no errands are to be had: %s", error)
+                server = last = None
+                pause_s = REFUSED_S if isinstance(error, RpcError) else RETRY_S
+                await asyncio.sleep(self._rng.uniform(pause_s / 2, pause_s))
+                continue
+            last = None if handed is None else await self._carry_out(handed)
+
+    async def _carry_out(self, handed: Handed) -> Outcome:
+        errand = handed.errand
+        logger.info(
+            "%s of %s, asked of another agent with token %s",
+            errand.action,
+            errand.service_id or "the node",
+            handed.accessor or "-",
+        )
+        try:
+            if errand.node != self._node_name:
+                raise ErrandError(FAILED, f"this is {self._node_name}, not {errand.node}")
+            await self._carrier.carry_out(errand, handed.accessor)
+        except SvcmeshError as error:
+            code = error.code if isinstance(error, ErrandError) else FAILED
+            return Outcome(handed.id, code, str(error))
+        return Outcome(handed.id)

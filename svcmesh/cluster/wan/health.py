@@ -1,0 +1,136 @@
+"""How each data center does: how many of its servers are alive, and whether they take calls.
+
+Servers know it by the WAN pool, and try the way to those that seem well. Any other agent asks one.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from math import inf
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+from gossip.types import MemberName
+from svcmesh.acl.rpc_methods import Callers, Offer, Offers
+from svcmesh.cluster.wan.keepalive import PING
+from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcServer, Topology
+from svcmesh.cluster.wan.wan import WanPool
+from svcmesh.errors import DecodeError
+from svcmesh.net.rpc import (
+    Address,
+    Body,
+    RpcClosedError,
+    RpcError,
+    RpcPool,
+    RpcRefusedError,
+    RpcTimeoutError,
+)
+from svcmesh.net.rpc.bodies import read_untrusted
+
+METHOD: Final = "wan.standing"
+"""The call: no body; the answer is a list of `DcStanding`."""
+ASK_TIMEOUT_S: Final = 2.0
+TRY_TIMEOUT_S: Final = 1.0
+TRIED_MAX: Final = 2
+"""Servers of a data center that are called."""
+
+
+class DcStanding(Struct, frozen=True, array_like=True):
+    """One data center, as a server of ours sees it."""
+
+    name: str
+    servers: int
+    alive: int
+    rtt_ms: float | None = None
+    """To the nearest server; None: nobody has measured it."""
+    failed_utc: float | None = None
+    """When the last server was declared failed, if none is left."""
+    why: str = ""
+    """Why none of those alive takes calls; empty: one does."""
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether nobody there can be asked."""
+        return not self.alive or bool(self.why)
+
+
+_Standings = Annotated[list[DcStanding], Meta(max_length=DATACENTERS_MAX)]
+
+
+class Standings:
+    """Finds out how data centers do."""
+
+    def __init__(
+        self,
+        wan: Topology,
+        calls: RpcPool,
+        *,
+        datacenter: str,
+        asked: Callable[[], Sequence[Address]] | None,
+    ) -> None:
+        """`datacenter` is ours; `asked` gives its servers, or is None on a server."""
+        self._wan, self._calls, self._datacenter = wan, calls, datacenter
+        self._asked = asked
+
+    @property
+    def methods(self) -> Offers:
+        """What other agents may call of a server."""
+        return {} if self._asked is not None else {METHOD: Offer(self._handle, Callers.ALL)}
+
+    async def all(self) -> list[DcStanding]:
+        """Ours first, then by distance; none if nobody can say."""
+        if self._asked is None:
+            names = self._wan.datacenters()
+            return list(await asyncio.gather(*map(self._look, names)))
+        for address in self._asked():
+            try:
+                answer = await self._calls.call(address, METHOD, None, timeout_s=ASK_TIMEOUT_S)
+                found: list[DcStanding] = read_untrusted(answer, _Standings, "data centers")
+                return found
+            except RpcError:
+                return []  # an older server, which does not know
+            except (RpcRefusedError, RpcClosedError, RpcTimeoutError, DecodeError):
+                continue
+        return []
+
+    async def _handle(self, _: Body, __: float) -> Body:
+        return await self.all()
+
+    async def _look(self, name: str) -> DcStanding:
+        servers = self._wan.servers(name)
+        alive = [one for one in servers if one.is_alive]
+        nearest_s = min((one.distance_s for one in alive), default=inf)
+        why = ""
+        if alive and name != self._datacenter:
+            tries = [self._try(one) for one in alive[:TRIED_MAX]]
+            silences = await asyncio.gather(*tries)
+            why = "" if "" in silences else silences[0]
+        return DcStanding(
+            name,
+            len(servers),
+            len(alive),
+            None if nearest_s == inf else round(nearest_s * 1000, 1),
+            None if alive else self._failed_utc(servers),
+            why,
+        )
+
+    async def _try(self, server: DcServer) -> str:
+        """Why it does not take our calls; empty: it does."""
+        call: Awaitable[Body] = self._calls.call(
+            server.address, PING, None, timeout_s=TRY_TIMEOUT_S, datacenter=server.datacenter
+        )
+        try:
+            await call
+        except (RpcRefusedError, RpcClosedError, RpcTimeoutError) as error:
+            return str(error)
+        except RpcError:
+            pass  # it is there, and has its reasons
+        return ""
+
+    def _failed_utc(self, servers: Sequence[DcServer]) -> float | None:
+        if not servers or not isinstance(self._wan, WanPool):
+            return None
+        gossip = self._wan.pool.gossip
+        names = [MemberName(f"{one.name}.{one.datacenter}") for one in servers]
+        steps = [step for name in names for step in gossip.accusations(name)]
+        return max((at_utc for at_utc, _ in steps), default=None)

@@ -1,0 +1,122 @@
+"""Which servers answer: connections that are kept open, pinged, and ended when they are dead.
+
+Who is in use, and who may soon be, is pinged. So whoever waits at a server that says nothing any
+more learns it, and who has not answered is known before the next one asks.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Callable, Sequence
+from itertools import islice
+from typing import Final
+
+from svcmesh.cluster.wan.server_failures import Losses, ServerAddress
+from svcmesh.lib.loop.events import is_set_within
+from svcmesh.lib.loop.ticks import next_tick_at
+from svcmesh.net.rpc import (
+    Body,
+    RpcClosedError,
+    RpcError,
+    RpcPool,
+    RpcRefusedError,
+    RpcTimeoutError,
+)
+
+logger = logging.getLogger("wan.calls")
+
+PING: Final = "dc.ping"
+PING_S: Final = 2.0
+PING_DOWN_S: Final = 0.5
+"""The same while somebody does not answer."""
+PING_NOBODY_S: Final = 5.0
+"""The same while there is nobody to ping."""
+PING_TIMEOUT_S: Final = 3.0
+WATCHED_MAX: Final = 128
+IN_USE_S: Final = 60.0
+"""A server is watched for so long after it was last asked."""
+
+
+class Reach:
+    """What this agent knows of servers that it asks.
+
+    `likely` gives those that may soon be asked.
+    """
+
+    def __init__(
+        self, pool: RpcPool, likely: Callable[[], Sequence[ServerAddress]], counters: Counter[str]
+    ) -> None:
+        self._pool, self._likely, self._counters = pool, likely, counters
+        self._loop = asyncio.get_running_loop()
+        self._losses = Losses()
+        self._used_at: dict[ServerAddress, float] = {}
+        self._is_used = asyncio.Event()
+
+    def in_order(self, targets: Sequence[ServerAddress]) -> Sequence[ServerAddress]:
+        """Those that answered last before those that did not.
+
+        Raises:
+            UnreachableError: Nobody has answered for a while.
+        """
+        return self._losses.in_order(targets, now=self._loop.time())
+
+    def may_return(self, targets: Sequence[ServerAddress]) -> bool:
+        """Whether all of them are lost, and one only just now."""
+        return self._losses.may_return(targets, now=self._loop.time())
+
+    def note_down(self, to: ServerAddress) -> None:
+        """It did not answer somebody."""
+        self._counters["servers_skipped"] += 1
+        self._note_loss(to)
+
+    async def use(self, to: ServerAddress, method: str, body: Body, *, timeout_s: float) -> Body:
+        """Call a method, and watch the server from now on; see `RpcPool.call`."""
+        self._used_at[to] = self._loop.time()
+        self._is_used.set()
+        answer = await self.call(to, method, body, timeout_s=timeout_s)
+        self._losses.end(to)
+        return answer
+
+    async def call(self, to: ServerAddress, method: str, body: Body, *, timeout_s: float) -> Body:
+        """Call a method; see `RpcPool.call`."""
+        return await self._pool.call(
+            to.address, method, body, timeout_s=timeout_s, datacenter=to.datacenter
+        )
+
+    async def run(self) -> None:
+        """Ping until cancelled."""
+        while True:
+            now = self._loop.time()
+            self._used_at = {to: at for to, at in self._used_at.items() if now - at < IN_USE_S}
+            self._losses.forget(now=now)
+            watched = dict.fromkeys([*self._used_at, *self._likely()])
+            if not watched and not self._losses:
+                await self._next_use()
+                continue
+            await asyncio.gather(*(self._ping(to) for to in islice(watched, WATCHED_MAX)))
+            await asyncio.sleep(PING_DOWN_S if self._losses else PING_S)
+
+    async def _next_use(self) -> None:
+        """Wait until a server is asked, or may be."""
+        self._is_used.clear()
+        now = self._loop.time()
+        await is_set_within(self._is_used, next_tick_at(PING_NOBODY_S, now=now) - now)
+
+    async def _ping(self, to: ServerAddress) -> None:
+        try:
+            await self.call(to, PING, None, timeout_s=PING_TIMEOUT_S)
+        except RpcRefusedError:
+            self._note_loss(to)
+        except RpcTimeoutError:
+            # Who waits for an answer from there asks somebody else, or is told.
+            logger.warning("server %s does not answer: its connection is ended", to)
+            self._note_loss(to)
+            self._pool.drop(to.address)
+        except (RpcClosedError, RpcError):
+            # Dialled anew the next time; or no server that we can ask.
+            self._note_loss(to)
+        else:
+            self._losses.end(to)
+
+    def _note_loss(self, to: ServerAddress) -> None:
+        self._losses.note(to, now=self._loop.time())

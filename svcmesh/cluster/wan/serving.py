@@ -1,0 +1,145 @@
+"""What a server does for others in the calls between data centers (`rpc.py`).
+
+It passes on what its own agents ask of another data center, and answers what others ask of ours.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Annotated, Final
+
+from msgspec import Meta
+
+from svcmesh.acl.rpc_methods import Callers, Note, Offer, Offers
+from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.cluster.wan.idempotency import VOID, RequestMemory
+from svcmesh.cluster.wan.keepalive import PING
+from svcmesh.cluster.wan.rpc import (
+    CALL,
+    CANCEL,
+    FORWARD,
+    NO_PATH,
+    REFUSED,
+    SETTLE,
+    UNKNOWN,
+    UNREACHABLE,
+    NotDoneError,
+    RemoteCalls,
+    Request,
+)
+from svcmesh.net.rpc import Body, OutcomeUnknownError, RpcError, seconds_untrusted
+from svcmesh.net.rpc.bodies import read_call_untrusted
+
+PASSED_ON: Final = 0.95
+"""Of the time that is left: the answer has to come back in it."""
+SECONDS_MAX: Final = 86_400.0
+ID_BYTES_MAX: Final = 64
+_Settle = tuple[str, Annotated[bytes, Meta(max_length=ID_BYTES_MAX)], float]
+"""Data center, request id, age in seconds."""
+"""Of a request: thousands of them are remembered."""
+
+Method = Callable[[Body, float], Awaitable[Body]]
+
+
+class RemoteServing:
+    """Answers calls between data centers, on a server."""
+
+    def __init__(self, calls: RemoteCalls, methods: Mapping[str, Method]) -> None:
+        """`calls` is our own way to others, `methods` what those may call here."""
+        self._calls, self._methods = calls, methods
+        self._datacenter = calls.datacenter
+        self._counters = calls.counters
+        self._loop = asyncio.get_running_loop()
+        self._memory = RequestMemory()
+        self._reads: dict[bytes, asyncio.Task[Body]] = {}
+        """Reads that are under way, by id."""
+
+    @property
+    def methods(self) -> Offers:
+        """What other agents may call. What is asked for is judged where it is done."""
+        return {
+            FORWARD: Offer(self._handle_forward, Callers.ALL),
+            CALL: Offer(self._handle_call, Callers.ALL),
+            SETTLE: Offer(self._handle_settle, Callers.ALL),
+            PING: Offer(_handle_ping, Callers.ALL),
+            CANCEL: Note(self._handle_cancel, Callers.ALL),
+        }
+
+    async def close(self) -> None:
+        """Give up what is being done for others."""
+        await self._memory.close()
+
+    async def _handle_forward(self, body: Body, timeout_s: float) -> Body:
+        """`dc.forward`: pass a request of our own data center on, or answer it if it is for us."""
+        request = self._request_untrusted(body)
+        if request.datacenter.lower() == self._datacenter:
+            return await self._handle_call(body, timeout_s)
+        self._counters["forwarded"] += 1
+        work = self._calls.send(request, request.began_at + timeout_s * PASSED_ON)
+        return await _for_rpc(self._cancellable(request, work))
+
+    async def _handle_call(self, body: Body, timeout_s: float) -> Body:
+        """`dc.call`: do what another data center asks for."""
+        request = self._request_untrusted(body)
+        if request.datacenter.lower() != self._datacenter:
+            raise RpcError(NO_PATH, str(NoPathError()))
+        method = self._methods.get(request.method)
+        if method is None:
+            raise RpcError("unknown-method", f"{request.method[:100]} is not for other datacenters")
+        self._counters["served"] += 1
+        if request.is_write:
+            return await self._memory.run(request.id, lambda: method(request.body, timeout_s))
+        return await _for_rpc(self._cancellable(request, method(request.body, timeout_s)))
+
+    async def _handle_settle(self, body: Body, timeout_s: float) -> Body:
+        """`dc.settle`: what became of a write of another data center, or of one that we sent."""
+        datacenter, request_id, age_s = read_call_untrusted(body, _Settle, SETTLE)
+        age_s = seconds_untrusted(age_s, most_s=SECONDS_MAX)
+        if datacenter.lower() == self._datacenter:
+            return await self._memory.settle(request_id, age_s=age_s)
+        return await self._calls.settle(datacenter, request_id, age_s, timeout_s)
+
+    async def _cancellable(self, request: Request, work: Awaitable[Body]) -> Body:
+        """Do it, unless a note says that nobody waits for it any more."""
+        task = asyncio.ensure_future(work)
+        if not request.is_write:
+            self._reads[request.id] = task
+        try:
+            return await task
+        finally:
+            self._reads.pop(request.id, None)
+
+    def _handle_cancel(self, body: Body) -> None:
+        task = self._reads.get(body) if isinstance(body, bytes) else None
+        if task is not None:
+            self._counters["cancelled"] += 1
+            task.cancel()
+
+    def _request_untrusted(self, body: Body) -> Request:
+        match body:
+            case [
+                str() as datacenter, str() as method, inner, bytes() as request_id,
+                bool() as is_write, int() | float() as waits_s,
+            ] if len(request_id) <= ID_BYTES_MAX:  # fmt: skip
+                waits_s = seconds_untrusted(waits_s, most_s=SECONDS_MAX)
+                return Request(
+                    datacenter, method, inner, request_id, is_write, waits_s, self._loop.time()
+                )
+            case _:
+                raise RpcError(REFUSED, "expected [data center, method, body, id, ...]")
+
+
+async def _handle_ping(_: Body, __: float) -> Body:
+    return None
+
+
+async def _for_rpc(work: Awaitable[Body]) -> Body:
+    try:
+        return await work
+    except NoPathError as error:
+        raise RpcError(NO_PATH, str(error)) from error
+    except UnreachableError as error:
+        raise RpcError(UNREACHABLE, str(error)) from error
+    except OutcomeUnknownError as error:
+        raise RpcError(UNKNOWN, str(error)) from error
+    except NotDoneError as error:
+        raise RpcError(VOID, "the write was not done") from error

@@ -1,0 +1,296 @@
+"""A server's member of the WAN pool, where the servers of all data centers gossip.
+
+Agents that are not in it ask one that is: `wan_client.py`.
+"""
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from math import inf
+from typing import Final
+
+from gossip import KeyReport
+from gossip.config import GossipConfig
+from gossip.errors import StateError
+from gossip.serf.events import Event, Member, MemberEvent, UserPayloadReceived
+from gossip.swim.effects import StallNoticed
+from gossip.types import Address, MemberName
+from svcmesh.acl.rpc_methods import Offers
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.cluster.lan.cluster_selection import FollowedGroup
+from svcmesh.cluster.lan.joining import Joiner
+from svcmesh.cluster.lan.keyring import PoolKeyring
+from svcmesh.cluster.lan.lan import DEAD_NODE_RECLAIM_S, LanPool, gossip_config
+from svcmesh.cluster.lan.missing import MissingMembers
+from svcmesh.cluster.lan.peers import WAN_FILES, PoolState
+from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.lan.pool_log import PoolLog
+from svcmesh.cluster.lan.tags import WanAdmission, wan_name, wan_tags
+from svcmesh.cluster.wan.flooding import Flooding
+from svcmesh.cluster.wan.summaries.listing import GlobalService
+from svcmesh.cluster.wan.summaries.machine import Peer
+from svcmesh.cluster.wan.summary_loop import SummaryRuntime
+from svcmesh.cluster.wan.topology import (
+    DcPlace,
+    DcServer,
+    datacenters_by_distance,
+    nearest_first,
+    places,
+    wan_servers,
+)
+from svcmesh.cluster.wan.wan_client import offered
+from svcmesh.cluster.wan.wan_keys import KeyChange
+from svcmesh.config import AgentConfig
+from svcmesh.errors import JoinError
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.loop.events import is_set_within
+from svcmesh.lib.loop.tasks import BackgroundTasks
+
+logger = logging.getLogger("agent.wan")
+
+LOOK_S: Final = 5.0
+"""How often it is looked for servers of the LAN that are missing in the WAN, besides at changes."""
+LOOK_PAUSE_S: Final = 0.2
+"""Between two looks, however fast members change."""
+
+MEET_S: Final = 5.0
+"""So long after a start, whoever asks for all data centers waits for those that are to be found."""
+MEET_LOOK_S: Final = 0.05
+
+PICTURE_S: Final = 1.0
+"""How long distances are taken for as they were; members that change show at once."""
+
+
+class WanPool:
+    """A server's member of the WAN pool, from `start` on."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        disk: GroupCommitter,
+        lan: LanPool,
+        catalog: Catalog,
+        state: PoolState,
+    ) -> None:
+        """Load the pool's keys; `state` is what earlier runs knew of it.
+
+        Raises:
+            StorageError: The data directory refuses.
+        """
+        # As in Consul, the LAN's keys serve if there are no others.
+        keyring = PoolKeyring(
+            disk,
+            WAN_FILES,
+            config.encrypt_wan,
+            setting="encrypt_wan",
+            default=lan.pool.keys,
+            is_kept=not config.disable_keyring_file,
+        )
+        self._config, self._lan, self._state = config, lan, state
+        own = f".{config.datacenter}"
+        self._meets_until = 0.0
+        """Before that, others may be missing that our last run knew, or that we are to join."""
+        self._expects_others = bool(config.start_join_wan or config.retry_join_wan) or not all(
+            peer.name.endswith(own) for peer in state.known_peers
+        )
+        self.name: Final = wan_name(config.node_name, config.datacenter)
+        self.pool = pool = GossipPool(state, keyring)
+        missing = MissingMembers(
+            pool.present_count,
+            lambda: [one for one in self.members() if one.tags.get("dc") != config.datacenter],
+            kind=lambda member: f"server in {member.tags.get('dc')}",
+        )
+        self.joiner = Joiner(
+            pool,
+            replays=False,
+            what="the WAN pool",
+            who_is_missing=missing.look,
+            # Any address that did not respond may belong to a datacenter that is not known yet.
+            is_complete=lambda: False,
+        )
+        self._tasks = BackgroundTasks()
+        self._changed = asyncio.Event()
+        self._picture: tuple[float, list[DcServer]] = (-inf, [])
+        """Every server, and until when that holds."""
+        self._summaries = SummaryRuntime(
+            Peer(self.name, config.datacenter, lan.node_id),
+            catalog.view,
+            is_ready=lambda: catalog.is_ready,
+            send=lambda to, payload: pool.send_payload(MemberName(to), payload),
+        )
+        self._followed: defaultdict[str, FollowedGroup] = defaultdict(FollowedGroup)
+        """Whom of a data center's servers we ask, by its name."""
+        self._flooding = Flooding(node_name=config.node_name, datacenter=config.datacenter)
+        self._log = PoolLog(logger, role="server", own_name=self.name)
+        lan.listen(self._changed.set)
+
+    async def start(self) -> None:
+        """Become a member, of a pool of one as yet, and bring in the servers of our LAN.
+
+        Raises:
+            GossipError, OSError: The address cannot be bound.
+        """
+        config = self._config
+        port = config.ports.serf_wan
+        address = Address(config.advertise_addr_wan, port)
+        await self.pool.start(
+            _gossip_config(config),
+            name=self.name,
+            bind=Address(config.serf_wan_addr, port),
+            advertise=address,
+            tags=wan_tags(self._lan.pool.gossip.local.tags),
+            admit=WanAdmission(name=self.name, node_id=self._lan.node_id, address=address),
+            on_event=self._on_event,
+        )
+        if self._expects_others:
+            self._meets_until = asyncio.get_running_loop().time() + MEET_S
+        self._summaries.set_members(self.members())
+        self._tasks.spawn(self._keep_flooding())
+
+    async def leave(self) -> None:
+        """Leave the pool; `start` joins it anew."""
+        await self._tasks.end()
+        await self.joiner.close()
+        await self.pool.leave()
+        self._picture = (-inf, [])
+        self._summaries.set_members(())
+
+    async def close(self) -> None:
+        """End without leaving: to the others we have failed."""
+        await self._tasks.end()
+        await self.joiner.close()
+        self._summaries.close()
+        await self.pool.close()
+
+    async def _keep_flooding(self) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            targets = self._flooding.targets(self._lan.servers, self.members(), now=loop.time())
+            if targets:
+                await self._flood(targets)
+            await is_set_within(self._changed, LOOK_S)
+            await asyncio.sleep(LOOK_PAUSE_S)
+            self._changed.clear()
+
+    async def _flood(self, targets: Sequence[str]) -> None:
+        try:
+            await self.joiner.join(targets)
+        except JoinError as error:
+            # Tried again later; its own gossip may be up a moment after its tags are known.
+            logger.debug("%s", error)
+        except StateError:
+            logger.debug("nobody is brought into the WAN pool any more: we are leaving")
+
+    # -- what is known --------------------------------------------------------------------------
+
+    @property
+    def methods(self) -> Offers:
+        """What other agents of our data center may call."""
+        return offered(self)
+
+    def members(self) -> Sequence[Member]:
+        """The member table, ourselves included."""
+        return self.pool.members()
+
+    def datacenters(self) -> list[str]:
+        """Every data center known: our own, then by distance, those that are lost at the end."""
+        return datacenters_by_distance(self._servers(), self._config.datacenter)
+
+    def servers(self, datacenter: str) -> list[DcServer]:
+        """The servers of one that take our calls: alive ones first, nearest first."""
+        wanted = datacenter.lower()
+        found = [one for one in self._servers() if one.datacenter == wanted and one.is_svcmesh]
+        if not found:
+            return []
+        alive = [one.node_id for one in found if one.is_alive]
+        asked = self._followed[wanted].choose({one.node_id: one.store for one in found}, alive)
+        return nearest_first(one for one in found if one.node_id in asked or not one.is_alive)
+
+    async def places(self) -> list[DcPlace]:
+        """Where the servers of every data center are; in the order of `datacenters`."""
+        await self._meet()
+        servers = self._servers()
+        return places(servers, datacenters_by_distance(servers, self._config.datacenter))
+
+    async def services(self) -> list[GlobalService]:
+        """Every service of every data center, by name; its nearest data centers first."""
+        await self._meet()
+        return await self._summaries.services(self.datacenters())
+
+    async def _meet(self) -> None:
+        """After a start, do not take ours for the only data center before others can be here."""
+        clock = asyncio.get_running_loop().time
+        # Time alone may end it.
+        while clock() < self._meets_until and len(self.datacenters()) < 2:  # noqa: ASYNC110
+            await asyncio.sleep(MEET_LOOK_S)
+
+    def counters(self) -> Mapping[str, int]:
+        """Totals since the start, of the pool's gossip and of the summaries."""
+        if not self.pool.is_started:
+            return {}
+        said = self._summaries.summaries.metrics
+        return {**self.pool.gossip.counters, **{f"summaries.{key}": said[key] for key in said}}
+
+    def stats(self) -> dict[str, object]:
+        """The `serf_wan` group of `info`."""
+        if not self.pool.is_started:
+            return {}
+        return {**self.pool.gossip.stats(), "encrypted": self.pool.keys is not None}
+
+    async def join(self, address: str) -> int:
+        """Join by the address of a server; the number of members reached.
+
+        Raises:
+            JoinError: None was reached.
+        """
+        if not self.pool.is_started:
+            raise JoinError(
+                "This server joins the WAN pool when the store has moved from Consul and no server "
+                "of Consul's is left in the LAN pool"
+            )
+        return await self.joiner.join([address])
+
+    def _servers(self) -> list[DcServer]:
+        now = asyncio.get_running_loop().time()
+        if now >= self._picture[0]:
+            self._picture = (now + PICTURE_S, self._look())
+        return self._picture[1]
+
+    def _look(self) -> list[DcServer]:
+        if not self.pool.is_started:
+            return []
+        gossip = self.pool.gossip
+        return wan_servers(gossip.members(), gossip.cached_coordinate, here=gossip.coordinate())
+
+    async def change_keys(self, change: KeyChange) -> KeyReport | None:
+        """Have every server change or list its keys; as `wan_keys.ChangeKeys`."""
+        if not self.pool.is_started or (change.is_lans and self._config.encrypt_wan is not None):
+            return None
+        return await self.pool.change_keys(
+            change.operation, change.key, relay_factor=change.relay_factor
+        )
+
+    # -- events ---------------------------------------------------------------------------------
+
+    def _on_event(self, event: Event) -> None:
+        if not isinstance(event, StallNoticed):  # which the LAN pool notices, too
+            self._log.note(event, self.pool, now=asyncio.get_running_loop().time())
+        if isinstance(event, MemberEvent):
+            self._state.note_change()
+            self._changed.set()
+            self._picture = (-inf, [])
+            self._summaries.set_members(self.members())
+        elif isinstance(event, UserPayloadReceived):
+            self._summaries.receive(event.payload)
+        # No events or queries of ours are in this pool; the rest is the gossip library's.
+
+
+def _gossip_config(config: AgentConfig) -> GossipConfig:
+    lan = gossip_config(config)
+    return replace(
+        lan,
+        swim=replace(config.swim_config_wan(), dead_node_reclaim_s=DEAD_NODE_RECLAIM_S),
+        serf=replace(lan.serf, reconnect_timeout_s=config.reconnect_timeout_wan_s),
+    )

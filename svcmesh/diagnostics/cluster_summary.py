@@ -1,0 +1,63 @@
+"""What is worth a look while nothing is wrong: how many there are of everything, and backups."""
+
+import re
+from collections import Counter
+from collections.abc import Generator
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+from svcmesh.acl.result_filter import Sight
+from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.view.rows import ServiceRow
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.detectors.backups import SERVICE as BACKUPS
+
+STEP: Final = 200
+"""Services that are counted before others get their turn."""
+_FILE: Final = re.compile(r"svcmesh-(\d{4}-\d\d-\d\dT\d{6})Z\.snap")
+"""As `svcmesh snapshot agent` names what it has saved, in the output of its check."""
+
+
+class ServiceCount(NamedTuple):
+    """One service."""
+
+    name: str
+    instances: int
+    out: int
+    """How many of them are left out of answers."""
+
+
+def count_services(view: CatalogView, sight: Sight) -> Generator[None, None, list[ServiceCount]]:
+    """All services that are seen, by name, in short steps (`lib/loop/time_slicing.py`)."""
+    out = Counter(row.record.name for row in _out(view))
+    found = []
+    for number, name in enumerate(sight.by_service(view.service_tags())):
+        if number % STEP == 0:
+            yield
+        rows = view.service_rows(name)
+        seen = len(rows) if sight.instances is None else sum(map(sight.instances, rows))
+        if seen:
+            found.append(ServiceCount(name, seen, min(seen, out[name])))
+    return found
+
+
+def _out(view: CatalogView) -> set[ServiceRow]:
+    rows = set[ServiceRow]()
+    for check in view.checks_in_state(HealthStatus.CRITICAL):
+        services = check.node.services
+        if not check.record.service_id:
+            rows.update(services.values())
+        elif (row := services.get(check.record.service_id)) is not None:
+            rows.add(row)
+    return rows
+
+
+def last_backup_utc(view: CatalogView, sight: Sight) -> float | None:
+    """When the store was saved last; None: nobody says."""
+    found = [
+        datetime.strptime(one[1], "%Y-%m-%dT%H%M%S").replace(tzinfo=UTC).timestamp()
+        for row in filter(sight.instances, view.service_rows(BACKUPS))
+        for check in row.checks
+        for one in _FILE.finditer(check.record.output)
+    ]
+    return max(found, default=None)

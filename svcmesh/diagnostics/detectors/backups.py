@@ -1,0 +1,68 @@
+"""Problems with backups.
+
+`svcmesh snapshot agent` reports its health through the check of a service. If it cannot register
+that service, the evidence comes from elsewhere: denied requests, or an enabled systemd unit.
+"""
+
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from svcmesh.acl.result_filter import Sight
+from svcmesh.catalog.records import ServiceRecord
+from svcmesh.diagnostics.problems import Patient, Problem, Severity, Subject
+from svcmesh.diagnostics.redaction import nodes_called
+
+SERVICE: Final = "svcmesh-snapshot"
+"""The snapshot agent's default service name. It is also its service tag and `User-Agent`."""
+ENABLED_UNIT: Final = f"/etc/systemd/system/multi-user.target.wants/{SERVICE}.service"
+
+
+def is_unregistered(services: Iterable[ServiceRecord]) -> bool:
+    """Return whether the packaged snapshot agent is enabled but not among the local `services`."""
+    return os.path.lexists(ENABLED_UNIT) and not any(
+        SERVICE in (service.name, *service.tags) for service in services
+    )
+
+
+def backup_problems(
+    denied_on: Sequence[str], sight: Sight, node: str, *, is_unregistered: bool
+) -> Iterator[Problem]:
+    """Yield problems with snapshot agents that cannot report their own health.
+
+    `denied_on` lists the agents that deny a snapshot agent's requests. `is_unregistered` is about
+    the local `node`.
+    """
+    if denied_on:
+        yield Patient(Subject.BACKUPS).degraded(
+            f"ACLs deny the requests of the snapshot agent on {nodes_called(denied_on, sight)}",
+            f"Set CONSUL_HTTP_TOKEN to a management token in /etc/default/{SERVICE} there, and run "
+            f"`systemctl restart {SERVICE}`.",
+        )
+    if is_unregistered and node not in denied_on:
+        yield Patient(Subject.BACKUPS, node).degraded(
+            f"{SERVICE}.service is enabled, but has not registered with this agent",
+            f"Check `journalctl -u {SERVICE}`. If the HTTP API is not at 127.0.0.1:8500, set "
+            f"CONSUL_HTTP_ADDR in /etc/default/{SERVICE}.",
+        )
+
+
+def as_backups(problem: Problem) -> Problem:
+    """What the service's problem means, if it is that one's: nobody needs the service itself."""
+    if problem.subject is not Subject.SERVICE or problem.name != SERVICE:
+        return problem
+    if problem.severity is Severity.MAINTENANCE:
+        return replace(problem, subject=Subject.BACKUPS, name="")
+    return replace(
+        problem,
+        severity=Severity.DEGRADED,
+        subject=Subject.BACKUPS,
+        name="",
+        text="are not saved",
+        advice=(
+            f"`journalctl -u {SERVICE}` on that host says why. If it is not to save any more, run "
+            f"`svcmesh services deregister -id={SERVICE}` there."
+        ),
+    )

@@ -1,0 +1,186 @@
+"""What has changed as people tell it: what belongs together is one line. No I/O.
+
+A deployment is one line, however many nodes it was on, and so are all services of agents that have
+started together. An outage has its end with it.
+"""
+
+import re
+from collections.abc import Generator, Sequence
+from enum import StrEnum
+from typing import Final
+
+from msgspec import Struct, field
+
+from svcmesh.catalog.records import HealthStatus, is_maintenance
+from svcmesh.catalog.view.change_log import Change, ChangeKind
+from svcmesh.diagnostics.history.inventory import versions_in
+
+TOGETHER_S: Final = 10.0
+ROLLOUT_S: Final = 1800.0
+"""Between two nodes that get the same version."""
+
+_VARYING: Final = re.compile(r"[\d.:\[\]]+")
+"""What differs between outputs of the same cause: numbers and addresses."""
+
+
+class Subject(StrEnum):
+    """What a line is about: people look for one of them."""
+
+    HEALTH = "health"
+    VERSIONS = "versions"
+    REGISTRATIONS = "registrations"
+    NODES = "nodes"
+    AGENT = "agent"
+
+
+class Line(Struct):
+    """One or more changes of the same."""
+
+    at_utc: float
+    """When the last of them happened."""
+    began_utc: float
+    subject: Subject
+    what: str
+    """As `ChangeKind` has it."""
+    nodes: dict[str, None] = field(default_factory=dict)
+    services: dict[str, None] = field(default_factory=dict)
+    service_id: str = ""
+    """Of the only instance."""
+    check: str = ""
+    old: str = ""
+    new: str = ""
+    text: str = ""
+    count: int = 0
+    out_s: float | None = None
+    """Of an outage, how long it was; None: it is still going on."""
+    is_maintenance: bool = False
+    was_there: bool = False
+    """It came to be so while the agent was away."""
+
+
+_SUBJECTS: Final = {
+    ChangeKind.NODE_JOINED: Subject.NODES,
+    ChangeKind.NODE_LEFT: Subject.NODES,
+    ChangeKind.NODE_FAILED: Subject.HEALTH,
+    ChangeKind.NODE_RETURNED: Subject.HEALTH,
+    ChangeKind.REGISTERED: Subject.REGISTRATIONS,
+    ChangeKind.DEREGISTERED: Subject.REGISTRATIONS,
+    ChangeKind.REDEFINED: Subject.REGISTRATIONS,
+    ChangeKind.HEALTH: Subject.HEALTH,
+    ChangeKind.AWAY: Subject.AGENT,
+}
+
+_Check = tuple[str, str]
+
+
+def tell(changes: Sequence[Change]) -> Generator[None, None, list[Line]]:
+    """Tell of changes, which come in their order; the lines have the latest first."""
+    told: dict[int, Change] = {}
+    ended_utc: dict[int, float] = {}
+    """By the number of an outage, when it was over."""
+    not_well: dict[_Check, int] = {}
+    for number, one in enumerate(changes):
+        yield
+        if not (one.is_news or _was_missed(one)):
+            continue
+        if one.check_id:
+            check = one.node_id or one.node, one.check_id
+            before = not_well.pop(check, None)
+            if before is not None:
+                ended_utc[before] = one.first_utc
+            if one.new != HealthStatus.PASSING:
+                not_well[check] = number
+            elif before is not None and one.count == 1:
+                continue  # that it ended is told with it
+        told[number] = one
+    found: list[Line] = []
+    together: dict[tuple[object, ...], Line] = {}
+    for number, one in reversed(told.items()):
+        yield
+        line = _line(one, ended_utc.get(number))
+        group = _group(line)
+        last = together.get(group)
+        window_s = ROLLOUT_S if line.subject is Subject.VERSIONS else TOGETHER_S
+        if last is not None and last.began_utc - line.at_utc <= window_s:
+            _add(last, line)
+        else:
+            together[group] = line
+            found.append(line)
+    return found
+
+
+def _was_missed(one: Change) -> bool:
+    """Whether it is a difference that came to be while the agent was away."""
+    if one.what is not ChangeKind.TALLY or not one.was_there:
+        return False
+    return not one.service or versions_in(one.old).keys() != versions_in(one.new).keys()
+
+
+def _line(one: Change, ended_utc: float | None) -> Line:
+    subject, what, old, new = _SUBJECTS.get(one.what), one.what, one.old, one.new
+    if one.what is ChangeKind.TALLY:
+        subject, what, old, new = _meanwhile(one)
+    elif one.what is ChangeKind.REDEFINED and old != new:
+        subject = Subject.VERSIONS
+    elif one.what is not ChangeKind.HEALTH:
+        old = new = ""
+    assert subject is not None
+    out_s: float | None = one.out_s
+    if ended_utc is not None:
+        out_s = one.out_s + ended_utc - one.at_utc
+    elif new in (HealthStatus.CRITICAL, HealthStatus.WARNING):
+        out_s = None
+    return Line(
+        one.at_utc,
+        one.first_utc,
+        subject,
+        what,
+        {one.node: None} if one.node else {},
+        {one.service: None} if one.service else {},
+        one.service_id,
+        one.check,
+        old,
+        new,
+        one.text,
+        one.count,
+        out_s,
+        is_maintenance(one.check_id),
+        one.was_there,
+    )
+
+
+def _meanwhile(one: Change) -> tuple[Subject, ChangeKind, str, str]:
+    """What a difference says that was found after the agent had been away."""
+    if not one.service:
+        what = ChangeKind.NODE_JOINED if one.new else ChangeKind.NODE_LEFT
+        return Subject.NODES, what, "", ""
+    if not (one.old and one.new):
+        what = ChangeKind.REGISTERED if one.new else ChangeKind.DEREGISTERED
+        return Subject.REGISTRATIONS, what, "", ""
+    old, new = (", ".join(filter(None, versions_in(tally))) for tally in (one.old, one.new))
+    return Subject.VERSIONS, ChangeKind.REDEFINED, old, new
+
+
+def _group(line: Line) -> tuple[object, ...]:
+    """Equal for lines that are told together, if they are near enough."""
+    match line.subject:
+        case Subject.HEALTH:
+            text = _VARYING.sub("", line.text)
+            return line.what, *line.services, line.old, line.new, text, line.out_s is None
+        case Subject.VERSIONS:
+            return line.subject, *line.services, line.old, line.new
+        case Subject.AGENT:
+            return line.subject, line.at_utc
+        case _:
+            return line.what, line.was_there, line.text
+
+
+def _add(last: Line, line: Line) -> None:
+    last.began_utc = min(last.began_utc, line.began_utc)
+    last.nodes |= line.nodes
+    last.services |= line.services
+    last.count += line.count
+    if last.service_id != line.service_id:
+        last.service_id = ""
+    if last.out_s is not None:
+        last.out_s = max(last.out_s, line.out_s or 0.0)

@@ -1,0 +1,178 @@
+"""Keeps the log of changes on disk, and says when the agent was away.
+
+What has changed is written together, every few seconds: so much a crash can cost. What came to be
+another way while nobody looked is found out as soon as the agent knows what the others know.
+"""
+
+import asyncio
+import logging
+import time
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from svcmesh.acl.token_cache import boot_time
+from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.view.change_log import Change, ChangeKind, ChangeLog
+from svcmesh.catalog.view.rows import SERF_CHECK_ID
+from svcmesh.catalog.view.topics import INSTANCES, NODES
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.history.inventory import Tallies, changes_between, count
+from svcmesh.diagnostics.history.log_file import Diary
+from svcmesh.lib.loop.bounded_dict import Lately
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.time_slicing import in_turns
+
+logger = logging.getLogger("agent")
+
+FILE: Final = "changes"
+WRITE_S: Final = 10.0
+"""Between two writes, however much changes."""
+KEPT_S: Final = 7 * 86_400.0
+ASLEEP_S: Final = 30.0
+"""An agent that comes by so much too late did not run: its host slept, or stopped it."""
+REPEAT_LOG_S: Final = 3600.0
+
+
+class HistoryKeeper:
+    """Works from `start` to `close`."""
+
+    def __init__(
+        self,
+        log: ChangeLog,
+        view: CatalogView,
+        readiness: Readiness,
+        *,
+        node: str,
+        folder: Path | None,
+    ) -> None:
+        """Load what earlier runs have seen; blocking. Without a folder nothing is kept."""
+        self._log, self._view, self._readiness, self._node = log, view, readiness, node
+        self._diary = None if folder is None else Diary(folder / FILE)
+        self._saved = 0
+        """The number of the last change that is on disk."""
+        self._tallies: Tallies | None = None
+        """None: no agent has counted yet."""
+        self._counted_at = -1
+        """The index of the catalog then."""
+        self._has_looked = False
+        """Whether the agent has been ready, so that it has something to say."""
+        self._away_since_utc: float | None = None
+        """When the last run ended, until that is said."""
+        self._late_s = 0.0
+        """By how much the last look came too late."""
+        self._complaints = Lately(REPEAT_LOG_S)
+        self._tasks = BackgroundTasks()
+        self._load()
+
+    def _load(self) -> None:
+        try:
+            earlier = None if self._diary is None else self._diary.load()
+        except OSError as error:
+            self._complain("read", error)
+            return
+        if earlier is None:
+            return
+        self._log.began_utc = min(earlier.began_utc, self._log.started_utc)
+        for change in earlier.changes:
+            self._log.add(change)
+        self._log.settle(through=self._log.last_number, now_utc=time.time(), age_s_max=KEPT_S)
+        self._saved = self._log.last_number
+        self._tallies, self._away_since_utc = earlier.tallies, earlier.until_utc
+
+    def start(self) -> None:
+        """Look and write from now on."""
+        self._tasks.spawn(self._run())
+
+    async def close(self) -> None:
+        """Write what is left."""
+        await self._tasks.end()
+        if self._has_looked:
+            if self._readiness.is_ready:
+                await self._count(was_away=False)
+            await self._write()
+
+    async def _run(self) -> None:
+        while True:
+            # Before it is ready, what is missing here may exist all the same.
+            if self._readiness.is_ready or await self._readiness.wait(KEPT_S):
+                self._has_looked = True
+                await self._count(was_away=self._note_absence())
+                await self._write()
+            asleep_at = boot_time()
+            await asyncio.sleep(WRITE_S)
+            self._late_s = boot_time() - asleep_at - WRITE_S
+
+    async def _write(self) -> None:
+        """Have what is new on disk."""
+        log, diary, now_utc = self._log, self._diary, time.time()
+        through = log.last_number
+        if diary is not None:
+            changes = [change for _, change in log.after(self._saved)]
+            try:
+                if not await in_thread(partial(diary.append, changes, now_utc)):
+                    through = log.last_number
+                    changes = [change for _, change in log.after(0)]
+                    tallies, since_utc = self._tallies or {}, log.whole_since_utc
+                    await in_thread(partial(diary.replace, changes, tallies, since_utc, now_utc))
+            except OSError as error:
+                self._complain("write", error)
+                return
+        self._saved = through
+        log.settle(through=through, now_utc=now_utc, age_s_max=KEPT_S)
+
+    def _note_absence(self) -> bool:
+        """Say that the agent was away, if it was; whether that is so."""
+        since_utc = self._away_since_utc
+        if since_utc is not None:
+            self._away_since_utc, until_utc = None, self._readiness.since_utc
+        elif self._late_s > ASLEEP_S:
+            until_utc = time.time()
+            since_utc = until_utc - self._late_s
+        else:
+            return False
+        away = Change(until_utc, ChangeKind.AWAY, self._node, began_utc=min(since_utc, until_utc))
+        self._log.add(away)
+        self._note_recoveries(until_utc)
+        return True
+
+    def _note_recoveries(self, at_utc: float) -> None:
+        """Of what was out when we left: what is well by now, or gone."""
+        for last in self._log.not_passing():
+            node = self._view.node(last.node)
+            check = None if node is None else node.checks.get(last.check_id)
+            status = "" if check is None else check.record.status
+            if status == last.new:
+                continue
+            is_member = last.check_id == SERF_CHECK_ID and last.node_id
+            self._log.add(
+                Change(
+                    at_utc,
+                    ChangeKind.NODE_RETURNED if is_member and status else ChangeKind.HEALTH,
+                    last.node,
+                    last.node_id,
+                    service=last.service,
+                    service_id=last.service_id,
+                    check_id=last.check_id,
+                    check=last.check,
+                    old=last.new,
+                    new=status,
+                    is_news=bool(status),
+                    was_there=True,
+                )
+            )
+
+    async def _count(self, *, was_away: bool) -> None:
+        index = self._view.topic_index((NODES, INSTANCES))
+        if index == self._counted_at:
+            return
+        old, new = self._tallies, await in_turns(count(self._view))
+        if old is not None:
+            for change in changes_between(old, new, at_utc=time.time(), was_there=was_away):
+                self._log.add(change)
+        self._tallies, self._counted_at = new, index
+
+    def _complain(self, verb: str, error: OSError) -> None:
+        if self._complaints.is_due(verb, now=boot_time()):
+            logger.error("cannot %s what has changed in %s: %s", verb, FILE, error.strerror)

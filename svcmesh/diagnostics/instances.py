@@ -1,0 +1,168 @@
+"""Why a service instance is, or is not, in answers: every check of it, with since when and by whom.
+
+Answers come from one agent's view and memory (`catalog/view/change_log.py`). No I/O.
+"""
+
+from collections.abc import Callable, Sequence
+from enum import StrEnum
+from itertools import islice
+from typing import Final
+
+from msgspec import Struct
+
+from svcmesh.acl.result_filter import Sight
+from svcmesh.catalog.records import CheckRecord, HealthStatus, is_maintenance
+from svcmesh.catalog.view.change_log import Change, ChangeLog
+from svcmesh.catalog.view.rows import CheckRow, ServiceRow
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.detectors.services import CatalogProblems, is_member, known_since
+from svcmesh.diagnostics.failure_cause import Verdict
+from svcmesh.lib.loop.time_slicing import collect
+
+STEPS_MAX: Final = 10
+"""How many changes of a check are shown."""
+
+
+class CheckKind(StrEnum):
+    """What a check speaks of."""
+
+    MEMBER = "member"
+    """Whether the agent of the node is alive, by gossip."""
+    NODE = "node"
+    SERVICE = "service"
+    MAINTENANCE = "maintenance"
+    """An operator keeps it out."""
+
+
+class ExplainedCheck(Struct, frozen=True):
+    """One check that has a say."""
+
+    kind: CheckKind
+    id: str
+    name: str
+    status: str
+    since_utc: float | None
+    """When it came to be so. None: before `ChangeLog.since_utc`."""
+    seen_by: str
+    """The node whose agent runs it; for a member, who sees it so."""
+    output: str
+    """What it says, or the reason of a maintenance."""
+    excludes: bool
+    """Whether it alone keeps the instance out of DNS."""
+    history: tuple[Change, ...]
+    """The latest first."""
+
+
+class ExplainedInstance(Struct, frozen=True):
+    """One instance and all that decides on it."""
+
+    node: str
+    service_id: str
+    service: str
+    address: str
+    port: int
+    is_external: bool
+    checks: tuple[ExplainedCheck, ...]
+    """Those that keep it out first."""
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether DNS answers with it."""
+        return not any(check.excludes for check in self.checks)
+
+
+class Explainer:
+    """Explains from one agent's view.
+
+    `own_check` gives the latest of the agent's own checks by id, whose output may be newer than
+    what it publishes; `only_passing` gives its setting for DNS.
+    """
+
+    def __init__(
+        self,
+        view: CatalogView,
+        log: ChangeLog,
+        *,
+        own_name: str,
+        own_check: Callable[[str], CheckRecord | None],
+        only_passing: Callable[[], bool],
+    ) -> None:
+        self._view, self._log = view, log
+        self._own_name, self._own_check, self._only_passing = own_name, own_check, only_passing
+
+    @property
+    def remembers_since_utc(self) -> float:
+        """From when on the agent knows what happened."""
+        return self._log.since_utc
+
+    def problems(
+        self, verdict: Callable[[str, Sight], Verdict], sight: Sight, *, now_utc: float
+    ) -> CatalogProblems:
+        """What is wrong now, as far as `sight` goes.
+
+        `verdict` says why the member of some name was declared failed, to who sees so much.
+        """
+        return CatalogProblems(
+            self._view,
+            self._log,
+            verdict=verdict,
+            sight=sight,
+            now_utc=now_utc,
+            only_passing=self._only_passing(),
+        )
+
+    async def instances(self, name: str, sight: Sight) -> list[ExplainedInstance]:
+        """Every instance with this id; if there is none, those of the service of this name.
+
+        Those that are not answered come first.
+        """
+        by_id = [row for node in self._view.nodes() if (row := node.services.get(name))]
+        rows: Sequence[ServiceRow] = by_id or self._view.service(name)
+        seen = filter(sight.instances, rows)
+        # A node may go while others are explained.
+        found = await collect(self._instance(row) for row in seen if row.node.is_shown)
+        return sorted(found, key=lambda one: (one.is_answered, one.node, one.service_id))
+
+    def _instance(self, row: ServiceRow) -> ExplainedInstance:
+        node, record = row.node, row.record
+        checks = [self._check(check) for check in (*node.node_checks, *row.checks)]
+        order = list(CheckKind)
+        checks.sort(key=lambda one: (not one.excludes, order.index(one.kind), one.id))
+        return ExplainedInstance(
+            node=node.name,
+            service_id=record.id,
+            service=record.name,
+            address=record.address or node.body.address,
+            port=record.port,
+            is_external=not node.is_own,
+            checks=tuple(checks),
+        )
+
+    def _check(self, row: CheckRow) -> ExplainedCheck:
+        record, node = row.record, row.node
+        if node.node_id == self._view.local_node_id:
+            record = self._own_check(record.id) or record
+        kind = _kind(row)
+        history = tuple(islice(self._log.of(node.owner, record.id), STEPS_MAX))
+        excludes = record.status == HealthStatus.CRITICAL or (
+            self._only_passing() and record.status != HealthStatus.PASSING
+        )
+        return ExplainedCheck(
+            kind=kind,
+            id=record.id,
+            name=record.name,
+            status=record.status,
+            since_utc=known_since(record, history[0] if history else None),
+            seen_by=self._own_name if kind is CheckKind.MEMBER else node.name,
+            output=record.notes if kind is CheckKind.MAINTENANCE else record.output,
+            excludes=excludes,
+            history=history,
+        )
+
+
+def _kind(row: CheckRow) -> CheckKind:
+    if is_member(row):
+        return CheckKind.MEMBER
+    if is_maintenance(row.record.id):
+        return CheckKind.MAINTENANCE
+    return CheckKind.SERVICE if row.record.service_id else CheckKind.NODE

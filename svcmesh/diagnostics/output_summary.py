@@ -1,0 +1,114 @@
+"""What a check's output says, in a line: without what was asked, and of JSON only what is not well.
+
+Health endpoints answer in the forms of Spring Boot, ASP.NET, MicroProfile and the IETF's draft
+(application/health+json), which all nest parts that have a status.
+"""
+
+import json
+import re
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import Any, Final
+
+from svcmesh.lib.phrases import first_of
+
+GIST_LETTERS_MAX: Final = 300
+_DEPTH_MAX: Final = 8
+_PARTS_MAX: Final = 5
+
+_ASKED: Final = re.compile(r"^HTTP \w+ \S+: ")
+_PAGE: Final = re.compile(r"<(?:!doctype|html|head|\?xml).*", re.IGNORECASE)
+"""Of a proxy's error the first line says all."""
+_SPACE: Final = re.compile(r"\s+")
+_WELL: Final = frozenset({"up", "ok", "pass", "passing", "passed", "healthy", "success", "green"})
+_SAYS: Final = ("error", "message", "description", "output", "reason", "exception", "detail")
+"""Fields that say in words what is wrong, the plainest first."""
+_BESIDE: Final = ("details", "data")
+"""Where such fields are, if not in the part itself."""
+_PARTS: Final = ("components", "checks", "results", "entries", "details")
+_CUT: Final = re.compile(rf'"(?:{"|".join(_SAYS)})"\s*:\s*"((?:[^"\\]|\\.)+)', re.IGNORECASE)
+"""What can be read of JSON whose end is missing: agents keep the first few kilobytes."""
+
+_VARYING: Final = re.compile(r"\b(?=[a-f]*\d)[0-9a-f]+(?:[:.-]+[0-9a-f]+)*\b|\d+", re.IGNORECASE)
+
+
+@lru_cache(1024)
+def gist(output: str) -> str:
+    """What it says; empty if nothing."""
+    text = _ASKED.sub("", output.strip()).replace(" Output: ", ": ", 1)
+    begins_at = text.find("{")
+    if begins_at >= 0:
+        said = _said_in(text[begins_at:])
+        head = text[:begins_at].rstrip(": \n")
+        text = ": ".join(filter(None, (head, said))) if said else text
+    text = _PAGE.sub("", _SPACE.sub(" ", text)).strip(": ")
+    return text if len(text) <= GIST_LETTERS_MAX else f"{text[: GIST_LETTERS_MAX - 1]}…"
+
+
+@lru_cache(2048)
+def alike(text: str) -> str:
+    """The text without digits and addresses: equal for causes that are the same."""
+    return _VARYING.sub("#", text.lower())
+
+
+def _said_in(text: str) -> str:
+    try:
+        value, _ = json.JSONDecoder().raw_decode(text)
+    except (ValueError, RecursionError):
+        found = _CUT.search(text)
+        return "" if found is None else found[1].replace('\\"', '"')
+    parts = list(dict.fromkeys(_ill(value, "", _DEPTH_MAX)))
+    return first_of(parts, _PARTS_MAX, joint="; ")
+
+
+def _ill(part: Any, name: str, depth: int) -> Iterator[str]:  # noqa: ANN401 -- somebody's JSON
+    """The innermost parts that are not well, each with its name."""
+    if not isinstance(part, dict) or not depth or _is_well(part):
+        return
+    inner = [line for key in _PARTS for line in _ill_within(part.get(key), depth - 1)]
+    if inner:
+        yield from inner
+        return
+    said = _words(part)
+    if said or name:
+        yield ": ".join(filter(None, (name, said or str(_status(part)))))
+
+
+def _ill_within(parts: Any, depth: int) -> Iterator[str]:  # noqa: ANN401 -- somebody's JSON
+    match parts:
+        case dict():
+            named = [(str(name), part) for name, part in parts.items()]
+        case list():
+            named = [(str(_field(part, "name") or ""), part) for part in parts]
+        case _:
+            return
+    for name, part in named:
+        for one in part if isinstance(part, list) else (part,):
+            if isinstance(one, dict) and _status(one) is not None:
+                yield from _ill(one, name, depth)
+
+
+def _is_well(part: dict[str, Any]) -> bool:
+    return str(_status(part)).lower() in _WELL
+
+
+def _status(part: dict[str, Any]) -> object:
+    return _field(part, "status")
+
+
+def _field(part: Any, name: str) -> object:  # noqa: ANN401 -- somebody's JSON
+    """By its name in any letter case."""
+    if not isinstance(part, dict):
+        return None
+    return next((value for key, value in part.items() if str(key).lower() == name), None)
+
+
+def _words(part: dict[str, Any]) -> str:
+    for place in (part, *(_field(part, name) for name in _BESIDE)):
+        for name in _SAYS:
+            value = _field(place, name)
+            if isinstance(value, dict):
+                value = _field(value, "message")
+            if isinstance(value, str) and value.strip():
+                return value.strip()
+    return ""

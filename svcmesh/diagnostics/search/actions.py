@@ -1,0 +1,35 @@
+"""What can be done with what is found: "maintenance app-a1" names a deed and a thing."""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from svcmesh.catalog.records import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.search.catalog import Match
+from svcmesh.lib.search_terms import Wanted
+
+_MAINTENANCE: Final = "maintenance"
+_BEGUN: Final = "maint"
+
+
+def without_deed(wanted: Wanted) -> Wanted | None:
+    """What something is to be done with; None: no deed is named, or nothing besides."""
+    words = tuple(word for word in wanted.words if not _is_deed(word.text))
+    texts = tuple(text for text in wanted.texts if not _is_deed(text))
+    return Wanted(words, texts) if words and len(words) < len(wanted.words) else None
+
+
+def _is_deed(text: str) -> bool:
+    return text.startswith(_BEGUN) and _MAINTENANCE.startswith(text)
+
+
+def maintenance_of(match: Match, view: CatalogView) -> Match | None:
+    """What to do about the maintenance of a node or an instance; None: it is neither."""
+    row = view.node(match.node)
+    if row is None or match.kind not in ("node", "instance"):
+        return None
+    id_ = SERVICE_MAINTENANCE_PREFIX + match.id if match.kind == "instance" else NODE_MAINTENANCE
+    verb = "End" if id_ in row.checks else "Start"
+    where = f" on {match.node}" if match.kind == "instance" else ""
+    return replace(match, kind="action", name=f"{verb} maintenance of {match.name}{where}")

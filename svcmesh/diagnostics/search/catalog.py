@@ -1,0 +1,285 @@
+"""Finds nodes, services, instances and prepared queries in what this agent knows. No I/O."""
+
+from collections.abc import Callable, Generator
+from functools import partial
+from typing import Final
+
+from msgspec import Struct, field
+
+from svcmesh.acl.result_filter import Sight
+from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.view.health import instance_status
+from svcmesh.catalog.view.queries import QueryRow
+from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.ranking import Best
+from svcmesh.lib.search_terms import BEGINS, WHOLE, WITHIN, Wanted, Word, place_in
+
+OF_ADDRESS: Final = 3
+OF_TAG: Final = 6
+OF_CHECK: Final = 9
+OF_HOST: Final = 12
+"""How much worse it is to have a word there than in the name."""
+
+_SERVICE: Final = "service"
+"""Why an instance is found whose service has the word in its name."""
+
+_ADDRESS: Final = "its address"
+
+TEXT_LETTERS_MAX: Final = 200
+ID_LETTERS_MIN: Final = 4
+NAMES_PER_STEP: Final = 50
+
+
+class Match(Struct, frozen=True, rename="pascal"):
+    """Something that was found, and why; in JSON as the API shows it."""
+
+    kind: str
+    name: str
+    why: str = ""
+    """What of it has the words; empty: its name."""
+    id: str = field(default="", name="ID")
+    """By which it is asked for, if that is not the name."""
+    node: str = ""
+    service: str = ""
+    address: str = ""
+    status: str = ""
+    output: str = ""
+    """What a check says that does not pass."""
+
+
+Hit = tuple[int, str]
+"""How far it is from the best, and why it is one."""
+
+
+Found = Callable[[], Match | None]
+"""Makes what is shown, of the few that are; None: it has gone meanwhile."""
+
+
+class CatalogSearch:
+    """One search, as far as `sight` goes."""
+
+    def __init__(self, view: CatalogView, wanted: Wanted, sight: Sight) -> None:
+        self._view, self._sight = view, sight
+        self._words = wanted.words
+        self._plain = tuple(map(Word, wanted.texts))
+        """As somebody has typed them: names may look like anything."""
+
+    def find(self, best: Best[Found]) -> Generator[None, None, None]:
+        """Look at everything, in short steps."""
+        view = self._view
+        for count, name in enumerate(tuple(view.service_tags())):
+            hit = self._judge(partial(_in_name, name))
+            if hit is not None and self._sight.service(name):
+                best.add("service", hit[0], name, partial(_service, view, name, self._sight))
+            if count % NAMES_PER_STEP == 0:
+                yield
+        for node in view.nodes():
+            if node.is_shown:
+                yield from self._look_at(node, best)
+            yield
+        sees = self._sight.queries
+        for count, row in enumerate(tuple(view.queries)):
+            hit = self._judge(partial(_in_query, row))
+            if hit is not None and (sees is None or sees(row)):
+                name = row.record.name or row.record.id
+                best.add("query", hit[0], name, partial(_query, row, hit[1]))
+            if count % NAMES_PER_STEP == 0:
+                yield
+
+    def _look_at(self, node: NodeRow, best: Best[Found]) -> Generator[None, None, None]:
+        hit = self._judge(partial(_in_node, node))
+        if hit is not None and self._sight.node(node.name):
+            best.add("node", hit[0], node.name, partial(_node, node, hit[1]))
+        sees = self._sight.instances
+        # A node without an agent may stand for thousands of services.
+        for count, row in enumerate(tuple(node.services.values()), start=1):
+            if count % NAMES_PER_STEP == 0:
+                yield
+            if not row.is_shown:
+                continue
+            hit = self._judge(partial(_in_instance, row))
+            # Who has typed the name of a service is shown that.
+            if hit is not None and hit[1] != _SERVICE and (sees is None or sees(row)):
+                best.add("instance", hit[0], row.record.id, partial(_instance, row, hit[1]))
+
+    def _judge(self, look: Callable[[Word], Hit | None]) -> Hit | None:
+        """How well something has all words; None: it does not."""
+        found = _all(self._words, look)
+        if found is None and self._plain != self._words:
+            return _all(self._plain, look)
+        return found
+
+
+def _all(words: tuple[Word, ...], look: Callable[[Word], Hit | None]) -> Hit | None:
+    worst, reasons = 0, dict[str, None]()
+    for word in words:
+        hit = look(word)
+        if hit is None:
+            return None
+        worst = max(worst, hit[0])
+        if hit[1]:
+            reasons[hit[1]] = None
+    if len(reasons) > 1:
+        reasons.pop(_SERVICE, None)
+    return worst, ", ".join(reasons)
+
+
+def _in_name(name: str, word: Word) -> Hit | None:
+    place = place_in(name, word.text)
+    return None if place is None else (place, "")
+
+
+def _in_node(node: NodeRow, word: Word) -> Hit | None:
+    body = node.body
+    place = place_in(node.name, word.text)
+    if place is not None:
+        return place, ""
+    if word.address:
+        if (hit := _at(body.address, word, _ADDRESS)) is not None:
+            return hit
+        for name, address in body.tagged_addresses.items():
+            if (hit := _at(address, word, f"{name} address {address}")) is not None:
+                return hit
+    return _in_id(node.id, word) or _in_meta(body.meta, word) or _in_checks(node.node_checks, word)
+
+
+def _in_instance(row: ServiceRow, word: Word) -> Hit | None:
+    record = row.record
+    place = place_in(record.id, word.text)
+    if place is not None:
+        return place, ""
+    if word.port and record.port == int(word.port):
+        return OF_ADDRESS, "its port"
+    if word.address:
+        if (hit := _at(record.address or row.node.body.address, word, _ADDRESS)) is not None:
+            return hit
+        for name, tagged in record.tagged_addresses.items():
+            if (hit := _at(tagged.address, word, f"{name} address {tagged.address}")) is not None:
+                return hit
+    place = place_in(record.name, word.text)
+    if place is not None:
+        return place, _SERVICE
+    for tag in record.tags:
+        if (place := place_in(tag, word.text)) is not None:
+            return OF_TAG + place, f"tag {tag}"
+    hit = _in_meta(record.meta, word) or _in_checks(row.checks, word)
+    if hit is None and (place := place_in(row.node.name, word.text)) is not None:
+        return OF_HOST + place, f"on {row.node.name}"
+    return hit
+
+
+def _in_query(row: QueryRow, word: Word) -> Hit | None:
+    record = row.record
+    place = place_in(record.name, word.text)
+    if place is not None:
+        return place, ""
+    if (hit := _in_id(record.id, word)) is not None:
+        return hit
+    place = place_in(record.service, word.text)
+    return None if place is None else (OF_TAG + place, f"asks for {record.service}")
+
+
+def _in_id(id_: str, word: Word) -> Hit | None:
+    if len(word.text) < ID_LETTERS_MIN or not id_.startswith(word.text):
+        return None
+    return OF_ADDRESS + BEGINS, f"id {id_}"
+
+
+def _at(address: str, word: Word, why: str) -> Hit | None:
+    if not address.startswith(word.address):
+        return None
+    is_whole = len(address) == len(word.address)
+    return OF_ADDRESS + (WHOLE if is_whole else BEGINS), why
+
+
+def _in_meta(meta: dict[str, str], word: Word) -> Hit | None:
+    has_sign = "=" in word.text
+    for key, value in meta.items():
+        # Also as `team=shop`, which is rarely asked for, and costs most.
+        place = place_in(value, word.text)
+        if place is None and (has_sign or word.text in key.lower()):
+            place = place_in(f"{key}={value}", word.text)
+        if place is not None:
+            return OF_TAG + place, f"{key} = {value}"[:TEXT_LETTERS_MAX]
+    return None
+
+
+def _in_checks(checks: tuple[CheckRow, ...], word: Word) -> Hit | None:
+    for check in checks:
+        record = check.record
+        place = place_in(record.name, word.text)
+        if place is None:
+            place = place_in(record.id, word.text)
+        if place is not None:
+            return OF_CHECK + place, f"check {record.name or record.id}"
+        # What a check says matters while it does not pass.
+        if record.status != HealthStatus.PASSING:
+            for text in (record.output, record.notes):
+                if place_in(text, word.text) is not None:
+                    return OF_CHECK + WITHIN, _line_with(text, word.text)
+    return None
+
+
+def _line_with(text: str, word: str) -> str:
+    lines = (line for line in text.splitlines() if word in line.lower())
+    return next(lines, text).strip()[:TEXT_LETTERS_MAX]
+
+
+# -- what is shown --------------------------------------------------------------------------------
+
+
+def _service(view: CatalogView, name: str, sight: Sight) -> Match | None:
+    count = sum(1 for _ in filter(sight.instances, view.service_rows(name)))
+    what = f"{count} instance{'' if count == 1 else 's'}"
+    return Match("service", name, service=name, address=what)
+
+
+def _query(row: QueryRow, why: str) -> Match | None:
+    record = row.record
+    return Match("query", record.name or record.id, why, record.id, service=record.service)
+
+
+def _node(node: NodeRow, why: str) -> Match | None:
+    if not node.is_shown:
+        return None
+    statuses = {check.record.status for check in node.node_checks}
+    order = (HealthStatus.CRITICAL, HealthStatus.WARNING)
+    status = next((one for one in order if one in statuses), HealthStatus.PASSING)
+    return Match(
+        "node",
+        node.name,
+        why,
+        node=node.name,
+        address=node.body.address,
+        status=status,
+        output=_output(node.node_checks, status),
+    )
+
+
+def _instance(row: ServiceRow, why: str) -> Match | None:
+    if not row.is_shown:
+        return None
+    record, node, status = row.record, row.node, instance_status(row) or ""
+    host = record.address or node.body.address
+    return Match(
+        "instance",
+        record.id,
+        why,
+        record.id,
+        node=node.name,
+        service=record.name,
+        address=join_host_port(host, record.port) if record.port else host,
+        status=status,
+        output=_output((*row.checks, *node.node_checks), status),
+    )
+
+
+def _output(checks: tuple[CheckRow, ...], status: str) -> str:
+    """The first line of the first check that brings a status about."""
+    if status == HealthStatus.PASSING:
+        return ""
+    found = (check.record for check in checks if check.record.status == status)
+    said = ((record.output or record.notes).strip() for record in found)
+    return next((text.splitlines()[0][:TEXT_LETTERS_MAX] for text in said if text), "")

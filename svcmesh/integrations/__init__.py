@@ -1,0 +1,1 @@
+"""Optional interfaces to other software: Docker, Eureka, templates and xDS."""

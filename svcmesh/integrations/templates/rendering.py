@@ -1,0 +1,217 @@
+"""Jinja2 templates with the agent's answers in them."""
+
+import base64
+import logging
+import os
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import jinja2
+from msgspec import Struct
+from msgspec.structs import replace
+
+from dnsserver.addresses import spell_address
+from svcmesh.client.instances import Health, Instance, ServiceQuery
+from svcmesh.errors import SvcmeshError
+from svcmesh.integrations.templates.dependencies import Answers, Question
+from svcmesh.lib.files import TEMPLATE_FILE, read_limited
+from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
+from svcmesh.lib.golang.urls import key_path, path_segment
+from svcmesh.lib.text_decoding import decode_strictly
+
+logger = logging.getLogger("svcmesh.template")
+
+HOST: Final = re.compile(r"[A-Za-z0-9.:_-]+")
+"""Addresses that cannot be more than that in any file, whoever registered them."""
+_UNSAFE: Final = re.compile(r"[^A-Za-z0-9.:-]")
+_GO: Final = re.compile(r'\{\{-?\s*((range|with)\s+["$.a-z]|(key|service)\s+")')
+
+
+class TemplateError(SvcmeshError):
+    """A template that cannot be read, or that fails; the text says where."""
+
+
+class ServiceEntry(Struct, frozen=True):
+    """An instance of a service, as templates have it."""
+
+    id: str
+    name: str
+    node: str
+    address: str
+    port: int
+    tags: tuple[str, ...]
+    meta: Mapping[str, str]
+    weight: int
+
+    @property
+    def at(self) -> str:
+        """`address:port`, with an IPv6 address in brackets."""
+        return join_host_port(self.address, self.port)
+
+    @property
+    def label(self) -> str:
+        """A name that no other instance has, safe in any file."""
+        # No safe name has this in it, so it is clear where the second one begins.
+        return f"{safe_name(self.node)}_-{safe_name(self.id)}"
+
+
+class Pair(Struct, frozen=True):
+    """A key below some prefix, and its value."""
+
+    key: str
+    value: str
+
+
+class Template:
+    """One template, read once."""
+
+    def __init__(self, path: Path, answers: Answers) -> None:
+        """Read it.
+
+        Raises:
+            TemplateError: It is not there, or is no Jinja2.
+        """
+        self._answers = answers
+        self.asked: set[Question] = set()
+        """What it asked when it was made last."""
+        self._is_whole = True
+        self._left_out: dict[str, set[str]] = {}
+        """Instances by service that the text could not have; each is logged when it comes."""
+        environment = jinja2.Environment(
+            # Byte order marks and line ends of other systems are no part of the text.
+            loader=jinja2.FileSystemLoader(path.parent, encoding="utf-8-sig"),
+            undefined=jinja2.StrictUndefined,
+            autoescape=False,  # noqa: S701  # what is made is no HTML
+            keep_trailing_newline=True,
+            trim_blocks=True,
+            lstrip_blocks=True,
+        )
+        environment.filters["safe_name"] = safe_name
+        environment.globals.update(
+            service=self._service,
+            servers=self._servers,
+            services=self._services,
+            nodes=self._nodes,
+            key=self._key,
+            ls=self._ls,
+            tree=self._tree,
+            env=os.environ,
+        )
+        try:
+            text = decode_strictly(read_limited(path, TEMPLATE_FILE))
+            if found := _GO.search(text):
+                raise TemplateError(
+                    f"{path}: {found[0]} is of Go's templates: consul-template takes them, "
+                    "this takes Jinja2"
+                )
+            self._template = environment.from_string(text)
+        except (OSError, ValueError) as error:
+            raise TemplateError(f"{path}: {getattr(error, 'strerror', None) or error}") from error
+        except jinja2.TemplateSyntaxError as error:
+            raise TemplateError(f"{path}:{error.lineno}: {error.message}") from error
+        self._path = path
+
+    def make(self) -> str | None:
+        """The text as it should be now; None: the agent has not answered everything yet.
+
+        Raises:
+            TemplateError: It fails with these answers.
+        """
+        self.asked, self._is_whole = set(), True
+        try:
+            text = self._template.render()
+        except Exception as error:
+            # Whatever a template does with answers that are still to come means nothing.
+            if not self._is_whole:
+                return None
+            raise TemplateError(f"{self._path}: {error}") from error
+        return text if self._is_whole else None
+
+    def _ask(self, path: str, *query: tuple[str, str]) -> Any:  # noqa: ANN401  # JSON
+        question = Question(path, query)
+        self.asked.add(question)
+        value, is_known = self._answers.get(question)
+        self._is_whole &= is_known
+        return value
+
+    # -- what templates call ----------------------------------------------------------------
+
+    def _service(self, name: str, tag: str = "", health: Health = "passing") -> list[ServiceEntry]:
+        query = ServiceQuery(name, tags=(tag,) if tag else (), health=health)
+        if health not in ("passing", "usable", "any"):
+            raise ValueError(f'health is "passing", "usable" or "any", not "{health}"')
+        answer = self._ask(f"/v1/health/service/{path_segment(name)}", *query.parameters())
+        found = query.read([] if answer is None else answer)
+        entries = [_entry(one) for one in sorted(found, key=lambda one: (one.node, one.id))]
+        taken = [one for one in entries if HOST.fullmatch(one.address)]
+        self._remark(name, "no address", entries, taken)
+        return taken
+
+    def _servers(self, name: str, tag: str = "", health: Health = "passing") -> list[ServiceEntry]:
+        """Instances that any load balancer takes; most refuse a whole file for one that is odd."""
+        entries = self._service(name, tag, health)
+        taken = [
+            replace(one, address=address)
+            for one in entries
+            if (address := spell_address(one.address)) and 0 < one.port <= PORT_MAX
+        ]
+        self._remark(f"servers of {name}", "no IP address with a port", entries, taken)
+        return taken
+
+    def _remark(
+        self, what: str, why: str, found: list[ServiceEntry], taken: list[ServiceEntry]
+    ) -> None:
+        """Log whoever is left out and was not before."""
+        left_out = {f"{one.id} on {one.node}" for one in found}
+        left_out -= {f"{one.id} on {one.node}" for one in taken}
+        if news := sorted(left_out - self._left_out.get(what, set())):
+            logger.warning("%s: left out, %s: %.500s", what, why, ", ".join(news))
+        self._left_out[what] = left_out
+
+    def _services(self) -> dict[str, list[str]]:
+        found = self._ask("/v1/catalog/services") or {}
+        return {name: sorted(found[name] or ()) for name in sorted(found)}
+
+    def _nodes(self) -> list[dict[str, Any]]:
+        found = self._ask("/v1/catalog/nodes") or []
+        return [
+            {"name": one["Node"], "address": one["Address"], "meta": one.get("Meta") or {}}
+            for one in sorted(found, key=lambda one: str(one["Node"]))
+        ]
+
+    def _key(self, name: str, default: str | None = None) -> str:
+        found = self._ask(key_path(name))
+        if found:
+            return _value(found[0])
+        if default is None and self._is_whole:
+            raise LookupError(f"there is no key {name}, and no default for it")
+        return default or ""
+
+    def _tree(self, prefix: str) -> list[Pair]:
+        start = f"{prefix.strip('/')}/" if prefix.strip("/") else ""
+        found = self._ask(key_path(start), ("recurse", ""), ("exact", "")) or []
+        pairs = [Pair(one["Key"].removeprefix(start), _value(one)) for one in found]
+        return [one for one in pairs if one.key and not one.key.endswith("/")]
+
+    def _ls(self, prefix: str) -> list[Pair]:
+        return [one for one in self._tree(prefix) if "/" not in one.key]
+
+
+def safe_name(text: object) -> str:
+    """A name without anything that means something in a configuration file.
+
+    Two names that differ still do: what is replaced becomes `_` and its code.
+    """
+    return _UNSAFE.sub(lambda found: f"_{ord(found[0]):x}_", str(text))
+
+
+def _entry(one: Instance) -> ServiceEntry:
+    return ServiceEntry(
+        one.id, one.service, one.node, one.address, one.port, one.tags, one.meta, one.weight
+    )
+
+
+def _value(pair: Mapping[str, Any]) -> str:
+    return base64.b64decode(pair["Value"] or "").decode("utf-8", "replace")

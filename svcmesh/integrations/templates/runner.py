@@ -1,0 +1,216 @@
+"""Keeps files the same as their templates say: makes, checks and replaces them, and tells others.
+
+| | |
+| --- | --- |
+| a template fails, or its check refuses | the old file stays, and the log says why |
+| the text is the same as that of the file | nothing happens |
+| something has not been answered | that file waits, the others do not |
+| a write, check or command fails | it is retried with backoff until it succeeds |
+
+A marker file, `.NAME.pending`, exists next to a file from just before the file is replaced until
+its command has succeeded. A later run that finds the marker runs the command.
+"""
+
+import asyncio
+import logging
+import os
+import shlex
+from asyncio.subprocess import DEVNULL
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from msgspec import Struct
+
+from svcmesh.client.transport import Transport
+from svcmesh.errors import SvcmeshError
+from svcmesh.integrations.templates.dependencies import Answers
+from svcmesh.integrations.templates.haproxy import HaproxyError, RunningHaproxy
+from svcmesh.integrations.templates.rendering import Template, TemplateError
+from svcmesh.lib.disk.durable import copy_permissions
+from svcmesh.lib.files import TEMPLATE_FILE, read_limited
+from svcmesh.lib.loop.backoff import retry_delays_s
+from svcmesh.lib.loop.child_reaper import SHELL
+from svcmesh.lib.loop.children import running
+from svcmesh.lib.loop.events import is_set_within
+from svcmesh.lib.redaction import redact_text
+
+logger = logging.getLogger("svcmesh.template")
+
+COMMAND_S: Final = 60.0
+GRACE_S: Final = 2.0
+"""For a command to end when it is out of time, or we end."""
+
+
+class Job(Struct, frozen=True):
+    """One file to keep."""
+
+    source: Path
+    target: Path
+    command: str = ""
+    """Run by the shell when the file has changed."""
+
+
+class Keeper:
+    """Keeps some files, by one agent."""
+
+    def __init__(
+        self,
+        transport: Transport,
+        jobs: Sequence[Job],
+        *,
+        wait_s: float,
+        check: str = "",
+        haproxy_socket: Path | None = None,
+    ) -> None:
+        """Read the templates.
+
+        Args:
+            transport: The way to the agent.
+            jobs: What to keep.
+            wait_s: How long to wait for more changes after one.
+            check: A command that must accept a new file, `%s` in it.
+            haproxy_socket: Where a running HAProxy is changed instead of reloaded.
+
+        Raises:
+            TemplateError: One cannot be read.
+        """
+        self._changed = asyncio.Event()
+        self._answers = Answers(transport, self._changed.set)
+        self._jobs = {job: Template(job.source, self._answers) for job in jobs}
+        self._wait_s, self._check = wait_s, check
+        self._haproxy = None if haproxy_socket is None else RunningHaproxy(haproxy_socket)
+        self._failed: dict[Job, str] = {}
+        """The last error of each, which is logged once."""
+        self._pending: dict[Job, Path] = {}
+        """The marker of each job whose command has not succeeded since its file was written."""
+
+    async def run_once(self) -> bool:
+        """Make every file once; whether all went well."""
+        left = dict(self._jobs)
+        while left:
+            self._changed.clear()
+            for job in [job for job in left if await self._keep(job)]:
+                del left[job]
+            await self._run_pending()
+            failures = self._answers.failures.keys()
+            if left and all(template.asked & failures for template in left.values()):
+                return False
+            if left:
+                await self._changed.wait()
+        self._answers.forget_others()
+        if self._haproxy is not None:
+            await self._haproxy.drained()
+        return not (self._failed or self._pending)
+
+    async def run(self) -> None:
+        """Make files whenever something changes."""
+        delays_s = retry_delays_s()
+        while True:
+            self._changed.clear()
+            for job in self._jobs:
+                await self._keep(job)
+            await self._run_pending()
+            self._answers.forget_others(
+                {question for one in self._jobs.values() for question in one.asked}
+            )
+            retry_s = None
+            if self._failed or self._pending:
+                retry_s = next(delays_s)
+            else:
+                delays_s = retry_delays_s()
+            if await is_set_within(self._changed, retry_s):
+                # A burst is one change.
+                await asyncio.sleep(self._wait_s)
+
+    async def _keep(self, job: Job) -> bool:
+        """Bring a file up to date; False while answers are missing."""
+        try:
+            text = self._jobs[job].make()
+            if text is None:
+                return False
+            await self._put(job, text)
+        except (OSError, SvcmeshError) as error:
+            why = getattr(error, "strerror", None) or str(error)
+            if self._failed.get(job) != why:
+                logger.error("%s stays as it is: %s", job.target, why)
+            self._failed[job] = why
+        else:
+            self._failed.pop(job, None)
+        return True
+
+    async def _put(self, job: Job, text: str) -> None:
+        if job.target.exists() and not job.target.is_file():
+            # Such as /dev/stdout: to read it would take forever.
+            raise TemplateError("that is no ordinary file")
+        # What a link leads to is replaced, and not the link.
+        target = job.target.resolve()
+        content = text.encode(errors="surrogateescape")
+        old = read_limited(target, TEMPLATE_FILE) if target.exists() else None
+        marker = target.with_name(f".{target.name}.pending")
+        if job.command and marker.exists():
+            self._pending[job] = marker
+        # If an earlier command is pending, HAProxy may not be running the old file.
+        was_pending = job in self._pending
+        if old == content:
+            return
+        beside = target.with_name(f".{target.name}.new")
+        try:
+            _write(beside, content, like=target)
+            if self._check:
+                await _run(self._check.replace("%s", shlex.quote(str(beside))))
+            if job.command:
+                marker.touch()
+            os.replace(beside, target)
+        except OSError:
+            if not was_pending:
+                marker.unlink(missing_ok=True)
+            raise
+        finally:
+            beside.unlink(missing_ok=True)
+        logger.info("wrote %s", target)
+        if self._haproxy is not None and old is not None and not was_pending:
+            try:
+                await self._haproxy.apply(old.decode(errors="replace"), text)
+            except HaproxyError as error:
+                logger.info("HAProxy has to be reloaded: %s", error)
+            else:
+                marker.unlink(missing_ok=True)
+                return
+        if job.command:
+            self._pending[job] = marker
+
+    async def _run_pending(self) -> None:
+        """Run each pending command once, even if several files share it."""
+        for command in dict.fromkeys(job.command for job in self._pending):
+            try:
+                await _run(command)
+                for job in [job for job in self._pending if job.command == command]:
+                    self._pending.pop(job).unlink(missing_ok=True)
+            except (OSError, TemplateError) as error:
+                logger.error("%s", error)
+
+
+def _write(file_path: Path, content: bytes, *, like: Path) -> None:
+    """Write a file with the owner and mode of the one that it is to replace."""
+    with file_path.open("wb") as file:
+        if like.exists():
+            copy_permissions(like, file.fileno())
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+
+
+async def _run(command: str) -> None:
+    """Run a command by the shell; what it says goes where our log goes.
+
+    Raises:
+        TemplateError: It fails, or takes too long.
+    """
+    try:
+        async with running((SHELL, "-c", command), grace_s=GRACE_S, stdin=DEVNULL) as process:
+            status = await asyncio.wait_for(process.wait(), COMMAND_S)
+    except TimeoutError:
+        raise TemplateError(f"{redact_text(command)}: not done within {COMMAND_S:.0f} s") from None
+    if status:
+        raise TemplateError(f"{redact_text(command)}: exit status {status}")

@@ -1,0 +1,149 @@
+"""Receives the access logs of sidecars (`access_logs.py`): their callers, and denials."""
+
+import re
+import time
+from typing import Final
+
+from msgspec import Struct
+
+from svcmesh.errors import SvcmeshError
+from svcmesh.integrations.xds.callers import NO_INTENTION
+from svcmesh.integrations.xds.calls import INVALID_ARGUMENT, Call, CallError
+from svcmesh.integrations.xds.encoding import NANOS
+from svcmesh.integrations.xds.lanes import selected_lane
+from svcmesh.integrations.xds.proxies import Proxies
+from svcmesh.lib.golang.protobuf import fields_untrusted, inside_untrusted, text_untrusted
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.mesh.connection_stats import TEXT_MAX, Refusal, Seen, SeenCalls
+
+METHOD: Final = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
+HELD_MAX: Final = 100
+"""Messages that wait until it is known who tells."""
+
+_DENIED: Final = re.compile(r"rbac_access_denied_matched_policy\[(.*)\]")
+_SERVICE: Final = re.compile(r"spiffe://[^/]+/ns/[^/]+/dc/[^/]+/svc/([^/]+)")
+_CERTIFICATE_REJECTED: Final = "CERTIFICATE_VERIFY_FAILED"
+_PERIODIC: Final = (2, 5)
+"""`TcpPeriodic` and `DownstreamPeriodic` of Envoy's `AccessLogType`."""
+
+
+class Report(Struct, frozen=True):
+    """An access log entry for a connection or an HTTP request."""
+
+    caller: str
+    """The service in the client certificate, if any. Unverified if there is a `tls_failure`."""
+    address: str
+    lane: str
+    opened_s_utc: float
+    is_open: bool
+    reached_service: bool
+    denied_by: str | None
+    """The intention that denied a request; empty for the default policy. None if not denied."""
+    tls_failure: str
+
+
+def _read_report_untrusted(entry: bytes) -> Report:
+    """Parse a `TCPAccessLogEntry` or an `HTTPAccessLogEntry`."""
+    common = dict(fields_untrusted(next(inside_untrusted(entry, 1), b"")))
+
+    def field(number: int) -> bytes:
+        value = common.get(number)
+        return value if isinstance(value, bytes) else b""
+
+    start = {key: one for key, one in fields_untrusted(field(5)) if isinstance(one, int)}
+    caller = _SERVICE.fullmatch(text_untrusted(field(4), 5, 1, 1))
+    # Listeners that an earlier release configured deny connections, not requests.
+    denied = _DENIED.search(text_untrusted(entry, 4, 6) or field(25).decode(errors="replace"))
+    return Report(
+        caller="" if caller is None else caller[1],
+        address=text_untrusted(field(2), 1, 2),
+        lane=selected_lane(text_untrusted(field(4), 3)),
+        opened_s_utc=start.get(1, 0) + start.get(2, 0) / NANOS,
+        is_open=common.get(33) in _PERIODIC,
+        reached_service=bool(field(13)),
+        denied_by=None if denied is None else denied[1].removeprefix(NO_INTENTION),
+        tls_failure=field(28).decode(errors="replace"),
+    )
+
+
+class SeenStream:
+    """One sidecar, until its call ends."""
+
+    takes = "StreamAccessLogsMessage"
+
+    def __init__(self, call: Call, proxies: Proxies, seen: SeenCalls) -> None:
+        self._call, self._proxies, self._seen = call, proxies, seen
+        self._tasks = BackgroundTasks()
+        self._service = ""
+        """Whose sidecar it is, once that is known."""
+        self._proxy = ""
+        self._held: list[bytes] = []
+
+    def receive(self, message: bytes) -> None:
+        """Take what it tells."""
+        if not self._proxy:
+            # Only the first message says whose it is.
+            self._proxy = text_untrusted(message, 1, 1, 1)
+            self._tasks.spawn(self._identify())
+        if not self._service:
+            if len(self._held) < HELD_MAX:
+                self._held.append(message)
+            return
+        self._note(message)
+
+    def go_on(self) -> None:
+        """Nothing is sent."""
+
+    def close(self) -> None:
+        """The proxy has hung up."""
+
+    async def _identify(self) -> None:
+        record = self._proxies.find(self._proxy)
+        if record is None:
+            self._call.end(INVALID_ARGUMENT, f"{self._proxy} is no proxy of this host")
+            return
+        try:
+            await self._proxies.check(record.stands_for, self._call.token)
+            self._service = record.stands_for
+            for message in self._held:
+                self._note(message)
+        except (CallError, SvcmeshError) as error:
+            self._call.end(INVALID_ARGUMENT, str(error))
+        self._held.clear()
+
+    def _note(self, message: bytes) -> None:
+        for entry in inside_untrusted(message, 3, 1):
+            self._note_report(_read_report_untrusted(entry), is_connection=True)
+        for entry in inside_untrusted(message, 2, 1):
+            self._note_report(_read_report_untrusted(entry), is_connection=False)
+
+    def _note_report(self, report: Report, *, is_connection: bool) -> None:
+        caller, now = report.caller, time.time()
+        if report.denied_by is not None:
+            self._note_denial(caller, report.denied_by, report)
+        elif report.tls_failure:
+            self._note_denial(caller, self._failure_reason(report), report)
+        elif caller:  # Health checks present no certificate.
+            # A connection is counted when it closes. Other reports only show that it is in use.
+            is_closed = is_connection and not report.is_open
+            self._seen.note(caller, self._service, Seen(int(is_closed), now))
+            # A denied caller must not be able to drain a lane by sending a request slowly.
+            if report.is_open and report.reached_service:
+                self._proxies.mesh.drains.note_open(
+                    self._proxy, caller, report.lane, opened_s_utc=report.opened_s_utc
+                )
+
+    def _failure_reason(self, report: Report) -> str:
+        """Return the intention that explains a failed handshake, or else Envoy's error."""
+        if report.caller and _CERTIFICATE_REJECTED in report.tls_failure:
+            mesh = self._proxies.mesh
+            found = mesh.known.table.decide(
+                report.caller, self._service, default=mesh.allows_by_default
+            )
+            if not found.is_allowed:
+                return "" if found.intention is None else found.intention.id
+        return report.tls_failure[:TEXT_MAX]
+
+    def _note_denial(self, caller: str, reason: str, report: Report) -> None:
+        refusal = Refusal(1, time.time(), report.address, self._proxy)
+        self._seen.note(caller, self._service, Seen(refused={reason: refusal}))

@@ -1,0 +1,125 @@
+"""The incremental variant of xDS: only what has changed is sent, and what is gone is named.
+
+`consul connect envoy` of Consul 1.10 and later has Envoy ask by it. What a client is told is worked
+out as for all others (`stream.py`), and compared here with what it has. After a reconnect it says
+that itself, so an Envoy that another agent has told keeps nothing of that.
+"""
+
+from collections.abc import Iterator
+from hashlib import blake2b
+from typing import Final
+
+from svcmesh.integrations.xds.calls import Call, Translated
+from svcmesh.integrations.xds.endpoints import ServiceEndpoints
+from svcmesh.integrations.xds.messages import (
+    CLUSTER,
+    ENDPOINTS,
+    LISTENER,
+    Request,
+    refusal_untrusted,
+)
+from svcmesh.integrations.xds.proxies import TYPES, Proxies
+from svcmesh.integrations.xds.stream import DiscoveryStream
+from svcmesh.lib.golang.protobuf import (
+    inside_untrusted,
+    message,
+    text,
+    text_untrusted,
+)
+
+METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
+
+WHOLE: Final = (CLUSTER, LISTENER)
+"""Types of which each answer has all there are: what is missing is gone."""
+KNOWN: Final = (ENDPOINTS, *TYPES)
+ALL: Final = "*"
+"""In place of names: everything."""
+
+
+class DeltaStream:
+    """One client, until its call ends."""
+
+    takes = "DeltaDiscoveryRequest"
+
+    def __init__(self, call: Call, endpoints: ServiceEndpoints, proxies: Proxies | None) -> None:
+        self._call = call
+        self._asked: dict[str, frozenset[str]] = {}
+        """Names by type."""
+        self._has: dict[str, dict[str, str]] = {}
+        """Versions by type and name."""
+        self._answers = 0
+        self._answered: set[str] = set()
+        """Types of which something was told."""
+        self._inner = DiscoveryStream(Translated(call, self._send), endpoints, proxies)
+
+    def receive(self, request: bytes) -> None:
+        """Take a request: other names than before, or the receipt of an answer."""
+        type_url = text_untrusted(request, 2)
+        more = {one.decode() for one in inside_untrusted(request, 3)} - {ALL}
+        less = {one.decode() for one in inside_untrusted(request, 4)}
+        why = refusal_untrusted(request, 7)
+        has = dict(_versions_untrusted(request))
+        node = text_untrusted(request, 1, 1)
+        if type_url not in KNOWN:
+            self._inner.take(Request(type_url, frozenset(), ""))
+            return
+        if type_url not in self._asked:
+            self._has[type_url] = has
+        names = (self._asked.get(type_url, frozenset()) | more) - less
+        self._asked[type_url] = names
+        if why and type_url == LISTENER:
+            # It is unknown which listeners were applied, so the next response has all of them.
+            self._has[type_url] = dict.fromkeys(self._has[type_url], "")
+        for name in less:
+            self._has[type_url].pop(name, None)
+        self._inner.take(Request(type_url, names, why, node, bool(has)))
+
+    def go_on(self) -> None:
+        """Tell what has changed while the client did not read."""
+        self._inner.go_on()
+
+    def close(self) -> None:
+        """Follow nothing more."""
+        self._inner.close()
+
+    def _send(self, answer: bytes) -> None:
+        """Send what an answer has that the client has not."""
+        type_url = text_untrusted(answer, 4)
+        had, has = self._has[type_url], dict[str, str]()
+        parts = list[bytes]()
+        for packed in inside_untrusted(answer, 2):
+            name = text_untrusted(packed, 2, 1)
+            version = has[name] = blake2b(packed, digest_size=8).hexdigest()
+            if had.get(name) != version:
+                parts.append(resource(name, version, packed))
+        if type_url == CLUSTER:
+            # They are taken into use with their endpoints, whether these are known or not.
+            self._has.get(ENDPOINTS, {}).clear()
+        gone = had.keys() - has.keys() if type_url in WHOLE else ()
+        self._has[type_url] = has if type_url in WHOLE else had | has
+        # The first answer is waited for, also if it has nothing new.
+        if parts or gone or type_url not in self._answered:
+            self._answered.add(type_url)
+            self._answers += 1
+            self._call.send(
+                b"".join(
+                    (
+                        text(1, str(self._answers)),
+                        *parts,
+                        text(4, type_url),
+                        text(5, str(self._answers)),
+                        *(text(6, name) for name in sorted(gone)),
+                    )
+                )
+            )
+
+
+def resource(name: str, version: str, packed: bytes) -> bytes:
+    """Write a field of an answer with a resource, which is packed as an `Any`."""
+    return message(2, text(1, version), message(2, packed), text(3, name))
+
+
+def _versions_untrusted(request: bytes) -> Iterator[tuple[str, str]]:
+    """What a client has from another stream, by name."""
+    for entry in inside_untrusted(request, 5):
+        yield text_untrusted(entry, 1), text_untrusted(entry, 2)

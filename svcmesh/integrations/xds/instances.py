@@ -1,0 +1,317 @@
+"""Where the instances are that clients follow: in our catalog, with others, or behind a query.
+
+The only place of xDS where the catalog is read, and where it is asked what may be shown.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, Protocol
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from dnsserver.directory import Lost, ToFetch
+from dnsserver.names import CONNECT, QueryName, ServiceName
+from dnsserver.pool import ServicePool
+from svcmesh.acl.authorizer import EVERYTHING, Rights
+from svcmesh.acl.resolver import Judge, NotKnownNowError, UnknownTokenError
+from svcmesh.acl.result_filter import Sight
+from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
+from svcmesh.catalog.view.rows import ServiceRow
+from svcmesh.catalog.view.topics import QUERIES, Topic, service_checks_topic, service_topic
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.config import AgentConfig
+from svcmesh.errors import SvcmeshError
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from svcmesh.queries.definition import QueryError
+from svcmesh.queries.execution import Asker, QueryNotFoundError
+from svcmesh.queries.failover import has_failover
+from svcmesh.queries.prepared import PreparedQueries
+
+REMOTE_S: Final = 1.0
+"""Between two looks at a service of another data center."""
+TOKEN_S: Final = 5.0
+"""Between two looks at what a token may see: nobody says when that is something else."""
+
+Instance = tuple[str, str, int, int]
+"""How it is called, address, port and weight."""
+
+
+class Found(Struct, frozen=True):
+    """The instances of a name as they are now."""
+
+    datacenter: str
+    instances: Iterable[Instance | None]
+    """Always in the same order. None is one that is left out: they are looked at in turns."""
+    rights: Rights = EVERYTHING
+    """Of who is shown them."""
+    again_s: float | None = None
+    """When to look again, as nobody tells of a change."""
+    index: int = 0
+    """Of the answer, if the next question can wait for another one."""
+
+
+class OtherDatacenters(Protocol):
+    """Knows their services, as DNS needs them."""
+
+    def service(
+        self, datacenter: str, name: str, tag: str | None, token: str = ""
+    ) -> ServicePool | Lost | ToFetch[ServicePool]:
+        """Instances that no critical check excludes, as far as a token may see them."""
+
+
+class ExternalQueryResult(Protocol):
+    """The result of a prepared query that an `ExternalCatalog` executed."""
+
+    @property
+    def service(self) -> str: ...
+
+    @property
+    def rows(self) -> Iterable[ServiceRow]: ...
+
+    @property
+    def datacenter(self) -> str:
+        """The datacenter of the instances. Empty means the one that was queried."""
+
+
+class ExternalCatalog(Protocol):
+    """A source of instances that replaces the built-in catalog for some datacenters.
+
+    An empty `token` means the agent's default token. The coroutines raise `SvcmeshError` if the
+    source does not respond.
+    """
+
+    query_interval_s: float
+    """Time between executions of a prepared query, whose changes the source does not report."""
+
+    def listen(self, on_change: Callable[[], None]) -> None:
+        """Call `on_change` whenever the result of `serves` may have changed."""
+
+    def serves(self, datacenter: str) -> bool:
+        """Return True if this source is currently authoritative for `datacenter`."""
+
+    async def instances(
+        self, service: ServiceName, datacenter: str, token: str, index: int
+    ) -> tuple[list[ServiceRow], int]:
+        """Return all instances of `service`, healthy or not, and the index of the result.
+
+        If `index` is that of the previous result, block until there is a change or a timeout.
+        """
+
+    async def execute_query(
+        self, query: str, datacenter: str, token: str
+    ) -> ExternalQueryResult | None:
+        """Execute a prepared query for mesh instances. Return None if it does not exist."""
+
+
+class Instances:
+    """Finds them by name. A token that is empty is the agent's default one."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        view: CatalogView,
+        judge: Judge | None,
+        readiness: Readiness,
+        queries: PreparedQueries,
+        others: OtherDatacenters | None = None,
+        external: ExternalCatalog | None = None,
+    ) -> None:
+        """`judge` knows what may be shown; None: there is no access control.
+
+        `others` None: there is no DNS. `external` takes precedence for the datacenters it serves.
+        """
+        self._view, self._judge, self._readiness = view, judge, readiness
+        self._queries, self._others, self._external = queries, others, external
+        self._datacenter = view.datacenter.lower()
+        self.only_passing = config.dns.only_passing
+
+    def listen(self, on_change: Callable[[], None]) -> None:
+        """Call `on_change` whenever something else may be found that no topic is about."""
+        for source in self._judge, self._external:
+            if source is not None:
+                source.listen(on_change)
+        self._readiness.when_ready(on_change)
+
+    @property
+    def look_s(self) -> float | None:
+        """How often to look for changes that nobody tells, of tokens and external queries."""
+        if self._external is not None:
+            return self._external.query_interval_s
+        return None if self._judge is None else TOKEN_S
+
+    def topics(self, name: ServiceName | QueryName) -> tuple[Topic, ...]:
+        """On what of our catalog it depends who is found."""
+        if isinstance(name, ServiceName):
+            return _topics(name.service)
+        return (QUERIES, *_topics(CONNECT + self._own_query(name.query)))
+
+    async def service_behind(self, query: str, token: str) -> str:
+        """The service that a prepared query is about; empty: there is no such query.
+
+        Raises:
+            SvcmeshError: The external catalog does not respond, or the local one is not in sync.
+        """
+        if self._external is None or not self._external.serves(self._datacenter):
+            service = self._own_query(query)
+            if not service and not self._readiness.is_ready:
+                # Reporting the query as missing would remove a sidecar's working listener.
+                raise SvcmeshError("the catalog is not in sync yet")
+            return service
+        found = await self._external.execute_query(query, self._datacenter, token)
+        return "" if found is None else found.service
+
+    async def rights(self, token: str) -> Rights:
+        """What is shown to who has a token.
+
+        Raises:
+            SvcmeshError: There is none, or it is not known now.
+        """
+        if self._judge is None:
+            return EVERYTHING
+        if token:
+            return (await self._judge.find(token)).rights
+        if self._judge.by_default is None:
+            raise NotKnownNowError
+        return self._judge.by_default
+
+    def note_unknown(self, name: str, error: UnknownTokenError) -> None:
+        """Leave a trace of who follows a name by a token that there is not."""
+        assert self._judge is not None
+        what = f"found nothing for who follows {name} by xDS"
+        self._judge.refusals.note_unknown("xDS", what, str(error))
+
+    async def find(self, name: ServiceName | QueryName, token: str, index: int) -> Found:
+        """Find what a token may see; with the `index` of the last answer, perhaps the next one.
+
+        Raises:
+            SvcmeshError: Nobody can say now. Who was found last goes on to count.
+        """
+        datacenter = name.datacenter or self._datacenter
+        if self._external is not None and self._external.serves(datacenter):
+            return await self._find_external(self._external, name, datacenter, token, index)
+        if datacenter != self._datacenter:
+            if isinstance(name, QueryName):
+                return await self._execute_there(name.query, datacenter, token)
+            return await self._ask_others(name, datacenter, token)
+        # What is not known yet is not "nobody": that would end calls which succeed now.
+        if not self._readiness.is_ready:
+            raise SvcmeshError("the catalog is not in sync yet")
+        rights = await self.rights(token)
+        if isinstance(name, QueryName):
+            return await self._execute(name.query, token, rights)
+        await self._note_hidden(name, token, rights)
+        return Found(self._view.datacenter, self._in_catalog(name, rights), rights)
+
+    async def _note_hidden(self, service: ServiceName, token: str, rights: Rights) -> None:
+        """Record the missing permission if ACLs make a service look empty."""
+        need = Sight(rights).missing_for_all(self._view.service(service.service))
+        if need is None or self._judge is None:
+            return
+        what = f"an xDS client of {service.service.removeprefix(CONNECT)}"
+        if token:
+            await self._judge.hide_from_token(token, need, what)
+        else:
+            self._judge.hide_by_default(need, what)
+
+    def _in_catalog(self, service: ServiceName, rights: Rights) -> Iterator[Instance | None]:
+        tags = () if service.tag is None else (service.tag,)
+        sees = Sight(rights).instances
+        for row in self._view.service(service.service):
+            # It may have gone since.
+            is_there = row.node.is_shown and has_tags(row, tags) and (sees is None or sees(row))
+            yield _instance(row) if is_there and self._is_well(row) else None
+
+    async def _ask_others(self, service: ServiceName, datacenter: str, token: str) -> Found:
+        """Ask as DNS does, which follows the service there."""
+        found: ServicePool | Lost | ToFetch[ServicePool] = Lost.UNKNOWN
+        if self._others is not None:
+            found = self._others.service(datacenter, service.service, service.tag, token)
+        if isinstance(found, ToFetch):
+            found = await found.fetch()
+        if isinstance(found, Lost):
+            raise SvcmeshError(f"data center {datacenter}: {found.value}")
+        instances = sorted(
+            (one.node.name, one.address or one.node.address, one.port, one.weight)
+            for one in found.instances()
+        )
+        return Found(datacenter, instances, again_s=REMOTE_S)
+
+    async def _execute_there(self, name: str, datacenter: str, token: str) -> Found:
+        """Find what a query of another data center selects there.
+
+        Under its name that gives instances: what the mesh calls in place of them is asked for next.
+        """
+        self._ask_by(token)
+        failover = self._queries.failover
+        try:
+            query = (await failover.execute_named(datacenter, name, client="")).query
+        except QueryNotFoundError:
+            return Found(datacenter, (), again_s=REMOTE_S)
+        wanted = replace(
+            query, service=CONNECT + query.service, datacenters=(datacenter,), nearest_n=0
+        )
+        if (found := await failover.execute(wanted, limit=0)) is None:
+            raise SvcmeshError(f"data center {datacenter} does not answer")
+        return Found(datacenter, map(_instance, _sorted(found.rows)), again_s=REMOTE_S)
+
+    def _ask_by(self, token: str) -> None:
+        """Have other data centers judge by a token."""
+        if self._judge is not None:
+            TOKEN.set(token or self._judge.tokens.default or ANONYMOUS)
+
+    async def _execute(self, name: str, token: str, rights: Rights) -> Found:
+        self._ask_by(token)
+        try:
+            found = await self._queries.execute(name, Asker(rights=rights), is_connect=True)
+        except QueryNotFoundError:
+            return Found(self._view.datacenter, (), rights)  # Until somebody makes it.
+        again_s = TOKEN_S if found.query.token and self._judge else None
+        is_ours = found.rows and found.datacenter.lower() == self._datacenter
+        if has_failover(found.query) and not is_ours:
+            again_s = REMOTE_S
+        return Found(found.datacenter, map(_instance, _sorted(found.rows)), rights, again_s)
+
+    async def _find_external(
+        self,
+        external: ExternalCatalog,
+        name: ServiceName | QueryName,
+        datacenter: str,
+        token: str,
+        index: int,
+    ) -> Found:
+        if isinstance(name, ServiceName):
+            rows, index = await external.instances(name, datacenter, token, index)
+            healthy = [_instance(row) for row in _sorted(rows) if self._is_well(row)]
+            return Found(datacenter, healthy, again_s=0.0, index=index)
+        result = await external.execute_query(name.query, datacenter, token)
+        if result is None:
+            return Found(datacenter, (), again_s=external.query_interval_s)
+        instances = map(_instance, _sorted(result.rows))
+        return Found(result.datacenter or datacenter, instances, again_s=external.query_interval_s)
+
+    def _own_query(self, query: str) -> str:
+        try:
+            return self._queries.resolve(query)[0].service
+        except (QueryNotFoundError, QueryError):
+            return ""
+
+    def _is_well(self, row: ServiceRow) -> bool:
+        is_critical = instance_status(row) is HealthStatus.CRITICAL
+        return not is_critical and (not self.only_passing or is_passing(row))
+
+
+def _topics(service: str) -> tuple[Topic, ...]:
+    return service_topic(service), service_checks_topic(service)
+
+
+def _sorted(rows: Iterable[ServiceRow]) -> list[ServiceRow]:
+    return sorted(rows, key=lambda row: (row.node.name, row.record.id))
+
+
+def _instance(row: ServiceRow) -> Instance:
+    record = row.record
+    is_warning = instance_status(row) is HealthStatus.WARNING
+    weight = record.weight_warning if is_warning else record.weight_passing
+    return record.id, record.address or row.node.body.address, record.port, weight

@@ -1,0 +1,476 @@
+"""Tells clients of the mesh what they need of it, and again what has changed.
+
+Those are sidecars of this host, and programs that need none.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import lru_cache, partial
+from hmac import compare_digest
+from itertools import count
+from typing import Final, NamedTuple
+
+from dnsserver.names import CONNECT, ServiceName
+from svcmesh.acl.authorizer import EVERYTHING, Access, Need, Resource
+from svcmesh.acl.deferred_authorizer import decided
+from svcmesh.acl.resolver import Judge, NotKnownNowError, UnknownTokenError
+from svcmesh.catalog.records import MeshServiceRecord
+from svcmesh.catalog.view.topics import QUERIES, node_topic
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.errors import SvcmeshError
+from svcmesh.integrations.xds.callers import Callers, certificate_matchers, rbac_rules
+from svcmesh.integrations.xds.calls import PERMISSION_DENIED, CallError, Telling
+from svcmesh.integrations.xds.clusters import clusters
+from svcmesh.integrations.xds.grpc_mesh import (
+    SERVER,
+    client_tls,
+    is_of_mesh,
+    server_listener,
+    server_routes,
+)
+from svcmesh.integrations.xds.instances import Instances
+from svcmesh.integrations.xds.lanes import SHARED
+from svcmesh.integrations.xds.listeners import ROUTE, inbound_routes, listeners
+from svcmesh.integrations.xds.messages import (
+    CLUSTER,
+    LISTENER,
+    Request,
+    cluster,
+    listener,
+    response,
+)
+from svcmesh.integrations.xds.sidecar_failures import SidecarFailures
+from svcmesh.integrations.xds.sidecars import (
+    ANY_ADDRESS,
+    Resources,
+    Sidecar,
+    bind_ip,
+    names,
+    query_names,
+)
+from svcmesh.integrations.xds.tls import SECRET, secrets
+from svcmesh.lib.loop.events import is_set_within
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.mesh.affected import Concerns
+from svcmesh.mesh.drains import Generations
+from svcmesh.mesh.leaf_certs import ServiceLeaf
+from svcmesh.mesh.mesh import Mesh
+from svcmesh.mesh.records import Authority
+from svcmesh.mesh.table import MeshTable
+from svcmesh.services.active import Running
+from svcmesh.services.definitions.config_entries import DEFAULTS, GLOBAL, PROXY
+from svcmesh.services.probes.localnet import is_local_address
+
+logger = logging.getLogger("agent.xds")
+
+Asked = Mapping[str, frozenset[str]]
+"""Names by type; none is all of them."""
+Make = Callable[[str, Asked], Awaitable[Resources]]
+"""Of the token that is shown, and what is asked for."""
+ServiceOf = Callable[[str], ServiceName | None]
+
+TYPES: Final = (SECRET, CLUSTER, ROUTE, LISTENER)
+"""In the order in which Envoy can use them. It asks for instances as any client does."""
+BURST_S: Final = 0.02
+"""After a change, others are waited for so long."""
+RETRY_S: Final = 1.0
+REBIND_S_MIN: Final = 0.1
+REBIND_S_MAX: Final = 10.0
+"""The delay before rejected listeners are sent again doubles between these limits."""
+
+
+class Proxies:
+    """The sidecars of this host's services."""
+
+    def __init__(
+        self,
+        running: Running,
+        view: CatalogView,
+        mesh: Mesh,
+        judge: Judge | None,
+        instances: Instances,
+        *,
+        node_name: str,
+    ) -> None:
+        """`instances` knows what prepared queries are about."""
+        self._running, self._view, self.mesh, self._judge = running, view, mesh, judge
+        self._instances, self._concerns = instances, Concerns(mesh.known)
+        self._topics = node_topic(node_name), QUERIES
+        self._tasks = BackgroundTasks()
+        self.failures = SidecarFailures(lambda id_: self.find(id_) is not None, time.monotonic)
+
+    @property
+    def look_s(self) -> float | None:
+        """After which it is looked for changes that nobody tells; None: there are none."""
+        return self._instances.look_s
+
+    async def close(self) -> None:
+        """Tell nobody any more."""
+        await self._tasks.end()
+
+    def find(self, proxy_id: str) -> MeshServiceRecord | None:
+        """The registration of a proxy on this host."""
+        definition = self._running.services.get(proxy_id)
+        record = None if definition is None else definition.record
+        return record if isinstance(record, MeshServiceRecord) and record.proxy else None
+
+    def when_registered(self, proxy_id: str, then: Callable[[], None]) -> asyncio.Task[None]:
+        """Start a task that calls `then` once a proxy with this ID is registered."""
+
+        async def wait() -> None:
+            while self.find(proxy_id) is None:
+                changed = asyncio.Event()
+                watch = self._view.watch(self._topics, changed.set)
+                try:
+                    await changed.wait()
+                finally:
+                    self._view.cancel_watch(watch)
+                await asyncio.sleep(BURST_S)
+            then()
+
+        return self._tasks.spawn(wait())
+
+    def open(
+        self,
+        call: Telling,
+        request: Request,
+        service_of: ServiceOf,
+        on_clusters: Callable[[], None],
+    ) -> "MeshStream | None":
+        """Begin to tell a client of the mesh; None: it asks for nothing of that.
+
+        `on_clusters` is called whenever it was told of clusters.
+        """
+        node = request.node
+        make: Make = GrpcMaker(self, node, service_of, self._view.datacenter).make
+        if self.find(node) is not None:
+            make = SidecarMaker(self, node).make
+        elif request.type_url not in TYPES or not any(map(is_of_mesh, request.names)):
+            return None
+        stream = MeshStream(self, call, node, make, on_clusters)
+        self._tasks.spawn(stream.run())
+        return stream
+
+    def _callers(self, table: MeshTable, service: str) -> Callers:
+        intentions = table.about(destination=service)
+        return Callers.from_intentions(intentions, default=self.mesh.allows_by_default)
+
+    async def grpc_inputs(self, service: str) -> tuple[Authority, Callers]:
+        """Return the CA and the allowed callers of a proxyless service, using the default token.
+
+        Raises:
+            SvcmeshError: There is no CA yet, or the token may not read the service's intentions.
+        """
+        token = "" if self._judge is None else self._judge.tokens.default
+        table = await self.mesh.known.use(service, token)
+        authority = table.authority
+        if authority is None:
+            raise SvcmeshError("nobody has a certificate yet")
+        rights = EVERYTHING if self._judge is None else self._judge.by_default
+        if rights is None or not rights.allows(Resource.INTENTION, Access.READ, service):
+            # Without the rules nobody can be let in.
+            raise SvcmeshError(f"the default token may not read the intentions of {service}")
+        return authority, self._callers(table, service)
+
+    async def check(self, service: str, token: str) -> None:
+        """Go on if a token may have the certificate of a service.
+
+        Raises:
+            CallError: It may not.
+            NotKnownNowError: Nobody can say so.
+        """
+        if self._judge is None:
+            return
+        need = Need(Resource.SERVICE, Access.WRITE, service)
+        try:
+            bearer = await self._judge.find(token)
+            is_allowed = await decided(lambda: bearer.rights.allows(*need))
+        except NotKnownNowError:
+            # Who has the certificate had the right to it: a host may start while no server does.
+            leaf = self.mesh.leaves.get(service)
+            if leaf is not None and compare_digest(leaf.token.encode(), token.encode()):
+                return
+            raise
+        except UnknownTokenError as error:
+            sidecar = f"a sidecar of {service:.200}"
+            self._judge.refusals.note_unknown(sidecar, f"refused {sidecar}", str(error))
+            raise CallError(PERMISSION_DENIED, str(error)) from None
+        if not is_allowed:
+            why = self._judge.refuse(bearer, need, f"a sidecar of {service}")
+            raise CallError(PERMISSION_DENIED, why)
+
+    async def sidecar(self, record: MeshServiceRecord, token: str) -> tuple[Sidecar, Callers]:
+        """All that decides what a sidecar is told, but for its certificate.
+
+        Raises:
+            SvcmeshError: It is not known now.
+        """
+        mesh = self.mesh
+        table = await mesh.known.use(record.stands_for, token)
+        if table.authority is None:
+            raise SvcmeshError("the servers have no certificate authority")
+        called = {
+            one: await self._instances.service_behind(one, token) for one in query_names(record)
+        }
+        services = {*names(record), *called.values()}
+        sidecar = Sidecar(
+            record,
+            table.authority,
+            self._view.datacenter,
+            {name: _protocol(table, name) for name in services},
+            _defaults(table),
+            called,
+            token,
+            _listen_address(record.address),
+        )
+        return sidecar, self._callers(table, record.stands_for)
+
+    @contextmanager
+    def watching(self, node: str, on_change: Callable[[], None]) -> Iterator[None]:
+        """Have it called when something may be another that a client is told."""
+        record = self.find(node)
+        service = node if record is None else record.stands_for
+        watches = (
+            self._concerns.watch(service, on_change),
+            self.mesh.leaves.watch(service, on_change),
+            self.mesh.drains.watch(node, on_change),
+            partial(self._view.cancel_watch, self._view.watch(self._topics, on_change)),
+        )
+        try:
+            yield
+        finally:
+            for forget in watches:
+                forget()
+
+
+class GrpcMaker:
+    """Builds the resources of a proxyless gRPC client or server."""
+
+    def __init__(
+        self, proxies: Proxies, service: str, service_of: ServiceOf, datacenter: str
+    ) -> None:
+        self._proxies, self._service, self._service_of = proxies, service, service_of
+        self._datacenter = datacenter
+        self._drain_key = f"{SERVER}{service:.200}"
+        self._generations = proxies.mesh.drains.generations(self._drain_key)
+        self._callers: Callers | None = None
+
+    async def make(self, _: str, asked: Asked) -> Resources:
+        authority, callers = await self._proxies.grpc_inputs(self._service)
+        routes = asked.get(ROUTE, ())
+        if routes and self._callers is not None and callers.revokes(self._callers):
+            # gRPC servers do not report their callers, so any revocation drains all connections.
+            self._generations = self._proxies.mesh.drains.drain(self._drain_key, SHARED)
+        self._callers = callers
+        rules = rbac_rules(callers, authority.trust_domain)
+        return {
+            LISTENER: dict(self._listeners(asked.get(LISTENER, ()))),
+            CLUSTER: dict(self._clusters(asked.get(CLUSTER, ()), authority)),
+            ROUTE: {name: server_routes(name, rules) for name in routes if name.startswith(SERVER)},
+            SECRET: {},
+        }
+
+    def _listeners(self, asked: Iterable[str]) -> Iterator[tuple[str, bytes]]:
+        for name in asked:
+            if name.startswith(SERVER):
+                yield name, server_listener(name, self._generations.get(SHARED, 0))
+            elif self._service_of(name) is not None:
+                yield name, listener(name)
+
+    def _clusters(self, asked: Iterable[str], authority: Authority) -> Iterator[tuple[str, bytes]]:
+        for name in asked:
+            if (target := self._service_of(name)) is None:
+                continue
+            tls = b""
+            if target.service.startswith(CONNECT):
+                datacenter = target.datacenter or self._datacenter
+                tls = client_tls(authority.uri_of(datacenter, target.service.removeprefix(CONNECT)))
+            yield name, cluster(name) + tls
+
+
+class _Inputs(NamedTuple):
+    sidecar: Sidecar
+    leaf: ServiceLeaf
+    callers: Callers
+    generations: Generations
+
+
+class SidecarMaker:
+    """What one sidecar is told: made again only if something is another that it depends on.
+
+    Most changes of the mesh concern few of the sidecars on a host.
+    """
+
+    def __init__(self, proxies: Proxies, proxy_id: str) -> None:
+        self._proxies, self._proxy_id = proxies, proxy_id
+        self._made_of: _Inputs | None = None
+        self._made: Resources = {}
+        self._ignored: list[str] = []
+
+    async def make(self, token: str, _: Asked) -> Resources:
+        """Give it.
+
+        Raises:
+            CallError: The token may not have it, or the sidecar is not registered any more.
+            SvcmeshError: There is no certificate for it yet.
+        """
+        record = self._proxies.find(self._proxy_id)
+        if record is None:
+            raise CallError(PERMISSION_DENIED, f"{self._proxy_id} is not registered any more")
+        try:
+            await self._proxies.check(record.stands_for, token)
+        except CallError as error:
+            self._proxies.failures.note_denied(self._proxy_id, str(error))
+            raise
+        self._proxies.failures.note_authorized(self._proxy_id)
+        leaves = self._proxies.mesh.leaves
+        leaf = leaves.get(record.stands_for)
+        if leaf is None or self._made_of is None or leaf.index != self._made_of.leaf.index:
+            # From now on it is renewed by the right of this token.
+            leaf = await leaves.find(record.stands_for, token)
+        sidecar, callers = await self._proxies.sidecar(record, token)
+        generations = self._proxies.mesh.drains.drain_denied(self._proxy_id, callers.allows)
+        inputs = _Inputs(sidecar, leaf, callers, generations)
+        if inputs != self._made_of:
+            self._log_ignored(sidecar)
+            self._made, self._made_of = self._build(inputs), inputs
+        return self._made
+
+    def _log_ignored(self, sidecar: Sidecar) -> None:
+        if (ignored := sidecar.without_effect) != self._ignored:
+            self._ignored = ignored
+            text = ", ".join(ignored) or "nothing any more"
+            logger.warning("%s: without effect: %.500s", self._proxy_id, text)
+
+    def _build(self, inputs: _Inputs) -> Resources:
+        sidecar, leaf, callers, generations = inputs
+        before, made = self._made_of, dict(self._made)
+        if before is None or sidecar != before.sidecar:
+            made[CLUSTER] = clusters(sidecar)
+        if before is None or (sidecar, generations) != (before.sidecar, before.generations):
+            made[LISTENER] = listeners(sidecar, generations)
+        domain = sidecar.authority.trust_domain
+        roots = [root.certificate for root in sidecar.authority.roots]
+        matchers = certificate_matchers(callers, domain)
+        made[SECRET] = secrets(leaf.leaf.chain, leaf.key, roots, matchers)
+        made[ROUTE] = inbound_routes(sidecar, rbac_rules(callers, domain))
+        return made
+
+
+@lru_cache(maxsize=1000)
+def _listen_address(registered: str) -> str:
+    """Return the registered address if this host has it, otherwise the wildcard address.
+
+    A host name, or a public address behind NAT, cannot be bound. The result is cached so that a
+    floating address does not move a running listener.
+    """
+    address = bind_ip(registered) or ANY_ADDRESS
+    if is_local_address(address):
+        return address
+    return "::" if ":" in address else ANY_ADDRESS
+
+
+def _protocol(table: MeshTable, service: str) -> str:
+    """What a service speaks, by its settings or those of all."""
+    entry = table.entry(DEFAULTS, service)
+    own = None if entry is None else entry.fields.get("Protocol")
+    return str(own or _defaults(table).get("protocol") or "tcp")
+
+
+def _defaults(table: MeshTable) -> Mapping[str, object]:
+    """`Config` of all proxies."""
+    entry = table.entry(PROXY, GLOBAL)
+    return {} if entry is None else entry.fields.get("Config", {})
+
+
+class MeshStream:
+    """One client, until its call ends."""
+
+    def __init__(
+        self,
+        proxies: Proxies,
+        call: Telling,
+        node: str,
+        make: Make,
+        on_clusters: Callable[[], None],
+    ) -> None:
+        """`node` is the client, and `make` gives what it is told."""
+        self._proxies, self._call, self._node, self._make = proxies, call, node, make
+        self._on_clusters = on_clusters
+        self._changed = asyncio.Event()
+        self._asked: dict[str, frozenset[str]] = {}
+        """Names by type; none is all of them."""
+        self._sent: dict[str, Mapping[str, bytes]] = {}
+        self._versions = count(1)
+        self._is_open = True
+        self._rebind_s = REBIND_S_MIN
+        self._rebind_timer: asyncio.TimerHandle | None = None
+
+    def ask(self, type_url: str, names: frozenset[str]) -> None:
+        """Tell it what it asks for."""
+        self._asked[type_url] = names
+        self._sent.pop(type_url, None)
+        self._changed.set()
+
+    def resend_listeners_later(self) -> None:
+        """Make Envoy try again to bind a port that was in use. It does not retry on its own."""
+        if self._rebind_timer is not None:
+            self._rebind_timer.cancel()
+        loop = asyncio.get_running_loop()
+        self._rebind_timer = loop.call_later(self._rebind_s, self._resend_listeners)
+        self._rebind_s = min(2 * self._rebind_s, REBIND_S_MAX)
+
+    def _resend_listeners(self) -> None:
+        self._sent.pop(LISTENER, None)
+        self._changed.set()
+
+    def go_on(self) -> None:
+        """The proxy reads again what it is sent."""
+        self._changed.set()
+
+    def close(self) -> None:
+        """The proxy has hung up."""
+        self._is_open = False
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Tell it, and again after each change, as long as it is there."""
+        complaint = ""
+        while self._is_open:
+            self._changed.clear()
+            # From before it is made: what changes meanwhile may not be in it.
+            with self._proxies.watching(self._node, self._changed.set):
+                wait_s = self._proxies.look_s
+                try:
+                    self._tell(await self._make(self._call.token, self._asked))
+                except CallError as error:
+                    self._call.end(error.status, str(error))
+                    return
+                except SvcmeshError as error:
+                    # What it knows goes on to count.
+                    wait_s = RETRY_S
+                    if str(error) != complaint:
+                        complaint = str(error)
+                        logger.warning(
+                            "xDS client %.100s receives no updates: %s", self._node, complaint
+                        )
+                await is_set_within(self._changed, wait_s)
+            await asyncio.sleep(BURST_S)
+
+    def _tell(self, made: Resources) -> None:
+        for type_url in TYPES:
+            names = self._asked.get(type_url)
+            if names is None or not self._is_open or not self._call.is_room:
+                continue
+            found = {
+                name: one for name, one in made[type_url].items() if not names or name in names
+            }
+            if self._sent.get(type_url) != found:
+                self._sent[type_url] = found
+                version = next(self._versions)
+                self._call.send(response(type_url, found.values(), version=version))
+                if type_url == CLUSTER:
+                    self._on_clusters()

@@ -1,0 +1,108 @@
+"""The port for clients of xDS."""
+
+import asyncio
+import logging
+import ssl
+from functools import partial
+
+from svcmesh.config import AgentConfig
+from svcmesh.integrations.xds import access_log, delta, v2
+from svcmesh.integrations.xds.access_log import SeenStream
+from svcmesh.integrations.xds.calls import Connection, GrpcAnswer
+from svcmesh.integrations.xds.delta import DeltaStream
+from svcmesh.integrations.xds.endpoints import ServiceEndpoints
+from svcmesh.integrations.xds.messages import METHOD
+from svcmesh.integrations.xds.proxies import Proxies
+from svcmesh.integrations.xds.stream import DiscoveryStream
+from svcmesh.lib.loop.accepting import stop_accepting, take_connections
+from svcmesh.net.http.dispatch import Meter
+from svcmesh.net.http.limits import BACKLOG, ConnectionBounds
+from svcmesh.net.http.listeners import TcpAddress, listening_tcp_socket
+
+logger = logging.getLogger("agent.xds")
+
+
+class XdsServer:
+    """Tells clients of xDS of the catalog, from `start` to `close`."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        endpoints: ServiceEndpoints,
+        meter: Meter,
+        bounds: ConnectionBounds,
+        tls: ssl.SSLContext | None,
+        proxies: Proxies | None = None,
+    ) -> None:
+        """`proxies` are the sidecars of this host; None: there can be none."""
+        self._endpoints, self._proxies = endpoints, proxies
+        ports = config.ports
+        self._addresses = [
+            TcpAddress(host, port, is_tls)
+            for port, hosts, is_tls in (
+                (ports.grpc, config.grpc_addrs, False),
+                (ports.grpc_tls, config.grpc_tls_addrs, True),
+            )
+            if port > 0
+            for host in hosts
+        ]
+        self._tls, self._handshake_timeout_s = tls, config.limits.https_handshake_timeout_s
+        self._listeners: list[asyncio.Server] = []
+        self._connections: set[Connection] = set()
+        self._failures: dict[str, str] = {}
+        methods: dict[str, GrpcAnswer] = {
+            METHOD: lambda call: DiscoveryStream(call, endpoints, proxies),
+            delta.METHOD: lambda call: DeltaStream(call, endpoints, proxies),
+        }
+        if proxies is not None:
+            calls = proxies.mesh.seen.own
+            methods[access_log.METHOD] = lambda call: SeenStream(call, proxies, calls)
+            methods |= v2.answers(endpoints, proxies, self._failures)
+
+        def count_refused(bound: str) -> None:
+            meter.count("xds.refused", (("reason", bound),))
+
+        self._accept = partial(Connection, methods, bounds, self._connections, count_refused)
+
+    @property
+    def failures(self) -> dict[str, str]:
+        """Listeners and sidecars that do not work, each with the reason."""
+        return self._failures | ({} if self._proxies is None else self._proxies.failures.current())
+
+    async def start(self) -> None:
+        """Listen.
+
+        Many files of Consul's name the port without a need for it, so one that is taken keeps
+        nobody from discovery.
+        """
+        for address in self._addresses:
+            try:
+                listening = listening_tcp_socket(address, self._addresses)
+            except OSError as error:
+                name = "ports.grpc_tls" if address.is_tls else "ports.grpc"
+                why = error.strerror or str(error)
+                logger.error("%s: no xDS at %s: %s", name, address, why)
+                self._failures[name] = f"no xDS at {address}: {why}"
+                continue
+            listener = await take_connections(
+                self._accept,
+                listening,
+                backlog=BACKLOG,
+                tls=self._tls if address.is_tls else None,
+                handshake_timeout_s=self._handshake_timeout_s,
+            )
+            self._listeners.append(listener)
+            logger.info("Started gRPC server: address=%s", address)
+
+    async def close(self) -> None:
+        """Stop listening and hang up."""
+        await stop_accepting(self._listeners)
+        for connection in [*self._connections]:
+            connection.close()
+        if self._proxies is not None:
+            await self._proxies.close()
+        await self._endpoints.close()
+
+    def reconfigure(self, config: AgentConfig) -> None:
+        """Take changed settings into use."""
+        self._endpoints.reconfigure(config)

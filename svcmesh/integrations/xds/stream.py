@@ -1,0 +1,178 @@
+"""One client's stream: what it has asked for, and what it is told (xDS, "state of the world").
+
+A request with other names than before is a question, and one with the same names the receipt of an
+answer. Listeners and clusters are the same whatever happens, so after their answer only endpoints
+are sent, of those services that have changed.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from svcmesh.integrations.xds.calls import RESOURCE_EXHAUSTED, UNAVAILABLE, CallError, Telling
+from svcmesh.integrations.xds.endpoints import Followed, ServiceEndpoints
+from svcmesh.integrations.xds.messages import (
+    CLUSTER,
+    ENDPOINTS,
+    LISTENER,
+    Request,
+    cluster,
+    listener,
+    read_request_untrusted,
+    response,
+)
+from svcmesh.integrations.xds.proxies import TYPES, MeshStream, Proxies
+from svcmesh.services.definitions.mesh import SIDECAR
+
+logger = logging.getLogger("agent.xds")
+
+NAMES_MAX: Final = 1024
+"""How many one client may ask for."""
+
+_CANNOT_BIND: Final = "cannot bind"
+"""Part of Envoy's error if a listener's address is in use or not available."""
+_MAKERS: Final[dict[str, Callable[[str], bytes]]] = {LISTENER: listener, CLUSTER: cluster}
+
+
+def check_count(names: frozenset[str]) -> None:
+    """Go on if a client may ask for so many.
+
+    Raises:
+        CallError: It may not.
+    """
+    if len(names) > NAMES_MAX:
+        why = f"at most {NAMES_MAX} names can be asked for"
+        raise CallError(RESOURCE_EXHAUSTED, why, bound="names")
+
+
+class DiscoveryStream:
+    """Answers one client until it goes."""
+
+    takes = "DiscoveryRequest"
+
+    def __init__(self, call: Telling, endpoints: ServiceEndpoints, proxies: Proxies | None) -> None:
+        self._call, self._endpoints, self._proxies = call, endpoints, proxies
+        self._in_mesh: MeshStream | None = None
+        """What it is told of the service mesh, if it has a part in that."""
+        self._asked: dict[str, frozenset[str]] = {}
+        """The names by type."""
+        self._node = ""
+        """The client's node ID, which for a sidecar is its proxy ID."""
+        self._awaiting_registration: asyncio.Task[None] | None = None
+        self._last_error = ""
+        self._answers = 0
+        self._followed: dict[str, Followed] = {}
+        self._due: dict[Followed, None] = {}
+        """What has changed since the client read on; it gets the latest state only."""
+
+    def receive(self, message: bytes) -> None:
+        """Take a request."""
+        self.take(read_request_untrusted(message))
+
+    def take(self, request: Request) -> None:
+        """Take one that has been read.
+
+        Raises:
+            CallError: To end the call.
+        """
+        check_count(request.names)
+        self._node = self._node or request.node
+        self._note_reply(request)
+        if self._asked.get(request.type_url) == request.names:
+            return
+        if self._proxies is not None and self._in_mesh is None:
+            self._in_mesh = self._proxies.open(
+                self._call, request, self._endpoints.service, self.tell_again
+            )
+        if request.type_url == ENDPOINTS:
+            self._follow(request.names)
+        elif self._in_mesh is not None and request.type_url in TYPES:
+            self._in_mesh.ask(request.type_url, request.names)
+        elif request.type_url in _MAKERS:
+            if not request.names:
+                self._await_registration()
+            if not self._may_be_sidecar(request):
+                self._answer(request, _MAKERS[request.type_url])
+        else:
+            logger.warning("a client asks for %.100s, of which there is nothing", request.type_url)
+            return
+        self._asked[request.type_url] = request.names
+
+    def go_on(self) -> None:
+        """Tell what has changed while the client did not read."""
+        if self._in_mesh is not None:
+            self._in_mesh.go_on()
+        while self._due and self._call.is_room:
+            followed = next(iter(self._due))
+            del self._due[followed]
+            self._call.send(followed.response)
+
+    def close(self) -> None:
+        """Follow nothing more."""
+        if self._in_mesh is not None:
+            self._in_mesh.close()
+        if self._awaiting_registration is not None:
+            self._awaiting_registration.cancel()
+        if self._proxies is not None:
+            self._proxies.failures.note_closed(self)
+        self._follow(frozenset())
+
+    def _may_be_sidecar(self, request: Request) -> bool:
+        """Return True if `request` may come from a sidecar that is not registered at the moment.
+
+        Such a request gets no response, because an empty list would make the sidecar drop its
+        listeners. Any other Envoy that asks again loses nothing: it already has the empty list.
+        """
+        return not request.names and (request.has_resources or self._node.endswith(SIDECAR))
+
+    def _await_registration(self) -> None:
+        """Make the client reconnect if it is registered as a proxy later."""
+        if self._proxies is not None and self._awaiting_registration is None:
+            reconnect = partial(self._call.end, UNAVAILABLE, "the proxy is registered: reconnect")
+            self._awaiting_registration = self._proxies.when_registered(self._node, reconnect)
+
+    def _note_reply(self, request: Request) -> None:
+        """Log a NACK, and track it until the client accepts a response of the same type."""
+        type_url, error = request.type_url, request.refusal.strip()
+        if error and error != self._last_error:
+            self._last_error = error
+            node = self._node or "without a node ID"
+            logger.warning("xDS client %.100s rejects %.100s: %.500s", node, type_url, error)
+        if self._in_mesh is not None and type_url == LISTENER and _CANNOT_BIND in error:
+            self._in_mesh.resend_listeners_later()
+        names = self._asked.get(type_url)
+        if self._proxies is not None and names is not None and (error or names == request.names):
+            self._proxies.failures.note_reply(self, self._node, type_url, error)
+
+    def _answer(self, request: Request, make: Callable[[str], bytes]) -> None:
+        """Give all listeners or clusters that are asked for: any that is left out is taken back."""
+        known = [name for name in sorted(request.names) if self._endpoints.service(name)]
+        if unknown := sorted(request.names.difference(known)):
+            logger.warning("%d names of no service, such as %.100s", len(unknown), unknown[0])
+        self._answers += 1
+        self._call.send(response(request.type_url, map(make, known), version=self._answers))
+
+    def _follow(self, names: frozenset[str]) -> None:
+        for name in self._followed.keys() - names:
+            followed = self._followed.pop(name)
+            self._due.pop(followed, None)
+            self._endpoints.leave(followed, self._tell)
+        for name in sorted(names - self._followed.keys()):
+            found = self._endpoints.follow(name, self._tell, self._call.token)
+            if found is None:
+                logger.warning("a client asks for endpoints of %.100s, which is no service", name)
+                continue
+            self._followed[name] = found
+            if found.packed:
+                self._tell(found)
+
+    def tell_again(self) -> None:
+        """Tell all endpoints: Envoy takes no changed cluster into use before it has them anew."""
+        self._due |= {one: None for one in self._followed.values() if one.packed}
+        self.go_on()
+
+    def _tell(self, followed: Followed) -> None:
+        self._due[followed] = None
+        self.go_on()

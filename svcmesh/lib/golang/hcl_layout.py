@@ -1,0 +1,144 @@
+"""HCL in the layout of HashiCorp's own tools, with its comments."""
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec import Struct
+
+from svcmesh.lib.golang.hcl import Is, Scanner, Token, parse_hcl
+
+_COMMENT: Final = re.compile(r"#[^\n]*|//[^\n]*|/\*.*?\*/", re.DOTALL)
+_INDENT: Final = "  "
+_KEPT: Final = "\0"
+"""Stands for the end of a line after which nothing is indented: that would be in the text."""
+
+
+def lay_out(text: str, names: Mapping[str, str]) -> str:
+    """The text laid out anew, with other names for what stands at its top.
+
+    Raises:
+        HclError: It is no HCL.
+    """
+    parse_hcl(text)
+    items = _Reader(text, names).items(Is.EOF)
+    return "\n\n".join(item.text() for item in items).replace(_KEPT, "\n")
+
+
+class _Item(Struct):
+    """Some keys with their value, or comments that nothing follows."""
+
+    line: int
+    comments: str = ""
+    """Lines before it."""
+    keys: str = ""
+    value: str = ""
+    """With the equals sign, if there is one."""
+    remark: str = ""
+    """The comment behind it, on the same line."""
+
+    def text(self, width: int = 0) -> str:
+        """All of it, with room for keys of this width."""
+        return f"{self.comments}{self.keys.ljust(width)} {self.value}{self.remark}".strip()
+
+    def is_line_after(self, other: "_Item") -> bool:
+        """Whether both are fields on lines that follow each other, which are aligned."""
+        is_field = all("\n" not in one.value and one.value[:1] == "=" for one in (self, other))
+        return is_field and self.line == other.line + 1
+
+
+class _Reader:
+    """Reads a text that is known to be HCL."""
+
+    def __init__(self, text: str, names: Mapping[str, str]) -> None:
+        self._text, self._names = text, names
+        self._scanner = Scanner(text)
+        self._line = 0
+        self._comments = list[str]()
+        self._remark = ""
+        self._token = self._next()
+
+    def items(self, end: Is) -> list[_Item]:
+        """Items up to a token of the kind `end`, which is taken."""
+        found: list[_Item] = []
+        is_top = end is Is.EOF
+        while self._token.kind is not end:
+            item = _Item(self._line, self._taken_comments())
+            keys = list[str]()
+            while self._token.kind in (Is.IDENT, Is.STRING):
+                token = self._take()
+                name = self._names.get(str(token.value).lower()) if is_top and not keys else None
+                keys.append(name or token.text)
+            item.keys = " ".join(keys)
+            if self._token.kind is Is.ASSIGN:
+                self._take()
+                item.value = "= "
+            item.value += self._value()
+            if self._token.kind is Is.COMMA:
+                self._take()
+            item.remark, self._remark = self._remark, ""
+            found.append(item)
+        if self._comments:
+            found.append(_Item(self._line, self._taken_comments()))
+        if not is_top:
+            self._take()
+        return found
+
+    def _next(self) -> Token:
+        """The token that follows; comments before it are kept for the item that begins there."""
+        begin = self._scanner.pos
+        token = self._scanner.next()
+        between = self._text[begin : token.at]
+        end = 0
+        for comment in _COMMENT.finditer(between):
+            lines = between.count("\n", end, comment.start())
+            if begin and not lines:
+                self._remark += f" {comment[0].rstrip()}"
+            else:
+                gap = "\n" if self._comments and lines > 1 else ""
+                self._comments.append(f"{gap}{comment[0].rstrip()}\n")
+            end = comment.end()
+        self._line += between.count("\n")
+        return token
+
+    def _take(self) -> Token:
+        token = self._token
+        self._line += self._text.count("\n", token.at, self._scanner.pos)
+        self._token = self._next()
+        return token
+
+    def _taken_comments(self) -> str:
+        comments, self._comments = self._comments, []
+        return "".join(comments)
+
+    def _value(self) -> str:
+        begin, end = self._token.at, self._scanner.pos
+        kind = self._take().kind
+        if kind is Is.LBRACE:
+            return _block(self.items(Is.RBRACE))
+        if kind is not Is.LBRACK:
+            return self._text[begin:end].replace("\n", _KEPT)
+        values = []
+        while self._token.kind is not Is.RBRACK:
+            values.append(self._value())
+            if self._token.kind is Is.COMMA:
+                self._take()
+        self._take()
+        return f"[{', '.join(values)}]"
+
+
+def _block(items: list[_Item]) -> str:
+    if not items:
+        return "{}"
+    groups: list[list[_Item]] = []
+    for item in items:
+        if groups and item.is_line_after(groups[-1][-1]):
+            groups[-1].append(item)
+        else:
+            groups.append([item])
+    parts = []
+    for group in groups:
+        width = max(len(item.keys) for item in group)
+        parts.append("\n".join(item.text(width) for item in group))
+    lines = "\n\n".join(parts).split("\n")
+    return "\n".join(["{", *(line and _INDENT + line for line in lines), "}"])

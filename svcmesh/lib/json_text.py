@@ -1,0 +1,63 @@
+"""Parsing JSON that users write by hand, with errors that name the mistake and its line."""
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+from svcmesh.lib.text_decoding import decode_strictly, with_line_feeds
+
+
+def parse_json(
+    content: str | bytes,
+    *,
+    object_pairs_hook: Callable[[list[tuple[str, Any]]], object] | None = None,
+) -> Any:  # noqa: ANN401 -- JSON
+    """Parse a JSON document.
+
+    Raises:
+        ValueError: It is not valid JSON, or not in a supported encoding.
+    """
+    text = content if isinstance(content, str) else _decode(content)
+    # In valid JSON a carriage return can only be white space. This keeps line numbers right.
+    text = with_line_feeds(text)
+    try:
+        return json.loads(text, object_pairs_hook=object_pairs_hook)
+    except json.JSONDecodeError as error:
+        raise ValueError(_explain(error)) from None
+    except RecursionError:
+        raise ValueError("the JSON is nested too deeply") from None
+
+
+def _decode(content: bytes) -> str:
+    # JSON begins with ASCII, so UTF-16 and UTF-32 can be recognized without a byte order mark.
+    encoding = json.detect_encoding(content)
+    if encoding in ("utf-8", "utf-8-sig", "utf-16"):
+        return decode_strictly(content)
+    return content.decode(encoding)
+
+
+def _explain(error: json.JSONDecodeError) -> str:
+    if not error.doc[error.pos :].strip():
+        return "unexpected end of JSON input"
+    return common_mistake(error) or str(error)
+
+
+def common_mistake(error: json.JSONDecodeError) -> str | None:
+    """Describe a comment, trailing comma or wrong quote with its position; None for the rest."""
+    text, at = error.doc, error.pos
+    before, rest = text[:at].rstrip(), text[at:].lstrip()
+    if not rest or error.msg.startswith("Invalid"):  # "Invalid" errors are inside strings.
+        return None
+    if rest.startswith(("//", "/*", "#")):
+        mistake = "JSON does not allow comments"
+    elif rest[0] in "]}" and before.endswith(","):
+        at, mistake = len(before) - 1, f"JSON does not allow a trailing comma before '{rest[0]}'"
+    elif rest[0] == "," and (closing := rest[1:].lstrip()[:1]) in ("]", "}"):
+        # Python 3.13 and later report the position of the comma.
+        mistake = f"JSON does not allow a trailing comma before '{closing}'"
+    elif rest[0] in "'\N{LEFT DOUBLE QUOTATION MARK}\N{RIGHT DOUBLE QUOTATION MARK}":
+        mistake = f'JSON strings need straight double quotes ("), not {rest[0]}'
+    else:
+        return None
+    line, column = text.count("\n", 0, at) + 1, at - text.rfind("\n", 0, at)
+    return f"line {line}, column {column}: {mistake}"

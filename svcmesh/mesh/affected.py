@@ -1,0 +1,55 @@
+"""Which services a change of the mesh concerns: on a host with many sidecars that is mostly one."""
+
+from collections.abc import Callable
+from typing import Final
+
+from svcmesh.acl.token_sync import NOTHING
+from svcmesh.lib.loop.watches import WatchRegistry
+from svcmesh.mesh.records import Intention, Key
+from svcmesh.mesh.state import Known
+from svcmesh.services.definitions.config_entries import ALL
+
+_EVERYBODY: Final = ALL
+
+
+class Concerns:
+    """Watches by the service whose callers are judged."""
+
+    def __init__(self, known: Known) -> None:
+        self._known = known
+        self._watches: WatchRegistry[str] = WatchRegistry()
+        self._edition = NOTHING
+        self._destinations: dict[Key, str] = {}
+        """Of the intentions as they were when somebody was told last."""
+        self._look()
+
+    def watch(self, service: str, on_change: Callable[[], None]) -> Callable[[], object]:
+        """Call `on_change` once, at the next change that may concern calls to a service."""
+        return self._watches.watch((service.lower(), _EVERYBODY), on_change)
+
+    def _look(self) -> None:
+        self._known.watch(self._look)
+        table = self._known.table
+        if table.edition == self._edition:
+            # It may be another's table by now, or nobody may have one.
+            self._watches.fire((_EVERYBODY,))
+            return
+        changed = table.changed_since(self._edition)
+        self._edition = table.edition
+        if changed is None:
+            found = (one for one in table.every() if isinstance(one, Intention))
+            self._destinations = {("intention", one.id): one.destination for one in found}
+            self._watches.fire((_EVERYBODY,))
+            return
+        concerned = dict[str, None]()
+        for key in changed:
+            before, record = self._destinations.pop(key, None), table.get(key)
+            if isinstance(record, Intention):
+                self._destinations[key] = record.destination
+                concerned[record.destination] = None
+            elif before is None:
+                # The authority, or settings that others look at, too.
+                concerned[_EVERYBODY] = None
+            if before is not None:
+                concerned[before] = None
+        self._watches.fire(dict.fromkeys(map(str.lower, concerned)))

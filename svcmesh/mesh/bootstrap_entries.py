@@ -1,0 +1,43 @@
+"""Config entries of the configuration, which a server writes when it begins to lead."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Sequence
+from typing import Final
+
+from svcmesh.errors import SvcmeshError
+from svcmesh.mesh.entries import as_kept, kept_as
+from svcmesh.mesh.records import Record, key_of
+from svcmesh.mesh.serving import MeshStore
+from svcmesh.services.definitions.config_entries import EntryDefinition
+
+logger = logging.getLogger("mesh")
+
+LOOK_S: Final = 1.0
+AGAIN_S: Final = 60.0
+
+
+async def write_missing(store: MeshStore, entries: Sequence[EntryDefinition]) -> None:
+    """Do it until cancelled. What somebody has changed since stays as it is."""
+    has_written = False
+    while entries:
+        if has_written or not store.leads:
+            has_written = store.leads
+            await asyncio.sleep(LOOK_S)
+            continue
+        try:
+            await _write(store, entries)
+            has_written = True
+        except SvcmeshError as error:
+            logger.warning("config_entries.bootstrap is not written: %s", error)
+            await asyncio.sleep(AGAIN_S)
+
+
+async def _write(store: MeshStore, entries: Sequence[EntryDefinition]) -> None:
+    table, missing = await store.read(), list[Record]()
+    for entry in entries:
+        if not kept_as(table, entry.kind, entry.name):
+            missing += as_kept(entry, table, now_ns=time.time_ns())[0]
+    if missing:
+        await store.change(missing, seen=[(key_of(one), 0) for one in missing])

@@ -1,0 +1,202 @@
+"""What an agent does as a guest in a cluster of Consul's, put together."""
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from random import Random
+
+from gossip.serf.events import Member, MemberStatus
+from svcmesh.acl.authorizer import Resource
+from svcmesh.acl.resolver import TokenSource
+from svcmesh.cluster.lan.lan import LanPool
+from svcmesh.cluster.lan.tags import is_consul_server
+from svcmesh.config import AgentConfig
+from svcmesh.config.settings.acl import AclConfig
+from svcmesh.diagnostics.detectors.store import LostConsul
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.migration.coexistence.active_store import Counting, Counts
+from svcmesh.migration.coexistence.catalog_sync import Agent, Registering
+from svcmesh.migration.coexistence.mesh import GuestMesh
+from svcmesh.migration.coexistence.mesh_replica import ConsulMesh
+from svcmesh.migration.coexistence.mesh_signing import ConsulAuthority
+from svcmesh.migration.coexistence.nodes import GuestNodes
+from svcmesh.migration.coexistence.pool import GuestPool
+from svcmesh.migration.coexistence.proxy import Passing
+from svcmesh.migration.coexistence.reads import ConsulReads
+from svcmesh.migration.coexistence.servers import ConsulServers
+from svcmesh.migration.coexistence.tokens import ConsulTokens
+from svcmesh.net.rpc import DialRules
+
+
+class Guest:
+    """All of it, from `start` to `close`."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        counting: Counting,
+        agent: Agent,
+        rules: Callable[[], DialRules],
+        lan: LanPool,
+    ) -> None:
+        """Begin.
+
+        Args:
+            config: The agent's; its `consul` block names somebody to ask.
+            counting: Whose store counts.
+            agent: What Consul's catalog has of it.
+            rules: How servers of Consul's are asked with TLS.
+            lan: The pool in which Consul's servers are.
+        """
+        consul = config.consul
+        self.counting, self._lan = counting, lan
+        self._work = BackgroundTasks()
+        self._servers = {
+            name: ConsulServers(
+                addresses,
+                Random(),
+                rules=rules,
+                datacenter=name,
+                is_needed=lambda: self.asks_consul,
+            )
+            for name, addresses in {config.datacenter: consul.servers, **consul.datacenters}.items()
+            if addresses
+        }
+        self.passing = Passing(
+            config, counting, self._servers, default_token=agent.default_token, rng=Random()
+        )
+        self.reads = ConsulReads(
+            config.datacenter.lower(), self._servers, counting, agent.default_token, Random()
+        )
+        self._agent, self._ours = agent, self._servers.get(config.datacenter)
+        self._registering = None
+        if self._ours is not None:
+            counting.consul_leads = self._ours.wait_for_leader
+            self._registering = Registering(agent, self._ours, counting, Random())
+        self._nodes = GuestNodes(
+            agent.others, config.datacenter, self.reads, counting, agent.running
+        )
+        agent.running.follow_by(self._nodes)
+        self._tokens: ConsulTokens | None = None
+        self._mesh: ConsulMesh | None = None
+        self._pool = GuestPool(
+            lan,
+            counting,
+            on_found=self._compare_soon,
+            on_lost=self._drop,
+            on_alone=agent.expect_nobody,
+        )
+
+    def start(self, be_in_wan: Callable[[bool], Awaitable[None]]) -> None:
+        """Be in Consul's cluster; `be_in_wan` joins the WAN pool, or leaves it."""
+        if self._registering is not None:
+            self._pool.start(be_in_wan)
+            self._work.spawn(self._registering.run())
+            self._work.spawn(self._registering.tell_place())
+        if self._mesh is not None:
+            self._work.spawn(self._mesh.run())
+
+    def mesh(
+        self, disk: GroupCommitter, rules: Callable[[], DialRules], domains: Iterable[str]
+    ) -> GuestMesh:
+        """The service mesh of Consul's servers, which are called by `rules`.
+
+        `domains` are those of DNS.
+        """
+        datacenter = self._agent.datacenter
+        copy = self._mesh = ConsulMesh(self.reads, self.counting, disk, datacenter)
+        authority = ConsulAuthority(
+            lambda: self._lan.consul_servers.values(),
+            rules,
+            copy,
+            datacenter=datacenter,
+            domains=domains,
+            rng=Random(),
+        )
+        return GuestMesh(copy, authority, self.counting)
+
+    def token_source(self, own: TokenSource, config: AclConfig) -> TokenSource:
+        """Who knows tokens: Consul's servers, and `own` once the store has moved."""
+        if self._ours is None:
+            return own
+        agent = self._agent
+
+        def companions(resource: Resource) -> Iterable[str]:
+            match resource:
+                case Resource.NODE:
+                    return (one.name for one in self._lan.members())
+                case Resource.SERVICE:
+                    return (one.name for one in agent.running.services.values())
+                case _:
+                    return ()
+
+        self._tokens = ConsulTokens(own, self._ours, self.counting, config, companions)
+        return self._tokens
+
+    async def afterwards(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Begin some work when the store has moved."""
+        while self.asks_consul:
+            await self.counting.wait_changed()
+        await work()
+
+    async def close(self) -> None:
+        """End all that is under way."""
+        await self._pool.close()
+        await self._work.end()
+        if self._tokens is not None:
+            await self._tokens.close()
+        if self._mesh is not None:
+            await self._mesh.close()
+        self._nodes.close()
+        self.passing.close()
+        self.reads.close()
+        for servers in self._servers.values():
+            servers.close()
+
+    def _compare_soon(self) -> None:
+        if self._registering is not None:
+            self._registering.compare_soon()
+
+    def _drop(self, host: str) -> None:
+        for servers in self._servers.values():
+            servers.drop(host)
+
+    @property
+    def datacenters(self) -> list[str]:
+        """Others that are Consul's."""
+        return [name for name in self._servers if name != self._agent.datacenter]
+
+    def members(self) -> Sequence[Member]:
+        """Those of the pool in which Consul's servers are."""
+        return self._lan.members()
+
+    @property
+    def asks_consul(self) -> bool:
+        """Whether Consul's servers answer for our data center."""
+        return not self.counting.is_ours
+
+    @property
+    def is_stranded(self) -> bool:
+        """Whether nobody's store counts, as our servers were lost while Consul's was to move."""
+        return self.counting.now is Counts.UNKNOWN
+
+    async def lost_consul(self) -> LostConsul | None:
+        """Consul's servers, if their store counts and they have no leader."""
+        is_starting = self.counting.is_starting
+        if self._ours is None or not (is_starting or self.counting.now is Counts.CONSUL):
+            return None
+        if await self._ours.know_leader():
+            return None
+        members = self._lan.members()
+        failed = [one for one in members if one.status is MemberStatus.FAILED]
+        down = sorted(one.name for one in failed if is_consul_server(one.tags))
+        return LostConsul(down, has_returned=is_starting)
+
+    def counters(self) -> Mapping[str, int]:
+        """What Consul's servers were asked since the start."""
+        return sum((one.counters for one in self._servers.values()), Counter())
+
+    @property
+    def failures(self) -> Mapping[str, str]:
+        """What this agent has and Consul's catalog has not, and why."""
+        return {} if self._registering is None else self._registering.failures

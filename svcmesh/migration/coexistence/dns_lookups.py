@@ -1,0 +1,61 @@
+"""Names in data centers that are Consul's, for DNS: asked of its servers over HTTP.
+
+`RemoteNames` calls these methods as it calls those of our own servers, and keeps what it is told up
+to date. As by Consul's own DNS, all is asked with the agent's default token.
+"""
+
+from collections.abc import Mapping
+from random import Random
+
+from dnsserver.names import CONNECT
+from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.view.health import instance_status, is_passing
+from svcmesh.dns.answers import instance_answer, node_answer
+from svcmesh.dns.remote_codec import (
+    INSTANCES_MAX,
+    NODE,
+    SERVICE,
+    RemoteInstance,
+    pack_instance,
+    pack_node,
+)
+from svcmesh.lib.golang.urls import path_segment
+from svcmesh.migration.coexistence.blocking import index_of
+from svcmesh.migration.coexistence.reads import ConsulReads, Method
+from svcmesh.migration.coexistence.rows import instances_untrusted, node_untrusted
+from svcmesh.net.rpc import Body
+
+
+def name_methods(reads: ConsulReads, rng: Random) -> Mapping[str, Method]:
+    """The calls, by name; `rng` chooses from services that are too large."""
+
+    async def service(datacenter: str, body: Body) -> Body:
+        name, tag, version, wait_s, *more = body
+        kind = "connect" if name.startswith(CONNECT) else "service"
+        answer = await reads.read(
+            datacenter,
+            f"/v1/health/{kind}/{path_segment(name.removeprefix(CONNECT))}",
+            {} if tag is None else {"tag": tag},
+            index=int(version or 0),
+            wait_s=wait_s,
+        )
+        found = []
+        for row in instances_untrusted(answer.body):
+            if instance_status(row) is not HealthStatus.CRITICAL:
+                shown = instance_answer(row, prefers_wan=more == [True])
+                found.append(pack_instance(RemoteInstance(shown, is_passing(row))))
+        return [str(index_of(answer)), rng.sample(found, min(len(found), INSTANCES_MAX))]
+
+    async def node(datacenter: str, body: Body) -> Body:
+        name, _, version, wait_s, *more = body
+        answer = await reads.read(
+            datacenter,
+            f"/v1/catalog/node/{path_segment(name)}",
+            index=int(version or 0),
+            wait_s=wait_s,
+        )
+        found = node_untrusted(answer.body)
+        shown = None if found is None else node_answer(found, prefers_wan=more == [True])
+        return [str(index_of(answer)), None if shown is None else pack_node(shown)]
+
+    return {SERVICE: service, NODE: node}

@@ -1,0 +1,28 @@
+"""Makes the DNS server resolve names through Consul in datacenters that Consul manages."""
+
+from collections.abc import Callable
+from random import Random
+
+from dnsserver.directory import Directory
+from svcmesh.cluster.wan.rpc import Calls
+from svcmesh.dns.directory import CatalogDirectory
+from svcmesh.migration.coexistence.coexistence import Guest
+from svcmesh.migration.coexistence.dns_directory import GuestDirectory
+from svcmesh.migration.coexistence.dns_lookups import name_methods
+from svcmesh.migration.coexistence.reads import GuestCalls
+
+
+class ConsulDnsSource:
+    """Implements `svcmesh.dns.server.ExternalSource` with Consul's HTTP API."""
+
+    def __init__(self, guest: Guest) -> None:
+        self._reads, self._members = guest.reads, guest.members
+
+    def wrap_calls(self, remote: Calls) -> Calls:
+        return GuestCalls(remote, self._reads, name_methods(self._reads, Random()))
+
+    def wrap_directory(self, local: CatalogDirectory) -> Directory:
+        return GuestDirectory(local, self._reads, self._members)
+
+    def listen(self, on_change: Callable[[], None]) -> None:
+        self._reads.listen(on_change)

@@ -1,0 +1,94 @@
+"""The service mesh of a guest: Consul's, with its authority, until our own store takes over.
+
+Its roots, intentions and settings come along then, so for sidecars nothing changes in that moment.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.watches import WatchRegistry
+from svcmesh.mesh.records import Leaf
+from svcmesh.mesh.signing import Signer
+from svcmesh.mesh.state import Known
+from svcmesh.mesh.table import MeshTable
+from svcmesh.migration.coexistence.active_store import Counting
+from svcmesh.migration.coexistence.mesh_replica import ConsulMesh
+from svcmesh.migration.coexistence.mesh_signing import ConsulAuthority
+
+_ANY: Final = ("",)
+
+
+class GuestMesh:
+    """See `svcmesh.mesh.mesh.HostCluster`."""
+
+    def __init__(self, copy: ConsulMesh, authority: ConsulAuthority, counting: Counting) -> None:
+        self._copy, self._authority, self._counting = copy, authority, counting
+
+    def known(self, own: Known) -> Known:
+        """What Consul's servers know, and later our own."""
+        return _EitherKnown(own, self._copy, self._counting)
+
+    def signer(self, own: Signer) -> Signer:
+        """Consul's authority, and later our own servers."""
+        return _EitherSigner(own, self._authority, self._counting)
+
+
+class _EitherKnown:
+    """See `svcmesh.mesh.state.Known`."""
+
+    def __init__(self, own: Known, copy: ConsulMesh, counting: Counting) -> None:
+        self._own, self._copy, self._counting = own, copy, counting
+        self._watches: WatchRegistry[str] = WatchRegistry()
+        self._listen(own)
+        self._listen(copy)
+        counting.listen(self._tell)
+
+    @property
+    def _current(self) -> Known:
+        """Who is asked. Our own servers take a moment to tell us what they have taken over."""
+        is_ours = self._counting.is_ours
+        has_more = self._own.table.authority is None and self._copy.table.authority is not None
+        return self._own if is_ours and not has_more else self._copy
+
+    @property
+    def table(self) -> MeshTable:
+        return self._current.table
+
+    @property
+    def age_s(self) -> float:
+        return self._current.age_s
+
+    async def use(self, service: str = "", token: str = "") -> MeshTable:
+        if not self._counting.is_ours:
+            return await self._copy.use(service, token)
+        try:
+            await self._own.use(service, token)
+        except SvcmeshError:
+            if self._current is self._own:
+                raise
+        return self.table
+
+    def watch(self, on_change: Callable[[], None]) -> Callable[[], object]:
+        return self._watches.watch(_ANY, on_change)
+
+    def _listen(self, known: Known) -> None:
+        def on_change() -> None:
+            known.watch(on_change)
+            self._tell()
+
+        known.watch(on_change)
+
+    def _tell(self) -> None:
+        self._watches.fire(_ANY)
+
+
+class _EitherSigner:
+    """See `svcmesh.mesh.signing.Signer`."""
+
+    def __init__(self, own: Signer, authority: ConsulAuthority, counting: Counting) -> None:
+        self._own, self._authority, self._counting = own, authority, counting
+
+    async def sign(self, service: str, key: str, token: str, *, is_for_root: bool) -> Leaf:
+        signer = self._own if self._counting.is_ours else self._authority
+        return await signer.sign(service, key, token, is_for_root=is_for_root)

@@ -1,0 +1,144 @@
+"""What Consul's servers answer of the service mesh, as records like those of our own. No I/O."""
+
+from typing import Any, Final
+
+import msgspec
+from msgspec import Struct, field
+
+from svcmesh.errors import DecodeError
+from svcmesh.lib.golang.formats import parse_instant_ns
+from svcmesh.mesh.records import SETTINGS, Authority, Entry, Intention, Root
+from svcmesh.migration.coexistence.rows import REASON
+from svcmesh.net.rpc.bodies import decoded_untrusted
+
+DOMAIN: Final = ".consul"
+_NANOS: Final = 1_000_000_000
+_OF_ENTRY: Final = frozenset({"Kind", "Name", "CreateIndex", "ModifyIndex", "Namespace"})
+
+
+class _Root(Struct, rename="pascal"):
+    id: str = field(name="ID")
+    root_cert: str
+    name: str = ""
+    serial_number: int = 0
+    signing_key_id: str = field(name="SigningKeyID", default="")
+    private_key_type: str = "ec"
+    private_key_bits: int = 256
+    not_before: str = ""
+    not_after: str = ""
+    active: bool = False
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class _Roots(Struct, rename="pascal"):
+    trust_domain: str
+    roots: list[_Root]
+
+
+class _Intention(Struct, rename="pascal"):
+    id: str = field(name="ID", default="")
+    source_name: str = ""
+    destination_name: str = ""
+    action: str = ""
+    """Empty: rules about paths and methods decide, which nobody passes here."""
+    description: str = ""
+    create_index: int = 0
+    modify_index: int = 0
+    source_ns: str = field(name="SourceNS", default="")
+    source_partition: str = ""
+    source_peer: str = ""
+    source_sameness_group: str = ""
+
+    @property
+    def is_about_us(self) -> bool:
+        """Whether its source may run here, and has not only the name of a service that does.
+
+        Some of a sameness group do, perhaps: they are kept out, and not let in.
+        """
+        is_elsewhere = self.source_peer or not {self.source_ns, self.source_partition} <= _HERE
+        return not (is_elsewhere or (self.source_sameness_group and self.action == "allow"))
+
+
+_HERE: Final = frozenset({"", "default", "*"})
+"""Namespaces and partitions that ours is, or is among."""
+_ROOTS: Final = msgspec.json.Decoder(_Roots)
+_MATCHES: Final = msgspec.json.Decoder(dict[str, list[_Intention] | None])
+_ENTRIES: Final = msgspec.json.Decoder(list[dict[str, Any]] | None)
+
+
+def authority_untrusted(body: bytes) -> Authority | None:
+    """Read an answer of `/v1/connect/ca/roots`; None: there is no root yet.
+
+    Raises:
+        DecodeError: It is none.
+    """
+    found = decoded_untrusted(_ROOTS.decode, body, REASON)
+    if not found.roots:
+        return None
+    try:
+        roots = tuple(map(_root, sorted(found.roots, key=lambda one: not one.active)))
+    except ValueError as error:
+        raise DecodeError(REASON, str(error)) from error
+    return Authority(
+        found.trust_domain.removesuffix(DOMAIN),
+        roots,
+        settings=dict(SETTINGS),
+        create_index=found.roots[0].create_index,
+        modify_index=max(one.modify_index for one in found.roots),
+    )
+
+
+def intentions_untrusted(body: bytes) -> dict[str, list[Intention]]:
+    """Read an answer of `/v1/connect/intentions/match?by=destination`, by service.
+
+    Raises:
+        DecodeError: It is none.
+    """
+    found = decoded_untrusted(_MATCHES.decode, body, REASON)
+    return {
+        service: [_intention(one) for one in many or () if one.is_about_us]
+        for service, many in found.items()
+    }
+
+
+def entries_untrusted(body: bytes, kind: str) -> list[Entry]:
+    """Read an answer of `/v1/config/KIND`.
+
+    Raises:
+        DecodeError: It is none.
+    """
+    return [
+        Entry(
+            kind,
+            str(one.get("Name")),
+            {name: value for name, value in one.items() if value and name not in _OF_ENTRY},
+        )
+        for one in decoded_untrusted(_ENTRIES.decode, body, REASON) or ()
+    ]
+
+
+def _intention(given: _Intention) -> Intention:
+    return Intention(
+        given.id or f"{given.source_name}-{given.destination_name}",
+        given.source_name,
+        given.destination_name,
+        given.action,
+        given.description,
+        create_index=given.create_index,
+        modify_index=given.modify_index,
+    )
+
+
+def _root(given: _Root) -> Root:
+    return Root(
+        given.id,
+        given.name,
+        given.root_cert,
+        given.serial_number,
+        given.signing_key_id,
+        given.private_key_type or "ec",
+        given.private_key_bits or 256,
+        parse_instant_ns(given.not_before) // _NANOS,
+        parse_instant_ns(given.not_after) // _NANOS,
+    )

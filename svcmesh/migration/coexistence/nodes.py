@@ -1,0 +1,135 @@
+"""Other nodes and their checks, which alias checks follow: as Consul's servers know them.
+
+Our own catalog has only those hosts on which svcmesh runs.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from msgspec import Struct, field
+
+from svcmesh.catalog.records import CheckRecord
+from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.errors import DecodeError
+from svcmesh.lib.golang.urls import path_segment
+from svcmesh.migration.coexistence.active_store import Counting
+from svcmesh.migration.coexistence.blocking import index_of
+from svcmesh.migration.coexistence.reads import ConsulReads
+from svcmesh.migration.coexistence.rows import NodeChecks, node_checks_untrusted
+from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.services.active import Running
+from svcmesh.services.checks.alias import NotKnownYetError, OtherNodes
+from svcmesh.services.definitions.checks import Alias
+
+WAIT_S: Final = 300.0
+RETRY_S: Final = 2.0
+
+
+class _Followed(Struct, eq=False):
+    """A node that somebody watches."""
+
+    task: "asyncio.Task[None] | None" = None
+    is_known: bool = False
+    found: NodeChecks | None = None
+    """None: there is no such node."""
+    watches: dict[object, Callable[[], None]] = field(default_factory=dict)
+
+    def tell(self) -> None:
+        """Call everybody once."""
+        watches, self.watches = self.watches, {}
+        for on_change in watches.values():
+            on_change()
+
+
+class GuestNodes:
+    """Asks Consul's servers about a node for as long as somebody watches it.
+
+    Once our own store counts, `own` answers.
+    """
+
+    def __init__(
+        self,
+        own: OtherNodes,
+        datacenter: str,
+        reads: ConsulReads,
+        counting: Counting,
+        running: Running,
+    ) -> None:
+        """`running` has the aliases, and the tokens by which their nodes are read."""
+        self._own, self.own_name = own, own.own_name
+        self._datacenter, self._reads, self._running = datacenter.lower(), reads, running
+        self._counting = counting
+        self._followed: dict[str, _Followed] = {}
+        counting.listen(self._tell_all)
+
+    def close(self) -> None:
+        """Ask no more."""
+        for followed in self._followed.values():
+            if followed.task is not None:
+                followed.task.cancel()
+        self._followed.clear()
+
+    def checks(self, node: str, service_id: str) -> list[CheckRecord] | None:
+        """As `OtherNodes.checks`."""
+        if self._counting.is_ours:
+            return self._own.checks(node, service_id)
+        followed = self._followed.get(node.lower())
+        if followed is None or not followed.is_known:
+            raise NotKnownYetError
+        return None if followed.found is None else followed.found.of(service_id)
+
+    def watch(self, node: str, on_change: Callable[[], None]) -> Callable[[], None]:
+        """As `OtherNodes.watch`."""
+        if self._counting.is_ours:
+            return self._own.watch(node, on_change)
+        name, key = node.lower(), object()
+        followed = self._followed.get(name)
+        if followed is None:
+            followed = self._followed[name] = _Followed()
+            followed.task = asyncio.create_task(self._follow(name, followed))
+        followed.watches[key] = on_change
+
+        def cancel() -> None:
+            followed.watches.pop(key, None)
+
+        return cancel
+
+    def _tell_all(self) -> None:
+        for followed in [*self._followed.values()]:
+            followed.tell()
+
+    def _token(self, name: str) -> str:
+        """As in Consul, that of who follows a node; empty: the default one."""
+        for check_id in self._running.table:
+            check = self._running.table[check_id].definition
+            if isinstance(check.source, Alias) and check.source.node.lower() == name:
+                service = self._running.services.get(check.service_id)
+                if token := check.token or ("" if service is None else service.token):
+                    return token
+        return ""
+
+    async def _follow(self, name: str, followed: _Followed) -> None:
+        index = 0
+        while followed.watches and not self._counting.is_ours:
+            TOKEN.set(self._token(name))
+            try:
+                answer = await self._reads.read(
+                    self._datacenter,
+                    f"/v1/internal/ui/node/{path_segment(name)}",
+                    index=index,
+                    wait_s=WAIT_S,
+                )
+                found = node_checks_untrusted(answer.body)
+            except (NoPathError, UnreachableError, DecodeError):
+                await asyncio.sleep(RETRY_S)
+                continue
+            index = index_of(answer)
+            if not followed.is_known or found != followed.found:
+                followed.is_known, followed.found = True, found
+                followed.tell()
+                # Who is still interested watches again at once.
+                await asyncio.sleep(0)
+            if not index:
+                await asyncio.sleep(RETRY_S)
+        self._followed.pop(name, None)

@@ -1,0 +1,56 @@
+"""Prepared queries in data centers that are Consul's, answered as our own servers would.
+
+`queries/failover.py` calls them when a query selects nobody here.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from svcmesh.catalog.records import QueryRecord
+from svcmesh.lib.golang.urls import path_segment
+from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.migration.coexistence.reads import NOT_FOUND, ConsulReads, Method
+from svcmesh.migration.coexistence.rows import Selected, instances_untrusted, selected_untrusted
+from svcmesh.net.rpc import Body, RpcError
+from svcmesh.net.rpc.bodies import read_call_untrusted
+from svcmesh.queries import failover
+from svcmesh.queries.codec import pack_query, pack_rows, unpack_query_untrusted
+from svcmesh.queries.selection import Selection
+
+ROWS_MAX: Final = 8192
+
+
+async def execute_there(
+    reads: ConsulReads, query: str, datacenter: str, *, client: str = "", is_connect: bool = False
+) -> Selected | None:
+    """What a prepared query selects for a client at this address; None: there is no such query.
+
+    With `is_connect` these are instances that the mesh calls. Raises what `ConsulReads.read` does.
+    """
+    path = f"/v1/query/{path_segment(query)}/execute"
+    parameters = {"connect": "true"} if is_connect else None
+    answer = await reads.read(datacenter, path, parameters, client=client)
+    return None if answer.status == NOT_FOUND else selected_untrusted(answer.body)
+
+
+def query_methods(reads: ConsulReads) -> Mapping[str, Method]:
+    """The calls, by name."""
+
+    async def execute(datacenter: str, body: Body) -> Body:
+        packed, limit = read_call_untrusted(body, tuple[Any, int], failover.EXECUTE)
+        selection = Selection.of(unpack_query_untrusted(packed))
+        path = f"/v1/health/service/{path_segment(selection.service)}"
+        found = instances_untrusted((await reads.read(datacenter, path)).body)
+        rows = [row for row in found if selection.takes(row)][: limit or ROWS_MAX]
+        return await collect(pack_rows(rows))
+
+    async def execute_named(datacenter: str, body: Body) -> Body:
+        name, client, _ = read_call_untrusted(body, tuple[str, str, int], failover.NAMED)
+        found = await execute_there(reads, name, datacenter, client=client)
+        if found is None:
+            raise RpcError(failover.NOT_FOUND, f"no query {name} in {datacenter}")
+        query = QueryRecord(id="", name=name, claim=0, service=found.service, dns_ttl=found.ttl)
+        rows = await collect(pack_rows(found.rows[:ROWS_MAX]))
+        return [pack_query(query), found.datacenter, 0, rows]
+
+    return {failover.EXECUTE: execute, failover.NAMED: execute_named}

@@ -1,0 +1,227 @@
+"""What Consul's servers answer of services and nodes, as rows like those of our own catalog."""
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+from msgspec import Struct, field
+
+from svcmesh.catalog.records import (
+    CheckRecord,
+    NodeId,
+    NodeRecord,
+    ServiceRecord,
+    TaggedAddress,
+)
+from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
+from svcmesh.net.rpc.bodies import decoded_untrusted
+
+REASON: Final = "consul-answer"
+NUMBER_MAX: Final = 65535
+
+
+class _Tagged(Struct, rename="pascal"):
+    address: str = ""
+    port: int = 0
+
+
+class _Weights(Struct, rename="pascal"):
+    passing: int = 1
+    warning: int = 1
+
+
+class _Node(Struct, rename="pascal"):
+    node: str
+    address: str
+    id: str = field(name="ID", default="")
+    datacenter: str = ""
+    tagged_addresses: dict[str, str] | None = None
+    meta: dict[str, str] | None = None
+
+
+class _Service(Struct, rename="pascal"):
+    service: str
+    id: str = field(name="ID", default="")
+    tags: tuple[str, ...] | None = None
+    address: str = ""
+    tagged_addresses: dict[str, _Tagged] | None = None
+    meta: dict[str, str] | None = None
+    port: int = 0
+    weights: _Weights = field(default_factory=_Weights)
+
+
+class _Check(Struct, rename="pascal"):
+    id: str = field(name="CheckID")
+    status: str
+    name: str = ""
+    output: str = ""
+    service_id: str = field(name="ServiceID", default="")
+
+
+class _Instance(Struct, rename="pascal"):
+    node: _Node
+    service: _Service
+    checks: list[_Check] | None = None
+
+
+class _Selected(Struct, rename="pascal"):
+    """What executing a prepared query gives."""
+
+    service: str = ""
+    nodes: list[_Instance] | None = None
+    dns: dict[str, str] = field(name="DNS", default_factory=dict)
+    datacenter: str = ""
+
+
+class _ServiceId(Struct):
+    id: str = field(name="ID")
+
+
+class _NodeInfo(Struct, rename="pascal"):
+    services: list[_ServiceId] | None = None
+    checks: list[_Check] | None = None
+
+
+class _OneNode(Struct, rename="pascal"):
+    node: _Node
+
+
+class NodeChecks(Struct, frozen=True):
+    """The checks of a node, by service; empty: its own."""
+
+    by_service: Mapping[str, list[CheckRecord]]
+
+    def of(self, service_id: str) -> list[CheckRecord]:
+        """Those of the node, and of one of its services unless the id is empty.
+
+        Raises:
+            KeyError: There is no such service.
+        """
+        own = self.by_service[""]
+        return own + self.by_service[service_id] if service_id else own
+
+
+class Selected(Struct, frozen=True):
+    """What a prepared query selects."""
+
+    service: str
+    rows: list[ServiceRow]
+    datacenter: str
+    ttl: str
+    """A duration; empty: that of the service."""
+
+
+_INSTANCES: Final = msgspec.json.Decoder(list[_Instance])
+_SELECTED: Final = msgspec.json.Decoder(_Selected)
+_NODE_INFO: Final = msgspec.json.Decoder(_NodeInfo | None)
+_ONE_NODE: Final = msgspec.json.Decoder(_OneNode | None)
+_NODES: Final = msgspec.json.Decoder(list[_Node])
+
+
+def instances_untrusted(body: bytes) -> list[ServiceRow]:
+    """Read an answer of `/v1/health/service/:name`.
+
+    Raises:
+        DecodeError: It is none.
+    """
+    return [_instance(one) for one in decoded_untrusted(_INSTANCES.decode, body, REASON)]
+
+
+def selected_untrusted(body: bytes) -> Selected:
+    """Read an answer of `/v1/query/:name/execute`.
+
+    Raises:
+        DecodeError: It is none.
+    """
+    found = decoded_untrusted(_SELECTED.decode, body, REASON)
+    rows = [_instance(one) for one in found.nodes or ()]
+    return Selected(found.service, rows, found.datacenter, found.dns.get("TTL", ""))
+
+
+def node_untrusted(body: bytes) -> NodeRow | None:
+    """Read an answer of `/v1/catalog/node/:name`; None: there is no such node.
+
+    Raises:
+        DecodeError: It is none.
+    """
+    found = decoded_untrusted(_ONE_NODE.decode, body, REASON)
+    return None if found is None else _node(found.node)
+
+
+def node_checks_untrusted(body: bytes) -> NodeChecks | None:
+    """Read an answer of `/v1/internal/ui/node/:name`; None: there is no such node.
+
+    Raises:
+        DecodeError: It is none.
+    """
+    found = decoded_untrusted(_NODE_INFO.decode, body or b"null", REASON)
+    if found is None:
+        return None
+    checks: dict[str, list[CheckRecord]] = {"": []}
+    for service in found.services or ():
+        checks[service.id] = []
+    for one in found.checks or ():
+        checks.setdefault(one.service_id, []).append(_check(one))
+    return NodeChecks(checks)
+
+
+def nodes_untrusted(body: bytes) -> list[NodeRow]:
+    """Read an answer of `/v1/catalog/nodes`.
+
+    Raises:
+        DecodeError: It is none.
+    """
+    return [_node(one) for one in decoded_untrusted(_NODES.decode, body, REASON)]
+
+
+def _node(given: _Node) -> NodeRow:
+    row = NodeRow(NodeId(given.id) if given.id else None, given.node.lower(), given.node)
+    row.record = NodeRecord(
+        given.node,
+        given.address,
+        given.datacenter,
+        given.tagged_addresses or {},
+        given.meta or {},
+    )
+    row.is_shown = True
+    return row
+
+
+def _instance(given: _Instance) -> ServiceRow:
+    node, service = _node(given.node), given.service
+    record = ServiceRecord(
+        id=service.id or service.service,
+        name=service.service,
+        tags=service.tags or (),
+        port=_number(service.port),
+        address=service.address,
+        tagged_addresses={
+            tag: TaggedAddress(one.address, _number(one.port))
+            for tag, one in (service.tagged_addresses or {}).items()
+        },
+        meta=service.meta or {},
+        weight_passing=_number(service.weights.passing),
+        weight_warning=_number(service.weights.warning),
+    )
+    row = node.services[record.id] = ServiceRow(node, record)
+    checks: dict[str, tuple[CheckRow, ...]] = {}
+    for one in given.checks or ():
+        node.checks[one.id] = found = CheckRow(node, _check(one))
+        checks[one.service_id] = (*checks.get(one.service_id, ()), found)
+    node.checks_by_service = checks
+    return row
+
+
+def _check(given: _Check) -> CheckRecord:
+    return CheckRecord(
+        id=given.id,
+        name=given.name,
+        status=given.status,
+        output=given.output,
+        service_id=given.service_id,
+    )
+
+
+def _number(given: int) -> int:
+    """A port or weight, of which DNS has room for 16 bits."""
+    return given & NUMBER_MAX

@@ -1,0 +1,138 @@
+"""A copy of Consul's store on its way into ours, which is brought up to date until it counts."""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
+from io import BytesIO
+from typing import Any, Final
+
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.migration.cutover.consul import ConsulCluster
+from svcmesh.migration.cutover.keys import Changes, find_changes
+from svcmesh.migration.cutover.non_kv_records import read_others, records_to_keep
+from svcmesh.migration.cutover.rollback_records import Leftovers, Voter, records_to_leave
+from svcmesh.migration.snapshot.builder import Collected
+from svcmesh.migration.snapshot.conversion import collect_untrusted, convert_untrusted, state_head
+from svcmesh.migration.snapshot.stream import RawRecord
+from svcmesh.net.rpc.packing import pack
+from svcmesh.store.forwarding import external_records
+from svcmesh.store.forwarding.archive import SnapshotArchive, read_archive_untrusted
+from svcmesh.store.forwarding.restore import PIECE_BYTES, Restoration
+from svcmesh.store.state.cutover_component import LEFT_KEY
+from svcmesh.store.state.records import MODIFY_INDEX
+from svcmesh.store.state.snapshot import ENTRIES, GONE, HEAD, LATER, StateReader
+
+ROWS: Final = 500
+"""That are packed together."""
+
+
+class Copy:
+    """`begin`, then `follow` as often as there is something new, and at last `finish`."""
+
+    def __init__(
+        self,
+        consul: ConsulCluster,
+        restoration: Restoration,
+        catalog: Catalog,
+        *,
+        datacenter: str,
+        agents: Callable[[], Collection[str]],
+        skipped: Collection[str] = (),
+    ) -> None:
+        """Begin with nothing.
+
+        Args:
+            consul: Who has the original.
+            restoration: Takes the copy.
+            catalog: Gets what belongs to no agent.
+            datacenter: Ours, and Consul's.
+            agents: Gives the nodes that have an agent of ours, in lower case.
+            skipped: Kinds of records to leave out.
+        """
+        self._consul, self.restoration, self._catalog = consul, restoration, catalog
+        self._datacenter, self._agents, self._skipped = datacenter, agents, skipped
+        self.keys: dict[str, int] = {}
+        """Those that it has, and their indexes."""
+        self.notes: list[str] = []
+        """What will not be as it was, in sentences."""
+        self._index = 0
+        """Of Consul's, up to which it has all keys."""
+        self._known: dict[tuple[int, str], RawRecord] = {}
+
+    async def begin(self) -> None:
+        """Take a snapshot.
+
+        Raises:
+            ConsulError: Consul gives none.
+            ArchiveError: It has what has no counterpart here.
+            SvcmeshError: Our servers do not take it.
+        """
+        data = await self._consul.snapshot(at=self._consul.leader)
+        read = partial(read_archive_untrusted, BytesIO(data))
+        with await in_thread(read) as given:
+            note = self.notes.append
+            convert = partial(convert_untrusted, given, self._skipped, self._agents(), note=note)
+            self._known = await in_thread(partial(records_to_keep, given))
+            with await in_thread(convert) as state:
+                self.keys = await in_thread(partial(_indexes, state))
+                self._index = state.meta.index
+                external = await in_thread(state.external_records)
+                await self.restoration.begin()
+                await self.restoration.add(state.state(PIECE_BYTES))
+        # All agents have it by the time when it is asked for.
+        await external_records.replace_all(self._catalog, external or {})
+
+    async def follow(self, *, at: str) -> int:
+        """Take the keys that have changed since; how many.
+
+        Raises:
+            ConsulError, SvcmeshError: As `begin`.
+        """
+        found = await find_changes(self._consul, self.keys, self._index, at=at)
+        if found:
+            await self.restoration.add(_pieces(_pack(found)))
+        for key in found.gone:
+            del self.keys[key]
+        self.keys |= {row[0]: row[MODIFY_INDEX] for row in found.written}
+        self._index = max(self._index, found.index)
+        return len(found)
+
+    async def finish(self, *, at: str, term: int, voters: Iterable[Voter]) -> None:
+        """Take all but keys as it is now; `term` and `voters` are for the way back.
+
+        Raises:
+            ConsulError, SvcmeshError: As `begin`.
+        """
+        records = await read_others(self._consul, self._known, datacenter=self._datacenter, at=at)
+        into = Collected(BytesIO(), self._skipped, self._agents())
+        await in_thread(partial(collect_untrusted, records, into))
+        left = Leftovers(term, tuple(voters), await in_thread(partial(records_to_leave, records)))
+        head = {**state_head(into, self._index), LEFT_KEY: left.pack()}
+        await self.restoration.add(_pieces([pack([HEAD, head])]))
+        await external_records.replace_all(self._catalog, into.external)
+
+
+def _indexes(state: SnapshotArchive) -> dict[str, int]:
+    found: dict[str, int] = {}
+    reader = StateReader()
+    for piece in state.state():
+        for kind, rows in reader.feed_untrusted(piece):
+            if kind == ENTRIES:
+                found.update((row[0], row[MODIFY_INDEX]) for row in rows)
+    return found
+
+
+def _pieces(parts: Iterable[bytes]) -> Iterator[bytes]:
+    for part in parts:
+        for start in range(0, len(part), PIECE_BYTES):
+            yield part[start : start + PIECE_BYTES]
+
+
+def _pack(found: Changes) -> Iterator[bytes]:
+    yield from _packed(GONE, found.gone)
+    yield from _packed(LATER, found.written)
+
+
+def _packed(kind: str, rows: Sequence[Any]) -> Iterator[bytes]:
+    for start in range(0, len(rows), ROWS):
+        yield pack([kind, rows[start : start + ROWS]])

@@ -1,0 +1,154 @@
+"""`/v1/agent/store-move`: Consul's store becomes svcmesh's, and how that goes.
+
+Consul's servers judge the token: until the store has moved, access control is theirs.
+`/v1/agent/store-return` is the way back, for which everything is handed out, secrets included.
+"""
+
+from collections.abc import Awaitable
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from svcmesh.api.common.authorization import secret_in
+from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.parameters import check_datacenter
+from svcmesh.api.common.permissions import ACL_WRITE, AGENT_WRITE, OPEN
+from svcmesh.api.components import Call
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.golang.formats import parse_uint
+from svcmesh.net.http.encoding import BASE_HEADERS
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
+
+if TYPE_CHECKING:
+    from svcmesh.migration.cutover.request import Order
+    from svcmesh.migration.cutover.rpc import MoveCalls, Progress
+
+T = TypeVar("T")
+
+NO_GUEST: Final = (
+    "This agent is in no cluster of Consul's: set consul.servers, or ask an agent that has it"
+)
+
+NOBODY_WAITS: Final = (
+    "The store does not move from Consul in this moment, as far as this agent knows: there is "
+    "nothing to force"
+)
+
+
+def add_routes(endpoints: Endpoints, calls: "MoveCalls | None") -> None:
+    """Add the endpoints. If `calls` is None, they respond with 400."""
+    endpoints.add("PUT", "/v1/agent/store-move", partial(begin, calls), OPEN, Dc.OURS)
+    # By an id that only who has begun it knows.
+    endpoints.add("GET", "/v1/agent/store-move/", partial(follow, calls), OPEN, Dc.OURS)
+    endpoints.add("PUT", "/v1/agent/store-return", partial(begin_return, calls), ACL_WRITE, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/store-return/offer", partial(offer, calls), ACL_WRITE, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/store-return/state", partial(state, calls), ACL_WRITE, Dc.OURS)
+    endpoints.add(
+        "PUT", "/v1/agent/store-return/force", partial(force, calls), AGENT_WRITE, Dc.OURS
+    )
+
+
+async def begin(calls: "MoveCalls | None", call: Call) -> Response:
+    """Have the leader of svcmesh's servers begin; `dry-run`: only see whether it could."""
+    return await json_response(call, _shown(await _asked(_required(calls).begin(_order(call)))))
+
+
+async def begin_return(calls: "MoveCalls | None", call: Call) -> Response:
+    """Likewise, for the way back."""
+    progress = await _asked(_required(calls).begin_return(_order(call)))
+    return await json_response(call, _shown(progress))
+
+
+def _order(call: Call) -> "Order":
+    # Imported here: only guests need it.
+    from svcmesh.migration.cutover.request import Order
+
+    check_datacenter(call)
+    return Order(
+        secret_in(call.request.headers, call.params),
+        is_dry="dry-run" in call.params,
+        without=tuple(call.params.get("without", ())),
+        is_sure="yes" in call.params,
+        is_undone="undo" in call.params,
+        skipped=tuple(call.params.get("skip", ())),
+    )
+
+
+async def follow(calls: "MoveCalls | None", call: Call) -> Response:
+    """What is new since `seen` lines."""
+    check_datacenter(call)
+    progress = await _asked(_required(calls).follow(call.rest, _number(call, "seen")))
+    return await json_response(call, _shown(progress))
+
+
+async def offer(calls: "MoveCalls | None", call: Call) -> Response:
+    """What there is for the host of a Consul server: `node`, which `has` the state of an edition.
+
+    It is answered as soon as there is something else, and after a moment in any case.
+    """
+    calls = _required(calls)
+    # Imported here: only guests need it.
+    from svcmesh.migration.cutover.rpc import Host
+
+    host = Host(call.param("node") or "", _number(call, "has"))
+    found = await _asked(calls.ask_for_state(host))
+    return await json_response(
+        call,
+        {
+            "Edition": found.edition,
+            "Bytes": found.size_bytes,
+            "Index": found.index,
+            "Term": found.term,
+            "Voters": {one.id: one.address for one in found.voters},
+            "After": found.after,
+            "Gone": found.gone,
+        },
+    )
+
+
+async def state(calls: "MoveCalls | None", call: Call) -> Response:
+    """A piece of that, from `offset` on; nothing at the end."""
+    reading = _required(calls).read_state(_number(call, "edition"), _number(call, "offset"))
+    headers = {**BASE_HEADERS, "Content-Type": "application/octet-stream"}
+    return Response(await _asked(reading), headers)
+
+
+async def force(calls: "MoveCalls | None", call: Call) -> Response:
+    """Have Consul's store count for all who wait, while svcmesh's servers cannot say it."""
+    if not _required(calls).force():
+        raise ApiError(409, NOBODY_WAITS)
+    return await json_response(call, True)
+
+
+async def _asked(work: Awaitable[T]) -> T:
+    """Wait for whoever moves the store.
+
+    Raises:
+        ApiError: 500: nobody does, or refuses.
+    """
+    try:
+        return await work
+    except SvcmeshError as error:
+        raise ApiError(500, str(error)) from error
+
+
+def _number(call: Call, name: str) -> int:
+    try:
+        return parse_uint(call.param(name) or "0")
+    except ValueError as error:
+        raise ApiError(400, f"{name}: {error}") from None
+
+
+def _required(calls: "MoveCalls | None") -> "MoveCalls":
+    if calls is None:
+        raise ApiError(400, NO_GUEST)
+    return calls
+
+
+def _shown(progress: "Progress") -> dict[str, object]:
+    return {
+        "ID": progress.id,
+        "Lines": progress.lines,
+        "Over": progress.is_over,
+        "Failure": progress.failure,
+    }

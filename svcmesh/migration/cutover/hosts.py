@@ -1,0 +1,79 @@
+"""The hosts of Consul's servers, where `svcmesh migrate host` waits to end them in time."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection
+from math import inf
+from typing import Final
+
+from svcmesh.cluster.lan.events import UserEvents
+from svcmesh.migration.cutover.consul import ConsulCluster
+from svcmesh.migration.host.events import (
+    HOST_EVENT,
+    STORE_EVENT,
+    StoreSays,
+    StoreWord,
+    pack,
+    speaker_untrusted,
+)
+
+ANSWER_S: Final = 3.0
+"""Until a command that waits has said so."""
+AGAIN_S: Final = 1.0
+LOOK_S: Final = 0.05
+OVER_S: Final = 20.0
+"""So long is waited for Consul's servers to end when their store does not count any more."""
+
+
+class ConsulHosts:
+    """What is said to them, and what they answer."""
+
+    def __init__(self, events: UserEvents, consul: ConsulCluster) -> None:
+        self._events, self._consul = events, consul
+
+    async def who_waits(self, nodes: Collection[str]) -> set[str]:
+        """On which of these nodes the command waits."""
+        before = {event.id for event in self._events.recent(HOST_EVENT)}
+
+        async def waits(node: str) -> bool:
+            new = (one for one in self._events.recent(HOST_EVENT) if one.id not in before)
+            return any(speaker_untrusted(one.payload) == node for one in new)
+
+        word = StoreSays(StoreWord.WHO)
+        return {*nodes} - await self._left(word, nodes, waits, within_s=ANSWER_S)
+
+    async def end_followers(self, *, attempt: int, leader: str, followers: Collection[str]) -> None:
+        """Return when all but the leader have ended."""
+        word = StoreSays(StoreWord.END, attempt, leader)
+        await self._left(word, followers, self._consul.has_ended)
+
+    async def end_all(self, servers: Collection[str]) -> set[str]:
+        """Our store counts: return when all have ended, or it takes too long; who has not."""
+        word = StoreSays(StoreWord.MOVED)
+        return await self._left(word, servers, self._consul.has_ended, within_s=OVER_S)
+
+    async def _left(
+        self,
+        word: StoreSays,
+        nodes: Collection[str],
+        is_done: Callable[[str], Awaitable[bool]],
+        *,
+        within_s: float = inf,
+    ) -> set[str]:
+        """Say a word again and again until all nodes have done it, or it takes too long."""
+        time = asyncio.get_running_loop().time
+        ends_at, say_at, left = time() + within_s, 0.0, {*nodes}
+        while left and time() < ends_at:
+            if time() >= say_at:
+                self._say(word)
+                say_at = time() + AGAIN_S
+            await asyncio.sleep(LOOK_S)
+            left = {node for node in sorted(left) if not await is_done(node)}
+        return left
+
+    def _say(self, word: StoreSays) -> None:
+        self._events.fire(STORE_EVENT, pack(word))
+
+
+def say_moved(events: UserEvents) -> None:
+    """Tell the commands that wait that our store counts."""
+    events.fire(STORE_EVENT, pack(StoreSays(StoreWord.MOVED)))

@@ -1,0 +1,208 @@
+"""What Consul's agent has in its `data_dir`, read and never written (Consul 1.8, `agent/agent.go`).
+
+| file | what |
+| --- | --- |
+| `node-id` | the node's id |
+| `services/*` | `Service` as the API shows it, `Token`, `LocallyRegisteredAsSidecar` |
+| `checks/*` | `Check`, `Token` and `ChkType`: its definition with nanoseconds; null: maintenance |
+| `checks/state/*` | what was last said of a TTL check, and the second until which it holds |
+| `acl-tokens.json` | tokens that were set while the agent ran |
+| `serf/local.keyring`, `serf/remote.keyring` | keys of both pools, the primary one first |
+
+What was defined in Consul's configuration files is not among them. A file with something else in
+it, as a crash may leave one, is passed over: Consul's agent does that, too. Blocking.
+"""
+
+import json
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+from uuid import UUID
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from svcmesh.catalog.records import HealthStatus
+from svcmesh.errors import ConfigError, StorageError
+from svcmesh.lib.files import STATE_FILE, read_limited
+from svcmesh.services.checks.maintenance import maintenance_check, maintenance_id
+from svcmesh.services.definitions.check_parsing import parse_check_definition
+from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.definitions.services import ServiceDefinition, parse_service_definition
+from svcmesh.services.persistence import IS_SIDECAR, LastState
+
+JsonObject = dict[str, Any]
+
+NODE_ID: Final = "node-id"
+TOKENS: Final = "acl-tokens.json"
+KEYRINGS: Final = ("serf/local.keyring", "serf/remote.keyring")
+SERVICES: Final = "services"
+CHECKS: Final = "checks"
+STATES: Final = "checks/state"
+
+_UNFINISHED: Final = ".tmp"
+"""Ends the name of a file that Consul is about to replace another one with."""
+_SERVICE_FIELDS: Final = (
+    "ID", "Tags", "Address", "TaggedAddresses", "Meta", "Port", "Weights", "EnableTagOverride",
+)  # fmt: skip
+_PROXY_FIELDS: Final = ("Kind", "Proxy")
+_TENANTS: Final = ("Namespace", "Partition")
+
+
+class ConsulState(Struct, frozen=True):
+    """Who an agent of Consul's is, and what was registered with it while it ran."""
+
+    node_id: str
+    services: tuple[ServiceDefinition, ...] = ()
+    """Without their checks; sidecars are among them."""
+    checks: tuple[CheckDefinition, ...] = ()
+    last_states: tuple[LastState, ...] = ()
+    """Of TTL checks."""
+    files: Mapping[str, bytes] = {}
+    """Tokens and keys of gossip, which have the same names and forms in our `data_dir`."""
+    refusals: tuple[str, ...] = ()
+    """What does not come along, in sentences: this host has to stay with Consul."""
+
+
+def read_consul_dir(folder: Path) -> ConsulState:
+    """Read everything.
+
+    Raises:
+        StorageError: A file cannot be read, or this is no folder of Consul's. The text names it.
+    """
+    raw_id = _read(folder / NODE_ID)
+    if raw_id is None:
+        raise StorageError(
+            f"{folder}: no Consul agent has run here, there is no {NODE_ID}. Consul's data_dir is "
+            "meant, which `svcmesh migrate check` prints"
+        )
+    try:
+        node_id = str(UUID(raw_id.decode("ascii").strip()))
+    except ValueError as error:
+        raise StorageError(f"{folder / NODE_ID}: {error}") from error
+    services: list[ServiceDefinition] = []
+    checks: list[CheckDefinition] = []
+    refusals: list[str] = []
+    for content in _objects(folder / SERVICES):
+        service = _object(content, "Service")
+        try:
+            services.append(read_service(service, content))
+        except ConfigError as error:
+            refusals.append(f'service "{service.get("ID")}": {error}')
+    for content in _objects(folder / CHECKS):
+        check = _object(content, "Check")
+        try:
+            checks.append(_check(check, content))
+        except ConfigError as error:
+            refusals.append(f'check "{check.get("CheckID")}": {error}')
+    files = {name: _read(folder / name) for name in (TOKENS, *KEYRINGS)}
+    return ConsulState(
+        node_id=node_id,
+        services=tuple(services),
+        checks=tuple(checks),
+        last_states=tuple(filter(None, map(_last_state, _objects(folder / STATES)))),
+        files={name: content for name, content in files.items() if content is not None},
+        refusals=tuple(refusals),
+    )
+
+
+def copied_files(folder: Path) -> dict[str, bytes]:
+    """All that `read_consul_dir` reads, by names below `folder`.
+
+    Raises:
+        StorageError: A file cannot be read.
+    """
+    names = [NODE_ID, TOKENS, *KEYRINGS]
+    try:
+        for inner in (SERVICES, CHECKS, STATES):
+            if (folder / inner).is_dir():
+                names += [f"{inner}/{path.name}" for path in (folder / inner).iterdir()]
+    except OSError as error:
+        raise StorageError(f"cannot read {folder}: {error.strerror}") from error
+    found = {name: _read(folder / name) for name in names if not (folder / name).is_dir()}
+    return {name: content for name, content in found.items() if content is not None}
+
+
+def _read(path: Path) -> bytes | None:
+    try:
+        return read_limited(path, STATE_FILE)
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise StorageError(f"cannot read {path}: {error.strerror}") from error
+
+
+def _objects(folder: Path) -> Iterator[JsonObject]:
+    """Every JSON object in a folder, by the names of their files."""
+    try:
+        paths = sorted(path for path in folder.iterdir() if path.suffix != _UNFINISHED)
+    except FileNotFoundError:
+        return
+    except OSError as error:
+        raise StorageError(f"cannot read {folder}: {error.strerror}") from error
+    for path in paths:
+        if path.is_dir() or (raw := _read(path)) is None:
+            continue
+        with suppress(ValueError):
+            if isinstance(content := json.loads(raw), dict):
+                yield content
+
+
+def _object(content: JsonObject, name: str) -> JsonObject:
+    inner = content.get(name)
+    return inner if isinstance(inner, dict) else {}
+
+
+def read_service(service: JsonObject, content: JsonObject) -> ServiceDefinition:
+    """Read a service, as Consul's agent shows it, as a request would have registered it.
+
+    `content` is what is written beside it.
+
+    Raises:
+        ConfigError: It is a gateway or of a tenant, or otherwise none that we know.
+    """
+    _refuse_tenants(service)
+    names = (*_SERVICE_FIELDS, *(_PROXY_FIELDS if service.get("Kind") else ("Connect",)))
+    given = {key: value for key in names if (value := service.get(key)) is not None}
+    one = {"Weights": {"Passing": 1, "Warning": 1}, "Token": content.get("Token")}
+    found = parse_service_definition(
+        {**one, **given, "Name": service.get("Service")}, where="", strict=False
+    )
+    return replace(found, is_sidecar=content.get(IS_SIDECAR) is True)
+
+
+def _check(check: JsonObject, content: JsonObject) -> CheckDefinition:
+    """Read a check as a request would have registered it.
+
+    Raises:
+        ConfigError: It is of a kind that we do not have.
+    """
+    check_id, service_id = check.get("CheckID"), str(check.get("ServiceID") or "")
+    _refuse_tenants(check)
+    kind = content.get("ChkType")
+    if kind is None and check_id == maintenance_id(service_id):
+        return maintenance_check(service_id, str(check.get("Notes") or ""))
+    if not isinstance(kind, dict):
+        raise ConfigError("nothing is known of how it is run")
+    about = {key: check.get(key) for key in ("Name", "Notes", "Status")}
+    own = {"ID": check_id, "ServiceID": service_id, "Token": content.get("Token")}
+    given = {key: value for key, value in kind.items() if key != "CheckID" and value is not None}
+    return parse_check_definition({**given, **about, **own}, where="", strict=False)
+
+
+def _refuse_tenants(registered: JsonObject) -> None:
+    for key in _TENANTS:
+        if registered.get(key) not in (None, "", "default"):
+            raise ConfigError(f"belongs to a {key.lower()} of Consul Enterprise")
+
+
+def _last_state(content: JsonObject) -> LastState | None:
+    check_id, expires_utc = content.get("CheckID"), content.get("Expires")
+    status = str(content.get("Status"))
+    if not isinstance(check_id, str) or not isinstance(expires_utc, int):
+        return None
+    if status not in tuple(HealthStatus):
+        return None
+    output = str(content.get("Output") or "")
+    return LastState(check_id, HealthStatus(status), output, float(expires_utc))

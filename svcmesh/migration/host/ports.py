@@ -1,0 +1,77 @@
+"""Whether the ports of this host are free that an agent needs: Consul's may still have them."""
+
+import errno
+import socket
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+from svcmesh.config import AgentConfig
+from svcmesh.config.net_settings import http_listeners
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.net.http.listeners import TcpAddress
+
+
+class PortError(SvcmeshError):
+    """A port cannot be had, also when it is free. The text names it."""
+
+
+class Port(Struct, frozen=True):
+    """One port of one address, TCP or UDP."""
+
+    host: str
+    number: int
+    is_udp: bool = False
+
+
+def needed_ports(config: AgentConfig) -> tuple[Port, ...]:
+    """What an agent listens on; gossip first, which Consul's agents all have."""
+    ports = config.ports
+    both = [(config.serf_lan_addr, ports.serf_lan)]
+    if ports.dns > 0:
+        both += [(host, ports.dns) for host in config.dns_addrs]
+    found = [Port(host, number, is_udp) for host, number in both for is_udp in (False, True)]
+    if config.server:
+        found.append(Port(config.bind_addr, ports.server))
+    found += [
+        Port(one.host, one.port) for one in http_listeners(config) if isinstance(one, TcpAddress)
+    ]
+    return tuple(dict.fromkeys(found))
+
+
+def are_free(ports: Sequence[Port]) -> bool:
+    """Whether nobody listens on any of them; if somebody has the first, this takes some 10 µs.
+
+    Raises:
+        PortError: This process may not listen there, whoever else does.
+    """
+    return all(map(_is_free, ports))
+
+
+def check_ports(ports: Sequence[Port]) -> None:
+    """Find out whether this process may listen on all of them, once they are free.
+
+    Raises:
+        PortError: It may not: say, the host has no such address.
+    """
+    for port in ports:
+        _is_free(port)
+
+
+def _is_free(port: Port) -> bool:
+    family = socket.AF_INET6 if ":" in port.host else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM if port.is_udp else socket.SOCK_STREAM) as probe:
+        if not port.is_udp:
+            # As servers do it: what is left of old connections does not count.
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family is socket.AF_INET6:
+            probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        try:
+            probe.bind((port.host, port.number))
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE:
+                return False
+            where = join_host_port(port.host, port.number)
+            raise PortError(f"cannot listen on {where}: {error.strerror}") from error
+    return True

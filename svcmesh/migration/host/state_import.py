@@ -1,0 +1,49 @@
+"""What Consul's agent had becomes what an agent of ours has kept in its `data_dir`."""
+
+from contextlib import suppress
+from typing import Final
+
+from svcmesh.errors import ConfigError
+from svcmesh.lib.disk.data_dir import DataDir, Plan
+from svcmesh.migration.host.consul_dir import NODE_ID, ConsulState, read_service
+from svcmesh.migration.host.handover import Go
+from svcmesh.services.last_states import boot_id
+from svcmesh.services.persistence import (
+    IS_SIDECAR,
+    REGISTRATIONS,
+    LastState,
+    check_plan,
+    last_state_plan,
+    service_plan,
+)
+
+_MADE: Final = {IS_SIDECAR: True}
+
+
+def takeover_plan(state: ConsulState, go: Go | None, data_dir: DataDir) -> Plan:
+    """Replace what `data_dir` has of an earlier time by all that Consul's agent had.
+
+    `go` has what its checks said last, whatever their kind: files of Consul's have that of TTL
+    checks only. It counts until the checks are run, which they are soon.
+    """
+    said = {} if go is None else go.checks
+    plan: Plan = dict.fromkeys(data_dir.names(REGISTRATIONS))
+    plan |= {NODE_ID: state.node_id.encode(), **state.files}
+    for sidecar in () if go is None else go.sidecars:
+        with suppress(ConfigError):  # Then our own files say what it is.
+            made = read_service(sidecar, _MADE)
+            plan |= service_plan(made.id, made)
+    for service in state.services:
+        plan |= service_plan(service.id, service)
+    for check in state.checks:
+        plan |= check_plan(check.id, check)
+    expiring = {one.check_id: one for one in state.last_states}
+    boot = boot_id()
+    for check_id, word in said.items():
+        if check_id not in expiring:
+            plan |= last_state_plan(
+                check_id, LastState(check_id, word.status, word.output, 0.0, boot)
+            )
+    for one in state.last_states:
+        plan |= last_state_plan(one.check_id, one)
+    return plan

@@ -1,0 +1,86 @@
+"""Records as a snapshot has them, made from what Consul's API answers about the same things.
+
+A snapshot takes long. What has changed since one is asked for, and read by the same readers.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from svcmesh.lib.golang.formats import parse_duration, parse_instant_ns
+from svcmesh.migration.snapshot.kinds import RecordType
+from svcmesh.migration.snapshot.stream import YEAR_1_S, RawRecord
+
+Answer = Mapping[str, Any]
+"""One thing, by the names of the API."""
+
+_ALWAYS: Final[Mapping[int, Answer]] = {
+    RecordType.SESSION: {"TTL": "", "Behavior": "", "Name": "", "LockDelay": 0},
+    RecordType.QUERY: {"Name": "", "Session": "", "Token": "", "DNS": None, "Template": None},
+    RecordType.TOKEN: {
+        "AccessorID": "", "Description": "", "Policies": None, "Roles": None, "Local": False,
+        "ServiceIdentities": None, "AuthMethod": "",
+    },
+    RecordType.POLICY: {"Description": "", "Rules": "", "Datacenters": None},
+    RecordType.ROLE: {"Description": "", "Policies": None, "ServiceIdentities": None},
+    RecordType.BINDING_RULE: {"Description": "", "Selector": "", "BindName": ""},
+    RecordType.AUTH_METHOD: {"Description": "", "Config": None},
+}  # fmt: skip
+"""What the API leaves out when it is empty, and a snapshot does not."""
+_UTC: Final = b"\xff\xff"
+"""The zone of a time."""
+_MOMENTS: Final = ("CreateTime", "ExpirationTime")
+_IN_LISTS: Final = {"ServiceIdentities": {"Datacenters": None}}
+
+
+def record_of(kind: int, answer: Answer) -> RawRecord:
+    """Anything but a node."""
+    fields = {**_ALWAYS[kind], **answer}
+    for name, always in _IN_LISTS.items():
+        if fields.get(name):
+            fields[name] = [{**always, **one} for one in fields[name]]
+    if isinstance(longest := fields.get("MaxTokenTTL"), str):
+        fields["MaxTokenTTL"] = int(parse_duration(longest) * 1e9) if longest else 0
+    value = _raw(fields)
+    if kind == RecordType.TOKEN:
+        for name in _MOMENTS:
+            value[name.encode()] = _moment(answer.get(name))
+    return RawRecord(kind, value, 0)
+
+
+def records_of_node(answer: Answer, datacenter: str) -> Iterator[RawRecord]:
+    """A node with its services and checks, from a list with all of them."""
+    node = {
+        "Node": answer["Node"],
+        "ID": answer.get("ID") or "",
+        "Address": answer["Address"],
+        "Datacenter": datacenter,
+        "TaggedAddresses": answer.get("TaggedAddresses"),
+        "NodeMeta": answer.get("Meta"),
+        "Service": None,
+        "Check": None,
+    }
+    yield RawRecord(RecordType.NODE, _raw(node), 0)
+    for service in answer.get("Services") or ():
+        yield RawRecord(RecordType.NODE, _raw({**node, "Service": service}), 0)
+    for check in answer.get("Checks") or ():
+        yield RawRecord(RecordType.NODE, _raw({**node, "Check": check}), 0)
+
+
+def _raw(value: Any) -> Any:  # noqa: ANN401 -- whatever JSON has
+    """Texts as a snapshot has them."""
+    if isinstance(value, str):
+        return value.encode("utf-8", "replace")
+    if isinstance(value, Mapping):
+        return {_raw(name): _raw(inner) for name, inner in value.items()}
+    if isinstance(value, list | tuple):
+        return [_raw(inner) for inner in value]
+    return value
+
+
+def _moment(text: str | None) -> bytes | None:
+    """A time as Go packs it; None if none was given."""
+    if not (found_ns := parse_instant_ns(text) if text else 0):
+        return None
+    seconds, nanoseconds = divmod(found_ns, 10**9)
+    parts = (seconds + YEAR_1_S).to_bytes(8, "big", signed=True), nanoseconds.to_bytes(4, "big")
+    return b"\x01" + b"".join(parts) + _UTC

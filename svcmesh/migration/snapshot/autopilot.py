@@ -1,0 +1,39 @@
+"""The settings of autopilot."""
+
+from typing import Final
+
+from svcmesh.lib.golang.formats import duration_string
+from svcmesh.migration.snapshot.builder import Collected
+from svcmesh.migration.snapshot.stream import RawRecord, texts
+from svcmesh.store.state.autopilot_component import AUTOPILOT_UNSET
+
+PLAIN: Final = {
+    "cleanup_dead_servers": "CleanupDeadServers",
+    "disable_upgrade_migration": "DisableUpgradeMigration",
+    "max_trailing_logs": "MaxTrailingLogs",
+    "min_quorum": "MinQuorum",
+    "redundancy_zone_tag": "RedundancyZoneTag",
+    "upgrade_version_tag": "UpgradeVersionTag",
+}
+DURATIONS: Final = {
+    "last_contact_threshold": "LastContactThreshold",
+    "server_stabilization_time": "ServerStabilizationTime",
+}
+
+
+class Reader:
+    """Takes the one record there is."""
+
+    def __init__(self, into: Collected) -> None:
+        self._into = into
+
+    def take(self, record: RawRecord) -> None:
+        """Take all settings that the version had."""
+        one = texts(record.value)
+        self._into.autopilot = {name: one[key] for name, key in PLAIN.items() if key in one} | {
+            name: duration_string(one[key] / 1e9) for name, key in DURATIONS.items() if key in one
+        }
+        self._into.autopilot_index = max(AUTOPILOT_UNSET, one["ModifyIndex"])
+
+    def finish(self) -> None:
+        """Nothing is left to do."""

@@ -1,0 +1,42 @@
+"""Keys, with their flags, locks and indexes.
+
+There may be very many: they go to a file as rows of the new state, a part at a time.
+"""
+
+from svcmesh.migration.snapshot.builder import KEYS, Collected, UnfitError
+from svcmesh.migration.snapshot.stream import RawRecord
+from svcmesh.net.rpc.packing import has_raw_text, pack
+from svcmesh.store.state.records import VALUE_BYTES_MAX, Row
+from svcmesh.store.state.snapshot import ENTRIES, PART_BYTES, ROWS_PER_PART
+
+
+class Reader:
+    """Writes rows in the order of the file, which is that of the keys."""
+
+    def __init__(self, into: Collected) -> None:
+        self._into = into
+        self._rows: list[Row] = []
+        self._bytes = 0
+
+    def take(self, record: RawRecord) -> None:
+        """Take a key, whose name may have any bytes."""
+        one = record.value
+        key, value, session = one[b"Key"], one[b"Value"] or b"", one[b"Session"]
+        name = key.decode("utf-8", "surrogateescape")
+        if len(value) > VALUE_BYTES_MAX:
+            size = f"{len(value)} bytes, and {VALUE_BYTES_MAX} are allowed"
+            raise UnfitError(KEYS, f"the value of the key {name!r:.100} has {size}")
+        if not (name.isascii() or self._into.has_raw_names):
+            self._into.has_raw_names = has_raw_text(name)
+        holder = session.decode() if session else ""
+        indexes = one[b"CreateIndex"], one[b"ModifyIndex"]
+        self._rows.append((name, value, one[b"Flags"], one[b"LockIndex"], holder, *indexes))
+        self._bytes += len(value)
+        if len(self._rows) == ROWS_PER_PART or self._bytes >= PART_BYTES:
+            self.finish()
+
+    def finish(self) -> None:
+        """Write what is left."""
+        if self._rows:
+            self._into.keys.write(pack([ENTRIES, self._rows]))
+            self._rows, self._bytes = [], 0

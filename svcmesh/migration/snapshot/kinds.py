@@ -1,0 +1,100 @@
+"""What is done with each type of record: taken by a module of this folder, counted, or skipped."""
+
+from collections.abc import Mapping
+from enum import IntEnum
+from typing import Any, Final
+
+import msgpack
+
+from svcmesh.migration.snapshot.stream import RawRecord, texts
+from svcmesh.services.definitions.config_entries import KINDS
+
+HEADER: Final = -1
+
+
+class RecordType(IntEnum):
+    """What Consul's numbers stand for, of records that are taken."""
+
+    NODE = 0
+    """Or one of its services or checks."""
+    KEY = 2
+    SESSION = 3
+    QUERY = 7
+    AUTOPILOT = 9
+    INTENTION = 12
+    CA_ROOT = 13
+    CA_KEY = 14
+    CA_SETTINGS = 15
+    INDEX = 16
+    TOKEN = 17
+    POLICY = 19
+    CONFIG_ENTRY = 22
+    ROLE = 23
+    BINDING_RULE = 25
+    AUTH_METHOD = 27
+
+
+TAKEN: Final[Mapping[int, tuple[str, str | None]]] = {
+    RecordType.KEY: ("keys", "Keys"),
+    RecordType.SESSION: ("sessions", "Sessions"),
+    RecordType.NODE: ("nodes", "Nodes, services and checks"),
+    RecordType.INDEX: ("acl", None),
+    RecordType.TOKEN: ("acl", "Tokens"),
+    RecordType.POLICY: ("acl", "Policies"),
+    RecordType.ROLE: ("acl", "Roles"),
+    RecordType.BINDING_RULE: ("acl", "Binding rules"),
+    RecordType.AUTH_METHOD: ("acl", "Auth methods"),
+    RecordType.QUERY: ("queries", "Prepared queries"),
+    RecordType.AUTOPILOT: ("autopilot", "Autopilot's settings"),
+    RecordType.INTENTION: ("mesh", "Intentions"),
+    RecordType.CA_ROOT: ("mesh", "Mesh CA: roots"),
+    RecordType.CA_KEY: ("mesh", "Mesh CA: keys"),
+    RecordType.CA_SETTINGS: ("mesh", "Mesh CA: settings"),
+    RecordType.CONFIG_ENTRY: ("mesh", None),
+}
+"""The module of each, and what people call it; in the order in which modules end: queries name
+tokens."""
+
+WITHOUT_PLACE: Final = {
+    32: "Virtual IPs",
+    33: "Virtual IPs",
+    35: "Peerings",
+    38: "Peerings",
+    40: "Peerings",
+    42: "Resources",
+}
+"""They are counted, so that nobody misses them later."""
+
+SKIPPED: Final = frozenset({5, 6, 29, 30, 31})
+"""Deleted keys, coordinates, halves of writes, and what Consul keeps for itself."""
+
+
+def name_of(record: RawRecord) -> str | None:
+    """What people call a record; None for one that is nobody's business."""
+    if record.type == RecordType.CONFIG_ENTRY:
+        return f"Config entries: {config_kind(record.value)}"
+    if record.type in TAKEN:
+        return TAKEN[record.type][1]
+    if record.type in WITHOUT_PLACE:
+        return WITHOUT_PLACE[record.type]
+    if record.type in SKIPPED or record.type == HEADER:
+        return None
+    return f"Unknown type {record.type}"
+
+
+def is_left_out(record: RawRecord) -> bool:
+    """Whether a record has nothing that it could become."""
+    if record.type == RecordType.CONFIG_ENTRY:
+        return config_kind(record.value) not in KINDS
+    return record.type in WITHOUT_PLACE
+
+
+def config_kind(value: Any) -> str:  # noqa: ANN401 -- not looked at yet
+    """It is wrapped: two values within one, of which the first is the kind."""
+    unpacker = msgpack.Unpacker(raw=True)
+    try:
+        unpacker.feed(value)
+        kind = texts(unpacker.unpack())
+    except (ValueError, TypeError, msgpack.UnpackException):
+        return "unknown"
+    return kind if isinstance(kind, str) and kind.isprintable() else "unknown"

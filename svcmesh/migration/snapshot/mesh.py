@@ -1,0 +1,104 @@
+"""The service mesh: the same authority, so that old and new sidecars trust each other."""
+
+import time
+from typing import Any
+
+import msgpack
+from msgspec.structs import replace
+
+from svcmesh.errors import IntentionError
+from svcmesh.lib.golang.formats import parse_duration
+from svcmesh.lib.golang.json_fields import FieldError, JsonFields
+from svcmesh.mesh.entries import as_kept
+from svcmesh.mesh.records import SETTINGS, Authority, Intention, Root
+from svcmesh.mesh.table import MeshTable
+from svcmesh.migration.snapshot.builder import MESH, Collected, UnfitError
+from svcmesh.migration.snapshot.kinds import RecordType
+from svcmesh.migration.snapshot.stream import Fields, RawRecord, moment_ns, texts
+from svcmesh.services.definitions.config_entries import KINDS, parse_entry
+
+
+class Reader:
+    """Takes records; the authority is put together at the end."""
+
+    def __init__(self, into: Collected) -> None:
+        self._into = into
+        self._roots: list[tuple[bool, Root]] = []
+        """Each with whether it signs."""
+        self._keys: dict[str, str] = {}
+        """By the certificate of the root."""
+        self._cluster_id, self._settings = "", dict(SETTINGS)
+        self._indexes = 1, 1
+
+    def take(self, record: RawRecord) -> None:
+        """Take a record of one of the types."""
+        if record.type == RecordType.CONFIG_ENTRY:
+            self._take_entry(record.value)
+            return
+        one, raw = texts(record.value), record.value
+        match record.type:
+            case RecordType.INTENTION:
+                times = moment_ns(raw[b"CreatedAt"]), moment_ns(raw[b"UpdatedAt"])
+                indexes = one["CreateIndex"], one["ModifyIndex"]
+                about = one["SourceName"], one["DestinationName"], one["Action"]
+                meta = one["Meta"] or {}
+                found = Intention(
+                    one["ID"].lower(), *about, one["Description"], meta, *times, *indexes
+                )
+                self._into.mesh.append(found)
+            case RecordType.CA_ROOT:
+                self._roots.append((one["Active"], self._root(one, raw)))
+            case RecordType.CA_KEY:
+                self._keys[one["RootCert"].strip()] = one["PrivateKey"]
+            case _:
+                self._cluster_id = one["ClusterID"]
+                self._indexes = one["CreateIndex"], one["ModifyIndex"]
+                given = one["Config"] or {}
+                self._settings |= {name: str(given[name]) for name in SETTINGS if given.get(name)}
+
+    def finish(self) -> None:
+        """Put the authority together. One whose key is elsewhere, as in Vault, is made anew."""
+        self._roots.sort(key=lambda one: not one[0])
+        if not self._roots or not self._roots[0][0] or not self._cluster_id:
+            return
+        roots = tuple(root for _, root in self._roots)
+        key = self._keys.get(roots[0].certificate.strip(), "")
+        if key:
+            authority = Authority(self._cluster_id, roots, key, self._settings, *self._indexes)
+            self._into.mesh.append(authority)
+
+    def _root(self, one: Fields, raw: Any) -> Root:  # noqa: ANN401 -- msgpack
+        ended_ns = moment_ns(raw[b"RotatedOutAt"]) if raw.get(b"RotatedOutAt") else 0
+        life_s = parse_duration(self._settings["LeafCertTTL"])
+        return Root(
+            one["ID"],
+            one["Name"],
+            one["RootCert"],
+            one["SerialNumber"],
+            one["SigningKeyID"],
+            one.get("PrivateKeyType") or "ec",
+            one.get("PrivateKeyBits") or 256,
+            moment_ns(raw[b"NotBefore"]) // 1_000_000_000,
+            moment_ns(raw[b"NotAfter"]) // 1_000_000_000,
+            last_leaf_ends_s_utc=int(ended_ns / 1e9 + life_s) if ended_ns else 0,
+        )
+
+    def _take_entry(self, packed: bytes) -> None:
+        """It is wrapped: its kind, and a request with the entry in it, which may be wrapped too."""
+        unpacker = msgpack.Unpacker(raw=True)
+        unpacker.feed(packed)
+        kind, raw = texts(unpacker.unpack()), unpacker.unpack()[b"Entry"]
+        if kind not in KINDS:
+            return
+        one = texts(msgpack.unpackb(raw, raw=True) if isinstance(raw, bytes) else raw)
+        try:
+            entry = parse_entry(JsonFields(one))
+        except (FieldError, IntentionError) as error:
+            what = f"config entry {kind}/{one['Name']!r:.100}: {error}"
+            raise UnfitError(MESH, what) from error
+        ids = {source["Name"]: source.get("LegacyID") for source in one.get("Sources") or ()}
+        for record in as_kept(entry, MeshTable(), now_ns=time.time_ns())[0]:
+            indexes = {"create_index": one["CreateIndex"], "modify_index": one["ModifyIndex"]}
+            if isinstance(record, Intention) and ids[record.source]:
+                indexes["id"] = ids[record.source].lower()
+            self._into.mesh.append(replace(record, **indexes))

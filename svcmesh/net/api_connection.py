@@ -1,0 +1,299 @@
+"""How to reach an agent's HTTP API: address, token and TLS, as flags and environment give them.
+
+Shared by the command line and by `svcmesh.client`, with the names and the order of precedence of
+Consul's tools: what is given, then the `SVCMESH_` variables, then the `CONSUL_` ones, then the
+default. Nothing is connected here, and nothing slow imported.
+"""
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Final
+from urllib.parse import quote, unquote, urlsplit
+
+from svcmesh.errors import ConfigError
+from svcmesh.lib.files import CREDENTIAL_FILE, check_size, read_limited
+from svcmesh.lib.golang.formats import os_reason, parse_bool
+from svcmesh.lib.redaction import redact_url
+from svcmesh.lib.text_decoding import decoded
+
+if TYPE_CHECKING:
+    import ssl
+
+DEFAULT_ADDRESS: Final = "127.0.0.1:8500"
+DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+PREFIXES: Final = ("SVCMESH_", "CONSUL_")
+"""Of environment variables, the first that is set wins."""
+
+
+class AccessError(ConfigError):
+    """An address, token file or certificate cannot be used; the text is Go's for the same."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class TlsFiles:
+    """What an HTTPS connection is made and checked with. Empty: the system's certificates."""
+
+    ca_file: str = ""
+    ca_path: str = ""
+    client_cert: str = ""
+    client_key: str = ""
+    server_name: str = ""
+    """Name that the agent's certificate must have; by default the host of the address."""
+    is_verified: bool = True
+
+    def check(self) -> None:
+        """Look whether the files are there, without loading TLS.
+
+        Raises:
+            AccessError: One is not.
+        """
+        if bool(self.client_cert) != bool(self.client_key):
+            raise AccessError("both client cert and client key must be provided")
+        for path in (self.client_cert, self.client_key):
+            _check_readable(path, "open")
+        if self.ca_file:
+            try:
+                _check_readable(self.ca_file, "open")
+            except AccessError as error:
+                raise AccessError(f"Error loading CA File: {error}") from error
+        else:
+            _check_readable(self.ca_path, "lstat")
+
+    def stamp(self) -> tuple[object, ...]:
+        """Another one as soon as a file has been replaced."""
+        found = []
+        for path in (self.ca_file, self.ca_path, self.client_cert, self.client_key):
+            with suppress(OSError):
+                state = os.stat(path) if path else None
+                found.append(state and (state.st_ino, state.st_mtime_ns, state.st_size))
+        return tuple(found)
+
+    def context(self) -> "ssl.SSLContext":
+        """Load them.
+
+        Raises:
+            AccessError: A file is missing or is no certificate.
+        """
+        import ssl
+
+        self.check()
+        try:
+            context = ssl.create_default_context(
+                cafile=self.ca_file or None,
+                capath=None if self.ca_file else self.ca_path or None,
+            )
+            if self.client_cert:
+                context.load_cert_chain(self.client_cert, self.client_key)
+        except (OSError, ssl.SSLError) as error:
+            raise AccessError(f"TLS files are not usable: {error}") from error
+        # As in Go: since Python 3.13 authorities of many companies would not be strict enough.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        if not self.is_verified:
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        return context
+
+
+class TokenFile:
+    """A token that is in a file, where it may be replaced at any time."""
+
+    def __init__(self, path: str) -> None:
+        """Read it.
+
+        Raises:
+            AccessError: It cannot be read.
+        """
+        self._path, self._token = path, _read_token(path)
+
+    def read(self) -> str:
+        """What is in it now; while that is nothing, or cannot be read, what was before."""
+        with suppress(AccessError):
+            self._token = _read_token(self._path) or self._token
+        return self._token
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class AgentAccess:
+    """Where one agent's HTTP API is. Either `host` and `port` say so, or `socket_path`."""
+
+    scheme: str = "http"
+    host: str = ""
+    port: int = 0
+    netloc: str = ""
+    """Host and port as they were written."""
+    path: str = ""
+    """Below it is the API, where a proxy has it in a folder: `/consul`."""
+    socket_path: str = ""
+    token: str = field(default="", repr=False)
+    token_file: TokenFile | None = field(default=None, compare=False)
+    """Where the token is, if it is in a file; `token` is what that had at first."""
+    basic_auth: str = field(default="", repr=False)
+    """`user:password`, for a proxy in front of the agent."""
+    tls: TlsFiles = TlsFiles()
+    user_agent: str = ""
+    """The `User-Agent` header. If empty, the HTTP library's default is sent."""
+
+    @property
+    def base_url(self) -> str:
+        """What stands before the path, as Consul's tools print it."""
+        if self.socket_path:
+            return f"http://{quote(self.socket_path, safe='')}"
+        return f"{self.scheme}://{self.netloc}{self.path}"
+
+    def headers(self) -> dict[str, str]:
+        """Headers of the next request."""
+        token = self.token if self.token_file is None else self.token_file.read()
+        headers = {"X-Consul-Token": token} if token else {}
+        if self.user_agent:
+            headers["User-Agent"] = self.user_agent
+        if self.basic_auth:
+            from base64 import b64encode
+
+            encoded = b64encode(self.basic_auth.encode(errors="surrogateescape")).decode()
+            headers["Authorization"] = f"Basic {encoded}"
+        return headers
+
+
+def agent_access(
+    address: str | None = None,
+    *,
+    token: str | None = None,
+    token_file: str | None = None,
+    tls: TlsFiles = TlsFiles(),
+    environ: Mapping[str, str] | None = None,
+) -> AgentAccess:
+    """Put together what is given and what the environment says.
+
+    `address` is `host:port`, `http://host:port`, `https://host:port` or `unix:///path`. Before the
+    host there may be `user:password@`, and after the port a folder in which a proxy has the API.
+
+    Raises:
+        AccessError: The address has no meaning, or a file that is named cannot be read.
+    """
+    variables = Variables(os.environ if environ is None else environ)
+    access = parse_address(
+        address or variables.text("HTTP_ADDR") or DEFAULT_ADDRESS,
+        is_https=variables.flag("HTTP_SSL", default=False),
+    )
+    tls = TlsFiles(
+        ca_file=tls.ca_file or variables.text("CACERT"),
+        ca_path=tls.ca_path or variables.text("CAPATH"),
+        client_cert=tls.client_cert or variables.text("CLIENT_CERT"),
+        client_key=tls.client_key or variables.text("CLIENT_KEY"),
+        server_name=tls.server_name or variables.text("TLS_SERVER_NAME"),
+        is_verified=tls.is_verified and variables.flag("HTTP_SSL_VERIFY", default=True),
+    )
+    tls.check()
+    token, file = _token(token, token_file, variables)
+    return replace(
+        access,
+        token=token,
+        token_file=file,
+        basic_auth=variables.text("HTTP_AUTH") or access.basic_auth,
+        tls=tls,
+    )
+
+
+def parse_address(text: str, *, is_https: bool = False) -> AgentAccess:
+    """Read an address; `is_https` is for one without a scheme.
+
+    Raises:
+        AccessError: It has no meaning.
+    """
+    if text.startswith("unix://"):
+        path = text.removeprefix("unix://")
+        if not path:
+            raise AccessError(f"no path of a socket: {text}")
+        return AgentAccess(socket_path=path)
+    if "://" not in text:
+        text = f"{'https' if is_https else 'http'}://{text}"
+    shown = redact_url(text)
+    if not text.isprintable() or " " in text:
+        raise AccessError(f"no address of an agent: {shown!r}")
+    try:
+        parts = urlsplit(text)
+        host, port = parts.hostname, parts.port
+        (host or "").encode("idna")
+    except ValueError as error:
+        # The parser's message can quote part of a password.
+        why = error if shown == text else "invalid URL; percent-encode special characters"
+        raise AccessError(f"{why}: {shown}") from None
+    if parts.scheme not in DEFAULT_PORTS:
+        raise AccessError(f"Unknown protocol scheme: {parts.scheme}")
+    if not host and port is None:
+        raise AccessError(f"no host: {shown}")
+    return AgentAccess(
+        scheme=parts.scheme,
+        # As in Go, a port alone is this host's.
+        host=host or "127.0.0.1",
+        port=DEFAULT_PORTS[parts.scheme] if port is None else port,
+        netloc=parts.netloc.rpartition("@")[2],
+        path=parts.path.rstrip("/"),
+        basic_auth=unquote(parts.netloc.rpartition("@")[0]),
+    )
+
+
+class Variables:
+    """Environment variables by what comes after their prefix."""
+
+    def __init__(self, environ: Mapping[str, str]) -> None:
+        self._environ = environ
+
+    def text(self, name: str) -> str:
+        """What one says; empty: nothing."""
+        found = (self._environ.get(prefix + name) for prefix in PREFIXES)
+        return next(filter(None, found), "")
+
+    def flag(self, name: str, *, default: bool) -> bool:
+        text = self.text(name)
+        if not text:
+            return default
+        try:
+            return parse_bool(text)
+        except ValueError as error:
+            # Differs from Consul, which goes on without: in plain text, or unverified.
+            raise AccessError(f"could not parse {PREFIXES[-1]}{name}: {error}") from None
+
+
+def _token(
+    token: str | None, token_file: str | None, variables: Variables
+) -> tuple[str, TokenFile | None]:
+    """A token, and the file that has it.
+
+    A file wins over a token, and what is given over the environment.
+    """
+    file = TokenFile(token_file) if token_file else None
+    if found := _sendable(token or "") if file is None else file.read():
+        return found, file
+    if named := variables.text("HTTP_TOKEN_FILE"):
+        file = TokenFile(named)
+        return file.read(), file
+    found = _sendable(variables.text("HTTP_TOKEN"))
+    # An empty file may get one later.
+    return found, None if found else file
+
+
+def _read_token(path: str) -> str:
+    try:
+        return _sendable(decoded(read_limited(path, CREDENTIAL_FILE)).strip())
+    except OSError as error:
+        raise AccessError(f"Error loading token file: open {path}: {os_reason(error)}") from error
+    except UnicodeDecodeError as error:
+        raise AccessError(f"Error loading token file: {path} is not text: {error}") from error
+
+
+def _sendable(token: str) -> str:
+    if any(ord(one) < 32 for one in token):
+        raise AccessError("a token has no line breaks or other control characters")
+    return token
+
+
+def _check_readable(path: str, verb: str) -> None:
+    if not path:
+        return
+    try:
+        check_size(path, CREDENTIAL_FILE)
+    except OSError as error:
+        raise AccessError(f"{verb} {path}: {os_reason(error)}") from error

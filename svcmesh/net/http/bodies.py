@@ -1,0 +1,65 @@
+"""Bodies of requests: bounded, and decoded with the words of Consul's errors."""
+
+import json
+import math
+from typing import Final
+
+import orjson
+
+from svcmesh.lib.golang.json_fields import Form, JsonFields, with_marks
+from svcmesh.net.http.messages import ApiError, Request
+
+DECODE_FAILED: Final = "Request decode failed"
+
+
+async def read_json(request: Request, *, failed: str = DECODE_FAILED) -> object:
+    """The body as a JSON value; `failed` begins the text of the error when it is none.
+
+    Raises:
+        ApiError: Larger than it may be (413), or no JSON (400).
+    """
+    body = await request.read()
+    if not body.strip():
+        raise ApiError(400, f"{failed}: EOF")
+    try:
+        value: object = orjson.loads(body)
+    except orjson.JSONDecodeError as error:
+        return _first_value(body, f"{failed}: {{}}", str(error))
+    return value
+
+
+async def read_fields(request: Request, *, failed: str = DECODE_FAILED) -> JsonFields:
+    """The fields of the object that the body is; `failed` begins the text of what is wrong.
+
+    Raises:
+        ApiError, FieldError: It is none.
+    """
+    return JsonFields(await read_json(request, failed=failed), Form(failed=failed))
+
+
+def _first_value(body: bytes, words: str, problem: str) -> object:
+    """The value that the body begins with, as Consul's decoder takes it.
+
+    What follows the value is never looked at, and what is no text in it becomes replacement marks.
+    """
+    text = body.decode("utf-8", "replace").lstrip(" \t\r\n")
+    try:
+        value, _ = _DECODER.raw_decode(text)
+        return with_marks(value)
+    except (ValueError, RecursionError) as error:
+        at_end = isinstance(error, json.JSONDecodeError) and error.pos >= len(text.rstrip())
+        raise ApiError(400, words.format("unexpected EOF" if at_end else problem)) from None
+
+
+def _no_number(text: str) -> object:
+    raise ValueError(text)
+
+
+def _finite(text: str) -> float:
+    number = float(text)
+    if not math.isfinite(number):
+        raise ValueError(text)
+    return number
+
+
+_DECODER: Final = json.JSONDecoder(parse_constant=_no_number, parse_float=_finite)

@@ -1,0 +1,455 @@
+"""One client's connection: requests in, answers out, in the order in which they were asked.
+
+An answer that is there at once is written at once; any other has a task, which ends with the
+connection. How much a client may send, and how long it may take: `limits.py`.
+"""
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import aclosing
+from functools import partial
+from http import HTTPStatus
+from typing import Final
+
+from svcmesh.lib.loop.transports import receiving, release
+from svcmesh.net.http.encoding import TEXT_HEADERS
+from svcmesh.net.http.guard import LOOPBACK
+from svcmesh.net.http.limits import (
+    BODY_AHEAD_BYTES_MAX,
+    BODY_BYTES_MAX,
+    HEAD_S,
+    KEEP_ALIVE_S,
+    LINGER_S,
+    PIPELINED_MAX,
+    STALL_S,
+    ConnectionBounds,
+)
+from svcmesh.net.http.messages import (
+    AT_ONCE,
+    Answer,
+    Handle,
+    Pending,
+    Request,
+    Response,
+    Stream,
+    for_log,
+)
+from svcmesh.net.http.reader import Asked, NoRequestError, RequestReader
+from svcmesh.net.http.states import ANSWERING, RECEIVING, Answering, Event, Receiving
+from svcmesh.net.http.writing import head_of
+
+logger = logging.getLogger("http")
+
+BUFFER_BYTES: Final = 64 * 1024
+PIECE_BYTES: Final = 512 * 1024
+"""Of a body, written at once: about a millisecond's copying."""
+TURN: Final = 16
+"""Pipelined requests that are begun before other connections get their turn."""
+
+READY, DROPPED = Answering.READY, Receiving.DROPPED
+"""Looked at with every request: a member of an enumeration takes longer to find."""
+_CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+
+
+Recall = Callable[[Asked], Response | None]
+"""The answer to a GET, if it is as the last time."""
+
+
+class Shared:
+    """What the connections of a server have in common."""
+
+    def __init__(
+        self,
+        handle: Handle,
+        recall: Recall,
+        minded: frozenset[str],
+        hosts: Collection[bytes] | None,
+        bounds: ConnectionBounds,
+        headers: Mapping[str, str],
+        *,
+        has_tokens: bool,
+    ) -> None:
+        self.handle, self.recall, self.bounds = handle, recall, bounds
+        self.minded, self.hosts, self.has_tokens = minded, hosts, has_tokens
+        self.headers = dict(headers)
+        """For every answer."""
+        self.now = 0.0
+        self.date = b""
+        self.is_logged = False
+        """The event loop's time, the header field Date, and whether every request is a line in the
+        log: as they were when `HttpServer.look` looked last."""
+        self.connections: set[Connection] = set()
+
+
+class Connection(asyncio.Protocol):
+    """One connection. Requests wait in line while one is being answered or the client reads."""
+
+    __slots__ = (
+        "_client", "_current", "_drained", "_is_unread", "_line", "_loop",
+        "_quiet_since", "_reader", "_receiver", "_shared", "_task", "_transport",
+        "_turn", "_unsent_bytes", "answering", "receiving",
+    )  # fmt: skip
+
+    def __init__(self, shared: Shared) -> None:
+        self._shared, self._loop = shared, asyncio.get_running_loop()
+        self._transport: asyncio.Transport
+        self._receiver: asyncio.Transport
+        """The same, or with TLS the one below: see `loop/transports.py`."""
+        self._reader: RequestReader
+        self._client: str | None = None
+        """Counts against the bounds; None: not, or no more."""
+        self._quiet_since = shared.now
+        """When the client sent or read something, or began the head that it is sending."""
+        self.receiving = Receiving.READ
+        self.answering = Answering.READY
+        self._line: deque[Request] = deque()
+        self._turn = TURN
+        self._current: Request | None = None
+        """The request that is being answered: there is one while `BUSY` or `LAST`."""
+        self._task: asyncio.Task[None] | Pending | None = None
+        """Who is on the way to its answer."""
+        self._is_unread = False
+        """The client has to read what was written before more is."""
+        self._drained: asyncio.Future[None] | None = None
+        self._unsent_bytes = 0
+
+    # -- the socket -------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Take the connection, or refuse it and hang up."""
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+        self._receiver = receiving(transport)
+        # asyncio allocates 256 KiB for every read otherwise: that takes longer than a small answer.
+        transport.max_size = BUFFER_BYTES  # type: ignore[attr-defined] # of its own transports
+        peer = transport.get_extra_info("peername")
+        # A Unix socket's peer has no address.
+        client = str(peer[0]).partition("%")[0] if isinstance(peer, tuple) else ""
+        client = client.removeprefix("::ffff:")  # by IPv4 to an IPv6 socket
+        self._reader = RequestReader(
+            self,
+            client,
+            begin=self._put_in_line,
+            recall=self._recall,
+            minded=self._shared.minded,
+            hosts=self._shared.hosts if client.startswith(LOOPBACK) else None,
+            has_tokens=self._shared.has_tokens,
+        )
+        if self._shared.bounds.take(client):
+            self._client = client
+            self._shared.connections.add(self)
+        else:
+            self._refuse(HTTPStatus.TOO_MANY_REQUESTS, "Too many connections\n")
+            transport.close()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """End what is being answered: nobody waits for it any more."""
+        if self._task is not None:
+            self._task.cancel()
+        if self._client is not None:
+            self._shared.bounds.give_back(self._client)
+            self._shared.connections.discard(self)
+            self._client = None
+        self._note(Event.CUT)
+        # Nothing that is left may keep itself: the garbage collector does not look after what has
+        # been there for long (`lib/loop/gc_tuning.py`).
+        self._current = self._task = None
+        self._reader.end()
+        release(self._receiver)
+
+    def data_received(self, data: bytes) -> None:
+        """Read what was received, and begin what it asks for."""
+        if self.receiving is DROPPED:
+            return
+        reader = self._reader
+        if not reader.url:
+            self._quiet_since = self._shared.now
+        self._turn = TURN
+        try:
+            reader.feed(data)
+        except NoRequestError as error:
+            if self.answering is not Answering.OVER:
+                logger.debug("no HTTP request: from=%s error=%s", self._client, error.__cause__)
+                if error.status is HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE:
+                    self._shared.bounds.refused["refused.head"] += 1
+                self._refuse(error.status)
+        if reader.incoming is not None and reader.incoming.ahead_bytes > BODY_AHEAD_BYTES_MAX:
+            self._receive(Receiving.HELD)
+
+    def pause_writing(self) -> None:
+        """The client is slow: nothing more is written."""
+        self._is_unread = True
+
+    def resume_writing(self) -> None:
+        """It has read."""
+        self._is_unread = False
+        if self._drained is not None and not self._drained.done():
+            self._drained.set_result(None)
+        self._go_on()
+
+    def end(self) -> None:
+        """End the connection with the answer to what is being asked, or now if that is nothing."""
+        self._note(Event.ENDED)
+        if self._current is None and not self._reader.holds_back:
+            self._transport.close()
+
+    def abort(self) -> None:
+        """Hang up at once, whatever is being written."""
+        self._transport.abort()
+
+    @property
+    def current(self) -> Request | None:
+        """The request that is being answered."""
+        return self._current
+
+    def look(self, now: float) -> None:
+        """Hang up on a client that has kept us waiting for too long."""
+        reason = ""
+        unsent_bytes = self._transport.get_write_buffer_size()
+        if unsent_bytes != self._unsent_bytes:
+            self._unsent_bytes, self._quiet_since = unsent_bytes, now
+        if unsent_bytes or (
+            self._reader.incoming is not None and self.receiving is not Receiving.HELD
+        ):
+            most_s, reason = STALL_S, "stalled"
+        elif self._reader.url:
+            most_s, reason = HEAD_S, "slow-head"
+        elif self._current is None:
+            most_s = KEEP_ALIVE_S
+        else:
+            # It is we who keep the client waiting.
+            self._quiet_since = now
+            return
+        if now - self._quiet_since > most_s:
+            self._give_up(reason)
+
+    def _give_up(self, reason: str) -> None:
+        """Hang up, and count why; nobody is to blame for an idle connection."""
+        if reason:
+            self._shared.bounds.refused[f"refused.{reason}"] += 1
+        self._transport.abort()
+
+    # -- requests ---------------------------------------------------------------------------
+
+    def want_body(self) -> None:
+        """Have the client send the body of the request that is being answered."""
+        assert self._current is not None
+        if self._current.expects_invitation:
+            self._current.expects_invitation = False
+            self._transport.write(_CONTINUE)
+        if not self._line:
+            self._receive(Receiving.READ)
+
+    # -- states -----------------------------------------------------------------------------
+
+    def _note(self, event: Event) -> None:
+        self.answering = ANSWERING[self.answering, event]
+
+    def _receive(self, wanted: Receiving) -> None:
+        """Do something else with what is received, if that can still be."""
+        if wanted in RECEIVING[self.receiving]:
+            if wanted is Receiving.HELD:
+                self._transport.pause_reading()
+            elif self.receiving is Receiving.HELD:
+                self._transport.resume_reading()
+            self.receiving = wanted
+
+    # -- answering --------------------------------------------------------------------------
+
+    def _recall(self, question: Asked) -> bool:
+        """Answer a GET as before, if nothing has changed and nobody waits in line."""
+        shared = self._shared
+        if self.answering is not READY or self._line or self._is_unread or shared.is_logged:
+            return False
+        response = shared.recall(question)
+        if response is None or not response.head:
+            return False
+        self._transport.write(b"%s%s\r\n%s" % (response.head, shared.date, response.body))
+        return True
+
+    def _put_in_line(self, request: Request) -> None:
+        if self.answering is Answering.OVER:
+            return
+        if self._current is None and not self._line and not self._is_unread and self._turn:
+            self._turn -= 1
+            self._begin(request)
+            return
+        self._line.append(request)
+        if len(self._line) > PIPELINED_MAX:
+            self._give_up("pipelined")
+        self._go_on()
+
+    def _go_on(self) -> None:
+        """Begin requests in line, as far as their turn has come."""
+        while self._line and self._current is None and not self._is_unread:
+            if not self._turn:
+                self._loop.call_soon(self._next_turn)
+                break
+            self._turn -= 1
+            self._begin(self._line.popleft())
+        wanted = Receiving.HELD if self._line else Receiving.READ
+        if wanted is not self.receiving:
+            self._receive(wanted)
+
+    def _next_turn(self) -> None:
+        self._turn = TURN
+        self._go_on()
+
+    def _begin(self, request: Request) -> None:
+        self._current = request
+        self.answering = ANSWERING[self.answering, Event.BEGUN]
+        answer = self._shared.handle(request)
+        if isinstance(answer, Pending):
+            self._task = answer
+            answer.then(partial(self._take, request))
+        else:
+            self._give(request, answer)
+
+    def _take(self, request: Request, answer: Answer | Exception) -> None:
+        """Give an answer that has come later, if the client still wants it."""
+        assert not isinstance(answer, Exception), "whoever handles requests turns them into answers"
+        if self._current is request and not self._transport.is_closing():
+            self._give(request, answer)
+            self._go_on()
+
+    def _give(self, request: Request, answer: Answer | Awaitable[Answer]) -> None:
+        if isinstance(answer, Response) and len(answer.body) <= PIECE_BYTES:
+            self._write(request, answer)
+            self._finish(request)
+        else:
+            self._task = self._loop.create_task(self._see_through(request, answer))
+
+    async def _see_through(self, request: Request, answer: Answer | Awaitable[Answer]) -> None:
+        try:
+            if not isinstance(answer, AT_ONCE):
+                answer = await answer
+            match answer:
+                case Response(body=body) if len(body) > PIECE_BYTES:
+                    await self._write_long(request, answer)
+                case Response():
+                    self._write(request, answer)
+                case Stream():
+                    await self._write_stream(request, answer)
+                case None:
+                    pass
+        except Exception:
+            # Too late for another answer.
+            logger.exception("answering failed: %s %s", request.method, for_log(request.target))
+            self._transport.abort()
+        if self._current is request:
+            self._finish(request)
+            self._go_on()
+
+    def answer(self, request: Request, response: Response) -> bool:
+        """Write a response from elsewhere; False when that is not possible now."""
+        transport = self._transport
+        if self._current is not request or transport.is_closing():
+            return False
+        if transport.get_write_buffer_size() or len(response.body) > BUFFER_BYTES:
+            return False
+        self._write(request, response)
+        self._finish(request)
+        self._go_on()
+        return True
+
+    def _write(self, request: Request, response: Response) -> None:
+        head = response.head or self._make_head(response)
+        if self.answering is Answering.LAST or request.is_open or not request.is_plain:
+            body = response.body if request.method != "HEAD" else b""
+            self._transport.write(b"%s\r\n%s" % (self._dated(request, head), body))
+        else:
+            self._transport.write(b"%s%s\r\n%s" % (head, self._shared.date, response.body))
+
+    async def _write_long(self, request: Request, response: Response) -> None:
+        head = response.head or self._make_head(response)
+        self._transport.write(self._dated(request, head) + b"\r\n")
+        whole = memoryview(response.body if request.method != "HEAD" else b"")
+        for start in range(0, len(whole), PIECE_BYTES):
+            await self._write_piece(whole[start : start + PIECE_BYTES])
+
+    async def _write_stream(self, request: Request, stream: Stream) -> None:
+        size_bytes = stream.size_bytes
+        is_chunked = size_bytes is None and not request.is_old
+        request.keeps_alive &= is_chunked or size_bytes is not None
+        headers = stream.headers | ({"Transfer-Encoding": "chunked"} if is_chunked else {})
+        head = head_of(200, headers | self._shared.headers, size_bytes)
+        self._transport.write(self._dated(request, head) + b"\r\n")
+        async with aclosing(stream.pieces) as pieces:
+            async for piece in pieces:
+                if piece:
+                    await self._write_piece(
+                        b"%x\r\n%s\r\n" % (len(piece), piece) if is_chunked else piece
+                    )
+        if is_chunked:
+            self._transport.write(b"0\r\n\r\n")
+
+    async def _write_piece(self, piece: bytes | memoryview) -> None:
+        self._transport.write(piece)
+        if self._is_unread:
+            self._drained = self._loop.create_future()
+            await self._drained
+        else:
+            # Others get their turn in any case.
+            await asyncio.sleep(0)
+
+    def _make_head(self, response: Response) -> bytes:
+        headers = response.headers
+        if self._shared.headers:
+            headers = headers | self._shared.headers
+        response.head = head_of(response.status, headers, len(response.body))
+        return response.head
+
+    def _dated(self, request: Request, head: bytes) -> bytes:
+        """The head with what is of this moment and this connection."""
+        if request.is_open and not _may_be_skipped(request):
+            request.keeps_alive = False
+        if self.answering is Answering.LAST or not request.keeps_alive:
+            return b"%s%sConnection: close\r\n" % (head, self._shared.date)
+        if request.is_old:
+            return b"%s%sConnection: keep-alive\r\n" % (head, self._shared.date)
+        return head + self._shared.date
+
+    def _finish(self, request: Request) -> None:
+        """The request has its answer; hang up if it was the last one."""
+        self._current = self._task = None
+        if request.is_open:
+            request.skip()
+        if not request.keeps_alive:
+            self._note(Event.ENDED)
+        self.answering = ANSWERING[self.answering, Event.ANSWERED]
+        if self.answering is Answering.OVER:
+            self._hang_up(is_sending=request.is_open)
+
+    def _refuse(self, status: HTTPStatus, text: str = "") -> None:
+        """Answer what is no request, without repeating it, and hang up."""
+        if self._current is not None and self._current is not self._reader.incoming:
+            # Not before the answer that is under way.
+            self._note(Event.ENDED)
+            self._receive(Receiving.DROPPED)
+            return
+        self._note(Event.CUT)
+        if self._task is not None:
+            self._task.cancel()
+            self._current = self._task = None
+        body = text or f"{status} {status.phrase}"
+        head = head_of(status, TEXT_HEADERS, len(body))
+        self._transport.write(b"%sConnection: close\r\n\r\n%s" % (head, body.encode()))
+        self._hang_up(is_sending=True)
+
+    def _hang_up(self, *, is_sending: bool) -> None:
+        """Close; a client that is still sending would lose the answer if that came at once."""
+        self._receive(Receiving.DROPPED)
+        self._line.clear()
+        if is_sending and self._transport.can_write_eof():
+            self._transport.write_eof()
+            self._loop.call_later(LINGER_S, self._transport.close)
+        else:
+            self._transport.close()
+
+
+def _may_be_skipped(request: Request) -> bool:
+    """Whether what is missing of a body is sure to come, and soon."""
+    size_bytes = int(request.headers.get("content-length", BODY_BYTES_MAX + 1))
+    return size_bytes <= BODY_BYTES_MAX and not request.expects_invitation

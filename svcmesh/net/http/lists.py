@@ -1,0 +1,204 @@
+"""Long lists as JSON, in short steps: the event loop has its turns between (`lib/loop/time_slicing.py`).
+
+The JSON of a row of the catalog can be kept between answers: see `Fragments`.
+"""
+
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from functools import partial
+from io import BytesIO
+from itertools import chain
+from typing import Any, Final
+
+from msgspec import Struct, field
+
+from svcmesh.net.http.encoding import json_bytes, prettify
+
+FRAGMENTS_BYTES_MAX: Final = 24 * 1024 * 1024
+FRAGMENT_OVERHEAD_BYTES: Final = 200
+
+ROWS_PER_STEP: Final = 4
+
+PART_BYTES: Final = 256 * 1024
+"""To put together many megabytes at once would take too long."""
+
+_INDENT: Final = b"    "
+
+# Any: rows of whatever kind the functions beside them take.
+Render = Callable[[Any], object]
+RowTest = Callable[[Any], bool]
+ToJson = Callable[[Any], bytes]
+Steps = Generator[None, None, bytes]
+
+
+class Rows(Struct, frozen=True):
+    """A list to send: rows, and how one of them looks as JSON."""
+
+    rows: Sequence[Any]
+    render: Render
+    is_of_row: bool = False
+    """Whether that depends on nothing but a row whose changes `Fragments` are told of."""
+    expand: Callable[[Any], Iterable[Any]] | None = None
+    """With it each of `rows` stands for these rows, which everything below is about."""
+    keep: RowTest | None = None
+    """Which rows are in the answer; None: all of them."""
+    distance: Callable[[Any], float] | None = None
+    """Rows are sorted by this, and stay in place where it is equal; None: as they come."""
+    key: Callable[[Any], str] | None = None
+    """With it the answer is an object: a row under each key."""
+    head: Mapping[str, object] = field(default_factory=dict)
+    name: str = ""
+    """With it the answer is an object: `head`, and the rows under this name."""
+
+
+class Lengthy(Struct, frozen=True):
+    """Another value to send that is long in the making."""
+
+    make: Callable[[], Generator[None, None, object]]
+    """Makes a JSON value or `Rows`, in short steps."""
+
+
+class Fragments:
+    """The JSON of rows, made when it is first asked for and kept until the row changes.
+
+    Bounded by `bytes_max`: when there is no room for one more, all are forgotten.
+    """
+
+    def __init__(self, bytes_max: int = FRAGMENTS_BYTES_MAX) -> None:
+        self._bytes_max = bytes_max
+        self._size_bytes = 0
+        self._rendered: dict[Render, _Rendered] = {}
+
+    def of(self, render: Render) -> Callable[[Any], bytes]:
+        """Gives the JSON of a row as `render` has it."""
+        if render not in self._rendered:
+            self._rendered[render] = _Rendered(render, self._make_room)
+        return self._rendered[render].__getitem__
+
+    def forget(self, rows: Iterable[Any]) -> None:
+        """These rows have changed, or gone."""
+        if self._size_bytes:
+            for rendered in self._rendered.values():
+                for row in rows:
+                    if (fragment := rendered.pop(row, None)) is not None:
+                        self._size_bytes -= len(fragment) + FRAGMENT_OVERHEAD_BYTES
+
+    def _make_room(self, fragment: bytes) -> None:
+        size_bytes = len(fragment) + FRAGMENT_OVERHEAD_BYTES
+        if self._size_bytes + size_bytes > self._bytes_max:
+            self._size_bytes = 0
+            for rendered in self._rendered.values():
+                rendered.clear()
+        self._size_bytes += size_bytes
+
+
+class _Rendered(dict[Any, bytes]):
+    """The fragments of one way to render."""
+
+    def __init__(self, render: Render, make_room: Callable[[bytes], None]) -> None:
+        super().__init__()
+        self._render, self._make_room = render, make_room
+
+    def __missing__(self, row: Any) -> bytes:  # noqa: ANN401 - as `Rows`
+        fragment = json_bytes(self._render(row))
+        self._make_room(fragment)
+        self[row] = fragment
+        return fragment
+
+
+def encode(
+    value: object,
+    *,
+    pretty: bool = False,
+    is_exact: bool = False,
+    fragments: Fragments | None = None,
+) -> Steps:
+    """The steps to the JSON of an answer; `is_exact` as `json_bytes` has it."""
+    if isinstance(value, Lengthy):
+        value = yield from value.make()
+    if isinstance(value, Rows):
+        to_json = partial(json_bytes, is_exact=True) if is_exact else json_bytes
+        return (yield from _encode_rows(value, to_json, pretty=pretty, fragments=fragments))
+    return encode_short(value, pretty=pretty, is_exact=is_exact)
+
+
+def encode_short(value: object, *, pretty: bool = False, is_exact: bool = False) -> bytes:
+    """The JSON of a value that is neither `Rows` nor `Lengthy`."""
+    body = json_bytes(value, is_exact=is_exact)
+    return prettify(body) if pretty else body
+
+
+def _encode_rows(
+    value: Rows, to_json: ToJson, *, pretty: bool, fragments: Fragments | None
+) -> Steps:
+    keep, expand, distance = value.keep, value.expand, value.distance
+    to_item = _item_encoder(value, to_json, pretty=pretty, fragments=fragments)
+    items, distances = list[bytes](), list[float]()
+    for start in range(0, len(value.rows), ROWS_PER_STEP):
+        rows = value.rows[start : start + ROWS_PER_STEP]
+        if expand is not None:
+            rows = list(chain.from_iterable(map(expand, rows)))
+        if keep is not None:
+            rows = list(filter(keep, rows))
+        items += map(to_item, rows)
+        if distance is not None:
+            distances += map(distance, rows)
+        yield
+    if distance is not None:
+        # By plain numbers, which is several times faster than by tuples. Stable: see `Rows`.
+        items = [items[place] for place in sorted(range(len(items)), key=distances.__getitem__)]
+        yield
+    between = b",\n" if pretty else b","
+    before, after = _frame(value, pretty=pretty, is_empty=not items)
+    size_bytes = sum(map(len, items))
+    if size_bytes <= PART_BYTES:
+        return b"%s%s%s" % (before, between.join(items), after)
+    whole = BytesIO()
+    whole.write(before)
+    count = max(1, PART_BYTES * len(items) // size_bytes)
+    for start in range(0, len(items), count):
+        if start:
+            whole.write(between)
+        whole.write(between.join(items[start : start + count]))
+        yield
+    whole.write(after)
+    return whole.getvalue()
+
+
+def _item_encoder(
+    value: Rows, to_json: ToJson, *, pretty: bool, fragments: Fragments | None
+) -> ToJson:
+    render, key = value.render, value.key
+    rendered: ToJson
+    if fragments is None or not value.is_of_row:
+        rendered = lambda row: to_json(render(row))  # noqa: E731 -- as short as the other
+    else:
+        rendered = fragments.of(render)
+    if key is None and not pretty:
+        return rendered
+    depth = 2 if value.name else 1
+    margin, colon = (_INDENT * depth, b": ") if pretty else (b"", b":")
+
+    def to_item(row: Any) -> bytes:  # noqa: ANN401 - as `Rows`
+        item = rendered(row)
+        if pretty:
+            item = prettify(item).rstrip(b"\n").replace(b"\n", b"\n" + margin)
+        return margin + item if key is None else margin + to_json(key(row)) + colon + item
+
+    return to_item
+
+
+def _frame(value: Rows, *, pretty: bool, is_empty: bool) -> tuple[bytes, bytes]:
+    """What stands around the items."""
+    before, after = (b"[", b"]") if value.key is None else (b"{", b"}")
+    if not (pretty or value.name):
+        return before, after
+    end, colon, outer = (b"\n", b": ", _INDENT) if pretty else (b"", b":", b"")
+    if pretty and not is_empty:
+        before, after = before + b"\n", b"\n" + (outer if value.name else b"") + after
+    if value.name:
+        head = prettify(json_bytes(value.head)) if pretty else json_bytes(value.head)
+        # Its closing brace goes, and the rows follow as one more field.
+        head = head.rstrip()[:-1].rstrip() + (b"," if value.head else b"") + end
+        before = b"".join([head, outer, json_bytes(value.name), colon, before])
+        after = after + end + b"}"
+    return before, after + end

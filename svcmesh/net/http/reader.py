@@ -1,0 +1,284 @@
+"""From the bytes of a connection to its requests, by httptools; and what Go's server takes besides.
+
+A request is given to `begin` when it is whole, or else when all that has come of it is read. Before
+that a plain GET is offered to `recall`: most of them have been answered before.
+"""
+
+import re
+from collections.abc import Callable, Collection, Mapping
+from functools import lru_cache
+from http import HTTPStatus
+from typing import Final
+
+from httptools import (
+    HttpParserCallbackError,
+    HttpParserError,
+    HttpParserInvalidMethodError,
+    HttpParserInvalidURLError,
+    HttpParserUpgrade,
+    HttpRequestParser,
+)
+
+from svcmesh.errors import SvcmeshError
+from svcmesh.net.http.limits import BODY_AHEAD_BYTES_MAX, HEAD_BYTES_MAX
+from svcmesh.net.http.messages import Line, Request, accepts_gzip
+
+KNOWN: Final = ("accept-encoding", "host", "x-consul-token")
+"""Fields that `recall` and whoever asks it look at."""
+_NEED_MORE: Final = frozenset({"connection", "expect", "upgrade"})
+"""Fields with which a GET is more than its target, whoever answers it."""
+_NO_ASCII: Final = re.compile(rb"[^\x00-\x7f]")
+
+
+Asked = tuple[str, bool] | tuple[str, bool, str]
+"""A target, whether gzip is taken, and where there are tokens the one that was given."""
+
+
+class NoRequestError(SvcmeshError):
+    """What has come is no HTTP request; nothing after it can be read."""
+
+    def __init__(self, status: HTTPStatus) -> None:
+        super().__init__(status.phrase)
+        self.status = status
+
+
+class RequestReader:
+    """Reads one connection."""
+
+    __slots__ = (
+        "_begin", "_fields", "_has_begun", "_has_head", "_has_tokens", "_head_bytes", "_hosts",
+        "_last", "_line", "_minded",
+        "_parser", "_question", "_recall", "_recalled", "_remote", "_requests", "_skipped_body",
+        "incoming", "on_header", "on_url", "url",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        line: Line,
+        remote: str,
+        *,
+        begin: Callable[[Request], None],
+        recall: Callable[[Asked], bool],
+        minded: frozenset[str],
+        hosts: Collection[bytes] | None = None,
+        has_tokens: bool = False,
+    ) -> None:
+        """Begin with the first byte of a connection.
+
+        Args:
+            line: The connection, for its requests.
+            remote: The client's address.
+            begin: Takes a request; more of its body may come.
+            recall: Answers a GET by its target and whether gzip is taken, if that is known.
+            minded: Fields, in lower case, with which a GET has to be looked at as a whole.
+            hosts: Values of `Host` that the client may use without a look; None: any.
+            has_tokens: Whether the token in a GET is a part of what is asked.
+        """
+        self._line, self._remote = line, remote
+        self._begin, self._recall, self._minded = begin, recall, minded
+        self._hosts, self._has_tokens = hosts, has_tokens
+        self.url: list[bytes] = []
+        """The target in parts, from the first byte of a head until its request is made."""
+        self._fields: dict[bytes, bytes] = {}
+        self._has_head = False
+        """Whether both are complete."""
+        self._head_bytes = 0
+        self.incoming: Request | None = None
+        """The request whose body is being received."""
+        self._has_begun = False
+        self._skipped_body = b""
+        """A head for the body that httptools does not read of a request to upgrade."""
+        # What httptools calls: with a part of the target, and with a field. Of several with one
+        # name the first counts, as in Go.
+        self.on_url, self.on_header = self.url.append, self._fields.setdefault
+        self._parser = HttpRequestParser(self)
+        self._requests = self._recalled = 0
+        """How many have ended in what is being read, and how many of them `recall` has answered."""
+        self._question: Asked = ("", False)
+        """The last one that it has."""
+        self._last = b""
+        """What was read last, if it was that question alone. Most clients go on to ask the same, in
+        the same words: that takes no parser."""
+
+    def feed(self, data: bytes) -> None:
+        """Read more.
+
+        Raises:
+            NoRequestError: It is none.
+        """
+        if data == self._last and self._recall(self._question):
+            return
+        begins = data.startswith(b"GET ") and not self.url and self.incoming is None
+        self._last, self._requests, self._recalled = b"", 0, 0
+        self._parse(data)
+        is_alone = self._recalled == self._requests == 1 and self.incoming is None
+        if begins and is_alone and data.endswith(b"\r\n\r\n"):
+            self._last = data
+
+    @property
+    def holds_back(self) -> bool:
+        """Whether there is a request that begins when the rest of its body has come."""
+        return self.incoming is not None and not self._has_begun
+
+    def end(self) -> None:
+        """Read nothing more, and forget the connection and the parser, which know the reader."""
+        del self._line, self._begin, self._recall, self._parser
+
+    def _parse(self, data: bytes) -> None:
+        is_first = not self.url and self.incoming is None
+        try:
+            self._parser.feed_data(data)
+        except HttpParserUpgrade as upgrade:
+            self._go_on_without_upgrade(data[upgrade.args[0] :])
+        except HttpParserInvalidURLError:
+            # Some clients send the text of a URL as it is.
+            escaped = escape_line(data) if is_first else data
+            if escaped == data:
+                raise NoRequestError(HTTPStatus.BAD_REQUEST) from None
+            self._parser = HttpRequestParser(self)
+            self._parse(escaped)
+        except HttpParserCallbackError:
+            raise  # a mistake of ours
+        except HttpParserError as error:
+            is_method = isinstance(error, HttpParserInvalidMethodError)
+            status = HTTPStatus.METHOD_NOT_ALLOWED if is_method else HTTPStatus.BAD_REQUEST
+            raise NoRequestError(status) from error
+        if self.url:
+            if self._has_head:
+                self._make_request()
+            else:
+                self._count_head(len(data))
+        if self.incoming is not None and not self._has_begun and not _is_short(self.incoming):
+            self._has_begun = True
+            self._begin(self.incoming)
+
+    def _count_head(self, size_bytes: int) -> None:
+        self._head_bytes += size_bytes
+        if self._head_bytes > HEAD_BYTES_MAX:
+            raise NoRequestError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
+
+    def _go_on_without_upgrade(self, rest: bytes) -> None:
+        """To no other protocol: what follows is the body of the request, or the next one."""
+        self._parser = HttpRequestParser(self)
+        if self._skipped_body:
+            self._parser.feed_data(self._skipped_body)
+            self.url.clear()
+            self._fields.clear()
+            self._has_head, self._skipped_body = False, b""
+        if rest:
+            self._parse(rest)
+
+    def _make_request(self) -> Request:
+        parser = self._parser
+        names, known = _names_of(tuple(self._fields), self._minded)
+        values = [value.decode("utf-8", "replace") for value in self._fields.values()]
+        fields = dict(zip(names, values, strict=True))
+        request = self.incoming = Request(
+            parser.get_method().decode(),
+            b"".join(self.url).decode(),
+            fields,
+            self._remote,
+            self._line,
+            is_ordinary=known is not None,
+            keeps_alive=parser.should_keep_alive(),
+        )
+        self.url.clear()
+        self._fields.clear()
+        self._has_head = self._has_begun = False
+        self._head_bytes = 0
+        if not (request.is_ordinary and request.keeps_alive):
+            self._heed(fields, request)
+        request.is_plain = request.keeps_alive and not request.is_old and request.method != "HEAD"
+        return request
+
+    def _heed(self, fields: Mapping[str, str], request: Request) -> None:
+        """Do what a head may ask for besides its answer."""
+        parser = self._parser
+        request.is_old = parser.get_http_version() != "1.1"
+        if "expect" in fields:
+            request.expects_invitation = fields["expect"].lower() == "100-continue"
+        if "upgrade" in fields and parser.should_upgrade():
+            for name in ("content-length", "transfer-encoding"):
+                if fields.get(name, "0") != "0":
+                    head = f"PUT / HTTP/1.1\r\n{name}: {fields[name]}\r\n\r\n"
+                    self._skipped_body = head.encode()
+
+    # -- for httptools ----------------------------------------------------------------------
+
+    def on_headers_complete(self) -> None:
+        """The head has ended."""
+        self._has_head = True
+
+    def on_body(self, piece: bytes) -> None:
+        """More of a body."""
+        request = self.incoming or self._make_request()
+        request.take_in(piece)
+
+    def on_message_complete(self) -> None:
+        """The request has ended."""
+        self._requests += 1
+        request = self.incoming
+        if request is None:
+            parser, fields, url = self._parser, self._fields, self.url
+            _, known = _names_of(tuple(fields), self._minded)
+            if known is not None and parser.get_method() == b"GET" and parser.should_keep_alive():
+                coding, host, token = known
+                target = (url[0] if len(url) == 1 else b"".join(url)).decode()
+                gzip = coding != b"" and _takes_gzip(fields[coding])
+                question: Asked = target, gzip
+                if self._has_tokens:
+                    question = target, gzip, fields.get(token, b"").decode("utf-8", "replace")
+                is_let_in = self._hosts is None or fields.get(host) in self._hosts
+                if is_let_in and self._recall(question):
+                    self._question = question
+                    self._recalled += 1
+                    url.clear()
+                    fields.clear()
+                    self._has_head, self._head_bytes = False, 0
+                    return
+            request = self._make_request()
+        if self._skipped_body:
+            return
+        self.incoming = None
+        self._fields.clear()  # of trailers
+        if self._has_begun:
+            request.end()
+        else:
+            request.is_open = False
+            self._begin(request)
+
+
+def _is_short(request: Request) -> bool:
+    """Whether the rest of a request is on its way, and its handler may as well have it whole.
+
+    Many clients send a head and its body one after the other.
+    """
+    size_bytes = int(request.headers.get("content-length", BODY_AHEAD_BYTES_MAX))
+    return size_bytes < BODY_AHEAD_BYTES_MAX and not request.expects_invitation
+
+
+def escape_line(data: bytes) -> bytes:
+    """`data`, which begins a request, with what is no ASCII in its first line escaped."""
+    line, end, rest = data.partition(b"\r\n")
+    return _NO_ASCII.sub(lambda found: b"%%%02X" % found[0][0], line) + end + rest
+
+
+@lru_cache(maxsize=1024)
+def _names_of(
+    fields: tuple[bytes, ...], minded: frozenset[str]
+) -> tuple[tuple[str, ...], tuple[bytes, bytes, bytes] | None]:
+    """Their names in lower case, and as what those of `KNOWN` were sent, empty if not.
+
+    None instead of these: a field says what has to be heeded.
+    """
+    names = tuple([field.decode("ascii").lower() for field in fields])
+    if not (_NEED_MORE | minded).isdisjoint(names):
+        return names, None
+    sent = dict(zip(names, fields, strict=True))
+    coding, host, token = (sent.get(name, b"") for name in KNOWN)
+    return names, (coding, host, token)
+
+
+@lru_cache(maxsize=1024)
+def _takes_gzip(accept_encoding: bytes) -> bool:
+    return accepts_gzip(accept_encoding.decode("utf-8", "replace"))

@@ -1,0 +1,151 @@
+"""The HTTP server: where it listens, whom it lets in, and how it ends."""
+
+import asyncio
+import logging
+import ssl
+import time
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from svcmesh.errors import ConfigError
+from svcmesh.lib.loop.accepting import stop_accepting, take_connections
+from svcmesh.lib.loop.ticks import next_tick_at
+from svcmesh.net.http.connection import Connection, Recall, Shared
+from svcmesh.net.http.limits import BACKLOG, LOOK_S, LOOKED_AT_MAX, SHUTDOWN_S, ConnectionBounds
+from svcmesh.net.http.listeners import (
+    Listen,
+    TcpAddress,
+    UnixAddress,
+    listening_tcp_socket,
+    listening_unix_socket,
+)
+from svcmesh.net.http.messages import Handle, Request
+from svcmesh.net.http.settings import UnixSocketSettings
+from svcmesh.net.http.writing import date_line
+
+logger = logging.getLogger("http")
+
+ENDING_PAUSE_S: Final = 0.01
+
+
+class HttpServer:
+    """Takes connections and has `handle` answer their requests."""
+
+    def __init__(
+        self,
+        handle: Handle,
+        recall: Recall,
+        *,
+        minded: frozenset[str] = frozenset(),
+        hosts: Collection[bytes] | None = None,
+        has_tokens: bool = False,
+        bounds: ConnectionBounds,
+        headers: Mapping[str, str],
+        unix_sockets: UnixSocketSettings,
+        tls: ssl.SSLContext | None = None,
+        handshake_timeout_s: float | None = None,
+    ) -> None:
+        """Make it ready to start.
+
+        Args:
+            handle: Answers a request.
+            recall: Answers a GET as before, if it can, without a look at its header fields.
+            minded: Those fields, in lower case, with which `recall` is not asked.
+            hosts: Values of `Host` with which it is, for clients on this machine; None: any.
+            has_tokens: Whether it is told the token of a request.
+            bounds: For connections.
+            headers: Sent with every answer.
+            unix_sockets: Owner and mode of sockets in the file system.
+            tls: For addresses that have it.
+            handshake_timeout_s: Of TLS.
+        """
+        self._shared = Shared(handle, recall, minded, hosts, bounds, headers, has_tokens=has_tokens)
+        self._connect = partial(Connection, self._shared)
+        self._unix_sockets = unix_sockets
+        self._tls, self._handshake_timeout_s = tls, handshake_timeout_s
+        self._listeners: list[asyncio.Server] = []
+        self._unix_paths: list[Path] = []
+        self._looking: asyncio.TimerHandle | None = None
+        self._ahead: list[Connection] = []
+        """Those to look at next."""
+
+    async def start(self, addresses: Sequence[Listen]) -> list[tuple[str, int]]:
+        """Listen on all addresses; returns those of TCP with the ports that were bound.
+
+        Raises:
+            OSError: An address cannot be bound; nothing listens then.
+            ConfigError: Unix sockets are not as configured; likewise.
+        """
+        self._look_on()
+        bound: list[tuple[str, int]] = []
+        try:
+            for address in addresses:
+                listener = await self._listen(address, addresses)
+                self._listeners.append(listener)
+                if isinstance(address, TcpAddress):
+                    bound.append(listener.sockets[0].getsockname()[:2])
+        except (OSError, ConfigError):
+            await self.close()
+            raise
+        return bound
+
+    async def _listen(self, address: Listen, others: Sequence[Listen]) -> asyncio.Server:
+        if isinstance(address, UnixAddress):
+            made = listening_unix_socket(address, self._unix_sockets)
+            self._unix_paths.append(address.path)
+            return await take_connections(self._connect, made, backlog=BACKLOG)
+        assert self._tls is not None or not address.is_tls
+        return await take_connections(
+            self._connect,
+            listening_tcp_socket(address, others),
+            backlog=BACKLOG,
+            tls=self._tls if address.is_tls else None,
+            handshake_timeout_s=self._handshake_timeout_s,
+        )
+
+    async def close(self) -> None:
+        """Stop listening, let answers under way be finished, and close all connections.
+
+        That takes `SHUTDOWN_S` at most. Who waits for a change should have been let go before.
+        """
+        await stop_accepting(self._listeners)
+        self._listeners.clear()
+        for path in self._unix_paths:
+            path.unlink(missing_ok=True)
+        self._unix_paths.clear()
+        if self._looking is not None:
+            self._looking.cancel()
+        loop, connections = asyncio.get_running_loop(), self._shared.connections
+        for connection in [*connections]:
+            connection.end()
+        ends_at = loop.time() + SHUTDOWN_S
+        while connections:
+            if loop.time() >= ends_at:
+                for connection in connections:
+                    connection.abort()
+            await asyncio.sleep(ENDING_PAUSE_S)
+
+    def under_way(self) -> list[Request]:
+        """What is being answered, one request of a connection."""
+        found = [connection.current for connection in self._shared.connections]
+        return [request for request in found if request is not None]
+
+    def look(self, now: float) -> None:
+        """Hang up on clients that have kept us waiting for too long. `now` is the loop's time."""
+        self._shared.now, self._shared.date = now, date_line(time.time())
+        self._shared.is_logged = logger.isEnabledFor(logging.DEBUG)
+        connections = self._shared.connections
+        if not self._ahead:
+            self._ahead = [*connections]
+        some, self._ahead = self._ahead[:LOOKED_AT_MAX], self._ahead[LOOKED_AT_MAX:]
+        for connection in some:
+            if connection in connections:
+                connection.look(now)
+
+    def _look_on(self) -> None:
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        self.look(now)
+        self._looking = loop.call_at(next_tick_at(LOOK_S, now=now), self._look_on)

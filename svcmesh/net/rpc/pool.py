@@ -1,0 +1,265 @@
+"""Connections to other agents, by address: dialled when needed, kept, dialled again when lost."""
+
+import asyncio
+import ssl
+import time
+from collections import Counter
+from typing import Final
+
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.loop.callbacks import Done, seen
+from svcmesh.net.rpc.connection import Bounds, Connection
+from svcmesh.net.rpc.errors import RpcRefusedError
+from svcmesh.net.rpc.frames import Body
+from svcmesh.net.rpc.security import DialRules, Refusal, dns_names
+from svcmesh.net.rpc.sockets import keep_alive
+from svcmesh.net.rpc.throttled_log import Remarks
+
+DIAL_TIMEOUT_S: Final = 1.0
+REDIAL_S: Final = 0.25
+"""From an attempt to dial an address that fails to the next one for notes; calls dial at once."""
+AGAIN_S: Final = 0.02
+"""Before an address is dialled again that ended the connection as soon as it was made."""
+NOTES_MAX: Final = 64
+"""Kept for one address while it is dialled; more are dropped."""
+
+Address = tuple[str, int]
+"""Host and port."""
+Peer = tuple[str, int, str]
+"""Address and data center. Both, because a certificate was checked for the data center: a server of
+another one must not be taken for one of ours, whatever gossip says of its address."""
+
+
+class RpcPool:
+    """One connection for each server."""
+
+    def __init__(self, *, bounds: Bounds | None = None, rules: DialRules | None = None) -> None:
+        self.counters: Counter[str] = Counter()
+        self._bounds = bounds
+        self._rules = rules or DialRules()
+        self._remarks = Remarks(asyncio.get_running_loop().time)
+        self._open: dict[Peer, Connection] = {}
+        """Those that calls go to."""
+        self._made: dict[Connection, Peer] = {}
+        """All, also those whose last calls are waited for."""
+        self._dialling: dict[Peer, asyncio.Task[Connection]] = {}
+        self._dialled_at: dict[Peer, float] = {}
+        self._loss = asyncio.Event()
+        """Set when the next connection is lost."""
+        self._notes: dict[Peer, list[tuple[str, Body]]] = {}
+        """For servers that are being dialled."""
+
+    async def call(
+        self, to: Address, method: str, body: Body, *, timeout_s: float, datacenter: str = ""
+    ) -> Body:
+        """Call a method of the agent at an address, which is in `datacenter` if not in ours.
+
+        Raises:
+            RpcError: It answered with one.
+            RpcRefusedError: Not sent: nobody answers there, too much waits, or one of us does not
+                trust the other.
+            RpcClosedError, RpcTimeoutError: What became of it is unknown.
+        """
+        loop = asyncio.get_running_loop()
+        ends_at = loop.time() + timeout_s
+        peer = self._peer(to, datacenter)
+        connection = self._open.get(peer)
+        if connection is None or not connection.is_open:
+            try:
+                async with asyncio.timeout(min(timeout_s, DIAL_TIMEOUT_S)):
+                    # One that was made by former rules, ours or the peer's, may end at once.
+                    while connection is None or not connection.is_open:
+                        connection = await asyncio.shield(self._dial(peer))
+            except (OSError, TimeoutError) as error:
+                is_closed = isinstance(error, ConnectionRefusedError)
+                why = "nothing listens there" if is_closed else _why_silent(error)
+                raise RpcRefusedError(
+                    f"cannot reach {join_host_port(*to)}: {why}",
+                    listens=False if is_closed else None,
+                ) from error
+        return await connection.call(method, body, timeout_s=max(0.001, ends_at - loop.time()))
+
+    def begin_call(
+        self, to: Address, method: str, body: Body, done: Done, *, timeout_s: float
+    ) -> bool:
+        """Call without a task, if there is a connection: `done` gets what `call` gives or raises.
+
+        False: nothing was sent; `call` may find a way.
+        """
+        connection = self._open.get(self._peer(to, ""))
+        if connection is None:
+            return False
+        try:
+            connection.begin_call(method, body, done, timeout_s=timeout_s, at_once=True)
+        except RpcRefusedError:
+            return False
+        return True
+
+    def note(
+        self,
+        to: Address,
+        method: str,
+        body: Body,
+        *,
+        datacenter: str = "",
+        at_once: bool = False,
+    ) -> None:
+        """Tell the agent at an address, now (`Connection.note`) or when connected; or drop it.
+
+        Two servers that never had anything to say to each other do when they vote: that their first
+        words wait for the connection saves a round of the election.
+        """
+        peer = self._peer(to, datacenter)
+        connection = self._open.get(peer)
+        if connection is not None and connection.is_open:
+            if not connection.note(method, body, at_once=at_once):
+                self.counters["dropped.notes"] += 1
+            return
+        now = asyncio.get_running_loop().time()
+        if now - self._dialled_at.get(peer, -REDIAL_S) >= REDIAL_S:
+            self._dialled_at[peer] = now
+            self._dial(peer)
+        waiting = self._notes.get(peer)
+        if waiting is not None and len(waiting) < NOTES_MAX:
+            waiting.append((method, body))
+        else:
+            self.counters["dropped.notes"] += 1
+
+    def is_unheard(self, to: Address) -> bool:
+        """Whether the host at an address, which is in our data center, seems to be cut off."""
+        connection = self._open.get(self._peer(to, ""))
+        return connection is not None and connection.is_unheard
+
+    def drop(self, to: Address) -> None:
+        """End the connections to an address; who waits for an answer from there is told."""
+        for connection in [one for one, peer in self._made.items() if peer[:2] == to]:
+            connection.abort()
+
+    async def loss(self) -> None:
+        """Return when a connection has ended."""
+        await self._loss.wait()
+
+    def reconfigure(self, rules: DialRules) -> None:
+        """Dial by other rules from now on; connections by the former ones end with their calls."""
+        if rules == self._rules:
+            return
+        self._rules = rules
+        for connection in list(self._open.values()):
+            connection.leave()
+
+    def certificate_ends(self) -> dict[Address, float]:
+        """When the certificates end that others have shown us, by their addresses, in UTC."""
+        shown = {peer[:2]: one.peer_certificate for one, peer in self._made.items()}
+        return {
+            address: ssl.cert_time_to_seconds(certificate["notAfter"])
+            for address, certificate in shown.items()
+            if certificate
+        }
+
+    async def close(self) -> None:
+        """End all connections."""
+        for task in self._dialling.values():
+            task.cancel()
+        for connection in list(self._made):
+            connection.close()
+        await asyncio.gather(*self._dialling.values(), return_exceptions=True)
+
+    def _peer(self, to: Address, datacenter: str) -> Peer:
+        return (to[0], to[1], (datacenter or self._rules.datacenter).lower())
+
+    def _dial(self, peer: Peer) -> "asyncio.Task[Connection]":
+        task = self._dialling.get(peer)
+        if task is None:
+            self._notes[peer] = []
+            task = asyncio.get_running_loop().create_task(self._connect(peer))
+            task.add_done_callback(seen)
+            self._dialling[peer] = task
+        return task
+
+    async def _connect(self, peer: Peer) -> Connection:
+        try:
+            async with asyncio.timeout(DIAL_TIMEOUT_S):
+                while True:
+                    rules = self._rules
+                    connection = await self._connected(peer, rules)
+                    if rules == self._rules and connection.is_open:
+                        break
+                    # Ours changed meanwhile, or the peer's.
+                    connection.leave()
+                    await asyncio.sleep(AGAIN_S)
+            self._open[peer] = connection
+            self._dialled_at.pop(peer, None)
+            for method, body in self._notes.pop(peer):
+                connection.note(method, body)
+            return connection
+        finally:
+            self._dialling.pop(peer, None)
+            self.counters["dropped.notes"] += len(self._notes.pop(peer, ()))
+
+    async def _connected(self, peer: Peer, rules: DialRules) -> Connection:
+        """Connect, and wait until both sides are content.
+
+        Raises:
+            OSError: Nobody answers, or TLS failed.
+            RpcRefusedError: They are not.
+        """
+        host, port, datacenter = peer
+        to = (host, port)
+        tls, names = rules.tls, rules.server_names(datacenter)
+        loop = asyncio.get_running_loop()
+        self.counters["dialled"] += 1
+        try:
+            transport, connection = await loop.create_connection(
+                lambda: Connection(
+                    bounds=self._bounds,
+                    counters=self.counters,
+                    on_made=lambda made, _: self._made.update({made: peer}),
+                    on_lost=self._forget,
+                ),
+                *to,
+                ssl=tls,
+                # Without names to choose by, any will do; an empty one sends none.
+                server_hostname=None if tls is None else (names[0] if names else ""),
+            )
+        except OSError as error:
+            if tls is not None and not isinstance(error, ConnectionRefusedError):
+                raise self._not_trusted(to, rules.refusal(error, now_utc=time.time())) from error
+            raise
+        try:
+            keep_alive(transport.get_extra_info("socket"))
+            found = dns_names(transport.get_extra_info("peercert"))
+            if names and set(names).isdisjoint(found):
+                text = f"its certificate is for {', '.join(found)}, not for {' or '.join(names)}"
+                raise self._not_trusted(to, Refusal("wrong-name", text))
+            try:
+                await connection.ready()
+            except (RpcRefusedError, OSError) as error:
+                raise self._not_trusted(to, rules.refusal(error, now_utc=time.time())) from error
+            if tls is None and datacenter != rules.datacenter.lower():
+                connection.keep_secrets()
+            if rules.prove is not None:
+                connection.prove(rules.prove)
+        except BaseException:
+            transport.abort()
+            raise
+        return connection
+
+    def _not_trusted(self, to: Address, why: Refusal) -> RpcRefusedError:
+        self.counters[f"not_connected.{why.reason}"] += 1
+        where = join_host_port(*to)
+        self._remarks.warn(where, why.reason, f"no connection to {where}: {why.text}")
+        return RpcRefusedError(
+            f"no connection to {where}: {why.text}", listens=True, reason=why.reason
+        )
+
+    def _forget(self, lost: Connection) -> None:
+        peer = self._made.pop(lost)
+        if self._open.get(peer) is lost:
+            del self._open[peer]
+        self._loss.set()
+        self._loss = asyncio.Event()
+
+
+def _why_silent(error: Exception) -> str:
+    # Of one that took too long there is nothing to say.
+    return str(error) or "no answer"

@@ -1,0 +1,365 @@
+"""What the agent speaks TLS with: contexts made of settings and files, made again by a reload.
+
+HTTPS, xDS and the calls between agents share certificate, key and authorities, unless told
+otherwise; they differ in whom they want a certificate from. A reload makes everything anew before
+anything is put in place of what was there, so files that do not fit together change nothing.
+"""
+
+import hashlib
+import logging
+import ssl
+import sys
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime, timedelta
+from math import inf
+from pathlib import Path
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from svcmesh.errors import ConfigError
+from svcmesh.lib.disk.config_dir import files_of
+from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
+from svcmesh.net.rpc import AcceptRules, Callers, DialRules
+from svcmesh.net.rpc.security import server_names
+from svcmesh.net.tls.certificate import Certificate
+from svcmesh.net.tls.settings import TlsProfile, TlsSettings
+
+logger = logging.getLogger("agent.tls")
+
+EXPIRY_WARNING: Final = timedelta(days=30)
+
+MINIMUM_VERSIONS: Final = {
+    "tls10": ssl.TLSVersion.TLSv1,
+    "tls11": ssl.TLSVersion.TLSv1_1,
+    "tls12": ssl.TLSVersion.TLSv1_2,
+    "tls13": ssl.TLSVersion.TLSv1_3,
+}
+
+
+class Contexts(Struct, frozen=True):
+    """What one reading of the files made."""
+
+    https: ssl.SSLContext | None
+    grpc: ssl.SSLContext | None
+    incoming: ssl.SSLContext | None
+    """Of calls between agents; None without a certificate."""
+    outgoing: ssl.SSLContext | None
+    """None: we do not encrypt what we send."""
+    consul: ssl.SSLContext | None
+    """For servers of Consul's that are asked by HTTPS ..."""
+    consul_shared: ssl.SSLContext | None
+    """... and many things at once."""
+    fingerprint: bytes
+    """Of all that went in: equal ones make contexts that do the same."""
+    expires_utc: datetime | None
+    """When the first of our certificates does."""
+    certificates: tuple[Certificate, ...]
+    """Those and their authorities."""
+
+
+class TlsMaterial:
+    """The contexts in use. Making it reads files: blocking."""
+
+    def __init__(self, settings: TlsSettings) -> None:
+        """Load.
+
+        Raises:
+            ConfigError: A file is missing or is not what it should be; the text names the setting.
+        """
+        self._settings = settings
+        self._contexts = _load(settings)
+        self.https = _front(lambda: self._contexts.https) if settings.serves_https else None
+        """For the listener; stays the same object."""
+        self.grpc = _front(lambda: self._contexts.grpc) if settings.serves_grpc else None
+        """Likewise."""
+        self._set_up_fronts()
+        self._warn()
+
+    def prepare(self, settings: TlsSettings) -> Contexts:
+        """Load what a new configuration and the files of now make; nothing changes yet.
+
+        Raises:
+            ConfigError: As when made.
+        """
+        return _load(settings)
+
+    def take_up(self, settings: TlsSettings, prepared: Contexts) -> bool:
+        """Use what was prepared; whether anything differs from before."""
+        if prepared.fingerprint == self._contexts.fingerprint:
+            return False
+        self._settings, self._contexts = settings, prepared
+        self._set_up_fronts()
+        self._warn()
+        return True
+
+    def accept_rules(self) -> AcceptRules:
+        """How servers let in other agents."""
+        settings = self._settings
+        is_checked = settings.internal_rpc.verify_incoming and settings.verify_server_hostname
+        return AcceptRules(
+            tls=self._contexts.incoming,
+            requires_tls=settings.internal_rpc.verify_incoming,
+            server_names=server_names(settings.datacenter, settings.domains) if is_checked else (),
+            handshake_timeout_s=settings.rpc_handshake_timeout_s,
+            per_address_max=settings.rpc_max_conns_per_client or sys.maxsize,
+        )
+
+    def dial_rules(self) -> DialRules:
+        """How this agent connects to servers."""
+        settings = self._settings
+        return DialRules(
+            tls=self._contexts.outgoing,
+            datacenter=settings.datacenter,
+            domains=settings.domains if settings.verify_server_hostname else (),
+            expires_utc=next(
+                (
+                    one.expires_utc.timestamp()
+                    for one in self.certificates
+                    if one.path == settings.internal_rpc.cert_file
+                ),
+                inf,
+            ),
+        )
+
+    def consul_rules(self) -> DialRules:
+        """How servers of Consul's are asked by HTTPS."""
+        contexts = self._contexts
+        return replace(self.dial_rules(), tls=contexts.consul, shared_tls=contexts.consul_shared)
+
+    @property
+    def expires_utc(self) -> datetime | None:
+        """When our certificate expires; None without one."""
+        return self._contexts.expires_utc
+
+    @property
+    def certificates(self) -> tuple[Certificate, ...]:
+        """All that we show to others, and their authorities."""
+        return self._contexts.certificates
+
+    @property
+    def _misnomer(self) -> str:
+        """Why other agents will not take this one for a server; empty: they will, or it is none."""
+        settings, file = self._settings, self._settings.internal_rpc.cert_file
+        ours = (one for one in self.certificates if one.path == file and not one.is_authority)
+        own = next((one.names for one in ours), None)
+        wanted = server_names(settings.datacenter, settings.domains)
+        if own is None or not (settings.is_server and settings.verify_server_hostname):
+            return ""
+        if not set(wanted).isdisjoint(own):
+            return ""
+        return (
+            f"cert_file: {file} is for {', '.join(own) or 'no host'}, not for "
+            f"{' or '.join(wanted)}: other agents take this one for no server"
+        )
+
+    def _set_up_fronts(self) -> None:
+        # What a context says of versions and verification counts from the first byte of a
+        # handshake; certificates and authorities come from the one that takes over (`_front`).
+        current = self._contexts
+        for front, behind in ((self.https, current.https), (self.grpc, current.grpc)):
+            if front is not None and behind is not None:
+                front.minimum_version = behind.minimum_version
+                front.verify_mode = behind.verify_mode
+
+    def _warn(self) -> None:
+        if misnomer := self._misnomer:
+            logger.error("%s", misnomer)
+        expires = self._contexts.expires_utc
+        if expires is None:
+            return
+        left = expires - datetime.now(UTC)
+        if left <= timedelta(0):
+            logger.error("cert_file: our certificate has expired on %s", expires.date())
+        elif left < EXPIRY_WARNING:
+            logger.warning(
+                "cert_file: our certificate expires on %s, in %d days", expires.date(), left.days
+            )
+
+
+class CallInsight:
+    """What the API shows of calls between agents."""
+
+    def __init__(self, tls: TlsMaterial, callers: Callable[[], Callers]) -> None:
+        self._tls = tls
+        self.callers = callers
+
+    @property
+    def certificate_expires_utc(self) -> datetime | None:
+        """When our certificate expires; None without one."""
+        return self._tls.expires_utc
+
+
+def _front(current: Callable[[], ssl.SSLContext | None]) -> ssl.SSLContext:
+    """A context for a listener that stays, which hands every handshake to the current one."""
+    front = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+
+    def take_over(connection: ssl.SSLSocket | ssl.SSLObject, _: str, __: ssl.SSLContext) -> None:
+        behind = current()
+        assert behind is not None
+        connection.context = behind
+
+    # Called for every handshake, also when the client names no host.
+    front.sni_callback = take_over
+    return front
+
+
+def _load(settings: TlsSettings) -> Contexts:
+    all_files = [_Files(one) for one in (settings.internal_rpc, settings.https, settings.grpc)]
+    files, https_files, grpc_files = all_files
+    https = grpc = incoming = outgoing = None
+    if settings.serves_https:
+        https = https_files.context(
+            ssl.PROTOCOL_TLS_SERVER, verifies=settings.https.verify_incoming
+        )
+    if settings.serves_grpc:
+        grpc = grpc_files.context(ssl.PROTOCOL_TLS_SERVER, verifies=settings.grpc.verify_incoming)
+        grpc.set_alpn_protocols(["h2"])
+    if settings.internal_rpc.cert_file:
+        incoming = files.context(
+            ssl.PROTOCOL_TLS_SERVER, verifies=settings.internal_rpc.verify_incoming
+        )
+    if settings.verify_outgoing:
+        outgoing = files.context(ssl.PROTOCOL_TLS_CLIENT, verifies=True)
+    consul = consul_shared = None
+    if settings.calls_consul:
+        consul, consul_shared = files.consul_context(), files.consul_context()
+        consul_shared.set_alpn_protocols(["h2", "http/1.1"])
+    read = b"".join(one.digest for one in all_files)
+    certificates = {one.path: one for each in all_files for one in each.certificates}
+    return Contexts(
+        https,
+        grpc,
+        incoming,
+        outgoing,
+        consul,
+        consul_shared,
+        fingerprint=hashlib.sha256(settings.revision.encode() + read).digest(),
+        expires_utc=min(
+            (one.expires_utc for one in certificates.values() if not one.is_authority), default=None
+        ),
+        certificates=tuple(certificates.values()),
+    )
+
+
+class _Files:
+    """Certificate, key and authorities, read once for all contexts."""
+
+    def __init__(self, tls: TlsProfile) -> None:
+        self._tls = tls
+        certificate = _read(tls.cert_file, "cert_file")
+        key = _read(tls.key_file, "key_file")
+        self._authorities = _authorities(tls)
+        self.digest = b"".join(
+            hashlib.sha256(part).digest() for part in (certificate, key, *self._authorities)
+        )
+        self.certificates = _certificates(tls, certificate, self._authorities)
+
+    def consul_context(self) -> ssl.SSLContext:
+        """Make the one for Consul's HTTPS: without authorities of ours, those of the host count."""
+        context = self.context(ssl.PROTOCOL_TLS_CLIENT, verifies=True)
+        if not self._authorities:
+            context.load_default_certs()
+            context.check_hostname = True
+        return context
+
+    def context(self, protocol: int, *, verifies: bool) -> ssl.SSLContext:
+        """Make one for a side; `verifies`: the other side must have a certificate."""
+        tls = self._tls
+        context = ssl.SSLContext(protocol)
+        context.minimum_version = MINIMUM_VERSIONS[tls.min_version]
+        # Names are looked at by who knows them (`DialRules`).
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_REQUIRED if verifies else ssl.CERT_NONE
+        # As in Go, whatever stands in ca_file is trusted, also what is not signed by itself.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        # A resumed session would skip the check of its certificate.
+        context.options |= ssl.OP_NO_TICKET
+        if protocol == ssl.PROTOCOL_TLS_SERVER:
+            context.num_tickets = 0
+        if tls.cipher_suites:
+            context.set_ciphers(":".join(tls.cipher_suites))
+        if tls.cert_file and tls.key_file:
+            try:
+                context.load_cert_chain(tls.cert_file, tls.key_file)
+            except OSError as error:
+                # What OpenSSL says of a file that is no PEM helps nobody alone.
+                raise ConfigError(
+                    f"cert_file {tls.cert_file}, key_file {tls.key_file}: "
+                    f"no certificate with its key in PEM: {_why(error)}"
+                ) from error
+        for authority in self._authorities:
+            try:
+                # Bundles have names of authorities between the certificates, in any language.
+                context.load_verify_locations(cadata=authority.decode("ascii", "ignore"))
+            except (ValueError, ssl.SSLError) as error:
+                where = f"ca_file: {tls.ca_file}" if tls.ca_file else f"ca_path: {tls.ca_path}"
+                raise ConfigError(f"{where}: no certificates in PEM: {_why(error)}") from error
+        return context
+
+
+def _authorities(tls: TlsProfile) -> list[bytes]:
+    """What `ca_file` has, or else every file in `ca_path`, as Consul reads them."""
+    if tls.ca_file:
+        return [_read(tls.ca_file, "ca_file")]
+    if not tls.ca_path:
+        return []
+    try:
+        paths = files_of(Path(tls.ca_path))
+    except OSError as error:
+        raise ConfigError(f"ca_path: {tls.ca_path}: {_why(error)}") from error
+    if not paths:
+        raise ConfigError(f"ca_path: {tls.ca_path}: there are no files")
+    return [_read(str(path), "ca_path") for path in paths]
+
+
+def _read(path: str, setting: str) -> bytes:
+    try:
+        return read_limited(path, CREDENTIAL_FILE) if path else b""
+    except OSError as error:
+        raise ConfigError(f"{setting}: {path}: {_why(error)}") from error
+
+
+def _why(error: Exception) -> str:
+    return getattr(error, "strerror", None) or str(error)
+
+
+def _certificates(tls: TlsProfile, own: bytes, authorities: Sequence[bytes]) -> list[Certificate]:
+    """When our certificate ends, with those between it and its authority, and when that one does.
+
+    An authority is often there twice, old and new: the later end counts. Others are not ours.
+    """
+    if not own:
+        return []
+    # Imported here: it takes 10 MB, and most agents have no certificate.
+    from cryptography import x509
+
+    def readable(authority: bytes) -> list[x509.Certificate]:
+        try:
+            return x509.load_pem_x509_certificates(authority)
+        except ValueError:
+            # Whether OpenSSL takes them is what counts, and is told elsewhere.
+            return []
+
+    try:
+        chain = x509.load_pem_x509_certificates(own)
+    except ValueError as error:
+        raise ConfigError(f"cert_file: no certificate in PEM: {error}") from error
+    try:
+        san = chain[0].extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        names = tuple(name.lower() for name in san.get_values_for_type(x509.DNSName))
+    except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):
+        names = ()
+    ends_utc = min(one.not_valid_after_utc for one in chain)
+    found = [Certificate(tls.cert_file, ends_utc, names=names)]
+    issuers = {one.issuer for one in chain}
+    signing = [
+        one.not_valid_after_utc
+        for authority in authorities
+        for one in readable(authority)
+        if one.subject in issuers
+    ]
+    if signing:
+        found.append(Certificate(tls.ca_file or tls.ca_path, max(signing), is_authority=True))
+    return found

@@ -1,0 +1,57 @@
+"""Messages as what msgpack carries, and back. Reading gives a message or raises `DecodeError`."""
+
+from typing import Any
+
+from msgspec import Struct, to_builtins
+
+from svcmesh.net.rpc.bodies import read_untrusted
+from svcmesh.raft.cluster_meta import Charter
+from svcmesh.raft.messages import AppendRequest, Message, PlainMessage
+from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Membership, Term
+
+
+class _PackedAppend(Struct, frozen=True, array_like=True, tag=2):
+    """An `AppendRequest` on its way: where entries stand follows from `prev_index`."""
+
+    term: Term
+    prev_index: LogIndex
+    prev_term: Term
+    entries: list[tuple[Term, EntryKind, bytes]]
+    commit: LogIndex
+
+
+class _Packed(Struct, frozen=True, array_like=True):
+    """A message alone: msgspec remembers how to read a class, but not how to read a union."""
+
+    message: PlainMessage | _PackedAppend
+
+
+def pack_message(message: Message) -> list[Any]:
+    """As a list of numbers, booleans, bytes and lists."""
+    if isinstance(message, AppendRequest):
+        rows = [(entry.term, entry.kind, entry.data) for entry in message.entries]
+        return [2, message.term, message.prev_index, message.prev_term, rows, message.commit]
+    fields: list[Any] = to_builtins(message, builtin_types=(bytes,))
+    return fields
+
+
+def unpack_message_untrusted(packed: object) -> Message:
+    """Read a message.
+
+    Raises:
+        DecodeError: It is none.
+    """
+    form: _Packed = read_untrusted([packed], _Packed, "raft-message")
+    message = form.message
+    if not isinstance(message, _PackedAppend):
+        return message
+    first = message.prev_index + 1
+    entries = tuple([LogEntry(LogIndex(at), *row) for at, row in enumerate(message.entries, first)])
+    for _, _, kind, data in entries:
+        if kind is EntryKind.MEMBERS:
+            Membership.decode_untrusted(data)
+        elif kind is EntryKind.CHARTER:
+            Charter.decode_untrusted(data)
+    return AppendRequest(
+        message.term, message.prev_index, message.prev_term, entries, message.commit
+    )

@@ -1,0 +1,242 @@
+"""How a service takes part in the service mesh: by itself, as a proxy, or beside a sidecar.
+
+A sidecar is a service of its own. What of it is not said follows from the service it stands for.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+import orjson
+from msgspec.structs import asdict, replace
+
+from dnsserver.addresses import spell_address
+from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord, ServiceRecord
+from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
+from svcmesh.lib.golang.json_fields import Form, JsonFields
+from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.probes.tcp import SidecarProbe, TcpProbe
+
+ORDINARY: Final = ("", "typical")
+GATEWAYS: Final = ("mesh-gateway", "terminating-gateway", "ingress-gateway", "api-gateway")
+SIDECAR: Final = "-sidecar-proxy"
+LOOPBACK: Final = "127.0.0.1"
+UPSTREAM_KINDS: Final = ("service", "prepared_query")
+LISTENING: Final = "Connect Sidecar Listening"
+LISTENING_RETRY_S: Final = 1.0
+"""Callers find a sidecar as soon as it listens."""
+SAID: Final = Form(failed="Connect.SidecarService", takes_snake_case=True)
+"""What a service says of its sidecar, in a request or in a file."""
+
+
+def read_connect(fields: JsonFields) -> tuple[bool, Mapping[str, Any] | None]:
+    """Whether a service takes certificates itself, and what is said of its sidecar, if it has one.
+
+    Raises:
+        FieldError: It is none of both.
+    """
+    connect = fields.nested("Connect")
+    if connect is None:
+        return False, None
+    is_native = connect.boolean("Native")
+    sidecar = connect.raw("SidecarService")
+    if sidecar is not None and not isinstance(sidecar, dict):
+        raise fields.error("Connect.SidecarService: expected an object")
+    connect.refuse({"proxies that the agent starts": ("Proxy",)})
+    connect.finish()
+    return is_native, sidecar
+
+
+def with_role(record: ServiceRecord, fields: JsonFields, *, is_native: bool) -> ServiceRecord:
+    """The record with what it is in the mesh; unchanged if it is an ordinary service.
+
+    Raises:
+        FieldError: It is a proxy of nobody, or of a kind that is not built.
+    """
+    kind, proxy = fields.string("Kind"), fields.nested("Proxy")
+    if kind in GATEWAYS:
+        raise fields.error(f"Kind: {kind}: gateways are not built")
+    if kind not in (*ORDINARY, PROXY_KIND):
+        raise fields.error(f"Kind: expected {PROXY_KIND!r} or nothing, got {kind!r}")
+    shown = {} if proxy is None else _read_proxy(proxy)
+    base = asdict(record)
+    if kind == PROXY_KIND:
+        if not shown.get("DestinationServiceName"):
+            raise fields.error("Proxy.DestinationServiceName must be non-empty for Connect proxy")
+        if record.port == 0:
+            raise fields.error("Port must be set for a Connect proxy")
+        if is_native:
+            raise fields.error("A Proxy cannot also be Connect Native, only typical services")
+        text = orjson.dumps({**shown, "MeshGateway": {}, "Expose": shown.get("Expose", {})})
+        return MeshServiceRecord(
+            **base, kind=kind, stands_for=shown["DestinationServiceName"], proxy=text.decode()
+        )
+    if is_native:
+        return MeshServiceRecord(**base, stands_for=record.name, is_native=True)
+    return record
+
+
+def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) -> dict[str, Any]:
+    """The registration of a service's sidecar.
+
+    Args:
+        record: The service that it stands for.
+        given: What is said of it.
+        port: Its own, if that is not said.
+
+    Raises:
+        FieldError: It cannot be a sidecar.
+    """
+    said = JsonFields(given, SAID)
+    if said.string("ID"):
+        raise said.error("Connect.SidecarService: ID: a sidecar has that of its service")
+    if said.raw("Connect"):
+        raise said.error("Connect.SidecarService: a sidecar has none itself")
+    address, port = said.string("Address"), said.integer("Port") or port
+    if not address and spell_address(record.address):
+        # Where the service is, and not at another address of the node. Envoy binds no host name.
+        address = record.address
+    body: dict[str, Any] = {
+        "Name": record.name + SIDECAR,
+        "Address": address,
+        "Tags": list(record.tags),
+        "Meta": dict(record.meta),
+    }
+    if not said.asking("Check"):
+        listens = {
+            "Name": LISTENING,
+            "TCP": join_host_port(_listening_host(given, address), port),
+            "Interval": "10s",
+        }
+        alias = {"Name": f"Connect Sidecar Aliasing {record.id}", "AliasService": record.id}
+        body["Checks"] = [listens, alias]
+    proxy = {
+        "DestinationServiceName": record.name,
+        "DestinationServiceID": record.id,
+        "LocalServiceAddress": LOOPBACK,
+        "LocalServicePort": record.port,
+    }
+    proxy = _completed(said.raw("Proxy") or {}, proxy)
+    its_own = {"ID": record.id + SIDECAR, "Port": port, "Kind": PROXY_KIND, "Proxy": proxy}
+    return _completed(given, body) | its_own
+
+
+def _listening_host(sidecar: Mapping[str, Any], address: str) -> str:
+    """Return the host that the default check of a sidecar connects to."""
+    proxy = JsonFields(sidecar, SAID).nested("Proxy") or JsonFields({}, SAID)
+    bound = proxy.mapping("Config").get("bind_address")
+    if isinstance(bound, str) and bound not in ("0.0.0.0", "::") and spell_address(bound):  # noqa: S104
+        return bound
+    # As in Consul, a sidecar without an address is expected next to its service. It listens on
+    # all IPv4 addresses, so a host name or an IPv6 address of the service would not reach it.
+    service = proxy.string("LocalServiceAddress")
+    return address or (service if ":" not in service and spell_address(service) else LOOPBACK)
+
+
+def with_listening_defaults(check: CheckDefinition) -> CheckDefinition:
+    """Return `check` with the behavior of a sidecar's default check, if it has that name."""
+    if check.name != LISTENING:
+        return check
+    if isinstance(check.source, TcpProbe):
+        check = replace(check, source=SidecarProbe(check.source.address))
+    return replace(check, retry_s=LISTENING_RETRY_S)
+
+
+def listener_ports(proxy: JsonFields) -> Iterator[int]:
+    """Yield the local ports of a proxy's upstreams and exposed paths."""
+    yield from (one.integer("LocalBindPort") for one in proxy.nested_list("Upstreams") if one)
+    if (expose := proxy.nested("Expose")) is not None:
+        yield from (one.integer("ListenerPort") for one in expose.nested_list("Paths") if one)
+
+
+def _completed(given: object, defaults: Mapping[str, Any]) -> dict[str, Any]:
+    """Fields, and for those that say nothing, be they there or not, the defaults."""
+    said = JsonFields(given, SAID)
+    assert isinstance(given, dict)
+    # Of two spellings of a field the last one counts.
+    return given | {name: one for name, one in defaults.items() if not said.asking(name)}
+
+
+def _read_proxy(fields: JsonFields) -> dict[str, Any]:
+    """What a proxy does, as the API shows it."""
+    shown: dict[str, Any] = {"DestinationServiceName": fields.string("DestinationServiceName")}
+    for name in "DestinationServiceID", "LocalServiceAddress":
+        if text := fields.string(name):
+            shown[name] = text
+    if port := _read_port(fields, "LocalServicePort", "Proxy"):
+        shown["LocalServicePort"] = port
+    if config := fields.mapping("Config"):
+        shown["Config"] = config
+    if upstreams := [_read_upstream(one) for one in fields.nested_list("Upstreams") if one]:
+        shown["Upstreams"] = upstreams
+    if (expose := fields.nested("Expose")) is not None and (found := _read_expose(expose)):
+        shown["Expose"] = found
+    fields.refuse(
+        {
+            "mesh gateways": ("MeshGateway",),
+            "Unix sockets of services": ("LocalServiceSocketPath",),
+            "transparent proxies": ("Mode", "TransparentProxy"),
+            "extensions of Envoy": ("EnvoyExtensions",),
+            "access logs of proxies": ("AccessLogs",),
+        }
+    )
+    fields.finish()
+    return shown
+
+
+def _read_port(fields: JsonFields, name: str, of: str) -> int:
+    port = fields.integer(name)
+    if not 0 <= port <= PORT_MAX:
+        raise fields.error(f"{of}.{name}: must be between 0 and {PORT_MAX}, got {port}")
+    return port
+
+
+def _read_upstream(fields: JsonFields) -> dict[str, Any]:
+    kind = fields.string("DestinationType") or UPSTREAM_KINDS[0]
+    if kind not in UPSTREAM_KINDS:
+        raise fields.error(f"Upstreams.DestinationType: expected {' or '.join(UPSTREAM_KINDS)}")
+    shown: dict[str, Any] = {
+        "DestinationType": kind,
+        "DestinationName": fields.string("DestinationName"),
+    }
+    if not shown["DestinationName"]:
+        raise fields.error("Upstreams.DestinationName: an upstream needs one")
+    for name in "Datacenter", "LocalBindAddress":
+        if text := fields.string(name):
+            shown[name] = text
+    shown["LocalBindPort"] = _read_port(fields, "LocalBindPort", "Upstreams")
+    if not shown["LocalBindPort"]:
+        raise fields.error("Upstreams.LocalBindPort: an upstream needs a port of this host")
+    if config := fields.mapping("Config"):
+        shown["Config"] = config
+    fields.refuse(
+        {
+            "mesh gateways": ("MeshGateway",),
+            "namespaces": ("DestinationNamespace",),
+            "admin partitions": ("DestinationPartition",),
+            "cluster peerings": ("DestinationPeer",),
+            "Unix sockets of upstreams": ("LocalBindSocketPath", "LocalBindSocketMode"),
+        }
+    )
+    fields.skip("CentrallyConfigured")
+    fields.finish()
+    return {**shown, "MeshGateway": {}}
+
+
+def _read_expose(fields: JsonFields) -> dict[str, Any]:
+    paths = []
+    for one in fields.nested_list("Paths"):
+        if one is None:
+            continue
+        paths.append(
+            {
+                "ListenerPort": _read_port(one, "ListenerPort", "Expose.Paths"),
+                "Path": one.string("Path"),
+                "LocalPathPort": _read_port(one, "LocalPathPort", "Expose.Paths"),
+                "Protocol": one.string("Protocol") or "http",
+            }
+        )
+        one.skip("ParsedFromCheck")
+        one.finish()
+    checks = fields.boolean("Checks")
+    fields.finish()
+    return {**({"Checks": True} if checks else {}), **({"Paths": paths} if paths else {})}

@@ -1,0 +1,317 @@
+"""Service definitions, in every shape that Consul accepts them.
+
+One reader for configuration files, bodies of `/v1/agent/service/register`, files of
+`services register`, what the agent itself keeps on disk, and the services of
+`/v1/catalog/register`, which are read here and judged in `external.py`.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+import orjson
+from msgspec import Struct
+from msgspec.structs import replace
+
+from dnsserver.addresses import spell_address
+from svcmesh.catalog.records import MeshServiceRecord, ServiceRecord, TaggedAddress
+from svcmesh.errors import beyond
+from svcmesh.lib.golang.json_fields import Form, JsonFields, is_empty
+from svcmesh.services.definitions.check_parsing import (
+    CHECKS_MAX,
+    DURATIONS,
+    check_to_json,
+    parse_service_check,
+)
+from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.definitions.mesh import (
+    read_connect,
+    sidecar_body,
+    with_listening_defaults,
+    with_role,
+)
+
+META_PAIRS_MAX: Final = 64
+META_KEY_BYTES_MAX: Final = 128
+META_VALUE_BYTES_MAX: Final = 512
+META_RESERVED_PREFIX: Final = "consul-"
+NUMBER_MAX: Final = 65535
+"""Of ports and weights: what SRV records can carry."""
+DNS_LABEL_BYTES_MAX: Final = 63
+
+_META_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
+_DNS_LABEL: Final = re.compile(r"[A-Za-z0-9-]+")
+_HOST_NAME: Final = re.compile(r"(?:[\w-]+\.)*[\w-]*[^\W\d][\w-]*\.?")
+_ANY_ADDRESSES: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 -- refused, not bound
+
+NOT_BUILT: Final = {
+    "Unix sockets of services": ("SocketPath",),
+    "namespaces": ("Namespace",),
+    "admin partitions": ("Partition",),
+    "cluster peerings": ("PeerName",),
+    "localities": ("Locality",),
+    "named ports": ("Ports",),
+}
+"""Fields of Consul's that must be empty, by the feature that they belong to."""
+
+
+class ServiceDefinition(Struct, frozen=True):
+    """A service instance to run on this agent, valid."""
+
+    record: ServiceRecord
+    """What the catalog holds of it."""
+    checks: tuple[CheckDefinition, ...] = ()
+    """Of this instance; those that are registered by themselves are not among them."""
+    sidecar: Mapping[str, Any] | None = None
+    """What is said of the proxy beside it; None: there is to be none."""
+    token: str = ""
+    """A secret: who may write it in Consul's catalog. Ours takes it from its agent without one."""
+    is_sidecar: bool = False
+    """Whether it was made for the service that it stands beside, and goes with that."""
+
+    @property
+    def id(self) -> str:
+        """Unique on its node."""
+        return self.record.id
+
+    @property
+    def name(self) -> str:
+        """The name of the service, which other instances share."""
+        return self.record.name
+
+
+def are_two(one: ServiceDefinition, other: ServiceDefinition) -> bool:
+    """Whether definitions of one id are of two services, and not an older and a newer of one."""
+    ports = one.record.port, other.record.port
+    return one.name != other.name and all(ports) and ports[0] != ports[1]
+
+
+def with_id(service: ServiceDefinition, service_id: str) -> ServiceDefinition:
+    """The same service under another id."""
+    return replace(
+        service,
+        record=replace(service.record, id=service_id),
+        checks=tuple(
+            replace(check, id=check.id.replace(service.id, service_id, 1), service_id=service_id)
+            for check in service.checks
+        ),
+    )
+
+
+class CheckIds:
+    """Whose the ids of checks are. A definition that was copied has that of another service."""
+
+    def __init__(self, owners: dict[str, str] | None = None) -> None:
+        """`owners` has the service of each check that is there already."""
+        self._owners = {} if owners is None else owners
+
+    def own(self, check: CheckDefinition) -> CheckDefinition:
+        """The check; under another id if that is taken by another service, or by the node."""
+        if self._owners.setdefault(check.id, check.service_id) == check.service_id:
+            return check
+        return replace(check, id=f"{check.id}:{check.service_id or 'node'}")
+
+
+def parse_service_definition(obj: object, *, where: str, strict: bool) -> ServiceDefinition:
+    """Read a decoded JSON value as a service definition; see `Form` for the arguments.
+
+    Raises:
+        FieldError: It is not one, or asks for what is not built.
+    """
+    form = Form(where, takes_snake_case=True, is_strict=strict)
+    fields = JsonFields(obj, form)
+    is_native, sidecar = read_connect(fields)
+    token = fields.string("Token")
+    check, checks = fields.raw("Check"), fields.nested_list("Checks")
+    given = [] if _asks_for_nothing(check) else [JsonFields(check, form, at="Check")]
+    given += [one or JsonFields({}, form, at="Checks") for one in checks]
+    # As in Consul: a weight that is left out is 1 in a file and 0 in the body of a request.
+    record = read_service(
+        fields, name_as="Name", weight_absent=1 if where else 0, is_native=is_native
+    )
+    if not record.name:
+        raise fields.error("Missing service name")
+    # What an agent has kept on disk was judged when it came.
+    if strict and (problem := check_metadata(record.meta)):
+        raise beyond("meta", fields.error(f"Invalid Service Meta: {problem}"))
+    if problem := _weights_problem(record) or service_problem(record):
+        raise fields.error(problem)
+    if len(given) > CHECKS_MAX:
+        text = f"Checks: at most {CHECKS_MAX} may be given, got {len(given)}"
+        raise beyond("checks", fields.error(text))
+    found = {}
+    for number, one in enumerate(given, 1):
+        # Of two with one id the later one counts.
+        default_id = f"service:{record.id}" + (f":{number}" if len(given) > 1 else "")
+        definition = parse_service_check(one, record, default_id=default_id)
+        found[definition.id] = definition
+    # Imported here: a configuration without services is read without all that.
+    from svcmesh.catalog.replica.bodies import replication_problem
+
+    if (problem := replication_problem(record)) is not None:
+        raise beyond("record", fields.error(f"a service {problem}"))
+    return ServiceDefinition(record, tuple(found.values()), sidecar, token)
+
+
+def sidecar_of(service: ServiceDefinition, *, port: int) -> ServiceDefinition | None:
+    """The proxy that a service asks for, with a port if none is said; None: it asks for none.
+
+    Raises:
+        FieldError: It cannot be one.
+    """
+    if service.sidecar is None:
+        return None
+    body = sidecar_body(service.record, service.sidecar, port=port)
+    found = parse_service_definition(body, where="", strict=True)
+    checks = tuple(map(with_listening_defaults, found.checks))
+    return replace(found, checks=checks, token=service.token, is_sidecar=True)
+
+
+def read_service(
+    fields: JsonFields, *, name_as: str, weight_absent: int, is_native: bool
+) -> ServiceRecord:
+    """Read what makes a service in the catalog, wherever it is registered, without judging it.
+
+    Raises:
+        FieldError: A field is unknown or of the wrong type.
+    """
+    name = fields.string(name_as)
+    passing = warning = 1
+    if (weights := fields.nested("Weights")) is not None:
+        passing = weights.integer("Passing", absent=weight_absent)
+        warning = weights.integer("Warning", absent=weight_absent)
+        weights.finish()
+    tagged_addresses = {}
+    for tag, inner in fields.nested_map("TaggedAddresses").items():
+        tagged_addresses[tag] = TaggedAddress(inner.string("Address"), inner.integer("Port"))
+        inner.finish()
+    record = ServiceRecord(
+        id=fields.string("ID") or name,
+        name=name,
+        tags=fields.strings("Tags"),
+        port=fields.integer("Port"),
+        address=fields.string("Address"),
+        tagged_addresses=tagged_addresses,
+        meta=fields.strings_map("Meta"),
+        weight_passing=passing,
+        weight_warning=warning,
+        enable_tag_override=fields.boolean("EnableTagOverride"),
+    )
+    record = with_role(record, fields, is_native=is_native)
+    fields.refuse(NOT_BUILT)
+    fields.finish()
+    return record
+
+
+def service_problem(record: ServiceRecord) -> str | None:
+    """Say why nobody could reach the service; None: nothing is wrong with it."""
+    if spell_address(record.address.strip("[]")) in _ANY_ADDRESSES:
+        return "Invalid service address"
+    # Differs from Consul, which takes any numbers and answers DNS with their low 16 bits.
+    numbers = {
+        "Port": record.port,
+        "Weights.Passing": record.weight_passing,
+        "Weights.Warning": record.weight_warning,
+        **{f"TaggedAddresses.{tag}.Port": at.port for tag, at in record.tagged_addresses.items()},
+    }
+    for what, number in numbers.items():
+        if not 0 <= number <= NUMBER_MAX:
+            return f"Invalid {what}: must be between 0 and {NUMBER_MAX}, got {number}"
+    return None
+
+
+def definition_to_json(definition: ServiceDefinition) -> dict[str, object]:
+    """The definition as a JSON object that `parse_service_definition` reads again."""
+    record = definition.record
+    value: dict[str, object] = {
+        "ID": record.id,
+        "Name": record.name,
+        "Tags": list(record.tags),
+        "Port": record.port,
+        "Address": record.address,
+        "TaggedAddresses": {
+            key: {"Address": tagged.address, "Port": tagged.port}
+            for key, tagged in record.tagged_addresses.items()
+        },
+        "Meta": dict(record.meta),
+        "Weights": {"Passing": record.weight_passing, "Warning": record.weight_warning},
+        "EnableTagOverride": record.enable_tag_override,
+    }
+    if isinstance(record, MeshServiceRecord):
+        if record.proxy:
+            value |= {"Kind": record.kind, "Proxy": orjson.loads(record.proxy)}
+        else:
+            value["Connect"] = {"Native": record.is_native}
+    if definition.token:
+        value["Token"] = definition.token
+    if definition.checks:
+        value["Checks"] = [check_to_json(check, inside_service=True) for check in definition.checks]
+    return value
+
+
+def definition_warnings(definition: ServiceDefinition) -> tuple[str, ...]:
+    """What an operator should know of a valid definition: how nobody can find or reach it."""
+    found, address = dns_warnings("Service", definition.name), definition.record.address
+    if address and not (spell_address(address) or _HOST_NAME.fullmatch(address)):
+        found.append(
+            f'Service "{definition.id}" cannot be reached: its address "{address}" is neither an '
+            "IP address nor a host name"
+        )
+    return tuple(found)
+
+
+def dns_warnings(what: str, name: str) -> list[str]:
+    """Why DNS cannot spell the name of a service or node, if it cannot."""
+    if not _DNS_LABEL.fullmatch(name):
+        why = "invalid characters. Valid characters include all alpha-numerics and dashes."
+    elif len(name) > DNS_LABEL_BYTES_MAX:
+        why = f"it being too long. Valid lengths are between 1 and {DNS_LABEL_BYTES_MAX} bytes."
+    else:
+        return []
+    return [f'{what} name "{name}" will not be discoverable via DNS due to {why}']
+
+
+def check_metadata(meta: Mapping[str, str], *, is_filter: bool = False) -> str | None:
+    """Say what is wrong with metadata of a node or service, in Consul's words; None: nothing.
+
+    With `is_filter` they are what is looked for, and the reserved keys may be among them.
+    """
+    if len(meta) > META_PAIRS_MAX:
+        return f"Node metadata cannot contain more than {META_PAIRS_MAX} key/value pairs"
+    for key, value in meta.items():
+        if not key:
+            problem = "Key cannot be blank"
+        elif not _META_KEY.fullmatch(key):
+            problem = "Key contains invalid characters"
+        elif len(key) > META_KEY_BYTES_MAX:
+            problem = f"Key is too long (limit: {META_KEY_BYTES_MAX} characters)"
+        elif key.startswith(META_RESERVED_PREFIX) and not is_filter:
+            problem = f"Key prefix '{META_RESERVED_PREFIX}' is reserved for internal use"
+        elif len(value.encode(errors="surrogateescape")) > META_VALUE_BYTES_MAX:
+            problem = f"Value is too long (limit: {META_VALUE_BYTES_MAX} characters)"
+        else:
+            continue
+        return f"Couldn't load metadata pair ('{key}', '{value}'): {problem}"
+    return None
+
+
+def _weights_problem(record: ServiceRecord) -> str | None:
+    if record.weight_passing < 1:
+        return "Invalid Weights: Passing must be greater than 0"
+    if record.weight_warning < 0:
+        return "Invalid Weights: Warning must be greater or equal than 0"
+    if max(record.weight_passing, record.weight_warning) > NUMBER_MAX:
+        return f"Invalid Weights: DNS Weight must be between 0 and {NUMBER_MAX}"
+    return None
+
+
+def _asks_for_nothing(check: object) -> bool:
+    """Whether a service's `Check` is as good as absent, as some clients send it."""
+    if not isinstance(check, dict):
+        return check is None
+    # An empty text is none of the durations, and is to be refused.
+    durations = {key.lower() for key in DURATIONS}
+    return all(
+        value == "0s" or (is_empty(value) and not (value == "" and key.lower() in durations))
+        for key, value in check.items()
+    )

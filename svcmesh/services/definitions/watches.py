@@ -1,0 +1,250 @@
+"""What can be watched, by `watches` in a file and by `svcmesh watch`, and who is told of it.
+
+A type of watch is a question with parameters, and its answer as Consul hands it on: Consul's
+reads answers into its own structures and writes those, so the order of fields and the fields that
+an answer leaves out are its. `shape` does the same for the parts that differ.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from svcmesh.errors import ConfigError
+from svcmesh.lib.golang.json_fields import Form, JsonFields
+from svcmesh.lib.golang.urls import key_path, path_segment
+
+Json = Any
+"""A decoded JSON value: checked by whoever made the answer."""
+
+HTTP_TIMEOUT_S: Final = 10.0
+
+CONNECT_TYPES: Final = frozenset({"agent_service", "connect_leaf", "connect_roots"})
+"""Types that Consul's agent has and its tool refuses."""
+
+_TEXTS: Final = ("key", "prefix", "service", "state", "name")
+NO_DEFINITION: Final[Json] = {
+    "Interval": "0s",
+    "Timeout": "0s",
+    "DeregisterCriticalServiceAfter": "0s",
+    "HTTP": "",
+    "Header": None,
+    "Method": "",
+    "Body": "",
+    "TLSSkipVerify": False,
+    "TCP": "",
+}
+"""How a check is run, in full, of one that says nothing of it."""
+
+_PAIR_FIELDS: Final = (
+    "Key", "CreateIndex", "ModifyIndex", "LockIndex", "Flags", "Value", "Session",
+)  # fmt: skip
+_SERVICE_FIELDS: Final = ("ID", "Service", "Tags", "Meta", "Port", "Address")
+
+
+class Parameters(Struct, frozen=True):
+    """What the flags say; a type takes some of them and refuses the others."""
+
+    values: Mapping[str, str | bool | tuple[str, ...]]
+    """By the name of the parameter, those that were given only."""
+
+    def text(self, name: str) -> str:
+        """A parameter that is a word; empty when it was not given."""
+        return str(self.values.get(name, ""))
+
+
+class WatchQuestion(Struct, frozen=True):
+    """A request to the API that is repeated to notice changes."""
+
+    path: str
+    query: tuple[tuple[str, str], ...] = ()
+    shape: Callable[[Json], Json] = lambda value: value
+    """A function with a name where it does anything, so that equal questions are equal."""
+    is_event: bool = False
+    """Whether the answer is a log, of which only what is new is handed on."""
+
+
+class ScriptHandler(Struct, frozen=True):
+    """A command that gets the result on its standard input."""
+
+    args: tuple[str, ...]
+
+
+class HttpHandler(Struct, frozen=True):
+    """A request that has the result as its body."""
+
+    url: str
+    method: str = "POST"
+    header: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    timeout_s: float = HTTP_TIMEOUT_S
+    tls_skip_verify: bool = False
+
+
+class WatchDefinition(Struct, frozen=True):
+    """One of an agent's own watches, valid."""
+
+    type: str
+    question: "WatchQuestion"
+    handler: ScriptHandler | HttpHandler
+
+
+def parse_watch_definition(obj: object, *, where: str) -> WatchDefinition:
+    """Read an entry of `watches`.
+
+    Raises:
+        ConfigError: It is none.
+    """
+    fields = JsonFields(obj, Form(where))
+    kind, command = fields.string("type"), fields.string("handler")
+    datacenter, token = fields.string("datacenter"), fields.string("token")
+    args, handler_type = fields.strings("args"), fields.string("handler_type") or "script"
+    handler: ScriptHandler | HttpHandler = ScriptHandler(args or ("/bin/sh", "-c", command))
+    if (http := fields.nested("http_handler_config")) is not None:
+        handler = HttpHandler(
+            url=http.string("path"),
+            method=http.string("method") or "POST",
+            header=tuple(http.string_lists_map("header").items()),
+            timeout_s=http.duration_s("timeout") or HTTP_TIMEOUT_S,
+            tls_skip_verify=http.boolean("tls_skip_verify"),
+        )
+        http.finish()
+    given: dict[str, str | bool | tuple[str, ...]] = {name: fields.string(name) for name in _TEXTS}
+    given["tag"] = (fields.string("tag"),) if fields.is_text("tag") else fields.strings("tag")
+    given["passingonly"] = fields.boolean("passingonly")
+    fields.finish()
+    try:
+        asked = question(kind, Parameters({name: one for name, one in given.items() if one}))
+    except ConfigError as error:
+        raise fields.error(str(error)) from None
+    if handler_type not in ("script", "http"):
+        raise fields.error(f"handler_type: must be script or http, got {handler_type}")
+    if isinstance(handler, HttpHandler) != (handler_type == "http"):
+        raise fields.error("http_handler_config and handler_type = http: one needs the other")
+    if isinstance(handler, HttpHandler) and not handler.url:
+        raise fields.error("http_handler_config.path: must be a URL")
+    if isinstance(handler, ScriptHandler) and not (args or command):
+        raise fields.error("args: must be a command to run")
+    own = {"dc": datacenter, "token": token}
+    query = (*asked.query, *((name, value) for name, value in own.items() if value))
+    return WatchDefinition(kind, replace(asked, query=query), handler)
+
+
+def question(kind: str, parameters: Parameters) -> WatchQuestion:
+    """The question of one type.
+
+    Raises:
+        ConfigError: There is no such type, or its parameters are wrong.
+    """
+    if kind in CONNECT_TYPES:
+        raise ConfigError(f"Type {kind} is not supported in the CLI tool")
+    if kind not in _TYPES:
+        raise ConfigError(f"Unsupported watch type: {kind}")
+    takes, make = _TYPES[kind]
+    made = make(parameters)
+    foreign = sorted(set(parameters.values) - takes)
+    if foreign:
+        raise ConfigError(f"Invalid parameters: [{' '.join(foreign)}]")
+    return made
+
+
+def _key(parameters: Parameters) -> WatchQuestion:
+    key = parameters.text("key")
+    if not key:
+        raise ConfigError("Must specify a single key to watch")
+    return WatchQuestion(key_path(key), shape=_shape_pair)
+
+
+def _key_prefix(parameters: Parameters) -> WatchQuestion:
+    prefix = parameters.text("prefix")
+    if not prefix:
+        raise ConfigError("Must specify a single prefix to watch")
+    return WatchQuestion(key_path(prefix), (("recurse", ""),), _shape_pairs)
+
+
+def _service(parameters: Parameters) -> WatchQuestion:
+    service = parameters.text("service")
+    if not service:
+        raise ConfigError("Must specify a single service to watch")
+    tags = parameters.values.get("tag", ())
+    assert isinstance(tags, tuple)
+    query = [("tag", tag) for tag in tags]
+    if parameters.values.get("passingonly"):
+        query.append(("passing", "1"))
+    return WatchQuestion(
+        f"/v1/health/service/{path_segment(service)}", tuple(query), _shape_entries
+    )
+
+
+def _checks(parameters: Parameters) -> WatchQuestion:
+    service, state = parameters.text("service"), parameters.text("state")
+    if service and state:
+        raise ConfigError("Cannot specify service and state")
+    if service:
+        path = f"/v1/health/checks/{path_segment(service)}"
+    else:
+        path = f"/v1/health/state/{path_segment(state or 'any')}"
+    return WatchQuestion(path, shape=_shape_checks)
+
+
+def _event(parameters: Parameters) -> WatchQuestion:
+    name = parameters.text("name")
+    return WatchQuestion("/v1/event/list", (("name", name),) if name else (), is_event=True)
+
+
+_TYPES: Final[Mapping[str, tuple[frozenset[str], Callable[[Parameters], WatchQuestion]]]] = {
+    "key": (frozenset({"key"}), _key),
+    "keyprefix": (frozenset({"prefix"}), _key_prefix),
+    "services": (frozenset(), lambda _: WatchQuestion("/v1/catalog/services")),
+    "nodes": (frozenset(), lambda _: WatchQuestion("/v1/catalog/nodes")),
+    "service": (frozenset({"service", "tag", "passingonly"}), _service),
+    "checks": (frozenset({"service", "state"}), _checks),
+    "event": (frozenset({"name"}), _event),
+}
+
+
+def _shape_pairs(entries: Json) -> Json:
+    return [{**dict.fromkeys(_PAIR_FIELDS), "Session": "", **entry} for entry in entries]
+
+
+def _shape_pair(entries: Json) -> Json:
+    return _shape_pairs(entries)[0]
+
+
+def _shape_checks(checks: Json) -> Json:
+    return [_shape_check(check) for check in checks]
+
+
+def _shape_entries(entries: Json) -> Json:
+    return [
+        {
+            **entry,
+            "Service": _shape_service(entry["Service"]),
+            "Checks": _shape_checks(entry["Checks"]),
+        }
+        for entry in entries
+    ]
+
+
+def _shape_service(service: dict[str, Json]) -> dict[str, Json]:
+    first = {name: service[name] for name in _SERVICE_FIELDS if name in service}
+    mesh = {name: service[name] for name in ("Proxy", "Connect") if name in service}
+    return first | {k: v for k, v in service.items() if k not in mesh} | mesh
+
+
+def _shape_check(check: dict[str, Json]) -> dict[str, Json]:
+    return {**check, "Definition": {**NO_DEFINITION, **(check.get("Definition") or {})}}
+
+
+def event_index(event_id: str) -> int:
+    """The index that stands for a user event: its UUID's halves, combined."""
+    digits = event_id.replace("-", "")
+    return int(digits[:16], 16) ^ int(digits[16:], 16)
+
+
+def events_after(events: list[dict[str, Json]], index: int) -> list[dict[str, Json]]:
+    """What came after the event that `index` stands for; all when it is not among them."""
+    for position, event in enumerate(events):
+        if event_index(event["ID"]) == index:
+            return events[position + 1 :]
+    return events

@@ -1,0 +1,44 @@
+"""HTTP checks."""
+
+from typing import ClassVar
+
+from msgspec import Struct, field
+
+from svcmesh.lib.redaction import redact_url
+from svcmesh.services.probes.kind import Header, ProbeContext, ProbeResult
+
+
+class HttpProbe(Struct, frozen=True):
+    """Passing: 2xx; warning: 429; critical: all else."""
+
+    TYPE: ClassVar = "http"
+    RUNS_COMMANDS: ClassVar = False
+
+    url: str = field(name="HTTP")
+    method: str = field(default="GET", name="Method")
+    header: Header = field(default=(), name="Header")
+    body: str = field(default="", name="Body")
+    tls_server_name: str = field(default="", name="TLSServerName")
+    """Empty: the host of the URL."""
+    tls_skip_verify: bool = field(default=False, name="TLSSkipVerify")
+
+    async def probe(self, context: ProbeContext) -> ProbeResult:
+        """Send the request, and judge by the status code."""
+        from svcmesh.services.probes.http_exchange import HttpTarget, probe_http
+
+        target = HttpTarget(
+            self.url,
+            self.method,
+            self.header,
+            self.body,
+            self.tls_server_name,
+            self.tls_skip_verify,
+        )
+        return await probe_http(target, context)
+
+    def timed_out(self, timeout_s: float) -> str:
+        verb = self.method[:1].upper() + self.method[1:].lower()
+        return (
+            f'{verb} "{redact_url(self.url)}": context deadline exceeded '
+            "(Client.Timeout exceeded while awaiting headers)"
+        )

@@ -1,0 +1,252 @@
+"""The exchange of HTTP checks: one request on a connection of its own, and what came back."""
+
+import asyncio
+import base64
+import re
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import Final
+from urllib.parse import unquote, urljoin, urlsplit
+
+from msgspec import Struct
+
+from svcmesh.catalog.records import HealthStatus
+from svcmesh.lib.golang.urls import ascii_host, check_url, escaped_path, escaped_query
+from svcmesh.lib.redaction import redact_url
+from svcmesh.net.http_response import AnswerReader, NoAnswerError
+from svcmesh.services.probes.errors import ProbeError
+from svcmesh.services.probes.kind import Header, ProbeContext, ProbeResult
+
+REDIRECTS_MAX: Final = 10
+READ_BYTES_MAX: Final = 256 * 1024
+"""Of the body and of the headers; what comes after is not read."""
+
+BODY_SHARE: Final = 0.9
+"""Of the time that a check has: a body that goes on after it is taken as it is. Many a small server
+leaves the end to its client, and some answers are streams."""
+
+USER_AGENT: Final = "Consul Health Check"
+"""What services know health checks by."""
+
+_TOKEN: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_BAD_VALUE: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
+_SECRETS: Final = frozenset({"authorization", "www-authenticate", "cookie", "cookie2"})
+"""Headers that do not follow a redirect to another host."""
+
+
+class HttpTarget(Struct, frozen=True):
+    """The request to send, and how to verify the server's certificate."""
+
+    url: str
+    method: str
+    header: Header
+    body: str
+    tls_server_name: str
+    tls_skip_verify: bool
+
+
+async def probe_http(target: HttpTarget, context: ProbeContext) -> ProbeResult:
+    """Send the request, follow redirects, judge by the status code.
+
+    Raises:
+        ProbeError: There was no answer; the text says why.
+    """
+    verb = target.method[:1].upper() + target.method[1:].lower()
+    method, url = target.method, target.url
+    body, header = target.body.encode(), target.header
+    first: _Request | None = None
+    body_until = asyncio.get_running_loop().time() + BODY_SHARE * context.timeout_s
+    for _ in range(REDIRECTS_MAX + 1):
+        request = _request(method, url, header, len(body))
+        first = first or request
+        try:
+            answer = await _exchange(request, body, target, context, body_until)
+        except ProbeError as error:
+            raise ProbeError(f'{verb} "{request.shown_url}": {error}') from error
+        if answer.status not in _REDIRECTS:
+            return _result(target.method, first.shown_url, answer, context.output_bytes_max)
+        named = (value for name, value in answer.fields if name.lower() == b"location")
+        location = next(named, b"").decode("utf-8", "replace")
+        if not location:
+            raise ProbeError(
+                f'{verb} "{request.shown_url}": {answer.status} response missing Location header'
+            )
+        try:
+            former, url = url, urljoin(url, location)
+        except ValueError:
+            raise ProbeError(
+                f'{verb} "{request.shown_url}": '
+                f'failed to parse Location header "{redact_url(location)}"'
+            ) from None
+        if answer.status < 307 and method != "HEAD":
+            method, body = "GET", b""
+        if urlsplit(url).hostname != urlsplit(former).hostname:
+            header = tuple(pair for pair in header if pair[0].lower() not in _SECRETS)
+    raise ProbeError(f'{verb} "{redact_url(url)}": stopped after {REDIRECTS_MAX} redirects')
+
+
+def _result(
+    method: str, shown_url: str, answer: AnswerReader, output_bytes_max: int
+) -> ProbeResult:
+    status = HealthStatus.CRITICAL
+    if 200 <= answer.status < 300:
+        status = HealthStatus.PASSING
+    elif answer.status == 429:
+        status = HealthStatus.WARNING
+    reason = answer.reason.decode("utf-8", "replace")
+    line = f"HTTP {method} {shown_url}: {answer.status} {reason} Output: "
+    # The end of the output is what counts, as in Consul.
+    return ProbeResult(status, line + answer.body[-output_bytes_max:].decode("utf-8", "replace"))
+
+
+class _Request(Struct, frozen=True):
+    """A request that is ready to be sent, but for its body."""
+
+    address: str
+    host: str
+    uses_tls: bool
+    is_head: bool
+    raw: bytes
+    shown_url: str
+
+
+@lru_cache(maxsize=16384)
+def _request(method: str, url: str, header: Header, body_bytes: int) -> _Request:
+    """Prepare a request. Cached: it is the same each time, unless it is of a watch.
+
+    Raises:
+        ProbeError: It cannot be sent.
+    """
+    if not _TOKEN.fullmatch(method):
+        raise ProbeError(f'net/http: invalid method "{method}"')
+    verb = method[:1].upper() + method[1:].lower()
+    shown = redact_url(url)
+    try:
+        check_url(url)
+        parts = urlsplit(url)
+        host, port = ascii_host(parts.hostname or ""), parts.port
+        path = escaped_path(parts.path or "/")
+    except ValueError as error:
+        # The parser's message can quote part of a password.
+        why = error if shown == url else "invalid URL; percent-encode special characters"
+        raise ProbeError(f'parse "{shown}": {why}') from None
+    if parts.scheme not in ("http", "https"):
+        # Without a scheme, the parser mistakes the user name for one.
+        scheme = parts.scheme if shown.lower().startswith(parts.scheme) else ""
+        raise ProbeError(f'{verb} "{shown}": unsupported protocol scheme "{scheme}"')
+    if not host:
+        raise ProbeError(f'{verb} "{shown}": http: no Host in request URL')
+    if parts.query:
+        path += f"?{escaped_query(parts.query)}"
+    bracketed = f"[{host}]" if ":" in host else host
+    address = f"{bracketed}:{port or (443 if parts.scheme == 'https' else 80)}"
+    lines = [f"{method} {path} HTTP/1.1"]
+    given = {name.lower() for name, _ in header}
+    defaults = [
+        ("Host", bracketed if port is None else f"{bracketed}:{port}"),
+        ("User-Agent", USER_AGENT),
+        ("Accept", "text/plain, text/*, */*"),
+    ]
+    if parts.username is not None:
+        user = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
+        credentials = base64.b64encode(user.encode()).decode()
+        defaults.append(("Authorization", f"Basic {credentials}"))
+    lines += [f"{name}: {value}" for name, value in defaults if name.lower() not in given]
+    lines += _header_lines(header, verb, shown)
+    if body_bytes and "content-length" not in given:
+        lines.append(f"Content-Length: {body_bytes}")
+    lines += ["Connection: close", "", ""]
+    raw = "\r\n".join(lines).encode("utf-8")
+    return _Request(address, host, parts.scheme == "https", method == "HEAD", raw, shown)
+
+
+def _header_lines(header: Header, verb: str, shown: str) -> Iterable[str]:
+    for name, values in header:
+        if not _TOKEN.fullmatch(name):
+            raise ProbeError(f'{verb} "{shown}": net/http: invalid header field name "{name}"')
+        if name.lower() in ("connection", "transfer-encoding"):
+            # The connection is ours, and so is the framing.
+            continue
+        for value in values:
+            if _BAD_VALUE.search(value):
+                raise ProbeError(
+                    f'{verb} "{shown}": net/http: invalid header field value for "{name}"'
+                )
+            yield f"{name}: {value}"
+
+
+async def _exchange(
+    request: _Request, body: bytes, target: HttpTarget, context: ProbeContext, body_until: float
+) -> AnswerReader:
+    tls = None
+    if request.uses_tls:
+        tls = await context.dialer.tls_context(skip_verify=target.tls_skip_verify)
+    exchange = await context.dialer.connect(
+        lambda: _Exchange(request.raw + body, is_head=request.is_head, body_until=body_until),
+        request.address,
+        tls=tls,
+        server_name=target.tls_server_name,
+    )
+    try:
+        return await exchange.done
+    finally:
+        exchange.transport.abort()
+
+
+class _Exchange(asyncio.Protocol):
+    """Sends a request and takes the answer; `done` when that is complete, or with `ProbeError`.
+
+    What comes of the body until it ends, or `body_until`, is enough: the status says it all.
+    """
+
+    transport: asyncio.Transport
+
+    def __init__(self, request: bytes, *, is_head: bool, body_until: float) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.done: asyncio.Future[AnswerReader] = self._loop.create_future()
+        self._request, self._answer = request, AnswerReader(is_head=is_head, is_lenient=True)
+        self._body_until = body_until
+        self._patience: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self.transport = transport
+        transport.write(self._request)
+
+    def data_received(self, data: bytes) -> None:
+        if self.done.done():
+            return
+        answer = self._answer
+        try:
+            answer.feed(data)
+        except NoAnswerError as error:
+            if answer.has_header:
+                self._take()
+            else:
+                self._fail(f"net/http: HTTP/1.x transport connection broken: {error}")
+            return
+        is_enough = answer.read_bytes > READ_BYTES_MAX
+        if answer.is_whole or (is_enough and answer.has_header):
+            self.done.set_result(answer)
+        elif is_enough:
+            self._fail("net/http: server response headers exceeded their limit")
+        elif answer.has_header and self._patience is None:
+            self._patience = self._loop.call_at(self._body_until, self._take)
+
+    def _take(self) -> None:
+        if not self.done.done():
+            self.done.set_result(self._answer)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._patience is not None:
+            self._patience.cancel()
+        if self._answer.has_header:
+            self._take()
+        elif not self.done.done():
+            is_reset = isinstance(exc, ConnectionResetError)
+            self._fail("read: connection reset by peer" if is_reset else "EOF")
+
+    def _fail(self, why: str) -> None:
+        self.done.set_exception(ProbeError(why))
+        self.done.exception()  # Time may be over before anybody waits for it.

@@ -1,0 +1,68 @@
+"""All kinds of checks that an agent runs, and how their definitions are read and written."""
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, cast
+
+from msgspec import Struct, json
+from msgspec.structs import fields
+
+from svcmesh.lib.golang.json_fields import JsonFields
+from svcmesh.services.probes.docker import DockerProbe
+from svcmesh.services.probes.grpc import GrpcProbe
+from svcmesh.services.probes.http import HttpProbe
+from svcmesh.services.probes.kind import Header, Probe, Texts
+from svcmesh.services.probes.script import ScriptProbe
+from svcmesh.services.probes.tcp import TcpProbe
+from svcmesh.services.probes.udp import UdpProbe
+
+KINDS: Final[tuple[type[Probe], ...]] = (
+    HttpProbe,
+    TcpProbe,
+    UdpProbe,
+    GrpcProbe,
+    DockerProbe,
+    ScriptProbe,
+)
+"""Of several that a definition asks for the first counts, as in Consul."""
+
+_FIELDS: Final = {kind: fields(cast("type[Struct]", kind)) for kind in KINDS}
+_READERS: Final[Mapping[object, Callable[[JsonFields, str], object]]] = {
+    str: JsonFields.string,
+    bool: JsonFields.boolean,
+    Texts: JsonFields.strings,
+    Header: lambda given, key: tuple(given.string_lists_map(key).items()),
+}
+
+
+def read_probes(given: JsonFields) -> list[Probe]:
+    """Every probe that a definition asks for, the one that counts first.
+
+    Raises:
+        FieldError: A field is of the wrong type, or missing.
+    """
+    # Kinds share some of them.
+    types = {one.encode_name: one.type for kind in KINDS for one in _FIELDS[kind]}
+    values = {key: _READERS[type_](given, key) for key, type_ in types.items()}
+    # The same under another name, as in Consul.
+    script_args = given.strings("ScriptArgs")
+    values["Args"] = values["Args"] or script_args
+    found = []
+    for kind in KINDS:
+        first, *others = _FIELDS[kind]
+        if not values[first.encode_name]:
+            continue
+        for one in others:
+            if one.required and not values[one.encode_name]:
+                name = kind.TYPE.capitalize()
+                raise given.error(f"Invalid check: {one.encode_name} must be set for {name} checks")
+        keys = {one.name: one.encode_name for one in (first, *others)}
+        found.append(kind(**{name: values[key] for name, key in keys.items() if values[key]}))
+    return found
+
+
+def probe_to_json(probe: Probe) -> dict[str, object]:
+    """The fields that `read_probes` makes it of."""
+    values: dict[str, Any] = json.decode(json.encode(probe))
+    if "Header" in values:
+        values["Header"] = dict(values["Header"])
+    return values

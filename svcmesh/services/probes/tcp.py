@@ -1,0 +1,44 @@
+"""TCP checks."""
+
+from contextlib import suppress
+from typing import ClassVar
+
+from msgspec import Struct, field
+
+from svcmesh.catalog.records import HealthStatus
+from svcmesh.services.probes.errors import ProbeError
+from svcmesh.services.probes.kind import ProbeContext, ProbeResult
+from svcmesh.services.probes.localnet import is_local_address
+
+
+class TcpProbe(Struct, frozen=True):
+    """Passing when a connection is accepted."""
+
+    TYPE: ClassVar = "tcp"
+    RUNS_COMMANDS: ClassVar = False
+
+    address: str = field(name="TCP")
+    """`host:port`."""
+
+    async def probe(self, context: ProbeContext) -> ProbeResult:
+        """Connect, and hang up at once."""
+        await context.dialer.reach(self.address)
+        return ProbeResult(HealthStatus.PASSING, f"TCP connect {self.address}: Success")
+
+    def timed_out(self, timeout_s: float) -> str:
+        return f"dial tcp {self.address}: i/o timeout"
+
+
+class SidecarProbe(TcpProbe, frozen=True):
+    """Passing when a sidecar proxy accepts a connection.
+
+    An address that this host does not have belongs either to a container that runs the proxy, or to
+    a NAT gateway or remote service. In the latter cases the proxy is reachable only on loopback.
+    """
+
+    async def probe(self, context: ProbeContext) -> ProbeResult:
+        host, _, port = self.address.rpartition(":")
+        if not is_local_address(host.strip("[]")):
+            with suppress(ProbeError):
+                return await TcpProbe(f"127.0.0.1:{port}").probe(context)
+        return await TcpProbe.probe(self, context)

@@ -1,0 +1,98 @@
+"""What is asked of a server for who has a token: judged, and without what that may not read."""
+
+from functools import partial
+
+from svcmesh.acl.authorizer import Access, Need, Resource, Rights
+from svcmesh.acl.rpc_methods import Caller, Handler, Judged
+from svcmesh.errors import DecodeError
+from svcmesh.net.rpc import Body, RpcError
+from svcmesh.store.forwarding.batches import unpack_write_untrusted
+from svcmesh.store.forwarding.forwarder import REFUSED, WRITES
+from svcmesh.store.forwarding.permissions import (
+    TRANSACTION,
+    missing_for_query,
+    missing_for_write,
+    seen,
+)
+from svcmesh.store.state import CommandKind, StoreState
+
+
+def judged_queries(handler: Handler) -> Judged:
+    """`store.query`, as `handler` answers it."""
+    return Judged(partial(_query, handler))
+
+
+def judged_writes(handler: Handler, state: StoreState) -> Judged:
+    """`store.writes`: each is judged by itself."""
+    return Judged(partial(_write, handler, state))
+
+
+def judged_renewals(handler: Handler, state: StoreState) -> Judged:
+    """`session.renew`, for who may write the session of a node."""
+    return Judged(partial(_renew, handler, state))
+
+
+async def _query(handler: Handler, caller: Caller, body: Body, timeout_s: float) -> Body:
+    match body:
+        case [str() as name, list() as arguments, *_]:
+            caller.check(_first_missing(await caller.rights(), name, arguments))
+        case _:
+            return await handler(body, timeout_s)
+    index, value, *more = await handler(body, timeout_s)
+    # It may have waited for long.
+    rights = await caller.rights()
+    caller.check(_first_missing(rights, name, arguments))
+    return [index, await seen(rights, name, value), *more]
+
+
+def _first_missing(rights: Rights, name: str, arguments: list[Body]) -> Need | None:
+    try:
+        return missing_for_query(rights, name, arguments)
+    except (LookupError, TypeError, ValueError) as error:
+        raise RpcError(REFUSED, f"{name}: other arguments than it takes") from error
+
+
+async def _write(
+    handler: Handler, state: StoreState, caller: Caller, body: Body, timeout_s: float
+) -> Body:
+    rights = await caller.rights()
+    match body:
+        case [[_, *_] as writes, int() as hops]:
+            refused, allowed, kinds = dict[int, Body](), list[Body](), list[CommandKind]()
+        case _:
+            return await handler(body, timeout_s)
+    for number, packed in enumerate(writes):
+        try:
+            kind, command = unpack_write_untrusted(packed)
+            need = missing_for_write(rights, kind, command, state.sessions)
+        except (DecodeError, LookupError, TypeError, ValueError) as error:
+            raise RpcError(REFUSED, f"{WRITES}: {error!r:.100}") from error
+        if need is not None:
+            refused[number] = ["error", caller.refusal(need)]
+        else:
+            allowed.append(packed)
+            kinds.append(kind)
+    verdicts = await handler([allowed, hops], timeout_s) if allowed else ()
+    shown = [await _seen_verdict(rights, *each) for each in zip(kinds, verdicts, strict=False)]
+    rest = iter(shown)
+    return [refused.get(number) or next(rest) for number in range(len(writes))]
+
+
+async def _seen_verdict(rights: Rights, kind: CommandKind, verdict: Body) -> Body:
+    match verdict:
+        case ["ok", value] if kind is CommandKind.TRANSACTION:
+            return ["ok", await seen(rights, TRANSACTION, value)]
+        case _:
+            return verdict
+
+
+async def _renew(
+    handler: Handler, state: StoreState, caller: Caller, body: Body, timeout_s: float
+) -> Body:
+    rights = await caller.rights()
+    session = None
+    if isinstance(body, list) and body and isinstance(body[0], str):
+        session = state.sessions.get(body[0])
+    if session is not None:
+        caller.check(rights.missing(Need(Resource.SESSION, Access.WRITE, session.node)))
+    return await handler(body, timeout_s)

@@ -1,0 +1,203 @@
+"""Finds keys, sessions and what access control is made of: a server does, for any agent.
+
+It may be a moment behind its leader, so that people can look for things while nobody leads.
+"""
+
+from collections.abc import Callable, Generator, Iterable
+from itertools import chain
+from typing import TYPE_CHECKING, Final, assert_never
+
+from msgspec import Struct, to_builtins
+
+from svcmesh.acl.authorizer import EVERYTHING, Access, Resource, Rights
+from svcmesh.acl.records import AuthMethod, BindingRule, Policy, Role, Token, kind_of
+from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.rpc_methods import Caller, Judged, Offer, Offers
+from svcmesh.errors import DecodeError
+from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.ranking import SHOWN_MAX, Best
+from svcmesh.lib.search_terms import WHOLE, WITHIN, place_in
+from svcmesh.net.rpc import Body
+from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
+from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc
+from svcmesh.store.forwarding.local_reads import be_fresh
+from svcmesh.store.results import ReadMode, StoreError
+from svcmesh.store.state import AccessPart, StoreState
+
+if TYPE_CHECKING:
+    from svcmesh.store.server.server import StoreServer
+
+FIND: Final = "store.find"
+TIMEOUT_S: Final = 5.0
+OF_VALUE: Final = 6
+"""How much worse it is to have a word there than in the name."""
+BYTES_PER_STEP: Final = 256 * 1024
+ROWS_PER_STEP: Final = 100
+
+
+class Asked(Struct, frozen=True, array_like=True):
+    """What a server is asked for."""
+
+    texts: tuple[str, ...]
+    """In lower case; a thing has to have all of them."""
+    most: int
+    """Of each kind."""
+    in_values: bool = False
+    """Whether to look into the values of keys too."""
+    takes_list: bool = False
+    """Whether a key is shown only to who may list it."""
+
+
+class StoreMatch(Struct, frozen=True, array_like=True):
+    """Something that was found, and why."""
+
+    kind: str
+    rank: int
+    name: str
+    id: str = ""
+    why: str = ""
+    node: str = ""
+
+
+class StoreFound(Struct, frozen=True, array_like=True):
+    """The best of each kind, and how many there are."""
+
+    matches: list[StoreMatch]
+    totals: dict[str, int]
+
+
+class StoreSearch:
+    """Finds on this server, or has another one find."""
+
+    def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
+        self._forwarder, self._server = forwarder, server
+
+    @property
+    def methods(self) -> Offers:
+        """What other agents may call: of a server."""
+        return {FIND: Offer(self._handle, Judged(self._handle_judged))}
+
+    async def find(self, asked: Asked, rights: Rights) -> StoreFound:
+        """What there is for who has these rights.
+
+        Raises:
+            NoLeaderError, StoreError: No server answers.
+        """
+        if self._server is not None and self._server.consensus.takes_part:
+            return await self._find(self._server, asked, rights)
+        _, answer = await self._forwarder.ask(FIND, to_builtins(asked), timeout_s=TIMEOUT_S)
+        try:
+            found: StoreFound = read_untrusted(answer, StoreFound, FIND)
+        except DecodeError as error:
+            raise StoreError(f"a server found something of no form: {error}") from error
+        return found
+
+    async def _find(self, server: "StoreServer", asked: Asked, rights: Rights) -> StoreFound:
+        await be_fresh(server, ReadMode.STALE)
+        best: Best[StoreMatch] = Best(asked.most)
+        steps = search(server.state, asked, rights, best)
+        await in_turns(steps, before=server.consensus.whole)
+        return StoreFound([match for _, _, match in best.ranked()], best.totals)
+
+    async def _handle(self, body: Body, _: float) -> Body:
+        return await self._answer(body, EVERYTHING)
+
+    async def _handle_judged(self, caller: Caller, body: Body, _: float) -> Body:
+        return await self._answer(body, await caller.rights())
+
+    async def _answer(self, body: Body, rights: Rights) -> Body:
+        asked: Asked = read_call_untrusted(body, Asked, FIND)
+        assert self._server is not None
+        return to_builtins(await for_rpc(self._find(self._server, asked, rights)))
+
+
+def search(
+    store: StoreState, asked: Asked, rights: Rights, best: Best[StoreMatch]
+) -> Generator[None, None, None]:
+    """Look at everything, in short steps."""
+    texts, sight = asked.texts, Sight(rights)
+    if not texts or not 0 < asked.most <= SHOWN_MAX:
+        return
+    sees_key = _sees_key(sight, rights, takes_list=asked.takes_list)
+    yield from _keys(store, asked, sees_key, best)
+    # Neither they nor tokens are to be sorted: there may be a hundred thousand.
+    for count, session in enumerate(chain.from_iterable(store.sessions.by_node().values())):
+        rank = _rank(texts, (session.name, session.id, session.node))
+        if rank is not None and sight.may_read(Resource.SESSION, session.node):
+            name = session.name or session.id
+            match = StoreMatch("session", rank, name, session.id, node=session.node)
+            best.add("session", rank, name, match)
+        if count % ROWS_PER_STEP == 0:
+            yield
+    if not rights.allows(Resource.ACL, Access.READ):
+        return
+    fields: tuple[str, ...]
+    for count, record in enumerate(store.part(AccessPart).every()):
+        match record:
+            case Policy() | Role():
+                fields = record.name, record.id, record.description
+            case Token():
+                fields = record.description or record.accessor, record.id
+            case AuthMethod():
+                fields = record.name, record.display_name, record.description
+            case BindingRule():
+                fields = record.bind_name, record.id, record.auth_method, record.selector
+            case _:
+                assert_never(record)
+        if (rank := _rank(texts, fields)) is not None:
+            kind = kind_of(record)
+            best.add(kind, rank, fields[0], StoreMatch(kind, rank, fields[0], record.id))
+        if count % ROWS_PER_STEP == 0:
+            yield
+
+
+def _sees_key(sight: Sight, rights: Rights, *, takes_list: bool) -> Callable[[str], bool]:
+    if takes_list:
+        return lambda key: rights.allows(Resource.KEY, Access.LIST, key)
+    return sight.named(Resource.KEY, str) or (lambda _: True)
+
+
+def _keys(
+    store: StoreState, asked: Asked, sees: Callable[[str], bool], best: Best[StoreMatch]
+) -> Generator[None, None, None]:
+    texts = asked.texts
+    sought = [text.encode(errors="surrogateescape") for text in texts]
+    looked_bytes = 0
+    for rows in store.keys.walk().parts():
+        for count, row in enumerate(rows, start=1):
+            key, value = row[0], row[1]
+            folded = key.lower()
+            rank: int | None = None
+            why = ""
+            if all(text in folded for text in texts):
+                # What a key is called stands last in it.
+                name = folded.rstrip("/").rpartition("/")[2]
+                rank = _rank(texts, (name,))
+                rank = WITHIN + 1 if rank is None else rank
+            elif asked.in_values and value:
+                looked_bytes += len(value)
+                low = value.lower()
+                if all(
+                    text in folded or one in low for text, one in zip(texts, sought, strict=True)
+                ):
+                    rank, why = OF_VALUE, "has it in its value"
+            if rank is not None and sees(key):
+                best.add("key", rank, key, StoreMatch("key", rank, key, why=why))
+            if count % ROWS_PER_STEP == 0 or looked_bytes > BYTES_PER_STEP:
+                looked_bytes = 0
+                yield
+
+
+def _rank(texts: Iterable[str], fields: tuple[str, ...]) -> int | None:
+    """How well some fields have all words; None: they do not."""
+    worst = WHOLE
+    for text in texts:
+        places = [
+            place + 3 * number
+            for number, field in enumerate(fields)
+            if (place := place_in(field, text)) is not None
+        ]
+        if not places:
+            return None
+        worst = max(worst, min(places))
+    return worst

@@ -1,0 +1,121 @@
+"""Looks for the other servers of a group by every way there is; `no_leader.py` judges what is seen.
+
+Where they were is kept on disk: after a start gossip finds nobody that it cannot reach, and who is
+down or cut off has to be asked all the same.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.lib.disk.durable import replace_file
+from svcmesh.lib.files import STATE_FILE, read_limited
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.net.rpc import Address, RpcPool
+from svcmesh.raft.types import ServerId
+from svcmesh.store.server.consensus import Consensus
+from svcmesh.store.server.no_leader import Outlook, Sighting, outlook, renamed
+from svcmesh.store.server.status import Silence, ask_standing
+
+logger = logging.getLogger("raft")
+
+FILE: Final = "servers.json"
+
+
+class _Place(Struct, frozen=True):
+    """Where a server was."""
+
+    id: str
+    name: str
+    address: Address
+
+
+_PLACES: Final = msgspec.json.Decoder(list[_Place])
+
+
+class Lookout:
+    """One server's."""
+
+    def __init__(
+        self,
+        consensus: Consensus,
+        pool: RpcPool,
+        servers: Callable[[], Sequence[KnownServer]],
+        *,
+        hears_most: Callable[[], bool] = lambda: False,
+        folder: Path | None = None,
+    ) -> None:
+        """Begin, with what is on disk; blocking.
+
+        Args:
+            consensus: Ours.
+            pool: For calls.
+            servers: Gives all server agents that gossip knows, ourselves included.
+            hears_most: Whether other agents are heard that would know of silent servers.
+            folder: Where it is kept where servers were; None: nowhere.
+        """
+        self._consensus, self._pool, self._servers = consensus, pool, servers
+        self._hears_most = hears_most
+        self._path = None if folder is None else folder / FILE
+        self._places: dict[ServerId, _Place] = {} if self._path is None else _load(self._path)
+
+    async def keep(self, servers: Iterable[KnownServer]) -> None:
+        """Keep on disk where the others are, if that is news; `servers` are all of now."""
+        members = self._consensus.raft.members.servers
+        found = {one.id: _Place(one.id, one.name, one.address) for one in servers}
+        places = {id_: place for id_ in members if (place := found.get(id_, self._places.get(id_)))}
+        if places == self._places:
+            return
+        self._places = places
+        if (path := self._path) is not None:
+            try:
+                await in_thread(lambda: replace_file(path, msgspec.json.encode([*places.values()])))
+            except OSError as error:
+                logger.debug("%s cannot be written: %s", path, error)  # doctor looks at the disk
+
+    async def look(self) -> Outlook:
+        """What has become of our group."""
+        raft = self._consensus.raft
+        members = raft.members
+        others = [id_ for id_ in members.voters if id_ != raft.own_id]
+        if len(others) <= members.quorum and (former := self._former_id()) is not None:
+            return renamed(former)
+        wanted = members.quorum - (raft.own_id in members.voters)
+        seen = await asyncio.gather(*map(self._see, others))
+        return outlook(raft.own_id, raft.charter, wanted, seen, hears_most=self._hears_most())
+
+    def _former_id(self) -> ServerId | None:
+        """By which id the group knows this server, if that is another than ours."""
+        raft = self._consensus.raft
+        own = next((one for one in self._servers() if one.id == raft.own_id), None)
+        if own is None or raft.own_id in raft.members.servers:
+            return None
+        places = (self._places.get(id_) for id_ in raft.members.voters)
+        return next((ServerId(one.id) for one in places if one and one.name == own.name), None)
+
+    async def _see(self, id_: ServerId) -> Sighting:
+        known = next((one for one in self._servers() if one.id == id_), None)
+        if known is None:
+            place = self._places.get(id_)
+            if place is None:
+                unknown = KnownServer(id_, id_, ("", 0), 0, Presence.FAILED)
+                return Sighting(unknown, Silence("nobody knows its address"))
+            known = KnownServer(id_, place.name, place.address, 0, Presence.FAILED)
+        return Sighting(known, await ask_standing(self._pool, known.address))
+
+
+def _load(path: Path) -> dict[ServerId, _Place]:
+    try:
+        return {
+            ServerId(place.id): place for place in _PLACES.decode(read_limited(path, STATE_FILE))
+        }
+    except (OSError, msgspec.DecodeError) as error:
+        if not isinstance(error, FileNotFoundError):
+            logger.warning("%s: where the other servers were is not known: %s", path, error)
+        return {}

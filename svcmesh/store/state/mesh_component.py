@@ -1,0 +1,94 @@
+"""The service mesh in the state. What a record says has been decided by whoever wrote it."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from svcmesh.mesh.records import Intention, Record, key_of, pack_records, unpack_records_untrusted
+from svcmesh.mesh.table import MeshTable
+from svcmesh.store.state.cluster_version import MESH_KEY
+from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
+from svcmesh.store.state.component import MESH, Apply, Head, Shared
+
+_FROZEN: Final = msgspec.msgpack.Decoder(tuple[int, int, bytes])
+"""Index and time of the last change, and all records."""
+
+
+class MeshPart:
+    """All records of the mesh."""
+
+    def __init__(self, shared: Shared) -> None:
+        self._fire = shared.fire
+        self.table = MeshTable()
+
+    @property
+    def index(self) -> int:
+        """Of the last change; 0: there was none."""
+        return self.table.index
+
+    @property
+    def commands(self) -> Mapping[CommandKind, Apply]:
+        """To write and delete several at a time."""
+        return {CommandKind.MESH_CHANGE: self._change}
+
+    def head(self) -> dict[str, Any]:
+        """Nothing before the first change, as not every release can read it."""
+        if not self.table.index:
+            return {}
+        frozen = (*self.table.edition, pack_records(self.table.every()))
+        return {MESH_KEY: msgspec.msgpack.encode(frozen)}
+
+    @staticmethod
+    def check_untrusted(head: Head) -> None:
+        """Records of the right types."""
+        _table(head)
+
+    def take(self, head: Head) -> None:
+        """Take them over."""
+        self.table = _table(head)
+
+    def _change(self, body: Decoded, index: int, wall_ms: int) -> int:
+        """Answers the index of the change; 0: a record is another than the caller has seen."""
+        packed, gone, expected = body
+        for tag, id_, seen in expected:
+            before = self.table.get((tag, id_))
+            if (0 if before is None else before.modify_index) != seen:
+                return 0
+        written = [self._stamped(record, index) for record in unpack_records_untrusted(packed)]
+        going = set(gone)
+        for record in written:
+            if isinstance(record, Intention):
+                other = self.table.between(record.source, record.destination)
+                if other is None or other.id == record.id or key_of(other) in going:
+                    continue
+                # Every release must apply the log identically, so only the same spelling is a
+                # duplicate here. The API rejects other spellings before they reach the log.
+                if (other.source, other.destination) == (record.source, record.destination):
+                    raise CommandError(f"duplicate intention found: {other}")
+        self.table.change((index, wall_ms), written, gone)
+        self._fire((MESH,))
+        return index
+
+    def _stamped(self, record: Record, index: int) -> Record:
+        before = self.table.get(key_of(record))
+        created = index if before is None else before.create_index
+        return replace(record, create_index=created, modify_index=index)
+
+
+def pack_mesh(records: list[Record], *, index: int) -> bytes:
+    """Write what a head has under `MESH_KEY`, with these records."""
+    return msgspec.msgpack.encode((index, 0, pack_records(records)))
+
+
+def _table(head: Head) -> MeshTable:
+    if (packed := head.get(MESH_KEY)) is None:
+        return MeshTable()
+    if not isinstance(packed, bytes):
+        raise TypeError(f"{MESH_KEY}: expected bytes")
+    try:
+        index, changed_ms, records = _FROZEN.decode(packed)
+    except msgspec.DecodeError as error:
+        raise ValueError(f"{MESH_KEY}: {error}") from None
+    return MeshTable((index, changed_ms), unpack_records_untrusted(records))

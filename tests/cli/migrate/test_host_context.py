@@ -1,0 +1,25 @@
+"""Where the agent of a host is asked while the host changes it."""
+
+import pytest
+
+from cli.errors import CommandError
+from cli.migrate.host_context import agent_address
+from svcmesh.config import load_config
+
+
+@pytest.mark.parametrize(
+    ("hcl", "address"),
+    [
+        ("", "http://127.0.0.1:8500"),
+        ('client_addr = "0.0.0.0"', "http://127.0.0.1:8500"),
+        ('addresses { http = "unix:///run/consul.sock 10.0.0.7" }', "http://10.0.0.7:8500"),
+        ('addresses { http = "unix:///run/consul.sock" }', "unix:///run/consul.sock"),
+    ],
+)
+def test_it_is_asked_where_its_configuration_has_the_http_api(hcl: str, address: str) -> None:
+    assert agent_address(load_config({"dev": True, "hcl": [hcl]}, [])) == address
+
+
+def test_one_without_the_http_api_cannot_be_asked() -> None:
+    with pytest.raises(CommandError, match="no HTTP API"):
+        agent_address(load_config({"dev": True, "hcl": ["ports { http = -1 }"]}, []))

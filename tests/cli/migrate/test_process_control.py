@@ -1,0 +1,120 @@
+"""How both agents are ended and started; `systemctl` is a stand-in that writes down its calls."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from cli.errors import CommandError
+from cli.migrate.process_control import ByCommand, Unit, consul_program, svcmesh_ended
+from svcmesh.lib.disk.data_dir import DataDir, lock_holder
+
+SYSTEMCTL = """#!/bin/sh
+echo "$@" >> {folder}/calls
+cat {folder}/run/consul.service.d/*.conf >> {folder}/calls 2>/dev/null
+[ "$1" != show ] || echo {pid}
+[ "$1" != {refused} ] || {{ echo "it exists" >&2; exit 1; }}
+"""
+
+
+@pytest.fixture
+def unit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Unit:
+    stand_in(tmp_path, monkeypatch)
+    return Unit("consul.service", runtime=tmp_path / "run", local=tmp_path / "etc")
+
+
+def stand_in(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, refused: str = "nothing", pid: int = 7
+) -> None:
+    program = tmp_path / "bin/systemctl"
+    program.parent.mkdir(exist_ok=True)
+    program.write_text(SYSTEMCTL.format(folder=tmp_path, refused=refused, pid=pid))
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{program.parent}:/bin:/usr/bin")
+
+
+def calls(tmp_path: Path) -> list[str]:
+    return (tmp_path / "calls").read_text().splitlines()
+
+
+def test_a_unit_is_killed_and_nothing_is_tidied_up_before_another_has_its_place(
+    unit: Unit, tmp_path: Path
+) -> None:
+    unit.end()
+    found = calls(tmp_path)
+    stop = found.index("stop consul.service")
+    assert "daemon-reload" in found[:stop]
+    assert {"ExecStop=", "KillSignal=SIGKILL", "Restart=no"} <= {*found[stop:]}
+    assert "SuccessExitStatus=SIGKILL" in found[stop:], "or it is listed as failed"
+    assert "daemon-reload" not in found[stop:]
+    unit.start()
+    assert "start consul.service" in calls(tmp_path)
+    assert calls(tmp_path)[-1] == "daemon-reload"
+    assert not (tmp_path / "run/consul.service.d").exists()
+
+
+def test_a_unit_that_does_not_run_is_not_what_has_to_end(
+    unit: Unit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stand_in(tmp_path, monkeypatch, pid=0)
+    with pytest.raises(CommandError, match=r"consul\.service does not run.* -unit"):
+        unit.end()
+    assert calls(tmp_path) == ["show --property=MainPID --value consul.service"]
+
+
+@pytest.mark.parametrize("refused", ["nothing", "mask"])
+def test_nobody_starts_a_unit_by_unmasking_it_until_it_is_to_start(
+    unit: Unit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refused: str
+) -> None:
+    stand_in(tmp_path, monkeypatch, refused=refused)
+    unit.keep_away(tmp_path / "over")
+    (condition,) = (tmp_path / "etc/consul.service.d").iterdir()
+    assert f"ConditionPathExists=!{tmp_path}/over" in condition.read_text()
+    assert calls(tmp_path)[-1] == "mask consul.service"
+    unit.admit()
+    assert calls(tmp_path)[-1] == "unmask consul.service"
+    assert condition.exists()
+    unit.start()
+    assert not condition.exists()
+
+
+def test_lines_of_shell_do_the_same_and_say_when_they_fail(tmp_path: Path) -> None:
+    program = ByCommand(f"echo ended > {tmp_path}/said", "exit 3")
+    program.end()
+    assert (tmp_path / "said").read_text() == "ended\n"
+    with pytest.raises(CommandError, match="-start: exit status 3"):
+        program.start()
+
+
+@pytest.mark.parametrize("line", ["sleep 9", "trap '' TERM; sleep 9"])
+def test_a_line_that_does_not_return_is_not_waited_for_without_end(
+    monkeypatch: pytest.MonkeyPatch, line: str
+) -> None:
+    monkeypatch.setattr("cli.migrate.process_control.RETURNS_S", 0.1)
+    with pytest.raises(CommandError, match="-stop: it has not returned"):
+        ByCommand(line, "true").end()
+
+
+def test_how_consuls_agent_is_ended_is_said_once_and_whole() -> None:
+    with pytest.raises(CommandError, match="both -stop and -start"):
+        consul_program("true", None, None)
+    with pytest.raises(CommandError, match="either -unit, or"):
+        consul_program("true", "true", "consul-agent")
+
+
+def test_our_agent_is_ended_by_the_lock_of_its_folder(tmp_path: Path) -> None:
+    with svcmesh_ended(tmp_path):
+        pass
+    holding = (
+        "import sys, time; from pathlib import Path; from svcmesh.lib.disk.data_dir import DataDir; "
+        f"d = DataDir(Path('{tmp_path}')); print('held', flush=True); time.sleep(60)"
+    )
+    with subprocess.Popen([sys.executable, "-c", holding], stdout=subprocess.PIPE) as agent:
+        assert agent.stdout is not None
+        assert agent.stdout.readline() == b"held\n"
+        assert lock_holder(tmp_path) == agent.pid
+        with svcmesh_ended(tmp_path):
+            assert lock_holder(tmp_path) is None
+        assert agent.wait() == -9
+    DataDir(tmp_path).close()

@@ -1,0 +1,102 @@
+"""The agent's own tokens: the one that was decided last counts, also after a restart."""
+
+import asyncio
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from svcmesh.acl.agent_tokens import FILE, OwnTokens, TokenKind, TokenReplacedError
+from svcmesh.config import load_config
+from svcmesh.config.settings.acl import AclConfig
+from svcmesh.errors import StorageError
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from tests.patience import until
+from tests.svcmesh.lib.disk.faults import FullDisk
+from tests.virtual import run
+
+
+def configured(agent: str = "", *, is_kept: bool = True) -> AclConfig:
+    kept = str(is_kept).lower()
+    text = f'acl {{ enable_token_persistence = {kept} tokens {{ agent = "{agent}" }} }}'
+    return load_config({"dev": True, "hcl": [text]}, []).acl
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[GroupCommitter]:
+    """What several runs of an agent have on disk."""
+    data_dir = DataDir(tmp_path)
+    yield GroupCommitter(data_dir)
+    data_dir.close()
+
+
+async def test_one_that_was_set_counts_until_the_configured_one_changes(
+    disk: GroupCommitter, caplog: pytest.LogCaptureFixture
+) -> None:
+    own = OwnTokens(configured("old"), disk)
+    await own.put(TokenKind.AGENT, "set")
+    own.reconfigure(configured("old"))
+    assert own.agent == "set"
+    own = OwnTokens(configured("old"), disk)
+    assert own.agent == "set"
+    assert "the configured token does not count" in caplog.text
+    # Nobody has taken it back by taking it out of the files.
+    own.reconfigure(configured(""))
+    assert own.agent == "set"
+    own.reconfigure(configured("rotated"))
+    assert own.agent == "rotated"
+
+
+async def test_a_token_that_was_rotated_in_the_files_counts_after_a_restart(
+    disk: GroupCommitter,
+) -> None:
+    await OwnTokens(configured("old"), disk).put(TokenKind.AGENT, "set")
+    own = OwnTokens(configured("rotated"), disk)
+    assert own.agent == "rotated"
+    keeping = asyncio.create_task(own.keep())
+    await until(lambda: disk.data_dir.load(FILE, json.loads) == {})
+    keeping.cancel()
+    # Even if that is what it was at first.
+    assert OwnTokens(configured("old"), disk).agent == "old"
+
+
+def test_one_that_was_set_on_a_full_disk_is_kept_once_there_is_room() -> None:
+    async def main() -> None:
+        disk = FullDisk(DataDir(None))
+        own = OwnTokens(configured("old"), disk)
+        keeping = asyncio.create_task(own.keep())
+        with pytest.raises(StorageError):
+            await own.put(TokenKind.AGENT, "set")
+        disk.is_full = False
+        await asyncio.sleep(10)
+        assert OwnTokens(configured("old"), disk).agent == "set"
+        keeping.cancel()
+
+    run(main())
+
+
+async def test_what_an_earlier_release_has_kept_counts_till_a_reload(
+    disk: GroupCommitter, tmp_path: Path
+) -> None:
+    (tmp_path / FILE).write_text(json.dumps({"agent": "set"}))
+    own = OwnTokens(configured("configured"), disk)
+    assert own.agent == "set"
+    own.reconfigure(configured("rotated"))
+    assert own.agent == "rotated"
+
+
+async def test_work_by_a_replaced_token_ends(disk: GroupCommitter) -> None:
+    own = OwnTokens(configured(is_kept=False), disk)
+
+    async def work(replacement: str) -> None:
+        async with own.in_use():
+            if replacement:
+                await own.put(TokenKind.AGENT, replacement)
+                await asyncio.Event().wait()
+
+    with pytest.raises(TokenReplacedError):
+        await work("new")
+    await work("")
+    await own.put(TokenKind.AGENT, "newer")

@@ -1,0 +1,71 @@
+"""What a token may do, beside a slow reading of Consul's documentation."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from svcmesh.acl.authorizer import ALL_READABLE, EVERYTHING, Access, Resource, Rights, Rule
+
+NAMES = st.text("ab/", max_size=4)
+RULES = st.lists(
+    st.builds(Rule, st.just(Resource.KEY), NAMES, st.booleans(), st.sampled_from(Access)),
+    max_size=8,
+)
+DEFAULTS = st.sampled_from([Access.DENY, Access.WRITE])
+
+
+def allowed(rules: list[Rule], default: Access, name: str) -> Access:
+    """Exact before prefix, longer before shorter, then the strictest."""
+    matching = [
+        rule
+        for rule in rules
+        if rule.name == name or (rule.is_prefix and name.startswith(rule.name))
+    ]
+    if not matching:
+        return default
+
+    def closeness(rule: Rule) -> tuple[bool, int]:
+        return (not rule.is_prefix, len(rule.name))
+
+    closest = max(closeness(rule) for rule in matching)
+    said = {rule.access for rule in matching if closeness(rule) == closest}
+    order = (Access.DENY, Access.WRITE, Access.LIST, Access.READ)
+    return next(access for access in order if access in said)
+
+
+@given(rules=RULES, default=DEFAULTS, name=NAMES, access=st.sampled_from(list(Access)[1:]))
+def test_the_closest_rule_decides_and_of_equals_the_strictest(rules, default, name, access):
+    rights = Rights(rules, default=default)
+    assert rights.allows(Resource.KEY, access, name) == (allowed(rules, default, name) >= access)
+
+
+@given(rules=RULES, default=DEFAULTS, prefix=NAMES, rest=NAMES)
+def test_what_is_allowed_for_a_tree_is_allowed_for_each_name_in_it(rules, default, prefix, rest):
+    rights = Rights(rules, default=default)
+    if rights.allows_tree(Resource.KEY, Access.WRITE, prefix):
+        assert rights.allows(Resource.KEY, Access.WRITE, prefix + rest)
+
+
+@given(one=RULES, other=RULES, default=DEFAULTS)
+def test_two_tokens_share_answers_exactly_when_they_may_read_the_same(one, other, default):
+    first, second = Rights(one, default=default), Rights(other, default=default)
+    # Any difference shows at a rule's name, or right below or beside it.
+    names = {"z"} | {rule.name + end for rule in one + other for end in ("", "z")}
+    same = all(
+        first.allows(Resource.KEY, Access.READ, name)
+        == second.allows(Resource.KEY, Access.READ, name)
+        for name in names
+    )
+    assert (first.readable(Resource.KEY) == second.readable(Resource.KEY)) == same
+
+
+def test_open_by_default_leaves_access_control_itself_closed():
+    rights = Rights((), default=Access.WRITE)
+    assert rights.allows(Resource.SERVICE, Access.WRITE, "web")
+    assert not rights.allows(Resource.ACL, Access.READ)
+
+
+@pytest.mark.parametrize("resource", Resource)
+def test_with_access_control_off_everybody_may_do_everything(resource):
+    assert EVERYTHING.allows(resource, Access.WRITE, "anything")
+    assert EVERYTHING.readable(resource) == ALL_READABLE

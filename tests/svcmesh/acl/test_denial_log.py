@@ -1,0 +1,71 @@
+"""Each refusal leaves a trace, and a flood of them neither fills the log nor the memory."""
+
+import logging
+
+import pytest
+
+from svcmesh.acl.authorizer import Access, Need, Resource
+from svcmesh.acl.denial_log import LINES_MAX, LINES_OF_ONE_MAX, PERIOD_S, Refusals
+from svcmesh.acl.denials import Denials
+
+
+def key(name: str) -> Need:
+    return Need(Resource.KEY, Access.READ, name)
+
+
+class Traced:
+    def __init__(self) -> None:
+        self.now = 1000.0
+        self.denials = Denials(lambda: self.now)
+        self.subject = Refusals(self.denials, lambda: self.now)
+
+    def refuse(self, accessor: str, name: str) -> None:
+        self.subject.note(accessor, key(name), "refused GET", f"{accessor} lacks {name}")
+
+
+def test_a_refusal_is_logged_counted_and_listed(caplog: pytest.LogCaptureFixture) -> None:
+    traced = Traced()
+    traced.refuse("a", "x")
+    traced.subject.note_unknown("10.0.0.1", "refused PUT from 10.0.0.1", "ACL not found")
+    assert caplog.messages == ["refused GET: a lacks x", "refused PUT from 10.0.0.1: ACL not found"]
+    assert traced.subject.counted == {"refused.key:read": 1, "refused.unknown-token": 1}
+    assert traced.denials.by_token().keys() == {"a"}
+
+
+def test_whoever_asks_again_and_again_is_summed_up(caplog: pytest.LogCaptureFixture) -> None:
+    traced = Traced()
+    for number in range(500):
+        traced.refuse("a", "x")
+        traced.refuse("b", f"{number}")
+    assert len(caplog.messages) == 1 + LINES_OF_ONE_MAX
+    traced.refuse("c", "x")
+    assert caplog.messages[-1] == "refused GET: c lacks x"
+    caplog.clear()
+    traced.now += PERIOD_S
+    traced.subject.sum_up()
+    (line,) = caplog.messages
+    assert f"refused {1000 - 1 - LINES_OF_ONE_MAX} more requests" in line
+    traced.refuse("a", "x")
+    assert caplog.messages[-1] == "refused GET: a lacks x"
+
+
+def test_strangers_from_everywhere_cannot_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.WARNING)
+    traced = Traced()
+    for number in range(10 * LINES_MAX):
+        traced.subject.note_unknown(f"2001:db8::{number:x}", "refused GET", "ACL not found")
+    assert len(caplog.messages) == LINES_MAX
+    assert traced.subject.counted["refused.unknown-token"] == 10 * LINES_MAX
+
+
+def test_each_program_with_a_token_that_has_ended_can_be_found(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    traced = Traced()
+    for number in range(100):
+        for path in ("a", "b"):
+            traced.subject.note_unknown("10.0.0.1", f"refused GET /v1/kv/{path}", "ACL not found")
+        if number:
+            traced.subject.note_unknown("10.0.0.1", f"refused GET /{number}", "ACL not found")
+    assert caplog.messages[:2] == [f"refused GET /v1/kv/{one}: ACL not found" for one in "ab"]
+    assert len(caplog.messages) == LINES_OF_ONE_MAX

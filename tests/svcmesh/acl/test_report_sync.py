@@ -1,0 +1,74 @@
+"""What an agent has noted is told to all servers, and kept on its disk."""
+
+import asyncio
+from random import Random
+from typing import Any
+
+import pytest
+
+from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.report_sync import ALIVE_S, AgentReports
+from svcmesh.acl.server_sync import UNTOLD_S, OurServers
+from svcmesh.config import load_config
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.net.rpc import Address, RpcError, RpcPool
+from tests.svcmesh.lib.disk.faults import FullDisk
+from tests.virtual import run
+
+
+def test_what_a_full_disk_has_refused_is_kept_when_there_is_room_without_anything_new() -> None:
+    async def main() -> None:
+        disk = FullDisk(DataDir(None))
+        tokens = OwnTokens(load_config({"dev": True}, []).acl, disk)
+        servers = OurServers(RpcPool(), tuple, tokens, node_name="n1", rng=Random(1))
+        reports = AgentReports(servers, disk, method="m", form=tuple[str], file="noted")
+        noted = b""
+        running = asyncio.create_task(reports.run(lambda: noted, list, lambda: noted))
+        await asyncio.sleep(10)
+        noted = b"1"
+        await asyncio.sleep(10)
+        disk.is_full = False
+        await asyncio.sleep(2 * ALIVE_S)
+        assert disk.data_dir.load("noted", bytes) == b"1"
+        running.cancel()
+
+    run(main())
+
+
+class Deaf:
+    """Calls to servers, of which one refuses."""
+
+    async def call(self, server: Address, *_: object, timeout_s: float) -> None:
+        if server[0] == "10.0.0.2" and loop_time() < 2 * HOUR_S:
+            raise RpcError("refused", "there is no room for n1")
+
+
+HOUR_S = 3600
+
+
+def loop_time() -> float:
+    return asyncio.get_running_loop().time()
+
+
+def test_a_server_that_takes_no_reports_for_long_is_named_once_an_hour(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def main() -> None:
+        disk = GroupCommitter(DataDir(None))
+        tokens = OwnTokens(load_config({"dev": True}, []).acl, disk)
+        alive = [(f"10.0.0.{number}", 8300) for number in (1, 2)]
+        calls: Any = Deaf()
+        servers = OurServers(calls, lambda: alive, tokens, node_name="n1", rng=Random(1))
+        reports = AgentReports(servers, disk, method="m", form=tuple[str], file="noted")
+        running = asyncio.create_task(reports.run(lambda: 1, list, bytes))
+        found = list[int]()
+        for until_s in (UNTOLD_S - 1, HOUR_S, 4 * HOUR_S):
+            await asyncio.sleep(until_s - loop_time())
+            found.append(caplog.text.count("10.0.0.2:8300 has not taken"))
+        running.cancel()
+        assert found == [0, 1, 2]
+        assert "10.0.0.1" not in caplog.text
+        assert "for 5 minutes: there is no room for n1" in caplog.text
+
+    run(main())

@@ -1,0 +1,484 @@
+"""What agents know of tokens without asking: from a server's state, and after a restart."""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
+from itertools import count
+from math import inf
+from pathlib import Path
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+from uuid import NAMESPACE_DNS, uuid1, uuid3, uuid5
+
+import msgpack
+import pytest
+
+from svcmesh.acl.agent_tokens import OwnTokens, TokenKind
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.records import ANONYMOUS, Policy, Role, Token, encode_record
+from svcmesh.acl.resolver import NotKnownNowError
+from svcmesh.acl.server_sync import OurServers
+from svcmesh.acl.token_cache import AskedTokens, pack_rules
+from svcmesh.acl.token_replica import FILE, SAVE_TIME_S, Book, BookClock
+from svcmesh.acl.token_sync import News, hash_of, is_random
+from svcmesh.config import load_config
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.store.forwarding.token_sync_endpoint import BookOffer
+from svcmesh.store.state import AccessPart, CommandKind, StoreState, encode_command
+from tests import virtual
+from tests.patience import until
+from tests.svcmesh.lib.disk.faults import FullDisk
+
+SECRET = "7f3c9a52-1b0e-4d68-a4f7-c2e95b8d1036"
+OTHER = "0b9d4e71-63fa-4c25-8e1b-5a7cf2d3e964"
+CHOSEN = "root"
+
+
+TICKS = count(1)
+"""Wall-clock time of commands."""
+
+
+class Server:
+    """A state, and what it offers of it."""
+
+    def __init__(self) -> None:
+        self.state = StoreState()
+        self.consensus = SimpleNamespace(
+            is_leader=False, has_lease=True, leader="s1", has_caught_up=True
+        )
+        self.offer = BookOffer(self)
+        self.write(Policy("p", "p", text='key "k" { policy = "read" }'))
+
+    def write(self, record: Policy | Token, expected: int = 0) -> None:
+        self._apply(CommandKind.ACCESS_SET, encode_record(record), expected)
+
+    def delete(self, accessor: str) -> None:
+        self._apply(CommandKind.ACCESS_DELETE, "token", [accessor])
+
+    def _apply(self, kind: CommandKind, *body: object) -> None:
+        command = encode_command(kind, body, wall_ms=next(TICKS))
+        verdict, value = self.state.apply(self.state.index + 1, command)
+        assert verdict == "ok"
+        assert value
+
+    async def tell(self, book: Book) -> News:
+        while True:
+            answer = await self.offer.methods["acl.book"].handler(["n1", *book.edition], 1.0)
+            await book.take_untrusted(answer)
+            await asyncio.sleep(0.001)  # an answer counts for others for a moment
+            if book.edition == self.state.part(AccessPart).edition:
+                return News.unpack_untrusted(answer)
+
+
+def own_tokens() -> OwnTokens:
+    return OwnTokens(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
+
+
+def book(
+    disk: GroupCommitter,
+    datacenter: str = "dc1",
+    calls: Any = None,
+    servers: Sequence[tuple[str, int]] = (),
+    tokens: OwnTokens | None = None,
+) -> Book:
+    asked = AskedTokens(
+        calls, lambda: servers, default=Access.DENY, joined=partial(asyncio.sleep, 0)
+    )
+    own = tokens or own_tokens()
+    to_servers = OurServers(calls, lambda: servers, own, node_name="n1", rng=Random(1))
+    return Book(asked, to_servers, disk, datacenter=datacenter, default=Access.DENY)
+
+
+def run(scenario: Callable[[], Coroutine[None, None, None]]) -> None:
+    asyncio.run(scenario())
+
+
+def may_read(known: Book, secret: str) -> bool:
+    bearer = known.known(secret)
+    return bearer is not None and bearer.rights.allows(Resource.KEY, Access.READ, "k")
+
+
+def test_changes_reach_a_book_and_no_more_than_these() -> None:
+    async def scenario() -> None:
+        server, known = Server(), book(GroupCommitter(DataDir(None)))
+        server.write(Token("a", SECRET, policies=("p",)))
+        assert (await server.tell(known)).is_whole
+        assert may_read(known, SECRET)
+        server.write(Token("b", OTHER, policies=("p",)))
+        news = await server.tell(known)
+        assert (news.is_whole, len(news.tokens), news.gone) == (False, 1, [])
+        server.write(Policy("p", "p", text=""), expected=1)
+        await server.tell(known)
+        assert not may_read(known, SECRET)
+        server.delete("a")
+        news = await server.tell(known)
+        assert (news.tokens, news.gone) == ([], ["a"])
+        assert known.known(SECRET) is None
+        assert known.known(OTHER) is not None
+
+    run(scenario)
+
+
+def test_all_of_it_changes_nothing_that_was_known() -> None:
+    async def scenario() -> None:
+        server, other, known = Server(), Server(), book(GroupCommitter(DataDir(None)))
+        for one in (server, other):
+            one.write(Token("a", SECRET, policies=("p",)))
+        other.write(Token("b", OTHER, policies=("p",)))
+        await server.tell(known)
+        before = known.known(SECRET)
+        assert (await other.tell(known)).is_whole
+        # The same object: nobody has to look at everything again.
+        assert known.known(SECRET) is before is not None
+
+    run(scenario)
+
+
+class Log:
+    """What several servers apply, each as far as it has come."""
+
+    def __init__(self, rng: Random) -> None:
+        self.rng, self.commands = rng, list[bytes]()
+        self.servers = [LaggingServer(self) for _ in range(3)]
+
+    def write(self) -> None:
+        """Change something, whatever it is."""
+        rng, kind = self.rng, CommandKind.ACCESS_SET
+        name, text = rng.choice("ab"), rng.choice(["", 'key "k" { policy = "read" }'])
+        policies = tuple(rng.sample("ab", rng.randrange(3)))
+        record: Policy | Role | Token = rng.choice([
+            *3 * [Policy(name, name, text=text)],
+            *2 * [Role(name, name, policies=policies)],
+            Token(name, rng.choice([SECRET, OTHER]), policies=policies),
+            Token(name, rng.choice([SECRET, OTHER]), roles=policies),
+        ])  # fmt: skip
+        before = self.servers[0].catch_up().get(type(record), name)
+        body: list[Any] = [encode_record(record), before.modify_index if before else 0]
+        if rng.random() < 0.1:
+            kind, body = CommandKind.ACCESS_DELETE, [type(record).__name__.lower(), [name]]
+        self.commands.append(encode_command(kind, body, wall_ms=len(self.commands)))
+
+
+class LaggingServer:
+    """Applies the log when it is asked to be fresh."""
+
+    is_leader = has_lease = False
+    has_caught_up = True
+
+    def __init__(self, log: Log) -> None:
+        self.log, self.state = log, StoreState()
+        self.offer = BookOffer(SimpleNamespace(state=self.state, consensus=self))
+
+    def catch_up(self, count: int = 1000) -> AccessPart:
+        for command in self.log.commands[self.state.index :][:count]:
+            self.state.apply(self.state.index + 1, command)
+        return self.state.part(AccessPart)
+
+    async def barrier(self, *, by_lease: bool) -> None:
+        self.catch_up()
+
+    def restart(self) -> None:
+        """Forget all but the state."""
+        self.state.restore(self.state.load(self.state.freeze()))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_whoever_tells_it_a_book_comes_to_what_the_servers_have(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.PACK_S", 0.0)
+    monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.MAKING_SHARE", inf)
+
+    async def scenario() -> None:
+        rng = Random(seed)
+        log, books = Log(rng), [book(GroupCommitter(DataDir(None))) for _ in range(3)]
+        for _ in range(200):
+            log.write()
+            server, known = rng.choice(log.servers), rng.choice(books)
+            server.catch_up(rng.randrange(5))
+            if rng.random() < 0.05:
+                server.restart()
+            before = known.edition
+            answer = await server.offer.methods["acl.book"].handler(["n1", *before], 1.0)
+            await known.take_untrusted(answer)
+            await asyncio.sleep(0)
+            part = server.state.part(AccessPart)
+            assert before <= known.edition == part.edition
+            for secret in (SECRET, OTHER):
+                rights = part.rights_of(secret, wall_ms=1)
+                assert (known.known(secret) is None) == (rights is None)
+                is_allowed = rights is not None and rights.allows(Resource.KEY, Access.READ, "k")
+                assert may_read(known, secret) == is_allowed
+
+    run(scenario)
+
+
+def test_a_token_that_is_made_anew_with_another_secret_leaves_the_old_one_without_rights() -> None:
+    async def scenario() -> None:
+        server, known = Server(), book(GroupCommitter(DataDir(None)))
+        server.write(Token("a", SECRET, policies=("p",)))
+        await server.tell(known)
+        server.delete("a")
+        server.write(Token("a", OTHER, policies=("p",)))
+        await server.tell(known)
+        assert known.known(SECRET) is None
+        assert may_read(known, OTHER)
+
+    run(scenario)
+
+
+def test_a_secret_that_is_given_to_another_token_counts_for_that_one_only() -> None:
+    async def scenario() -> None:
+        server, known, late = Server(), *(book(GroupCommitter(DataDir(None))) for _ in "12")
+        server.write(Token("b", SECRET, policies=("p",)))
+        await server.tell(known)
+        await server.tell(late)
+        server.delete("b")
+        server.write(Token("a", SECRET, policies=("p",)))
+        await server.tell(known)
+        with pytest.raises(NotKnownNowError):
+            await known.find_accessor("b")
+        server.delete("a")
+        await server.tell(known)
+        server.write(Token("c", SECRET, policies=("p",)))
+        await server.tell(known)
+        # One that has missed all of these steps comes to the same.
+        await server.tell(late)
+        for one in (known, late):
+            bearer = one.known(SECRET)
+            assert bearer is not None
+            assert bearer.accessor == "c"
+
+    run(scenario)
+
+
+def test_a_token_that_is_made_anew_to_end_ends() -> None:
+    async def scenario() -> None:
+        server, known = Server(), book(GroupCommitter(DataDir(None)))
+        server.write(Token("a", SECRET, policies=("p",)))
+        await server.tell(known)
+        server.delete("a")
+        server.write(Token("a", SECRET, policies=("p",), expires_ns_utc=1))
+        await server.tell(known)
+        assert known.left_s(SECRET) is not None
+
+    run(scenario)
+
+
+def test_another_state_with_the_same_indexes_is_looked_at() -> None:
+    async def scenario() -> None:
+        server, other, known = Server(), Server(), book(GroupCommitter(DataDir(None)))
+        server.write(Token("a", SECRET, policies=("p",)))
+        other.write(Token("a", OTHER, policies=("p",)))
+        await server.tell(known)
+        server.state.restore(server.state.load(other.state.freeze()))
+        await server.tell(known)
+        assert known.known(SECRET) is None
+        assert may_read(known, OTHER)
+
+    run(scenario)
+
+
+def test_who_waits_is_told_of_a_change_or_that_nobody_leads(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario() -> None:
+        server, known = Server(), book(GroupCommitter(DataDir(None)))
+        await server.tell(known)
+        begin = server.offer.methods["acl.book"].direct
+        told: asyncio.Queue[Any] = asyncio.Queue()
+        server.write(Token("a", SECRET, policies=("p",)))
+        # Of new tokens a little later: whoever is shown one can ask.
+        assert begin(["n1", *known.edition], told.put_nowait)
+        monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.CALM_S", 0.0)
+        await known.take_untrusted(await told.get())
+        assert may_read(known, SECRET)
+        monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.CALM_S", inf)
+        assert begin(["n1", *known.edition], told.put_nowait)
+        server.delete("a")
+        await known.take_untrusted(await told.get())
+        assert known.known(SECRET) is None
+        monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.LEADERLESS_S", 0.0)
+        server.consensus.leader = None
+        assert begin(["n1", *known.edition], told.put_nowait)
+        assert (await told.get()).code == "no-leader"
+
+    run(scenario)
+
+
+def test_who_may_not_have_it_gives_it_up_and_says_why(caplog: pytest.LogCaptureFixture) -> None:
+    class Refusing:
+        async def call(self, *_: object, **__: object) -> None:
+            raise RpcError("refused", "Permission denied")
+
+    async def scenario() -> None:
+        disk, server = GroupCommitter(DataDir(None)), Server()
+        known = book(disk, calls=Refusing(), servers=[("127.0.0.1", 1)])
+        server.write(Token("a", SECRET, policies=("p",)))
+        await server.tell(known)
+        assert known.problems == []
+        asking = asyncio.create_task(known.run())
+        await until(lambda: known.known(SECRET) is None)
+        asking.cancel()
+        (problem,) = known.problems
+        assert "svcmesh acl set-agent-token agent" in problem
+        assert problem in caplog.text
+        assert "no server is alive" in book(disk).problems[0]
+
+    run(scenario)
+
+
+def test_what_the_old_token_is_refused_does_not_count_against_the_new_one(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    class ByToken:
+        """Refuses the old token as soon as it is deleted, and lets the new one wait."""
+
+        def __init__(self) -> None:
+            self.asked: list[str | None] = []
+            self.is_deleted = asyncio.Event()
+
+        async def call(self, *_: object, **__: object) -> None:
+            self.asked.append(TOKEN.get())
+            await self.is_deleted.wait()
+            if self.asked[-1] == "old":
+                raise RpcError("refused", "ACL not found")
+            await asyncio.Event().wait()
+
+    async def scenario() -> None:
+        own, calls, server = own_tokens(), ByToken(), Server()
+        await own.put(TokenKind.AGENT, "old")
+        servers = [("127.0.0.1", 1)]
+        known = book(GroupCommitter(DataDir(None)), calls=calls, servers=servers, tokens=own)
+        server.write(Token("a", SECRET, policies=("p",)))
+        await server.tell(known)
+        asking = asyncio.create_task(known.run())
+        await until(lambda: calls.asked == ["old"])
+        await own.put(TokenKind.AGENT, "new")
+        calls.is_deleted.set()
+        await until(lambda: calls.asked == ["old", "new"])
+        asking.cancel()
+        assert may_read(known, SECRET)
+        assert known.problems == []
+        assert "this agent" not in caplog.text
+
+    run(scenario)
+
+
+def test_secrets_that_consul_has_made_are_as_random_as_ours() -> None:
+    assert is_random("ce05adbd-e46a-9777-9392-ed60b80a88da")
+    assert is_random("c1ce9e87-8162-26a8-4dea-2d5f570829b4")
+
+
+def test_a_secret_that_could_be_guessed_is_in_no_book() -> None:
+    assert is_random(SECRET)
+    for secret in (
+        *(CHOSEN, SECRET.upper(), ""),
+        "11111111-2222-4333-8444-555555555555",
+        "11112222-3333-4444-8555-666677778888",
+        "12345678-1234-4123-8123-123456789012",
+        "01234567-89ab-4cde-8f01-23456789abcd",
+        "a1b2c3d4-e5f6-7890-abcd-ef1234567890",
+        str(uuid1()),
+        str(uuid3(NAMESPACE_DNS, "root")),
+        str(uuid5(NAMESPACE_DNS, "root")),
+    ):
+        assert not is_random(secret)
+
+    async def scenario() -> None:
+        server, known = Server(), book(GroupCommitter(DataDir(None)))
+        server.write(Token("a", CHOSEN, policies=("p",)))
+        news = await server.tell(known)
+        assert [accessor for _, accessor, _, _ in news.tokens] == [ANONYMOUS]
+        with pytest.raises(NotKnownNowError):
+            await known.find(CHOSEN)
+
+    run(scenario)
+
+
+def test_after_a_restart_without_servers_known_tokens_keep_their_rights(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        server, data_dir = Server(), DataDir(tmp_path)
+        server.write(Token("a", SECRET, policies=("p",)))
+        disk = GroupCommitter(data_dir)
+        before = book(disk)
+        await server.tell(before)
+        await before.save()
+        assert SECRET.encode() not in (tmp_path / FILE).read_bytes()
+        assert (tmp_path / FILE).stat().st_mode & 0o077 == 0
+        after = book(disk)
+        assert may_read(after, SECRET)
+        with pytest.raises(NotKnownNowError):
+            await after.find(OTHER)
+        assert not (await server.tell(after)).is_whole
+        # Rules of the same policies may be others elsewhere.
+        assert book(disk, "dc2").known(SECRET) is None
+        kept = (tmp_path / FILE).read_bytes()
+        (tmp_path / FILE).write_bytes(kept.replace(b"k", b"x"))
+        assert book(disk).known(SECRET) is None
+        assert data_dir.warnings == [
+            "acl-book is not readable (it is damaged); set aside as acl-book.corrupt"
+        ]
+        data_dir.close()
+
+    run(scenario)
+
+
+def test_no_clock_revives_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
+    latest = BookClock()() + 3600
+    assert BookClock(latest)() >= latest
+    monkeypatch.setattr("svcmesh.acl.token_replica.time.time", lambda: 0.0)
+    assert BookClock(latest)() >= latest
+
+
+@pytest.mark.parametrize(
+    "answer", [None, [], b"", News((1, 1), True, [], [(b"", "a", 0, 0)], []).pack()]
+)
+def test_what_is_no_news_changes_nothing(answer: object) -> None:
+    async def scenario() -> None:
+        server, known = Server(), book(GroupCommitter(DataDir(None)))
+        server.write(Token("a", SECRET, policies=("p",)))
+        await server.tell(known)
+        with pytest.raises(ValueError, match=r"acl-news"):
+            await known.take_untrusted(answer)
+        assert may_read(known, SECRET)
+
+    run(scenario)
+
+
+def test_rules_of_a_later_release_are_not_guessed_at() -> None:
+    async def scenario() -> None:
+        known = book(GroupCommitter(DataDir(None)))
+        rules = [msgpack.packb([["mesh", "", False, 3, ""]]), pack_rules(())]
+        tokens = [(hash_of(SECRET), "a", 0, 0), (hash_of(OTHER), "b", 1, 0)]
+        await known.take_untrusted(News((1, 1), True, rules, tokens, []).pack())
+        with pytest.raises(NotKnownNowError):
+            await known.find(SECRET)
+        assert await known.find(OTHER) is not None
+
+    run(scenario)
+
+
+def test_tokens_that_an_agent_may_not_know_any_more_leave_also_a_disk_that_was_full() -> None:
+    async def main() -> None:
+        disk = FullDisk(DataDir(None))
+        disk.is_full = False
+        server, known = Server(), book(disk)
+        server.write(Token("a", SECRET, policies=("p",)))
+        await server.tell(known)
+        await known.save()
+        assert disk.data_dir.load(FILE, bytes) is not None
+        keeping = asyncio.create_task(known.keep())
+        disk.is_full = True
+        known.miss(RpcError("refused", "Permission denied"), is_refused=True)
+        await asyncio.sleep(10)
+        disk.is_full = False
+        await asyncio.sleep(2 * SAVE_TIME_S)
+        assert disk.data_dir.load(FILE, bytes) is None
+        keeping.cancel()
+
+    virtual.run(main())

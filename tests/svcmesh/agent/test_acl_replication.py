@@ -1,0 +1,131 @@
+"""Policies, roles and global tokens of the primary data center, in another one."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from svcmesh.acl.agent_tokens import OwnTokens, TokenKind
+from svcmesh.acl.authorizer import EVERYTHING, Rights
+from svcmesh.acl.records import Policy, Record, Role, Token, encode_record
+from svcmesh.acl.resolver import Bearer, Judge
+from svcmesh.agent import acl_replication
+from svcmesh.agent.acl_replication import AccessCopier, AccessOffer
+from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.store.state import ACCESS, AccessPart, CommandKind
+from tests.patience import until
+from tests.svcmesh.api.fake_store import FakeStoreParts
+from tests.svcmesh.api.fakes import config
+from tests.svcmesh.api.test_permissions import Tokens
+
+BEARERS = {"copier": Bearer("c", EVERYTHING), "other": Bearer("o", Rights(()))}
+
+
+class Datacenter(FakeStoreParts):
+    """One with a server that leads."""
+
+    @property
+    def part(self) -> AccessPart:
+        return self.state.part(AccessPart)
+
+    async def put(self, *records: Record) -> None:
+        for record in records:
+            before = self.part.find(type(record).__name__.lower(), record.id)
+            seen = 0 if before is None else before.modify_index
+            await self.write(CommandKind.ACCESS_SET, [encode_record(record), seen])
+
+    async def wait(self, is_news: Callable[[AccessPart], bool], *, wait_s: float) -> AccessPart:
+        while not is_news(self.part):
+            changed = asyncio.Event()
+            self.state.watch([ACCESS], changed.set)
+            await changed.wait()
+        return self.part
+
+    def names(self) -> set[str]:
+        return {getattr(one, "name", one.id) for one in self.part.every()}
+
+
+def judge(secret: str = "") -> Judge:
+    """Knows two tokens; ours is `secret`."""
+    settings = config(hcl=[f'acl {{ tokens {{ replication = "{secret}" }} }}'])
+    tokens = Tokens({})
+    tokens.bearers = BEARERS
+    return Judge(OwnTokens(settings.acl, GroupCommitter(DataDir(None))), tokens, node_name="n1")
+
+
+class Remote:
+    """The way to the primary data center, unless that is cut off."""
+
+    def __init__(self, primary: Datacenter) -> None:
+        self.methods = AccessOffer(primary, judge()).methods
+        self.is_cut = False
+
+    async def call(self, datacenter: str, method: str, body: Any, **_: object) -> Any:
+        assert datacenter == "dc1"
+        if self.is_cut:
+            raise UnreachableError
+        return await self.methods[method](body, 10.0)
+
+
+async def scenario(secret: str, check: Callable[..., Any]) -> None:
+    primary, ours = Datacenter(), Datacenter()
+    await primary.put(
+        Policy("p1", "rules"), Role("r1", "ops", policies=("p1",)), Token("t1", "s1"),
+        Token("t2", "s2", is_local=True),
+    )  # fmt: skip
+    await ours.put(Policy("p9", "rules"), Token("t9", "s9", is_local=True))
+    own = judge(secret)
+    copier = AccessCopier(ours, Remote(primary), own, primary="dc1")
+    copying = asyncio.create_task(copier.run())
+    await check(primary, ours, copier, own.tokens)
+    copying.cancel()
+
+
+def test_what_counts_everywhere_is_the_same_and_what_is_local_stays() -> None:
+    async def check(
+        primary: Datacenter, ours: Datacenter, copier: AccessCopier, _: OwnTokens
+    ) -> None:
+        both = {"global-management", "rules", "ops", "t1", "00000000-0000-0000-0000-000000000002"}
+        # The policy of the same name that was here is gone, and with it nothing local.
+        await until(lambda: ours.names() == {*both, "t9"})
+        assert ours.part.get(Policy, "p1") is not None
+        await primary.put(Token("t3", "s3"), Policy("p1", "renamed"))
+        await until(lambda: ours.names() == {*both, "t9", "t3", "renamed"} - {"rules"})
+        await primary.put(Policy("p2", "other"))
+        await until(lambda: "other" in ours.names())
+        await primary.put(Policy("p1", "free"), Policy("p2", "renamed"), Policy("p1", "other"))
+        await until(lambda: ours.part.get(Policy, "p2").name == "renamed")
+        assert ours.part.get(Policy, "p1").name == "other"
+        await primary.write(CommandKind.ACCESS_DELETE, ["token", ["t1"]])
+        await until(lambda: ours.part.token("s1", wall_ms=0) is None)
+        assert copier.status.index == primary.part.global_index
+
+    asyncio.run(scenario("copier", check))
+
+
+@pytest.mark.parametrize(
+    ("secret", "why"),
+    [("", "is missing"), ("unknown", "ACL not found"), ("other", "lacks permission 'acl:write'")],
+)
+@pytest.mark.parametrize("leads", [True, False])
+def test_nothing_is_lost_while_the_primary_refuses_and_the_reason_is_told(
+    secret: str, why: str, leads: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(acl_replication, "RETRY_S", 0.01)
+
+    async def check(_: Datacenter, ours: Datacenter, copier: AccessCopier, own: OwnTokens) -> None:
+        # A server that does not lead will have to copy some day.
+        ours.is_here = leads
+        await until(lambda: why in copier.status.failure)
+        assert ours.part.get(Policy, "p9") is not None
+        assert copier.status.succeeded_ns_utc == 0
+        if leads:
+            answer = await copier.methods[acl_replication.COPIED].handler([None, 1], 1.0)
+            assert answer == [copier.status.failure, copier.status.failing_since_ns_utc]
+        await own.put(TokenKind.REPLICATION, "copier")
+        await until(lambda: not copier.status.failure)
+
+    asyncio.run(scenario(secret, check))

@@ -1,0 +1,56 @@
+"""An agent whose host is at another address than it has told the others."""
+
+from pathlib import Path
+
+import pytest
+
+from svcmesh.agent.address_change import new_address
+from svcmesh.config import AgentConfig, load_config
+from svcmesh.config.interfaces import InterfaceAddress
+from tests.svcmesh.config.hosts import on_interface
+
+LOOPBACK = on_interface("lo", "127.0.0.1/8", "loopback")
+
+
+def started(*here: InterfaceAddress, hcl: str = "", file: Path | None = None) -> AgentConfig:
+    return load_config(
+        {"data-dir": "/d", "hcl": hcl},
+        [] if file is None else [file],
+        addresses_of_host=lambda: list(here),
+        host_name=lambda: "h",
+    )
+
+
+@pytest.mark.parametrize("before", [[], [on_interface("eth0", "10.0.0.2/24")]])
+def test_an_address_that_came_late_or_was_changed_is_found(before: list[InterfaceAddress]) -> None:
+    config = started(LOOPBACK, *before)
+    now = [LOOPBACK, on_interface("eth0", "10.0.0.3/24")]
+    assert new_address(config, addresses_of_host=lambda: now) == "10.0.0.3"
+
+
+@pytest.mark.parametrize(
+    ("hcl", "now"),
+    [
+        ("", ["10.0.0.2/24", "10.0.0.3/24"]),  # It has got a second one.
+        ("", []),  # The cable is out.
+        ("", ["10.0.0.3/24", "10.0.1.3/24"]),  # Nobody can say which.
+        ('bind_addr = "10.0.0.2"', ["10.0.0.3/24"]),
+        ('advertise_addr = "192.0.2.1"', ["10.0.0.3/24"]),  # Behind a router.
+        ('bind_addr = "127.0.0.2"', ["10.0.0.2/24"]),
+    ],
+)
+def test_an_agent_stays_where_it_is_as_long_as_nothing_else_is_better(
+    hcl: str, now: list[str]
+) -> None:
+    config = started(LOOPBACK, on_interface("eth0", "10.0.0.2/24"), hcl=hcl)
+    addresses = [LOOPBACK, *(on_interface("eth0", one) for one in now)]
+    assert new_address(config, addresses_of_host=lambda: addresses) == ""
+
+
+def test_what_somebody_has_changed_in_a_file_waits_for_him(tmp_path: Path) -> None:
+    file = tmp_path / "a.hcl"
+    file.write_text("server = false")
+    config = started(on_interface("eth0", "10.0.0.2/24"), file=file)
+    file.write_text("server = true")
+    now = [on_interface("eth0", "10.0.0.3/24")]
+    assert new_address(config, addresses_of_host=lambda: now) == ""

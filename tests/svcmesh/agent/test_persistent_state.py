@@ -1,0 +1,205 @@
+"""What an agent keeps of itself is on disk soon after it has changed, told of or not."""
+
+import asyncio
+import errno
+from collections.abc import Mapping
+from pathlib import Path
+from typing import cast
+
+import pytest
+
+from gossip import Gossip
+from gossip.serf.lamport import LamportTimes
+from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
+from svcmesh.agent.persistent_state import (
+    INCARNATION_MAX,
+    INDEX_BLOCK,
+    OwnState,
+    load_node_id,
+    reserve_epoch,
+    reserve_incarnation,
+    reserve_indexes,
+)
+from svcmesh.cluster.lan.peers import LAN_FILES, unpack_clocks, unpack_peers
+from svcmesh.config import load_config
+from svcmesh.errors import StorageError
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from tests import virtual
+from tests.patience import until
+
+CONFIG = load_config({"dev": True}, [])
+
+
+def times(number: int) -> LamportTimes:
+    return LamportTimes(LamportTime(number), LamportTime(number), LamportTime(number))
+
+
+def test_the_node_id_survives_a_restart(tmp_path: Path) -> None:
+    data_dir = DataDir(tmp_path)
+    assert load_node_id(data_dir) is None
+    node_id = OwnState(CONFIG, GroupCommitter(data_dir)).node_id
+    data_dir.close()
+    assert load_node_id(DataDir(tmp_path)) == node_id
+
+
+def test_every_start_has_a_higher_epoch_even_with_the_clock_behind() -> None:
+    data_dir = DataDir(None)
+    assert reserve_epoch(data_dir, wall_ms=1_000_000) == 1_000_000
+    assert reserve_epoch(data_dir, wall_ms=500) == 1_000_001
+
+
+def test_every_start_has_a_higher_incarnation_within_the_bound() -> None:
+    data_dir = DataDir(None)
+    assert reserve_incarnation(data_dir, wall_s=1000) == 1000
+    assert reserve_incarnation(data_dir, wall_s=10) == 1001
+    assert reserve_incarnation(data_dir, wall_s=2**40) == INCARNATION_MAX
+
+
+def test_the_index_never_goes_back_below_a_reserved_block(tmp_path: Path) -> None:
+    data_dir = DataDir(tmp_path)
+    assert reserve_indexes(data_dir, wall_ms=1) == 1
+    assert reserve_indexes(data_dir, wall_ms=1) == 1 + INDEX_BLOCK
+
+
+def test_in_memory_the_index_starts_at_the_clock() -> None:
+    assert reserve_indexes(DataDir(None), wall_ms=1_700_000_000_000) == 1_700_000_000_000
+
+
+class Member:
+    """What is asked of a member of the pool."""
+
+    def __init__(self) -> None:
+        self.clocks, self.incarnation = times(1), Incarnation(7)
+        self.known: list[Peer] = []
+
+    accusation_count = 0
+
+    def peers(self) -> list[Peer]:
+        return self.known
+
+    def failed(self) -> list[object]:
+        return []
+
+    def accused(self, _: int) -> list[str]:
+        return []
+
+    def recall_failed(self, failed: list[object]) -> None:
+        """Nobody has failed."""
+
+
+class Disk(DataDir):
+    """One in memory, which may be full."""
+
+    def __init__(self) -> None:
+        super().__init__(None)
+        self.is_full = False
+        self.refusals = 0
+        self.index_reserved = 0
+
+    def commit(self, plan: Mapping[str, bytes | None]) -> None:
+        if self.is_full:
+            self.refusals += 1
+            raise StorageError("No space left on device")
+        super().commit(plan)
+        self.index_reserved = int(plan.get("index") or self.index_reserved)
+
+    @property
+    def clocks(self) -> LamportTimes | None:
+        return self.load(LAN_FILES.clocks, unpack_clocks)
+
+
+class Run:
+    """An agent's own state that is kept up to date; `index` is the catalog's."""
+
+    def __init__(self) -> None:
+        self.disk, self.member, self.index = Disk(), Member(), 0
+        self.state = OwnState(CONFIG, GroupCommitter(self.disk))
+        self.state.lan.follow(cast(Gossip, self.member))
+        self.index = self.state.index_start
+
+    async def __aenter__(self) -> "Run":
+        self.state.start(lambda: self.index)
+        await until(lambda: self.disk.clocks == times(1))
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.state.close()
+
+
+async def test_clocks_that_moved_are_kept_though_nobody_tells_of_them() -> None:
+    async with Run() as run:
+        run.member.clocks = times(5)
+        await until(lambda: run.disk.clocks == times(5))
+
+
+async def test_members_that_changed_are_kept_when_it_is_told() -> None:
+    async with Run() as run:
+        run.member.known = [Peer(MemberName("n2"), Address("10.0.0.2", 8301))]
+        run.state.lan.note_change()
+        await until(
+            lambda: run.disk.load(LAN_FILES.peers, unpack_peers) == (run.member.known, False)
+        )
+
+
+async def test_an_index_is_reserved_before_those_that_are_have_been_given_out() -> None:
+    async with Run() as run:
+        run.index = reserved = run.disk.index_reserved
+        await until(lambda: run.disk.index_reserved >= reserved + INDEX_BLOCK)
+
+
+async def test_what_a_full_disk_refused_is_kept_when_there_is_room() -> None:
+    async with Run() as run:
+        run.disk.is_full = True
+        run.member.clocks = times(5)
+        await until(lambda: run.disk.refusals > 0)
+        run.disk.is_full = False
+        await until(lambda: run.disk.clocks == times(5))
+
+
+@pytest.mark.parametrize(("number", "starts"), [(errno.ENOSPC, True), (errno.EIO, False)])
+def test_an_agent_that_is_known_starts_on_a_full_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int, *, starts: bool
+) -> None:
+    data_dir = DataDir(tmp_path)
+    first = reserve_epoch(data_dir, wall_ms=1000)
+
+    def refuse(path: Path, content: bytes) -> None:
+        raise OSError(number, "no")
+
+    monkeypatch.setattr("svcmesh.lib.disk.data_dir.replace_file", refuse)
+    if starts:
+        assert reserve_epoch(data_dir, wall_ms=1000) > first
+        # Nor does the run after it give out an index again, behind which something else was seen.
+        assert reserve_indexes(data_dir, wall_ms=2000) < reserve_indexes(data_dir, wall_ms=3000)
+    else:
+        with pytest.raises(StorageError):
+            reserve_epoch(data_dir, wall_ms=1000)
+
+
+@pytest.mark.parametrize(
+    ("took_s", "times_min", "times_max"),
+    [pytest.param(0.05, 10, 30, id="thousands-of-members"), pytest.param(20, 3, 3, id="hung-disk")],
+)
+def test_what_takes_long_to_save_is_saved_less_often(
+    monkeypatch: pytest.MonkeyPatch, took_s: float, times_min: int, times_max: int
+) -> None:
+    saved_at: list[float] = []
+
+    async def main() -> None:
+        own = OwnState(CONFIG, GroupCommitter(DataDir(None)))
+
+        async def save() -> None:
+            saved_at.append(asyncio.get_running_loop().time())
+            await asyncio.sleep(took_s)
+
+        monkeypatch.setattr(own, "save", save)
+        own.start(lambda: 0)
+        for _ in range(600):
+            own.lan.note_change()
+            await asyncio.sleep(0.1)
+        await own.close()
+
+    virtual.run(main())
+    assert saved_at[0] == 0.0
+    assert times_min <= len(saved_at) <= times_max

@@ -1,0 +1,229 @@
+"""Port 8300 with access control: every method asks, and no answer has what may not be read."""
+
+import asyncio
+from contextlib import suppress
+from contextvars import copy_context
+from typing import Any
+
+import msgpack
+import pytest
+
+from svcmesh.acl import reports, token_sync
+from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.authorizer import Rights
+from svcmesh.acl.resolver import Bearer, Judge
+from svcmesh.acl.rpc_methods import Callers, Judged, Offer, Offers
+from svcmesh.agent.agent import Agent
+from svcmesh.agent.rpc_authorization import served
+from svcmesh.cluster.wan import wan_client
+from svcmesh.cluster.wan.wan_client import SERVICES
+from svcmesh.config import load_config
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc.serving import Reply
+from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.store.forwarding import forwarder, operator, search, token_sync_endpoint
+from svcmesh.store.forwarding.authorized import judged_queries, judged_renewals, judged_writes
+from svcmesh.store.state import CommandKind, Session, StoreState, encode_command
+from svcmesh.store.state.queries import QUERIES
+from tests.svcmesh.api.test_permissions import Tokens, Watchful
+
+UUID = "40e4a748-2192-161a-0510-9bf59fe950b5"
+SESSION = Session(UUID, "", "n1", (), (), 0, "release", "")
+
+
+class Server:
+    """Methods that do what the state says, or answer with everything, for who may call them."""
+
+    def __init__(self, rights: dict[str, str], *, is_lenient: bool = False) -> None:
+        self.state, self.written = StoreState(), list[Any]()
+        for kind, body in (
+            (CommandKind.SET, ["a/1", b"x", 0]),
+            (CommandKind.SET, ["b/1", b"secret-value", 0]),
+            (CommandKind.SESSION_CREATE, SESSION.pack()),
+            (CommandKind.LOCK, ["b/1", b"secret-value", 0, UUID]),
+        ):
+            index = self.state.index + 1
+            command = encode_command(kind, body, wall_ms=1, accessor="")
+            assert self.state.apply(index, command)[0] == "ok"
+        self.tokens = Tokens(rights)
+        config = load_config({"dev": True}, [])
+        own = OwnTokens(config.acl, GroupCommitter(DataDir(None)))
+        self.judge = Judge(own, self.tokens, node_name="n1", is_lenient=lambda: is_lenient)
+        self.methods = served(
+            {
+                forwarder.QUERY: Offer(self.query, judged_queries(self.query)),
+                forwarder.WRITES: Offer(self.write, judged_writes(self.write, self.state)),
+                forwarder.RENEW: Offer(self.answer, judged_renewals(self.answer, self.state)),
+                operator.METHOD: Offer(self.answer, operator.missing_to_operate),
+                reports.METHOD: Offer(self.answer, reports.missing_to_report),
+                token_sync.METHOD: Offer(self.answer, token_sync_endpoint.missing_to_follow),
+            },
+            self.judge,
+        )
+
+    async def answer(self, body: Any, _: float) -> Any:
+        self.written.append(body)
+        return []
+
+    async def query(self, body: Any, _: float) -> Any:
+        found = QUERIES[body[0]].find(self.state, *body[1])
+        return [found.index, found.value, True, 0]
+
+    async def write(self, body: Any, _: float) -> Any:
+        self.written += [msgpack.unpackb(packed) for packed in body[0]]
+        return [["ok", True]] * len(body[0])
+
+    def call(self, token: str | None, method: str, body: Any) -> Any:
+        async def work() -> Any:
+            TOKEN.set(token)
+            return await self.methods.calls[method](body, 1.0)
+
+        return asyncio.run(work())
+
+
+def query(name: str, *arguments: object) -> list[object]:
+    return [name, list(arguments), "default", 0, 0.0, 1]
+
+
+def writes(*commands: tuple[str, list[object]]) -> list[object]:
+    return [[msgpack.packb(list(command)) for command in commands], 1]
+
+
+OPERATIONS = [["get", "b/1", b"", 0, 0, ""]]
+BODIES: dict[str, list[Any]] = {
+    "store.query": [
+        query("kv.get", "b/1"), query("kv.list", ""), query("kv.keys", "", ""),
+        query("kv.locks", ""), query("kv.at", "", 9, False), query("kv.changes", "", 1, False),
+        query("kv.listed", "", True), query("kv.listed", "", False), query("kv.revisions", "b/1"),
+        query("kv.news", 0),
+        query("txn.read", OPERATIONS), query("session.get", UUID), query("session.list"),
+        query("session.node", "n1"), query("autopilot.get"),
+    ],
+    "store.writes": [writes((kind, ["k", b"", 0, 0])) for kind in ("kv.set", "kv.delete-tree")],
+    "session.renew": [[UUID, 1]],
+}  # fmt: skip
+
+
+def test_every_query_of_the_store_is_tried_here() -> None:
+    assert {body[0] for body in BODIES["store.query"]} == set(QUERIES)
+
+
+async def offered() -> Offers:
+    """What a server offers."""
+    config = load_config({"dev": True, "hcl": ["acl { enabled = true }"]}, [])
+    agent = Agent(config, DataDir(None))
+    await agent.close()
+    return agent.offers
+
+
+async def test_what_is_not_for_everybody_asks_what_the_token_may_do() -> None:
+    judged = set()
+    for name, offer in (await offered()).items():
+        if isinstance(offer.takes, Judged):
+            judged.add(name)
+        elif not isinstance(offer.takes, Callers):
+            assert offer.takes(Rights(()), []) is not None, name
+    # What the latter two ask is tested with what they answer.
+    assert judged == {*BODIES, SERVICES, search.FIND}
+
+
+@pytest.mark.parametrize("method", BODIES)
+def test_what_judges_by_itself_asks_for_everything(method: str) -> None:
+    server = Server({})
+    server.tokens.bearers["nobody"] = Bearer("nobody", Watchful(()))
+    for body in BODIES[method]:
+        before = Watchful.asked
+        answer = None
+        with suppress(RpcError):
+            answer = server.call("nobody", method, body)
+        assert b"secret-value" not in msgpack.packb(answer)
+        assert Watchful.asked > before, (body, answer)
+    assert not server.written
+
+
+async def test_services_of_other_data_centers_are_seen_by_who_may_read_them() -> None:
+    class Wan:
+        async def services(self) -> object:
+            return [["web", []], ["db", []]]
+
+    server = Server({"a": "service:r:web"})
+    TOKEN.set("a")
+    methods = served(wan_client.offered(Wan()), server.judge)
+    assert await methods.calls[SERVICES](None, 1.0) == [["web", []]]
+
+
+def test_answers_have_what_may_be_read_and_writes_are_judged_one_by_one() -> None:
+    server = Server({"a": "key:w:a/*"})
+    _, rows, *_ = server.call("a", "store.query", query("kv.list", ""))
+    assert [row[0] for row in rows] == ["a/1"]
+    one, other = ("kv.set", ["a/2", b"", 0]), ("kv.set", ["b/2", b"", 0])
+    verdicts = server.call("a", "store.writes", writes(one, other, one))
+    assert [verdict for verdict, _ in verdicts] == ["ok", "error", "ok"]
+    assert server.written == [list(one), list(one)]
+    with pytest.raises(RpcError, match="ACL not found"):
+        server.call("unknown", "store.writes", writes(one))
+
+
+def test_before_it_is_enforced_agents_without_a_token_report_and_get_no_book() -> None:
+    server = Server({"anonymous": ""}, is_lenient=True)
+    server.call("anonymous", "acl.report", ["n7", True, []])
+    with pytest.raises(RpcError, match="Permission denied"):
+        server.call("anonymous", "acl.book", ["n7", 0, 0])
+    assert not server.judge.denials.by_token()
+
+
+def test_agents_may_know_how_the_servers_do_and_change_nothing_there() -> None:
+    server = Server({"agent": "node:w:n1", "person": "node:r:*"})
+    server.call("agent", "raft.operate", ["health", [], 1])
+    for token, verb in (("person", "health"), ("agent", "configuration"), ("agent", "remove")):
+        with pytest.raises(RpcError, match="Permission denied"):
+            server.call(token, "raft.operate", [verb, [], 1])
+
+
+def test_an_agent_whose_token_was_revoked_while_it_waited_gets_no_book() -> None:
+    server, waiting, told = Server({"a": "node:w:n1"}), list[Reply](), list[Any]()
+
+    def begin(_: Any, reply: Reply) -> bool:
+        waiting.append(reply)
+        return True
+
+    offers = {
+        token_sync.METHOD: Offer(server.answer, token_sync_endpoint.missing_to_follow, begin),
+        forwarder.WRITES: Offer(server.answer, judged_writes(server.answer, server.state), begin),
+    }
+    direct = served(offers, server.judge).direct
+
+    def ask(method: str, body: list[object]) -> bool:
+        TOKEN.set("a")
+        return direct[method](body, told.append)
+
+    assert not copy_context().run(ask, "store.writes", [])
+    assert not copy_context().run(ask, "acl.book", ["n2", 0, 0])
+    for _ in range(2):
+        assert copy_context().run(ask, "acl.book", ["n1", 0, 0])
+    waiting[0]("news")
+    del server.tokens.bearers["a"]
+    waiting[1]("news")
+    assert told[0] == "news"
+    assert told[1].code == "refused"
+
+
+def test_a_servers_own_calls_are_not_judged() -> None:
+    server = Server({})
+    _, rows, *_ = server.call(None, "store.query", query("kv.list", ""))
+    assert len(rows) == 2
+
+
+def test_rights_that_end_while_a_query_waits_end_its_answer() -> None:
+    server = Server({"a": "key:r:*"})
+    find = server.query
+
+    async def wait(body: Any, timeout_s: float) -> Any:
+        server.tokens.bearers["a"] = Bearer("a", Rights(()))
+        return await find(body, timeout_s)
+
+    server.methods = served({forwarder.QUERY: Offer(wait, judged_queries(wait))}, server.judge)
+    with pytest.raises(RpcError, match="Permission denied"):
+        server.call("a", "store.query", query("kv.get", "a/1"))

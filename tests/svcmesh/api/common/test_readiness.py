@@ -1,0 +1,95 @@
+"""Answers from a catalog that is not whole yet, and from an agent that is alone."""
+
+import asyncio
+
+import pytest
+
+from svcmesh.api.common import readiness
+from svcmesh.catalog.records import NodeId, ServiceRecord
+from svcmesh.catalog.replica.changes import OwnNode
+from svcmesh.client.transport import Transport
+from svcmesh.net.api_connection import agent_access
+from tests.svcmesh.api.client import Client, serving
+from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
+
+OWN = OwnNode(NodeId(NODE_ID))
+OF_CATALOG = (
+    "catalog/nodes", "catalog/services", "catalog/service/web", "catalog/node/n1",
+    "catalog/node-services/n1", "health/service/web?passing", "health/node/n1",
+    "health/checks/web", "health/state/any", "coordinate/nodes", "internal/ui/services",
+    "internal/ui/nodes", "query", "query/web/execute", "query/web/explain",
+)  # fmt: skip
+OF_AGENT = ("agent/self", "agent/services", "agent/members", "agent/checks", "agent/overview")
+
+
+def with_web(*, is_ready: bool) -> FakeAgent:
+    agent = FakeAgent()
+    agent.change(OWN, ServiceRecord(id="web", name="web"))
+    agent.is_ready = is_ready
+    return agent
+
+
+async def test_before_the_catalog_is_whole_there_is_an_error_and_no_part_of_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(readiness, "WAIT_S", 0.0)
+    async with serving(with_web(is_ready=False)) as client:
+        for path in OF_CATALOG:
+            answer = await client.get(f"/v1/{path}")
+            assert (path, answer.status, answer.text) == (
+                path,
+                500,
+                "The catalog is not in sync yet",
+            )
+        refused = await client.put("/v1/catalog/deregister", json={"Node": "external"})
+        assert refused.status == 500
+        body = [{"Node": {"Verb": "get", "Node": {"Node": "n1"}}}]
+        assert (await client.put("/v1/txn", json=body)).status == 500
+
+
+async def test_a_read_waits_until_the_catalog_is_whole() -> None:
+    agent = with_web(is_ready=False)
+    async with serving(agent) as client:
+        asked = [asyncio.create_task(client.get(f"/v1/{path}")) for path in OF_CATALOG[:-2]]
+        done, _ = await asyncio.wait(asked, timeout=0.05)
+        assert not done
+        agent.change(OWN, ServiceRecord(id="web2", name="web"))
+        agent.is_ready = True
+        answers = await asyncio.gather(*asked)
+        assert {answer.status for answer in answers} == {200}
+        assert len(answers[2].json) == 2
+
+
+async def test_what_is_about_the_agent_itself_is_answered_at_once() -> None:
+    async with serving(with_web(is_ready=False)) as client:
+        for path in OF_AGENT:
+            assert (await client.get(f"/v1/{path}")).status == 200
+
+
+async def test_an_agent_that_is_alone_answers_and_says_so() -> None:
+    agent = with_web(is_ready=True)
+    silent_since_at = asyncio.get_running_loop().time() - 60.0
+    async with serving(agent) as client:
+
+        async def contact(client: Client) -> tuple[str, int, str | None]:
+            headers = (await client.get("/v1/health/service/web")).headers
+            silent_s = int(headers["X-Consul-LastContact"]) // 1000
+            return headers["X-Consul-KnownLeader"], silent_s, headers.get(readiness.ALONE)
+
+        assert await contact(client) == ("true", 0, None)
+        agent.readiness.change(is_ready=True, is_alone=True, heard_at=silent_since_at)
+        known, silent_s, alone = await contact(client)
+        assert (known, silent_s >= 60, alone) == ("false", True, "true")
+        agent.is_ready = True
+        assert await contact(client) == ("true", 0, None)
+
+
+async def test_our_client_takes_what_an_agent_that_is_alone_answers() -> None:
+    agent = with_web(is_ready=True)
+    agent.readiness.change(is_ready=True, is_alone=True)
+    async with serving(agent) as client:
+        transport = Transport(agent_access(client.base))
+        answer = await transport.get("/v1/health/service/web", timeout_s=5.0)
+        await transport.close()
+    assert answer.is_whole
+    assert len(answer.value) == 1

@@ -1,0 +1,104 @@
+"""Whom to join where no address is given. The API server of Kubernetes is one of our own."""
+
+import asyncio
+import json
+import ssl
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from svcmesh.cluster.lan import auto_join
+from svcmesh.cluster.lan.auto_join import find_addresses
+from svcmesh.errors import JoinError
+from tests.svcmesh.net.tls.certificates import make_certificate
+
+
+def found(*places: str) -> list[str]:
+    return asyncio.run(find_addresses(places))
+
+
+def test_a_program_prints_addresses_beside_those_that_are_given(tmp_path: Path) -> None:
+    program = tmp_path / "addresses"
+    program.write_text("10.0.0.2 10.0.0.3\n[::1]:8301\n")
+    assert found("10.0.0.1", f"exec=cat {program}") == [
+        "10.0.0.1", "10.0.0.2", "10.0.0.3", "[::1]:8301",
+    ]  # fmt: skip
+
+
+def test_a_program_that_fails_says_why_unless_there_are_other_addresses() -> None:
+    with pytest.raises(JoinError, match=r"cat: exit status 1: .*/nowhere"):
+        found("exec=cat /nowhere")
+    with pytest.raises(JoinError, match="true: exit status 0: it printed no address"):
+        found("exec=true")
+    with pytest.raises(JoinError, match="/nowhere: No such file or directory"):
+        found("exec=/nowhere")
+    assert found("exec=/nowhere", "10.0.0.1") == ["10.0.0.1"]
+
+
+def pod(ip: str, phase: str = "Running", ready: str = "True", port: str = "") -> dict[str, Any]:
+    return {
+        "metadata": {"annotations": {auto_join.PORT_ANNOTATION: port} if port else None},
+        "spec": {"containers": [{"ports": [{"name": "serf", "containerPort": 9301}]}]},
+        "status": {
+            "phase": phase, "podIP": ip, "hostIP": "10.9.9.9",
+            "conditions": [{"type": "Ready", "status": ready}],
+        },
+    }  # fmt: skip
+
+
+@pytest.fixture
+def asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
+    """Paths that an API server on loopback was asked for, with the pod's own token."""
+    paths: list[str] = []
+
+    class Api(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            assert self.headers["Authorization"] == "Bearer secret"
+            paths.append(self.path)
+            pods = [
+                pod("10.1.0.1"), pod("10.1.0.2", phase="Pending"), pod("10.1.0.3", ready="False"),
+                pod("10.1.0.4", port="serf"), pod("fd00::5", port="8301"), pod(""),
+                pod("10.1.0.6", port="gossip"), pod("10.1.0.7", port="83010"), {"status": None},
+            ]  # fmt: skip
+            body = json.dumps({"items": pods}).encode()
+            self.send_response(200)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+        def log_message(self, format: str, *args: object) -> None:
+            pass
+
+    make_certificate(tmp_path, "ca")
+    make_certificate(tmp_path, "api", issuer="ca")
+    (tmp_path / "ca.pem").rename(tmp_path / "ca.crt")
+    (tmp_path / "token").write_text("secret\n")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "api.pem", tmp_path / "api.key")
+    with HTTPServer(("127.0.0.1", 0), Api) as server:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        monkeypatch.setattr(auto_join, "SERVICE_ACCOUNT", tmp_path)
+        monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "localhost")
+        monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(server.server_port))
+        thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
+        thread.start()
+        yield paths
+        server.shutdown()
+        thread.join()
+
+
+def test_in_kubernetes_the_pods_that_run_are_joined(asked: list[str]) -> None:
+    place = 'provider=k8s namespace=mesh label_selector="app=consul,component=server"'
+    # Those with an odd port, and what is no pod at all, are left out.
+    assert found(place) == ["10.1.0.1", "10.1.0.4:9301", "[fd00::5]:8301"]
+    assert asked == ["/api/v1/namespaces/mesh/pods?labelSelector=app%3Dconsul%2Ccomponent%3Dserver"]
+
+
+def test_outside_of_kubernetes_that_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
+    with pytest.raises(JoinError, match="this agent runs in no pod"):
+        found("provider=k8s")

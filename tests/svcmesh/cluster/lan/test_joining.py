@@ -1,0 +1,192 @@
+import asyncio
+from collections.abc import Sequence
+from contextlib import nullcontext
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from gossip import JoinResult
+from gossip.serf.events import MemberStatus
+from svcmesh.cluster.lan.joining import Joiner, first_pauses_s, retry_join
+from svcmesh.cluster.lan.missing import MissingMembers
+from svcmesh.errors import NobodyAnsweredError
+from tests.patience import until
+
+
+class Pool:
+    """Answers the n-th attempt only."""
+
+    def __init__(self, answers_at: int) -> None:
+        self.attempts: list[Sequence[str]] = []
+        self._answers_at = answers_at
+
+    async def join(self, addresses: Sequence[str]) -> None:
+        self.attempts.append(addresses)
+        if len(self.attempts) != self._answers_at:
+            raise NobodyAnsweredError([(address, "refused") for address in addresses])
+
+
+def pool_of(gossip: object, *, present: int) -> Any:
+    return SimpleNamespace(gossip=gossip, present_count=lambda: present)
+
+
+def test_it_tries_all_addresses_until_somebody_answers() -> None:
+    pool = Pool(answers_at=3)
+    asyncio.run(retry_join(pool.join, ["a", "b"], interval_s=0, attempts_max=0))
+    assert pool.attempts == [["a", "b"]] * 3
+
+
+def test_a_failed_attempt_is_one_line_with_every_reason(caplog: pytest.LogCaptureFixture) -> None:
+    pool = Pool(answers_at=2)
+    asyncio.run(retry_join(pool.join, ["a", "b"], interval_s=0, attempts_max=0))
+    assert caplog.messages == [
+        "joining the cluster failed, next attempt in 0s: a: refused; b: refused"
+    ]
+
+
+def test_only_the_configuration_may_have_a_program_run_for_addresses() -> None:
+    asked: list[list[str]] = []
+
+    class Gossip:
+        async def join(self, addresses: Sequence[str], *, replay: bool) -> JoinResult:
+            asked.append(list(addresses))
+            return JoinResult(1, ())
+
+    async def main() -> None:
+        joiner = Joiner(pool_of(Gossip(), present=1), replays=False)
+        # As the HTTP API joins, for whoever reaches it.
+        await joiner.join(["exec=echo 10.0.0.1"])
+        await joiner.join(["exec=echo 10.0.0.1"], is_start=True)
+
+    asyncio.run(main())
+    assert asked == [["exec=echo 10.0.0.1"], ["10.0.0.1"]]
+
+
+@pytest.mark.parametrize(
+    ("contacted", "silent", "alive", "is_enough"),
+    [(1, 2, 1, False), (2, 1, 2, True), (1, 0, 1, True), (1, 2, 2, True)],
+    ids=["only itself", "another", "there is no other", "others have joined it"],
+)
+def test_a_server_that_finds_itself_in_the_list_looks_for_the_others(
+    contacted: int, silent: int, alive: int, is_enough: bool
+) -> None:
+    class Gossip:
+        async def join(self, _: Sequence[str], *, replay: bool) -> JoinResult:
+            return JoinResult(contacted, (("10.0.0.2", "refused"),) * silent)
+
+    joiner = Joiner(pool_of(Gossip(), present=alive), replays=False)
+    with nullcontext() if is_enough else pytest.raises(NobodyAnsweredError):
+        asyncio.run(joiner.join(["a", "b", "c"], seeks_others=True))
+    assert joiner.has_answer is is_enough
+
+
+def test_it_gives_up_after_the_allowed_attempts() -> None:
+    pool = Pool(answers_at=9)
+    assert not asyncio.run(retry_join(pool.join, ["a"], interval_s=0, attempts_max=2))
+    assert len(pool.attempts) == 2
+
+
+def test_the_first_interval_has_more_attempts_and_ends_when_it_always_would() -> None:
+    assert first_pauses_s(30.0) == [1.0, 2.0, 4.0, 8.0, 15.0]
+    assert first_pauses_s(10.0) == [1.0, 2.0, 7.0]
+    assert first_pauses_s(1.0) == [1.0]
+
+
+def test_more_attempts_in_the_first_interval_do_not_end_it_sooner(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    pauses_s: list[float] = []
+
+    async def sleep(pause_s: float) -> None:
+        pauses_s.append(pause_s)
+
+    monkeypatch.setattr(asyncio, "sleep", sleep)
+    pool = Pool(answers_at=99)
+    assert not asyncio.run(retry_join(pool.join, ["a"], interval_s=30.0, attempts_max=3))
+    assert sum(pauses_s) == 60.0
+    assert pauses_s[-1] == 30.0
+
+
+async def test_who_was_to_be_joined_counts_again_while_somebody_is_missing() -> None:
+    asked, missing, alone = list[str](), [""], list[None]()
+
+    class Gossip:
+        answers = False
+
+        async def join(self, addresses: Sequence[str], *, replay: bool) -> JoinResult:
+            asked.extend(addresses)
+            return JoinResult(1, ()) if self.answers else JoinResult(0, (("a", "refused"),))
+
+    gossip = Gossip()
+    joiner = Joiner(
+        pool_of(gossip, present=2),
+        replays=False,
+        who_is_missing=lambda: missing[0],
+    )
+    joiner.on_only_ourselves = lambda: alone.append(None)
+    joiner.keep_trying(["a"], interval_s=0.001, attempts_max=0, on_exhausted=pytest.fail)
+    await until(lambda: joiner.failure)
+    assert joiner.failure is not None
+    assert joiner.failure.why == "a: refused"
+    gossip.answers = True
+    await until(lambda: joiner.has_answer)
+    assert joiner.failure is None
+    asked.clear()
+    await asyncio.sleep(0.01)
+    assert not asked
+    missing[0] = "no server is left"
+    await until(lambda: asked)
+    missing[0] = ""
+    await joiner.close()
+    assert not alone
+
+
+def test_those_are_missing_who_have_been_there() -> None:
+    table: list[SimpleNamespace] = []
+
+    def member(name: str, status: MemberStatus = MemberStatus.ALIVE) -> SimpleNamespace:
+        return SimpleNamespace(name=name, status=status)
+
+    subject = MissingMembers(
+        lambda: sum(member.status is not MemberStatus.FAILED for member in table),
+        lambda: [one for one in table if one.name.startswith("s")],
+        kind=lambda _: "server",
+    )
+    said = []
+    for table[:] in (
+        [member("me")],
+        [member("me"), member("c")],
+        [member("me"), member("c"), member("s1")],
+        [member("me"), member("c"), member("s1", MemberStatus.FAILED)],
+        [member("me"), member("c"), member("s2")],
+        # Gossip does not tell of one that takes its farewell back.
+        [member("me"), member("c"), member("s2", MemberStatus.LEAVING)],
+        [member("me")],
+    ):
+        said.append(subject.look())
+    assert said == ["", "", "", "no server is left", "", "", "no server is left"]
+
+
+def test_lost_datacenter_is_missing_while_others_remain() -> None:
+    table: list[Any] = [SimpleNamespace(dc=dc, status=MemberStatus.ALIVE) for dc in ("dc2", "dc3")]
+    subject = MissingMembers(lambda: 3, lambda: table, kind=lambda one: f"server in {one.dc}")
+    assert subject.look() == ""
+    table[1].status = MemberStatus.FAILED
+    assert subject.look() == "no server in dc3 is left"
+    table.append(SimpleNamespace(dc="dc3", status=MemberStatus.ALIVE))
+    assert subject.look() == ""
+
+
+async def test_partly_successful_join_is_repeated_until_all_addresses_respond() -> None:
+    results = [JoinResult(2, ()), *[JoinResult(1, (("b", "refused"),))] * 2]
+
+    class Gossip:
+        async def join(self, addresses: Sequence[str], *, replay: bool) -> JoinResult:
+            return results.pop()
+
+    joiner = Joiner(pool_of(Gossip(), present=2), replays=False, is_complete=lambda: False)
+    joiner.keep_trying(["a", "b"], interval_s=0.001, attempts_max=0, on_exhausted=pytest.fail)
+    await until(lambda: not results)
+    assert joiner.failure is None
+    await joiner.close()

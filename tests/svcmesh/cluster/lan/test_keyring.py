@@ -1,0 +1,52 @@
+from pathlib import Path
+
+import pytest
+
+from gossip import Keyring
+from svcmesh.cluster.lan.keyring import PoolKeyring
+from svcmesh.cluster.lan.peers import LAN_FILES
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+
+KEYS = [bytes(range(32)), bytes(16)]
+
+
+def loaded(
+    root: Path, configured: bytes | None = None, default: Keyring | None = None
+) -> tuple[list[bytes], list[str]]:
+    """The keys that a start finds, and what the data directory has to say."""
+    data_dir = DataDir(root)
+    keyring = PoolKeyring(
+        GroupCommitter(data_dir), LAN_FILES, configured, setting="encrypt", default=default
+    )
+    data_dir.close()
+    return [] if keyring.keys is None else list(keyring.keys.keys), data_dir.warnings
+
+
+def test_the_keyring_keeps_its_order_and_wins_over_the_setting(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    loaded(tmp_path, default=Keyring(KEYS))
+    assert loaded(tmp_path, b"x" * 16) == (KEYS, [])
+    (said,) = caplog.messages
+    assert said.startswith("encrypt: ignored, as the keys in data_dir/serf/local.keyring count")
+
+
+def test_a_configured_key_starts_the_keyring_instead_of_the_default(tmp_path: Path) -> None:
+    assert loaded(tmp_path, b"x" * 16, default=Keyring(KEYS)) == ([b"x" * 16], [])
+
+
+def test_without_keys_there_is_no_encryption_and_no_file(tmp_path: Path) -> None:
+    assert loaded(tmp_path) == ([], [])
+    assert not (tmp_path / "serf" / "local.keyring").exists()
+
+
+def test_a_keyring_that_others_can_read_is_closed_to_them_with_a_warning(tmp_path: Path) -> None:
+    loaded(tmp_path, KEYS[0])
+    path = tmp_path / "serf" / "local.keyring"
+    assert path.stat().st_mode & 0o777 == 0o600
+    path.chmod(0o644)
+    keys, warnings = loaded(tmp_path)
+    assert keys == KEYS[:1]
+    assert path.stat().st_mode & 0o777 == 0o600
+    assert warnings == ["serf/local.keyring could be read by others; it is 0600 now"]

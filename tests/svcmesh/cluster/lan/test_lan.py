@@ -1,0 +1,149 @@
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from unittest.mock import MagicMock
+
+import pytest
+
+from gossip.serf.events import (
+    Event,
+    Member,
+    MemberFailed,
+    MemberJoined,
+    MemberLeft,
+    MemberReaped,
+    MemberStatus,
+    MemberUpdated,
+)
+from gossip.swim.effects import StallNoticed
+from gossip.types import Address, Incarnation, MemberName
+from svcmesh.cluster.lan import pool
+from svcmesh.cluster.lan.lan import LanPool, gossip_config
+from svcmesh.config import load_config
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+
+
+@pytest.mark.parametrize(("setting", "are_sent"), [("true", False), ("false", True)])
+def test_coordinates_are_gossiped_unless_they_are_turned_off(
+    setting: str, are_sent: bool, tmp_path: Path
+) -> None:
+    path = tmp_path / "agent.hcl"
+    path.write_text(f"disable_coordinates = {setting}")
+    assert gossip_config(load_config({"dev": True}, [path])).serf.coordinates is are_sent
+
+
+class StandIn:
+    """As much of a gossip member as is looked at."""
+
+    def __init__(self, on_event: Callable[[Event], None]) -> None:
+        self.tell = on_event
+
+    @classmethod
+    async def create(
+        cls, _: object, *, on_event: Callable[[Event], None], **__: object
+    ) -> "StandIn":
+        return cls(on_event)
+
+    def stats(self) -> dict[str, int]:
+        return {"health_score": 2}
+
+    def heed_refusals(self, *, is_heeded: bool) -> None:
+        self.heeds_refusals = is_heeded
+
+    @property
+    def local(self) -> Member:
+        return member("me")
+
+    def member(self, name: MemberName) -> Member:
+        return member(name, MemberStatus.LEFT if name == "left" else MemberStatus.ALIVE)
+
+    def coordinate_news(self, after: int) -> tuple[int, list[MemberName]]:
+        return 5, [] if after else [MemberName("moved"), MemberName("left")]
+
+    def cached_coordinate(self, _: MemberName) -> str:
+        return "here"
+
+    def accusations(self, _: MemberName) -> tuple[()]:
+        return ()
+
+    def failed(self) -> list[tuple[Member, float]]:
+        return [(member("s0", MemberStatus.FAILED, role="consul", svcmesh="1"), 0.0)]
+
+
+def member(name: str, status: MemberStatus = MemberStatus.ALIVE, **tags: str) -> Member:
+    address = Address("10.0.0.1", 8301)
+    return Member(MemberName(name), address, tags, status, Incarnation(1), bytes(6))
+
+
+async def pool_told(monkeypatch: pytest.MonkeyPatch, *events: Event) -> LanPool:
+    monkeypatch.setattr(pool, "Gossip", StandIn)
+    disk = GroupCommitter(DataDir(None))
+    lan = LanPool(load_config({"dev": True}, []), disk, "id", MagicMock())
+    await lan.start(MagicMock(), MagicMock())
+    gossip: Any = lan.pool.gossip
+    for event in events:
+        gossip.tell(event)
+    return lan
+
+
+def test_a_stall_of_this_process_is_told_to_the_operator(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    asyncio.run(pool_told(monkeypatch, StallNoticed(0.5)))
+    [said] = caplog.messages
+    assert "did not run for 0.50 s" in said
+    assert "health score 2" in said
+
+
+@pytest.mark.parametrize(
+    ("events", "servers"),
+    [
+        ([], {"s0": "failed"}),
+        ([MemberJoined(member("c1", role="node"))], {"s0": "failed"}),
+        ([MemberReaped(member("s0", MemberStatus.FAILED, role="consul", svcmesh="1"))], {}),
+        ([MemberLeft(member("s0", MemberStatus.LEFT, role="consul", svcmesh="1"))], {"s0": "left"}),
+        ([MemberJoined(member("s0", role="consul", svcmesh="1"))], {"s0": "alive"}),
+        ([MemberUpdated(member("s0", role="node"))], {}),
+        (
+            [
+                MemberJoined(member("s1", role="node")),
+                MemberUpdated(member("s1", role="node", svcmesh="1", svcmesh_server="1")),
+            ],
+            {"s0": "failed", "s1": "alive"},
+        ),
+        (
+            [
+                MemberJoined(member("s1", role="consul", svcmesh="1")),
+                MemberFailed(member("s1", MemberStatus.FAILED, role="consul", svcmesh="1")),
+            ],
+            {"s0": "failed", "s1": "failed"},
+        ),
+    ],
+)
+async def test_servers_are_known_as_gossip_tells_of_them(
+    events: list[Event], servers: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lan = await pool_told(monkeypatch, *events)
+    assert {one.name: one.status for one in lan.servers} == servers
+
+
+async def test_only_those_are_looked_at_who_may_have_moved(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    lan = await pool_told(monkeypatch, MemberUpdated(member("changed", role="node")))
+    assert dict(lan.moves()) == {"me": "here", "moved": "here", "left": None, "changed": "here"}
+    assert dict(lan.moves()) == {"me": "here"}
+
+
+@pytest.mark.parametrize(
+    ("status", "is_patient"),
+    [(MemberStatus.ALIVE, True), (MemberStatus.FAILED, True), (MemberStatus.LEFT, False)],
+)
+async def test_it_is_as_patient_as_consuls_agents_while_a_server_of_theirs_may_be_back(
+    status: MemberStatus, is_patient: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lan = await pool_told(monkeypatch, MemberUpdated(member("c1", status, role="consul")))
+    assert lan.pool.gossip.heeds_refusals is not is_patient
+    assert list(lan.consul_servers) == ["c1"] * is_patient

@@ -1,0 +1,104 @@
+"""What the next run finds of a pool."""
+
+from pathlib import Path
+from typing import cast
+
+import pytest
+
+from gossip import Gossip
+from gossip.serf.events import Member, MemberStatus
+from gossip.serf.lamport import LamportTimes
+from gossip.swim.history import Accusation, Reason, Step
+from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
+from svcmesh.cluster.lan.peers import LAN_FILES, PoolState
+from svcmesh.lib.disk.data_dir import DataDir
+
+PEERS = [
+    Peer(MemberName("n1"), Address("127.0.0.1", 8301)),
+    Peer(MemberName("\udcff\x1b"), Address("::1", 8301)),
+]
+CLOCKS = LamportTimes(LamportTime(1), LamportTime(2), LamportTime(3))
+
+
+def pool_state(data_dir: DataDir, *, rejoins: bool = False) -> PoolState:
+    return PoolState(
+        data_dir,
+        LAN_FILES,
+        incarnation=Incarnation(1),
+        rejoin_after_leave=rejoins,
+        note_change=lambda: None,
+    )
+
+
+class KnownPool:
+    """A member of a pool with these peers, some of which were declared failed."""
+
+    clocks = CLOCKS
+
+    def __init__(self, *failed: str) -> None:
+        step = Accusation(1.0, Step.FAILED, MemberName("n1"), Reason.REFUSED, Incarnation(1))
+        self.known = {MemberName(name): [(1.5, step)] for name in failed}
+        self.accusation_count = len(failed)
+
+    def peers(self) -> list[Peer]:
+        return PEERS
+
+    def accused(self, most: int) -> list[MemberName]:
+        return [*self.known][:most]
+
+    def accusations(self, name: MemberName) -> list[tuple[float, Accusation]]:
+        return self.known[name]
+
+    def recall(self, name: MemberName, steps: list[tuple[float, Accusation]]) -> None:
+        self.known[name] = steps
+
+    def failed(self) -> list[tuple[Member, float]]:
+        at, tags, incarnation = Address("::1", 1), {"id": "x"}, Incarnation(1)
+        return [
+            (Member(name, at, tags, MemberStatus.FAILED, incarnation, b"\1"), 2.5)
+            for name in self.known
+        ]
+
+    def recall_failed(self, failed: list[tuple[Member, float]]) -> None:
+        self.recalled = failed
+
+
+def run_once(root: Path, *failed: str, has_left: bool) -> None:
+    """A run that knew these peers."""
+    data_dir = DataDir(root)
+    state = pool_state(data_dir)
+    state.follow(cast("Gossip", KnownPool(*failed)))
+    data_dir.commit(state.plan(has_left=has_left))
+    data_dir.close()
+
+
+@pytest.mark.parametrize(
+    ("has_left", "rejoins", "looks_for"),
+    [(False, False, PEERS), (True, False, []), (True, True, PEERS)],
+)
+def test_known_peers_are_looked_for_unless_we_left(
+    tmp_path: Path, has_left: bool, rejoins: bool, looks_for: list[Peer]
+) -> None:
+    run_once(tmp_path, has_left=has_left)
+    state = pool_state(DataDir(tmp_path), rejoins=rejoins)
+    assert state.known_peers == looks_for
+    assert state.clocks == CLOCKS
+    assert state.replays == bool(looks_for)
+
+
+def test_why_members_were_declared_failed_is_known_to_the_next_run(tmp_path: Path) -> None:
+    run_once(tmp_path, "n2", "\udcff", has_left=False)
+    pool = KnownPool()
+    pool_state(DataDir(tmp_path)).follow(cast("Gossip", pool))
+    assert pool.known == {"n2": KnownPool("n2").known[MemberName("n2")]}
+    assert pool.recalled == KnownPool("n2").failed()
+
+
+@pytest.mark.parametrize(
+    "peers", [b"[]", b'{"peers": ["127.0.0.1:8301"]}', b'{"peers": [{"name": "n", "host": "x"}]}']
+)
+def test_peers_that_cannot_be_read_are_set_aside(tmp_path: Path, peers: bytes) -> None:
+    data_dir = DataDir(tmp_path)
+    (tmp_path / "serf" / "peers.json").write_bytes(peers)
+    assert pool_state(data_dir).known_peers == []
+    assert "serf/peers.json" in data_dir.warnings[0]

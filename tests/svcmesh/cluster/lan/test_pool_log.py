@@ -1,0 +1,31 @@
+import logging
+from typing import cast
+from unittest.mock import Mock
+
+from gossip.serf.events import PeerFound
+from gossip.swim.effects import StallNoticed
+from gossip.types import Address, MemberName, Peer
+from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.lan.pool_log import PoolLog
+
+
+def test_stalls_in_a_row_are_one_line_in_ten_seconds(caplog) -> None:
+    log = PoolLog(logging.getLogger("agent"), role="member", own_name="n1")
+    pool = cast(GossipPool, Mock(**{"gossip.stats": lambda: {"health_score": 1}}))
+    for now in (5.0, 6.0, 14.9, 15.0):
+        log.note(StallNoticed(0.5), pool, now=now)
+    assert (
+        caplog.messages
+        == ["this process did not run for 0.50 s: nobody is accused for it (health score 1)"] * 2
+    )
+
+
+def test_a_peer_that_an_agent_finds_as_it_starts_was_not_lost(caplog) -> None:
+    caplog.set_level(logging.INFO)
+    log = PoolLog(logging.getLogger("agent"), role="member", own_name="n1")
+    # As while the pool starts: nothing can be asked of it.
+    pool = cast(GossipPool, None)
+    peer = Peer(MemberName("n2"), Address("10.0.0.2", 8301))
+    for lost_s in (0.2, 31.0):
+        log.note(PeerFound(peer, lost_s), pool, now=0.0)
+    assert caplog.messages == ["found a lost member again: n2 10.0.0.2:8301 after 31 s"]

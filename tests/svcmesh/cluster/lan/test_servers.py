@@ -1,0 +1,109 @@
+"""Which servers the member table has, and what becomes of the calls to those that fail."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from gossip.serf.events import Member, MemberStatus
+from gossip.types import Address, Incarnation, MemberName
+from svcmesh.cluster.lan import servers as module
+from svcmesh.cluster.lan.servers import (
+    FailedServers,
+    Presence,
+    Servers,
+)
+from svcmesh.net.rpc import RpcPool
+
+
+def server(
+    name: str, node_id: str, status: MemberStatus = MemberStatus.ALIVE, **tags: str
+) -> Member:
+    return Member(
+        name=MemberName(name),
+        address=Address("127.0.0.9", 8301),
+        tags={"role": "consul", "id": node_id, "svcmesh": "0.1.0", **tags},
+        status=status,
+        incarnation=Incarnation(1),
+        vsn=bytes.fromhex("010502020504"),
+    )
+
+
+def test_servers_of_another_group_are_asked_when_those_of_ours_were_let_go_of() -> None:
+    ours, other = server("n1", "aa", store="1:g"), server("n2", "bb", store="1:h")
+    members = [ours, other]
+    servers = Servers(lambda: tuple(members))
+    assert [one.name for one in servers.alive()] == ["n1"]
+    members[0] = replace(ours, status=MemberStatus.FAILED)
+    assert servers.alive() == []
+    members[0] = replace(ours, status=MemberStatus.LEFT)
+    assert [one.name for one in servers.alive()] == ["n2"]
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_server_whose_disk_has_moved_is_called_where_it_is_alive(order: int) -> None:
+    gone = server("n2", "aa", MemberStatus.FAILED, port="1")
+    servers = Servers(lambda: [server("n1", "aa", port="2"), gone][::order])
+    assert (servers.name_of("aa"), servers.address_of("aa")) == ("n1", ("127.0.0.9", 2))
+
+
+@pytest.mark.parametrize(
+    ("tags", "port", "expects"),
+    [
+        ({"port": "8333", "expect": "3"}, 8333, 3),
+        ({"port": "\u00b2", "expect": "\u00b2"}, 8300, 0),
+        ({"port": "9" * 100, "expect": "9" * 100}, 8300, 0),
+        ({"port": "0"}, 8300, 0),
+        ({"bootstrap": "1"}, 8300, 1),
+    ],
+)
+def test_a_member_may_call_itself_a_server_with_any_tags(
+    tags: dict[str, str], port: int, expects: int
+) -> None:
+    (known,) = Servers(lambda: [server("n2", "aa", **tags)]).known()
+    assert (known.address, known.expects) == (("127.0.0.9", port), expects)
+
+
+def test_clients_and_real_consul_servers_are_none_of_ours() -> None:
+    client = server("client", "aa", role="node")
+    consul = server("consul", "bb")
+    del consul.tags["svcmesh"]
+    assert not Servers(lambda: [client, consul]).known()
+
+
+def test_a_server_that_is_leaving_may_still_answer() -> None:
+    members = [
+        server("leaving", "aa", MemberStatus.LEAVING),
+        server("failed", "bb", MemberStatus.FAILED),
+        server("left", "cc", MemberStatus.LEFT),
+    ]
+    servers = Servers(lambda: tuple(members))
+    assert {one.name: one.presence for one in servers.known()} == {
+        "leaving": Presence.ALIVE,
+        "failed": Presence.FAILED,
+        "left": Presence.LEFT,
+    }
+    assert [one.name for one in servers.alive()] == ["leaving"]
+
+
+async def test_only_who_waits_for_an_answer_of_a_server_that_failed_is_told(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(module, "LOOK_S", 0.0)
+    dropped: list[tuple[str, int]] = []
+    calls = RpcPool()
+    monkeypatch.setattr(calls, "drop", dropped.append)
+    members = [server("n1", "aa", port="1"), server("n2", "bb", port="2")]
+    failed = FailedServers(Servers(lambda: tuple(members)), calls)
+    failed.note_members()
+    await asyncio.sleep(0.01)
+    # A new group begins with one server, which is asked from now on; the other one still answers.
+    members[0] = server("n1", "aa", port="1", store="1:g")
+    failed.note_members()
+    await asyncio.sleep(0.01)
+    assert not dropped
+    members[1] = server("n2", "bb", MemberStatus.FAILED, port="2")
+    failed.note_members()
+    await asyncio.sleep(0.01)
+    await failed.close()
+    assert dropped == [("127.0.0.9", 2)]

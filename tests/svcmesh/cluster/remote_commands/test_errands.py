@@ -1,0 +1,167 @@
+"""An errand finds the agent that is to do it, which judges the token by itself."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+import msgpack
+import pytest
+
+from svcmesh.acl.authorizer import Access, Need, Rights
+from svcmesh.acl.resolver import Bearer
+from svcmesh.cluster.remote_commands import delivery
+from svcmesh.cluster.remote_commands.command import (
+    DENIED,
+    UNKNOWN_SERVICE,
+    UNREACHED,
+    Action,
+    Errand,
+    ErrandError,
+)
+from svcmesh.cluster.remote_commands.delivery import Delivery
+from svcmesh.cluster.remote_commands.executor import Carrier
+from svcmesh.cluster.remote_commands.poller import Fetcher
+from svcmesh.errors import UnknownServiceError
+from svcmesh.net.rpc.token_context import TOKEN
+from tests.patience import until
+
+
+class Local:
+    """Has one service, and notes what becomes of it."""
+
+    def __init__(self) -> None:
+        self.running = self
+        self.services = {"web-1": SimpleNamespace(name="web")}
+        self.done: list[tuple[object, ...]] = []
+
+    async def set_maintenance(self, service_id: str, reason: str | None, **more: float) -> None:
+        self.done.append((service_id, reason, *more.values()))
+
+    async def deregister_service(self, service_id: str) -> None:
+        if service_id not in self.services:
+            raise UnknownServiceError(service_id)
+        del self.services[service_id]
+
+
+class Allowed(Rights):
+    """May write one service."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(())
+        self._name = name
+
+    def allows(self, *need: Any) -> bool:
+        return Need(*need)[1:] == (Access.WRITE, self._name)
+
+
+class Judging:
+    """A `Judge`: each secret is the name of the service that may be written with it."""
+
+    async def find(self, secret: str) -> Bearer:
+        return Bearer(f"of-{secret}", Allowed(secret))
+
+    async def find_accessor(self, accessor: str) -> Bearer:
+        return await self.find(accessor.removeprefix("of-"))
+
+    refuse = staticmethod(lambda bearer, need, what: f"{bearer.accessor} may not")
+
+
+class Cluster:
+    """Servers s1 and s2, which can be called, and the clients c1 and c2."""
+
+    def __init__(self) -> None:
+        self.carried: list[Any] = []
+        """What was sent."""
+        names = ("s1", "s2")
+        servers = [SimpleNamespace(name=name, address=(name, 1)) for name in names]
+        judge: Any = Judging()
+        self.local, self.agents = dict[str, Local](), dict[str, Delivery]()
+        self.carriers = dict[str, Carrier]()
+        for name in (*names, "c1", "c2"):
+            local: Any = Local()
+            self.local[name] = local
+            carrier = self.carriers[name] = Carrier(local, judge, node_name=name)
+            calls: Any = self
+            self.agents[name] = Delivery(
+                carrier, calls, lambda: servers, judge, node_name=name, is_server=name in names
+            )
+
+    async def call(self, to: tuple[str, int], method: str, body: Any, *, timeout_s: float) -> Any:
+        carried = msgpack.unpackb(msgpack.packb(body))
+        self.carried.append(carried)
+        return await self.agents[to[0]].methods[method].handler(carried, timeout_s)
+
+    async def wait_at(self, server: str, name: str) -> asyncio.Task[None]:
+        """Have a client fetch its errands there."""
+        calls: Any = self
+        fetcher = Fetcher(
+            self.carriers[name],
+            calls,
+            lambda: [(server, 1)],
+            lambda: None,
+            Random(1),
+            node_name=name,
+        )
+        task = asyncio.create_task(fetcher.run())
+        await until(lambda: name in self.agents[server]._waiting)
+        return task
+
+
+def play(story: Callable[[Cluster], Coroutine[Any, Any, None]]) -> None:
+    async def scene() -> None:
+        TOKEN.set("web")
+        cluster = Cluster()
+        await story(cluster)
+
+    asyncio.run(scene())
+
+
+@pytest.mark.parametrize("asked", ["c1", "s1", "s2", "c2"])
+def test_it_is_done_whoever_is_asked_and_wherever_the_agent_waits(asked: str) -> None:
+    async def story(cluster: Cluster) -> None:
+        waiting = await cluster.wait_at("s2", "c2")
+        errand = Errand("c2", Action.BEGIN_MAINTENANCE, "web-1", "disk", 7.0)
+        for _ in range(2):
+            await cluster.agents[asked].send(errand)
+        assert cluster.local["c2"].done == [("web-1", "disk", 7.0)] * 2
+        waiting.cancel()
+
+    play(story)
+
+
+def test_a_server_does_its_own() -> None:
+    async def story(cluster: Cluster) -> None:
+        await cluster.agents["c1"].send(Errand("s2", Action.DEREGISTER, "web-1"))
+        assert cluster.local["s2"].services == {}
+        with pytest.raises(ErrandError) as caught:
+            await cluster.agents["c1"].send(Errand("s2", Action.DEREGISTER, "web-1"))
+        assert caught.value.code in (UNKNOWN_SERVICE, DENIED)
+
+    play(story)
+
+
+def test_the_agent_concerned_judges_and_is_not_told_the_secret() -> None:
+    async def story(cluster: Cluster) -> None:
+        waiting = await cluster.wait_at("s1", "c2")
+        TOKEN.set("other-secret")
+        with pytest.raises(ErrandError) as caught:
+            await cluster.agents["s1"].send(Errand("c2", Action.END_MAINTENANCE, "web-1"))
+        assert (caught.value.code, caught.value.text) == (DENIED, "of-other-secret may not")
+        assert cluster.local["c2"].done == []
+        waiting.cancel()
+
+    play(story)
+
+
+def test_an_agent_that_waits_nowhere_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(delivery, "SEARCH_S", 0.0)
+
+    async def story(cluster: Cluster) -> None:
+        with pytest.raises(ErrandError) as caught:
+            await cluster.agents["c1"].send(Errand("c2", Action.END_MAINTENANCE))
+        assert caught.value.code == UNREACHED
+        assert caught.value.text.startswith("the agent of c2 cannot be asked: it is cut off")
+
+    play(story)

@@ -1,0 +1,85 @@
+"""How data centers do, as a server finds out and tells others."""
+
+import asyncio
+from math import inf
+from typing import Any
+from unittest.mock import MagicMock
+
+from msgspec import msgpack
+
+from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.wan.health import METHOD, DcStanding, Standings
+from svcmesh.cluster.wan.topology import DcServer
+from svcmesh.cluster.wan.wan import WanPool
+from svcmesh.net.rpc.errors import RpcError, RpcRefusedError
+
+
+def server(datacenter: str, number: int, *, is_alive: bool = True) -> DcServer:
+    address = (f"{datacenter}-{number}", 8300)
+    return DcServer(datacenter, f"s{number}", f"id{number}", address, is_alive, True, 0.002, None)
+
+
+KNOWN = {
+    "dc1": [server("dc1", 1)],
+    "dc2": [server("dc2", 1), server("dc2", 2, is_alive=False)],
+    "dc3": [server("dc3", 1)],
+    "dc4": [],
+}
+"""Of dc2 one server is alive, of dc3 none takes calls, dc4 is Consul's."""
+
+
+class Wan:
+    def datacenters(self) -> list[str]:
+        return list(KNOWN)
+
+    def servers(self, datacenter: str) -> list[DcServer]:
+        return KNOWN[datacenter]
+
+
+class Calls:
+    """Calls the `Standings` of a server, as if they went over the network."""
+
+    def __init__(self, offered: Standings | None = None) -> None:
+        self._offered = offered
+
+    async def call(self, to: tuple[str, int], method: str, body: Any, **_: object) -> Any:
+        if to[0].startswith("dc3"):
+            raise RpcRefusedError("nothing listens there")
+        if method == METHOD:
+            if self._offered is None:
+                raise RpcError("unknown-method", METHOD)
+            return msgpack.decode(msgpack.encode(await self._offered.all()))
+        return None
+
+
+def found(standings: Standings) -> list[DcStanding]:
+    return asyncio.run(standings.all())
+
+
+def of_server() -> Standings:
+    return Standings(Wan(), Calls(), datacenter="dc1", asked=None)
+
+
+def test_a_data_center_is_lost_when_nobody_there_takes_calls() -> None:
+    all_of_them = found(of_server())
+    assert [(one.name, one.servers, one.alive, one.is_lost) for one in all_of_them] == [
+        ("dc1", 1, 1, False), ("dc2", 2, 1, False), ("dc3", 1, 1, True), ("dc4", 0, 0, True),
+    ]  # fmt: skip
+    assert all_of_them[2].why == "nothing listens there"
+    assert all_of_them[0].rtt_ms == 2.0 < inf
+
+
+def test_other_agents_ask_a_server_and_one_of_an_earlier_release_says_nothing() -> None:
+    def ask(calls: Calls) -> list[DcStanding]:
+        asked = [("dc3-silent", 8300), ("a", 8300)]
+        return found(Standings(Wan(), calls, datacenter="dc1", asked=lambda: asked))
+
+    assert ask(Calls(of_server())) == found(of_server())
+    assert ask(Calls()) == []
+
+
+def test_a_guest_that_is_not_in_the_wan_pool_knows_of_nobodys_failure() -> None:
+    wan = MagicMock(spec=WanPool, pool=GossipPool(MagicMock(), MagicMock()))
+    wan.datacenters.return_value, wan.servers.return_value = ["dc1"], []
+    standings = Standings(wan, Calls(), datacenter="dc1", asked=None)
+    assert found(standings) == [DcStanding("dc1", 0, 0)]

@@ -1,0 +1,52 @@
+"""A client agent has a server change the keys of the WAN pool, and hears what came of it."""
+
+import asyncio
+
+import pytest
+
+from gossip import KeyOperation, KeyReport
+from gossip.errors import StateError
+from gossip.types import MemberName
+from svcmesh.cluster.wan.wan_keys import KEYS, KeyChange, WanKeysError, ask_server, serve
+from svcmesh.net.rpc import Methods, RpcPool, RpcServer
+
+N1, N2 = MemberName("n1.dc1"), MemberName("n2.dc2")
+REPORT = KeyReport(
+    3, answers=2, failures={N1: "no keyring"}, notes={N2: "done"},
+    keys_of={N1: ("a", "b")}, primary_keys={"a": 3}, unanswered=(MemberName("n3"),),
+)  # fmt: skip
+
+CHANGE = KeyChange(KeyOperation.USE, b"k", relay_factor=2, is_lans=True)
+
+
+async def ask(outcome: KeyReport | Exception | None) -> tuple[KeyReport | None, list[KeyChange]]:
+    """Ask a server that has, or raises, an outcome; what came back, and what it was asked."""
+    asked: list[KeyChange] = []
+
+    async def change_keys(change: KeyChange) -> KeyReport | None:
+        asked.append(change)
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
+
+    server = RpcServer(Methods({KEYS: lambda body, _: serve(change_keys, body)}, {}))
+    address = await server.start("127.0.0.1", 0)
+    calls = RpcPool()
+    try:
+        found = await ask_server(calls, address, CHANGE)
+    finally:
+        await calls.close()
+        await server.close()
+    return found, asked
+
+
+@pytest.mark.parametrize("report", [REPORT, None])
+def test_the_servers_report_comes_back(report: KeyReport | None) -> None:
+    found, asked = asyncio.run(ask(report))
+    assert found == report
+    assert asked == [CHANGE]
+
+
+def test_a_refusal_is_told_with_its_reason() -> None:
+    with pytest.raises(WanKeysError, match="did not change the keys of the WAN: we are leaving"):
+        asyncio.run(ask(StateError("we are leaving")))

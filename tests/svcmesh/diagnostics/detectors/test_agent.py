@@ -1,0 +1,36 @@
+"""What is wrong with an agent itself."""
+
+from svcmesh.acl.authorizer import EVERYTHING
+from svcmesh.acl.result_filter import Sight
+from svcmesh.diagnostics.detectors.agent import (
+    AgentFacts,
+    Minutes,
+    agent_problems,
+    version_problems,
+)
+
+
+def test_an_agent_that_is_off_time_or_stays_late_or_doubted_is_named() -> None:
+    assert list(agent_problems(AgentFacts(9.0, 0.5, 3, late_minutes=1), "n1")) == []
+    late, clock, doubted = agent_problems(AgentFacts(1.5, -3.0, 2, 5, 5), "n1")
+    assert "late with its work" in late.text
+    assert "3 s behind" in clock.text
+    assert "missing answers" in doubted.text
+
+
+def test_only_minutes_in_a_row_count() -> None:
+    minutes = Minutes()
+    for lag_s, score, late, doubted in ((1.0, 1, 1, 1), (1.0, 0, 2, 0), (0.0, 2, 0, 1)):
+        minutes.note(loop_lag_s=lag_s, health_score=score)
+        assert (minutes.late, minutes.doubted) == (late, doubted)
+
+
+def test_agents_of_different_builds_are_named_the_odd_ones_last() -> None:
+    sight = Sight(EVERYTHING)
+    same = {"0.1.0:abc": [f"n{number}" for number in range(7)]}
+    assert list(version_problems(same, sight)) == []
+    (found,) = version_problems({"0.1.0:": ["old"], **same}, sight)
+    assert [one.text for one in found.causes] == [
+        "0.1.0 abc: n0, n1, n2, n3, n4 and 2 more",
+        "0.1.0: old",
+    ]

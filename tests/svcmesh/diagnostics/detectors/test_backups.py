@@ -1,0 +1,46 @@
+"""Backups that fail."""
+
+from pathlib import Path
+
+import pytest
+
+from svcmesh.acl.authorizer import EVERYTHING
+from svcmesh.acl.result_filter import Sight
+from svcmesh.catalog.records import ServiceRecord
+from svcmesh.diagnostics.detectors import backups
+from svcmesh.diagnostics.detectors.backups import SERVICE, as_backups
+from svcmesh.diagnostics.findings import Facts, problems_of
+from svcmesh.diagnostics.member_summary import Census
+from svcmesh.diagnostics.problems import Problem, Severity, Subject
+
+
+def test_the_service_that_tells_of_backups_is_no_service_to_anybody_else() -> None:
+    other = Problem(Severity.OUTAGE, Subject.SERVICE, "web", "its only instance is out")
+    assert as_backups(other) is other
+    found = as_backups(Problem(Severity.OUTAGE, Subject.SERVICE, SERVICE, "its only instance"))
+    assert (found.severity, found.subject, found.name) == (
+        Severity.DEGRADED, Subject.BACKUPS, "",
+    )  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("denied_on", "text"),
+    [(["s1"], "ACLs deny the requests of the snapshot agent on s1"), ([], "has not registered")],
+)
+def test_snapshot_agent_that_cannot_register_is_reported_once(denied_on, text) -> None:
+    census = Census(backups_denied=denied_on)
+    facts = Facts(node="s1", census=census, is_snapshot_agent_unregistered=True)
+    (problem,) = problems_of(facts, Sight(EVERYTHING), lambda _: [])
+    assert (problem.severity, problem.subject) == (Severity.DEGRADED, Subject.BACKUPS)
+    assert text in problem.text
+
+
+def test_enabled_unit_needs_a_service_with_its_name_or_tag(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backups, "ENABLED_UNIT", str(tmp_path / "unit"))
+    assert not backups.is_unregistered([])
+    (tmp_path / "unit").touch()
+    assert backups.is_unregistered([ServiceRecord(id="a", name="web", port=0)])
+    assert not backups.is_unregistered([ServiceRecord(id="a", name=SERVICE, port=0)])
+    assert not backups.is_unregistered([ServiceRecord(id="a", name="b", port=0, tags=(SERVICE,))])

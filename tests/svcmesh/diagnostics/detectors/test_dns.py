@@ -1,0 +1,21 @@
+"""What is wrong with an agent's DNS server."""
+
+from svcmesh.diagnostics.detectors.dns import DnsFacts, dns_problems
+from svcmesh.diagnostics.problems import Cause, Severity
+
+
+def test_recursors_that_do_not_answer_are_named() -> None:
+    assert list(dns_problems(DnsFacts(), "n1")) == []
+    assert list(dns_problems(DnsFacts(2), "n1")) == []
+    dead = Cause("10.0.0.1:53: no reply within 1 s", since_utc=7.0)
+    (one_of_two,) = dns_problems(DnsFacts(2, [dead]), "n1")
+    (all_of_them,) = dns_problems(DnsFacts(1, [dead]), "n1")
+    assert (one_of_two.severity, one_of_two.causes) == (Severity.WARNING, (dead,))
+    assert (all_of_them.severity, all_of_them.since_utc) == (Severity.DEGRADED, 7.0)
+
+
+def test_forwarding_loop_is_reported_as_a_loop() -> None:
+    cause = Cause("127.0.0.53:53: forwarding loop", since_utc=7.0)
+    (problem,) = dns_problems(DnsFacts(1, looping_recursors=[cause]), "n1")
+    assert (problem.severity, problem.causes) == (Severity.DEGRADED, (cause,))
+    assert "DNS forwarding loop" in repr(problem)

@@ -1,0 +1,42 @@
+"""What is wrong with an agent's host."""
+
+from pathlib import Path
+
+import pytest
+
+from svcmesh.diagnostics.detectors.host import DiskFacts, HostFacts, host_problems, measure
+
+
+@pytest.mark.parametrize(
+    ("facts", "words"),
+    [
+        (HostFacts(DiskFacts("/d", 2**40, 2**40, 0.01), 10, 65536), []),
+        (HostFacts(None, 10, 65536), []),
+        (HostFacts(DiskFacts("/d", 2**25, 2**40, 0.01), 10, 65536), ["only 32 MB are free"]),
+        (HostFacts(DiskFacts("/d", 2**40, 2**40, 0.3), 10, 65536), ["takes 300 ms for a write"]),
+        (HostFacts(DiskFacts("/d", error="No such file"), 10, 65536), ["cannot be written: No"]),
+        (HostFacts(None, 60000, 65536), ["60000 of 65536 files"]),
+        (HostFacts(None, 10, 1024), ["may open only 1024 files"]),
+        (HostFacts(None, 10, 65536, "10.0.0.2"), ["does not have the address 10.0.0.2 any more"]),
+    ],
+)
+def test_a_disk_or_limit_that_is_in_the_way_is_named(facts: HostFacts, words: list[str]) -> None:
+    found = list(host_problems(facts, "n1"))
+    assert len(found) == len(words)
+    assert all(word in one.text for one, word in zip(found, words, strict=True))
+
+
+@pytest.mark.parametrize("address", ["0.0.0.0", "::", "127.0.0.1", "192.0.2.1"])  # RFC 5737
+def test_an_address_that_the_host_has_lost_is_noticed(address: str) -> None:
+    assert measure(None, address).lost_address == (address if address == "192.0.2.1" else "")
+
+
+def test_a_disk_is_measured_and_left_as_it_was(tmp_path: Path) -> None:
+    disk = measure(tmp_path, "0.0.0.0").disk
+    assert disk is not None
+    assert disk.free_bytes > 0
+    assert not disk.error
+    assert list(tmp_path.iterdir()) == []
+    gone = measure(tmp_path / "gone", "0.0.0.0").disk
+    assert gone is not None
+    assert gone.error == "No such file or directory"

@@ -1,0 +1,33 @@
+from svcmesh.acl.authorizer import EVERYTHING, Rights
+from svcmesh.acl.result_filter import Sight
+from svcmesh.diagnostics.detectors.server_connectivity import contact_problems
+
+ALL = Sight(EVERYTHING)
+
+
+def test_an_agent_that_no_server_lets_in_is_named_with_the_reason() -> None:
+    (problem,) = contact_problems({"batch": "unknown-authority"}, ALL)
+    assert problem.name == "batch"
+    assert problem.text.startswith("is cut off from the servers: its certificate is of another")
+    assert "uses neither keys nor locks" in problem.advice
+    (early,) = contact_problems({"batch": "unknown-authority"}, ALL, store_counts=False)
+    assert "as soon as the store has moved" in early.advice
+
+
+def test_a_clock_that_is_wrong_is_looked_at_before_the_certificates() -> None:
+    (problem,) = contact_problems({"batch": "not-yet-valid"}, ALL)
+    assert "by its clock, the servers' certificates are not valid yet" in problem.text
+    assert problem.advice.startswith("Set its clock")
+
+
+def test_many_with_one_reason_are_one_problem_that_names_who_may_be_seen() -> None:
+    (problem,) = contact_problems({"n1": "silent", "n2": "silent"}, ALL)
+    assert (problem.name, problem.text) == ("", "2 agents are cut off from the servers")
+    assert problem.causes[1].text == "n1, n2"
+    (hidden,) = contact_problems({"n1": "silent", "n2": "silent"}, Sight(Rights(())))
+    assert "n1" not in hidden.causes[1].text
+
+
+def test_a_reason_of_a_later_release_is_a_reason() -> None:
+    (problem,) = contact_problems({"batch": "moon-phase"}, ALL)
+    assert problem.text.startswith("is cut off from the servers: ")

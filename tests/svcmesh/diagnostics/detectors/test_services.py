@@ -1,0 +1,203 @@
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from svcmesh.acl.authorizer import EVERYTHING, Rights
+from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.rules import parse_policy
+from svcmesh.catalog.records import CheckRecord, ServiceRecord
+from svcmesh.catalog.replica.changes import NodeHealthChanged
+from svcmesh.catalog.view.flapping import QUIET_S, STEADY_S
+from svcmesh.diagnostics.failure_cause import Verdict
+from svcmesh.diagnostics.problems import Problem, Ref, Subject
+from svcmesh.diagnostics.root_cause import arranging
+from svcmesh.store.state.steps import at_once
+from tests.svcmesh.diagnostics.world import N1, N2, World
+
+
+def check(status: str, service_id: str, check_id: str = "", **more: str) -> CheckRecord:
+    return CheckRecord(
+        check_id or f"service:{service_id}", "HTTP", status, service_id=service_id, **more
+    )
+
+
+@pytest.fixture
+def world() -> World:
+    """`web` runs on both nodes, `db` on the second one alone."""
+    made = World()
+    for owner, service_id, name in ((N1, "web-1", "web"), (N2, "web-2", "web"), (N2, "db", "db")):
+        made.put(owner, ServiceRecord(service_id, name, port=80))
+    return made
+
+
+def silent(name: str, _: Sight) -> Verdict:
+    return Verdict(f"{name} is silent")
+
+
+def found(world: World, rights: Rights = EVERYTHING) -> list[Problem]:
+    problems = world.explainer.problems(silent, Sight(rights), now_utc=world.now_utc)
+    return at_once(arranging(asyncio.run(problems.find())))
+
+
+def lines(world: World) -> list[str]:
+    return [f"{one.severity} {one.subject} {one.name}: {one.text}" for one in found(world)]
+
+
+def test_nothing_is_wrong_when_all_checks_pass(world: World) -> None:
+    world.put(N1, check("passing", "web-1"))
+    assert found(world) == []
+
+
+def test_a_service_without_one_of_its_instances_is_degraded_and_without_all_is_out(
+    world: World,
+) -> None:
+    world.put(N1, check("critical", "web-1", output="refused"))
+    assert lines(world) == ["degraded service web: 1 of 2 instances is out"]
+    world.put(N2, check("critical", "web-2", output="timeout"))
+    (problem,) = found(world)
+    assert (problem.severity, problem.text) == ("outage", "both instances are out")
+    assert [(one.node, one.text) for one in problem.causes] == [
+        ("n2", "timeout"),
+        ("n1", "refused"),
+    ]
+    assert problem.since_utc == world.now_utc - 1  # when the last one went
+
+
+def test_instances_that_the_caller_may_not_see_do_not_count(world: World) -> None:
+    world.put(N1, check("critical", "web-1", output="refused"))
+    rules = parse_policy(
+        'service_prefix "" { policy = "read" } node "n1" { policy = "read" }'
+    ).rules
+    (problem,) = found(world, Rights(rules))
+    assert problem.text == "its only instance is out"
+
+
+def test_a_failed_node_is_one_problem_and_what_ran_there_alone_is_another(world: World) -> None:
+    world.tell(NodeHealthChanged(N2.node_id, is_alive=False))
+    assert lines(world) == [
+        "degraded node n2: does not answer",
+        "outage service db: its only instance is out",
+    ]
+    node, service = found(world)
+    assert service.under == node.ref
+    assert service.causes[0].text == "does not answer: n2 is silent"
+    assert (node.causes[0].text, node.services) == ("n2 is silent", ("db", "web"))
+    assert service.since_utc == node.since_utc == world.now_utc - 1
+
+
+def test_what_somebody_wants_comes_last_also_when_nothing_is_left(world: World) -> None:
+    world.put(N1, check("critical", "web-1", "_service_maintenance:web-1", notes="disk"))
+    world.put(N2, check("warning", "web-2", output="slow"))
+    world.put(N2, check("warning", "db", output="slow"))
+    assert lines(world) == [
+        "warning service db: warns",
+        "warning service web: 1 of 2 instances warns",
+        "maintenance service web: 1 of 2 instances is out",
+    ]
+    assert found(world)[2].causes[0].text == "in maintenance: disk"
+    world.put(N2, check("critical", "web-2", "_service_maintenance:web-2"))
+    assert lines(world)[-1] == "maintenance service web: both instances are out"
+
+
+def test_a_maintenance_beside_a_failure_is_no_excuse(world: World) -> None:
+    world.put(N1, ServiceRecord("web-3", "web", port=81))
+    world.put(N1, check("critical", "web-1", "_service_maintenance:web-1"))
+    world.put(N1, check("warning", "web-3"))
+    world.tell(NodeHealthChanged(N2.node_id, is_alive=False))
+    assert "degraded service web: 2 of 3 instances are out" in lines(world)
+    assert not any(line.startswith("warning") for line in lines(world))
+
+
+def test_with_only_passing_a_warning_keeps_an_instance_out() -> None:
+    world = World(only_passing=True)
+    world.put(N1, ServiceRecord("web-1", "web", port=80))
+    world.put(N1, check("warning", "web-1"))
+    assert lines(world) == ["outage service web: its only instance is out"]
+
+
+def test_what_was_so_before_the_agent_started_has_no_since(world: World) -> None:
+    world.is_synced = False
+    world.put(N1, check("critical", "web-1"))
+    assert found(world)[0].since_utc is None
+
+
+def flap(world: World, *checks: CheckRecord) -> None:
+    """Three more changes."""
+    for status in ("passing", "critical", "passing"):
+        for one in checks:
+            record = replace(one, status=status, output="refused" if status == "critical" else "ok")
+            world.put(N1, record, old=replace(one, status="warning"))
+
+
+def test_what_comes_and_goes_is_one_problem_that_stays_the_same(world: World) -> None:
+    record = check("critical", "web-1", output="refused")
+    world.put(N1, record, old=check("passing", "web-1"))
+    flap(world, record)
+    (problem,) = found(world)
+    assert (problem.severity, problem.text) == ("flapping", "1 of 2 instances comes and goes")
+    assert (problem.causes[0].text, problem.changes) == ("refused", 4)
+    world.put(N1, record, old=check("passing", "web-1"))
+    assert found(world) == [replace(problem, changes=5)]
+
+
+def test_what_flapped_and_stays_out_is_out_and_what_stays_well_is_forgotten(world: World) -> None:
+    record = check("critical", "web-1", output="refused")
+    world.put(N1, record, old=check("passing", "web-1"))
+    flap(world, record)
+    is_well = world.now_utc
+    world.now_utc += QUIET_S
+    assert found(world) == []
+    world.now_utc = is_well
+    world.put(N1, record, old=check("passing", "web-1"))
+    world.now_utc += STEADY_S
+    assert lines(world) == ["degraded service web: 1 of 2 instances is out"]
+
+
+def test_a_host_that_comes_and_goes_takes_along_what_runs_there_alone(world: World) -> None:
+    for is_alive in (False, True) * 2:
+        world.tell(NodeHealthChanged(N2.node_id, is_alive=is_alive))
+    assert lines(world) == [
+        "flapping node n2: comes and goes",
+        "flapping service db: its only instance comes and goes",
+    ]
+    now = found(world)
+    world.tell(NodeHealthChanged(N2.node_id, is_alive=False))
+    assert [one.causes for one in found(world)] == [one.causes for one in now]
+
+
+def test_equal_causes_are_counted_and_the_most_frequent_comes_first(world: World) -> None:
+    for number in range(3, 8):
+        world.put(N1, ServiceRecord(f"web-{number}", "web", port=number))
+        text = "no space left" if number == 7 else f"db: refused after {number} ms"
+        world.put(N1, check("critical", f"web-{number}", output=text))
+    (problem,) = found(world)
+    assert [(one.count, one.text) for one in problem.causes] == [
+        (4, "db: refused after 3 ms"),
+        (1, "no space left"),
+    ]
+    assert problem.cause_count == 5
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "db: refused",
+        "cannot resolve v1.db.service.dc1.consul",
+        "dial tcp 10.0.0.2:80: refused",
+        'connection to server at "10.0.0.2", port 80 failed: refused',
+    ],
+)
+def test_a_service_blames_the_one_that_most_of_its_checks_name(world: World, text: str) -> None:
+    world.put(N1, check("critical", "web-1", output=f"web cannot go on: {text}"))
+    world.put(N2, check("critical", "db", output="gone"))
+    db, web = found(world)
+    assert (db.name, web.name, web.under) == ("db", "web", Ref(Subject.SERVICE, "db"))
+    assert "db" in web.causes[0].names
+
+
+def test_what_helps_to_mend_a_service_stands_with_its_problem(world: World) -> None:
+    meta = {"Runbook": "https://wiki.example/web", "version": "2", "team": "shop"}
+    world.put(N1, ServiceRecord("web-1", "web", port=80, meta=meta))
+    world.put(N1, check("critical", "web-1"))
+    assert found(world)[0].about == {"runbook": "https://wiki.example/web", "team": "shop"}

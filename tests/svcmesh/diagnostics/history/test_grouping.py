@@ -1,0 +1,88 @@
+import pytest
+from msgspec.structs import replace
+
+from svcmesh.catalog.view.change_log import Change, ChangeKind
+from svcmesh.diagnostics.history.grouping import Line, tell
+from svcmesh.store.state.steps import at_once
+
+K = ChangeKind
+
+
+def health(at: float, node: str, old: str, new: str, text: str = "", **more: object) -> Change:
+    return Change(at, K.HEALTH, node, service="web", service_id=f"web-{node}", check_id="c",
+                  old=old, new=new, text=text, **more)  # fmt: skip
+
+
+def said(*changes: Change) -> list[str]:
+    return [_said(line) for line in at_once(tell(changes))]
+
+
+def _said(line: Line) -> str:
+    out = "still" if line.out_s is None else f"{line.out_s:g} s" if line.out_s else ""
+    words = (f"{line.at_utc:g}", line.subject, line.what, "+".join(line.services),
+             "+".join(line.nodes), line.old, line.new, out)  # fmt: skip
+    return " ".join(filter(None, words))
+
+
+def test_an_outage_is_told_with_its_end() -> None:
+    assert said(
+        health(10, "n1", "passing", "critical", "no disk"),
+        health(250, "n1", "critical", "passing"),
+        health(300, "n1", "passing", "critical", "no disk"),
+    ) == [
+        "300 health health web n1 passing critical still",
+        "10 health health web n1 passing critical 240 s",
+    ]
+
+
+def test_a_recovery_is_told_if_what_it_ended_is_older() -> None:
+    assert said(health(9, "n1", "critical", "passing")) == [
+        "9 health health web n1 critical passing"
+    ]
+
+
+def test_equal_causes_are_one_line_whatever_numbers_they_have() -> None:
+    lines = at_once(
+        tell([health(n, f"n{n}", "passing", "critical", f"10.0.0.{n}: refused") for n in range(5)])
+    )
+    assert [(line.count, len(line.nodes), line.service_id) for line in lines] == [(5, 5, "")]
+
+
+def test_a_deployment_is_one_line_over_all_its_nodes() -> None:
+    def deployed(at: float, node: str) -> Change:
+        return Change(at, K.REDEFINED, node, service="web", service_id="web", old="1", new="2")
+
+    assert said(deployed(0, "n1"), deployed(900, "n2"), deployed(1900, "n3")) == [
+        "1900 versions redefined web n3+n2+n1 1 2"
+    ]
+
+
+def test_services_of_agents_that_start_together_are_one_line() -> None:
+    changes = [
+        Change(float(n), K.REGISTERED, f"n{n % 2}", service=f"s{n}", new="1") for n in range(4)
+    ]
+    assert said(*changes) == ["3 registrations registered s3+s2+s1+s0 n1+n0"]
+
+
+def test_what_was_missed_is_told_after_the_absence() -> None:
+    tally = Change(9.0, K.TALLY, "", service="web", old='{"1":2}', new='{"2":2}', is_news=False)
+    missed = replace(tally, was_there=True)
+    assert said(
+        Change(9.0, K.AWAY, "n1", began_utc=2.0),
+        tally,
+        missed,
+        replace(missed, new='{"1":3}'),
+        replace(missed, service="db", old=""),
+        replace(missed, service="", node="n7", new=""),
+    ) == [
+        "9 nodes node left n7",
+        "9 registrations registered db",
+        "9 versions redefined web 1 2",
+        "9 agent agent away n1",
+    ]
+
+
+@pytest.mark.parametrize("count", [1, 40])
+def test_a_flapping_check_has_the_time_of_all_its_outages(count: int) -> None:
+    flapped = health(100, "n1", "passing", "passing", count=count, began_utc=10.0, out_s=30.0)
+    assert said(flapped) == ["100 health health web n1 passing passing 30 s"]

@@ -1,0 +1,127 @@
+"""Two runs of an agent, with what happened to the cluster in between."""
+
+import time
+from itertools import count
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.records import Body, CheckRecord, NodeId, NodeRecord, ServiceRecord
+from svcmesh.catalog.replica.bodies import body_key
+from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged, ViewChange
+from svcmesh.catalog.view.change_log import ChangeKind, ChangeLog
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.history import recorder
+from svcmesh.diagnostics.history.recorder import FILE, HistoryKeeper
+from tests.patience import until
+
+N1, N2 = NodeId("id-1"), NodeId("id-2")
+WEB = ServiceRecord("web-1", "web", port=80, meta={"version": "1"})
+FAILING = CheckRecord("c", "HTTP", "critical", "no disk", service_id="web-1", service_name="web")
+PASSING = replace(FAILING, status="passing", output="")
+
+
+class Run:
+    """One run of the agent of n1, which sees n2 too."""
+
+    def __init__(self, folder: Path | None) -> None:
+        self.view = CatalogView(local_node_id=N1, datacenter="dc1", index_start=1)
+        self.log = ChangeLog(started_utc=time.time())
+        self.keeper = HistoryKeeper(
+            self.log, self.view, Readiness(is_ready=True), node="n1", folder=folder
+        )
+        for node_id, name in ((N1, "n1"), (N2, "n2")):
+            self.put(node_id, NodeRecord(name, "10.0.0.1", "dc1"), is_synced=False)
+            self.note(NodeBound(node_id, name, is_alive=True), is_synced=False)
+
+    def note(self, change: ViewChange, *, is_synced: bool) -> None:
+        self.view.apply(change)
+        self.log.note(change, is_synced=is_synced, now_utc=time.time())
+
+    def put(
+        self, node_id: NodeId, new: Body, old: Body | None = None, *, is_synced: bool = True
+    ) -> None:
+        key = body_key(new)
+        self.note(RecordChanged(OwnNode(node_id), key.kind, key.id, old, new), is_synced=is_synced)
+
+    def told(self) -> list[str]:
+        return [
+            " ".join(filter(None, (one.what, one.node, one.service, one.old, one.new)))
+            for one in reversed(list(self.log.latest()))
+        ]
+
+
+async def begun(folder: Path) -> Run:
+    run = Run(folder)
+    run.keeper.start()
+    await until((folder / FILE).exists)
+    return run
+
+
+async def test_another_run_knows_what_was_and_says_that_the_agent_was_away(tmp_path: Path) -> None:
+    first = await begun(tmp_path)
+    first.put(N2, WEB)
+    first.put(N2, PASSING)
+    first.put(N2, FAILING, PASSING)
+    await first.keeper.close()
+
+    second = Run(tmp_path)
+    second.put(N2, replace(WEB, meta={"version": "2"}), is_synced=False)
+    second.put(N2, PASSING, is_synced=False)
+    second.keeper.start()
+    await until(lambda: len(second.told()) == 4)
+    assert second.told() == [
+        "registered n2 web 1",
+        "health n2 web passing critical",
+        "agent away n1",
+        "health n2 web critical passing",
+    ]
+    await second.keeper.close()
+    tallies = [one for _, one in second.log.after(0) if one.what is ChangeKind.TALLY]
+    assert [(one.service, one.old, one.new) for one in tallies if one.was_there] == [
+        ("web", '{"1":1}', '{"2":1}'),
+    ]  # fmt: skip
+
+
+async def test_what_has_been_out_all_the_time_is_so_since_it_failed(tmp_path: Path) -> None:
+    first = await begun(tmp_path)
+    first.put(N2, WEB)
+    first.put(N2, FAILING)
+    (failed,) = first.log.of(OwnNode(N2), "c")
+    await first.keeper.close()
+    second = Run(tmp_path)
+    second.put(N2, WEB, is_synced=False)
+    second.put(N2, FAILING, is_synced=False)
+    (known,) = second.log.of(OwnNode(N2), "c")
+    assert known == failed
+
+
+async def test_without_a_folder_it_remembers_this_run() -> None:
+    run = Run(None)
+    run.keeper.start()
+    run.put(N2, WEB)
+    await run.keeper.close()
+    assert run.told() == ["registered n2 web 1"]
+
+
+async def test_a_disk_that_refuses_costs_nothing_but_the_next_run(tmp_path: Path) -> None:
+    (tmp_path / FILE).mkdir()
+    run = Run(tmp_path)
+    run.keeper.start()
+    run.put(N2, WEB)
+    await run.keeper.close()
+    assert run.told() == ["registered n2 web 1"]
+
+
+async def test_an_agent_whose_host_slept_was_away(monkeypatch: pytest.MonkeyPatch) -> None:
+    hours = count(step=3600.0)
+    monkeypatch.setattr(recorder, "boot_time", lambda: next(hours))
+    monkeypatch.setattr(recorder, "WRITE_S", 0.01)
+    run = Run(None)
+    run.keeper.start()
+    await until(run.told)
+    await run.keeper.close()
+    (away, *_) = [one for one in run.log.latest() if one.what is ChangeKind.AWAY]
+    assert round(away.at_utc - away.first_utc) == 3600

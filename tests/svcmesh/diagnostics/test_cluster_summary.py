@@ -1,0 +1,31 @@
+import asyncio
+from datetime import UTC, datetime
+
+from svcmesh.acl.authorizer import EVERYTHING
+from svcmesh.acl.result_filter import Sight
+from svcmesh.catalog.records import CheckRecord, ServiceRecord
+from svcmesh.diagnostics.cluster_summary import count_services, last_backup_utc
+from svcmesh.lib.loop.time_slicing import in_turns
+from tests.svcmesh.diagnostics.world import N1, N2, World
+
+ALL = Sight(EVERYTHING)
+
+
+def test_services_are_counted_with_those_that_are_out() -> None:
+    world = World()
+    for owner, service_id in ((N1, "web-1"), (N2, "web-2"), (N2, "db")):
+        world.put(owner, ServiceRecord(service_id, service_id.partition("-")[0]))
+    world.put(N2, CheckRecord("c", "c", "critical", service_id="web-2"))
+    world.put(N2, CheckRecord("d", "d", "warning", service_id="db"))
+    found = asyncio.run(in_turns(count_services(world.view, ALL)))
+    assert found == [("db", 1, 0), ("web", 2, 1)]
+
+
+def test_the_last_backup_is_the_newest_that_any_host_tells_of() -> None:
+    world = World()
+    assert last_backup_utc(world.view, ALL) is None
+    for owner, day in ((N1, 3), (N2, 5)):
+        world.put(owner, ServiceRecord("svcmesh-snapshot", "svcmesh-snapshot"))
+        output = f"saved /backup/svcmesh-2026-01-0{day}T120000Z.snap"
+        world.put(owner, CheckRecord("c", "c", "passing", output, service_id="svcmesh-snapshot"))
+    assert last_backup_utc(world.view, ALL) == datetime(2026, 1, 5, 12, tzinfo=UTC).timestamp()

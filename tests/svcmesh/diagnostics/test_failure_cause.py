@@ -1,0 +1,32 @@
+"""What is advised for a member that was declared failed."""
+
+import pytest
+
+from gossip.swim.history import Accusation, Reason, Step
+from gossip.types import Incarnation, MemberName
+from svcmesh.acl.authorizer import EVERYTHING
+from svcmesh.acl.result_filter import Sight
+from svcmesh.diagnostics.failure_cause import verdict_of
+
+SILENT, REFUSED = (Step.SUSPECTED, Reason.TIMEOUT), (Step.CONFIRMED, Reason.REFUSED)
+FAILED, RETURNED = (Step.FAILED, Reason.TIMEOUT), (Step.RETURNED, None)
+
+
+@pytest.mark.parametrize(
+    ("steps", "advice"),
+    [
+        ([], "host is up and its agent runs"),
+        ([SILENT, FAILED], "whether its host is up"),
+        ([SILENT, REFUSED, FAILED], "Start it again"),
+        ([SILENT, FAILED, RETURNED, FAILED, RETURNED, FAILED], "packets to it are lost"),
+        ([REFUSED, FAILED, RETURNED, FAILED, RETURNED], "packets to it are lost"),
+        ([SILENT, FAILED, RETURNED, REFUSED, FAILED, RETURNED], "its log there says why it ends"),
+    ],
+)
+def test_it_fits_what_others_have_seen(
+    steps: list[tuple[Step, Reason | None]], advice: str
+) -> None:
+    seen = [
+        Accusation(0.0, step, MemberName("n2"), reason, Incarnation(1)) for step, reason in steps
+    ]
+    assert advice in verdict_of(seen, Sight(EVERYTHING)).advice

@@ -1,0 +1,92 @@
+"""The one list: who is told what of it, and how old it may be."""
+
+import asyncio
+
+from svcmesh.acl.authorizer import EVERYTHING, Rights
+from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.rules import parse_policy
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.diagnostics.detectors.acl import AccessFacts
+from svcmesh.diagnostics.detectors.agent import AgentFacts
+from svcmesh.diagnostics.detectors.store import StoreFacts
+from svcmesh.diagnostics.failure_cause import Verdict
+from svcmesh.diagnostics.findings import Facts, Findings
+from svcmesh.diagnostics.member_summary import Census
+from svcmesh.diagnostics.problems import Cause, Problem, Severity, Subject, sentence
+from tests.svcmesh.diagnostics.world import World
+
+SERVERS = [
+    KnownServer("a", "payroll", ("127.0.0.9", 8300), 1, Presence.FAILED),
+    KnownServer("b", "n1", ("127.0.0.9", 8300), 1, Presence.ALIVE),
+]
+CENSUS = Census(builds={"1": ["payroll"], "2": ["n1"]}, unguarded=["payroll"])
+EVERY_SUBJECT = Facts(
+    node="n1",
+    census=CENSUS,
+    store=StoreFacts(SERVERS, has_leader=False),
+    access=AccessFacts(census=CENSUS, older_servers=["payroll"]),
+    agent=AgentFacts(clock_drift_s=9.0),
+)
+
+
+def told(facts: Facts, policy: str | None = None) -> list[Problem]:
+    async def ask() -> list[Problem]:
+        async def gather() -> Facts:
+            return facts
+
+        findings = Findings(World().explainer, lambda name, _: Verdict(f"{name} is silent"), gather)
+        rights = EVERYTHING if policy is None else Rights(parse_policy(policy).rules)
+        return await findings.problems(Sight(rights))
+
+    return asyncio.run(ask())
+
+
+def test_what_nobody_can_use_is_told_to_everybody_and_the_rest_to_operators() -> None:
+    everything = told(EVERY_SUBJECT)
+    assert everything[0].severity is Severity.OUTAGE
+    assert told(EVERY_SUBJECT, "")[1:] == []
+    for policy in ('operator = "read"', 'agent "n1" { policy = "read" }'):
+        assert len(told(EVERY_SUBJECT, policy)) == len(everything)
+
+
+def test_no_sentence_names_a_node_that_the_reader_may_not_see() -> None:
+    assert "payroll" in "".join(map(sentence, told(EVERY_SUBJECT)))
+    policy = 'operator = "read" node "n1" { policy = "read" }'
+    assert "payroll" not in "".join(map(sentence, told(EVERY_SUBJECT, policy)))
+
+
+def test_many_readers_share_the_facts_and_who_wants_new_ones_gets_them() -> None:
+    async def ask() -> None:
+        gathered = 0
+
+        async def gather() -> Facts:
+            nonlocal gathered
+            gathered += 1
+            await asyncio.sleep(0)
+            return EVERY_SUBJECT
+
+        findings = Findings(World().explainer, lambda *_: Verdict(""), gather)
+        await asyncio.gather(*(findings.all_problems() for _ in range(5)))
+        await findings.all_problems()
+        assert gathered == 1
+        await findings.problems(Sight(EVERYTHING), age_s_max=0.0)
+        assert gathered == 2
+
+    asyncio.run(ask())
+
+
+def test_a_problem_is_one_line() -> None:
+    causes = (Cause("refused\nat line 3", node="n1"), Cause("slow"))
+    problem = Problem(
+        Severity.OUTAGE,
+        Subject.SERVICE,
+        "web",
+        "is out",
+        causes=causes,
+        more_causes=2,
+        advice="Go.",
+    )
+    assert sentence(problem) == "web: is out (n1: refused; slow; and 2 more). Go."
+    assert sentence(Problem(Severity.WARNING, Subject.DNS, "n1", "is slow")) == (
+        "DNS on n1: is slow"
+    )

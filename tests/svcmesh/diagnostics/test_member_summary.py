@@ -1,0 +1,37 @@
+"""What agents say of themselves."""
+
+from collections.abc import Iterable
+
+from gossip.serf.events import Member, MemberStatus
+from svcmesh.diagnostics.member_summary import Census, take_census
+from tests.svcmesh.api.fakes import member
+
+
+def census(members: Iterable[Member]) -> Census:
+    """All steps of it at once."""
+    steps = take_census(members)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            found: Census = end.value
+            return found
+
+
+def test_only_agents_that_are_alive_count() -> None:
+    found = census(
+        [
+            member("a", svcmesh="1", build="1:x", acls="1", backups_denied="1"),
+            member("b", svcmesh="1", build="2:y", acls="1", acls_enforced="0"),
+            member("c", svcmesh="1", build="2:y", acls="0"),
+            member("consul", build="1.8"),
+            member("gone", MemberStatus.FAILED, svcmesh="1", build="0", acls="0"),
+        ]
+    )
+    assert found == Census(
+        builds={"1:x": ["a"], "2:y": ["b", "c"]},
+        unguarded=["c"],
+        guarded=frozenset("ab"),
+        lenient=["b"],
+        backups_denied=["a"],
+    )

@@ -1,0 +1,78 @@
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from svcmesh.diagnostics.output_summary import GIST_LETTERS_MAX, alike, gist
+
+REFUSED = "connection refused: orders-db:5432"
+SPRING = {
+    "status": "DOWN",
+    "components": {
+        "db": {"status": "DOWN", "details": {"error": REFUSED}},
+        "disk": {"status": "UP", "details": {"free": 1}},
+    },
+}
+ASP_NET = {
+    "status": "Unhealthy",
+    "results": {
+        "db": {"status": "Unhealthy", "description": REFUSED, "data": {}},
+        "queue": {"status": "Healthy", "description": "empty"},
+    },
+}
+MICROPROFILE = {
+    "status": "DOWN",
+    "checks": [
+        {"name": "db", "status": "DOWN", "data": {"error": REFUSED}},
+        {"name": "queue", "status": "UP"},
+    ],
+}
+IETF = {"status": "fail", "checks": {"db": [{"status": "fail", "output": REFUSED}]}}
+
+
+@pytest.mark.parametrize("said", [SPRING, ASP_NET, MICROPROFILE, IETF])
+def test_of_json_only_what_is_not_well_is_told(said: dict[str, object]) -> None:
+    assert gist(json.dumps(said)) == f"db: {REFUSED}"
+    output = f"HTTP GET http://a/health: 503 Service Unavailable Output: {json.dumps(said)}"
+    assert gist(output) == f"503 Service Unavailable: db: {REFUSED}"
+
+
+@pytest.mark.parametrize(
+    ("output", "expected"),
+    [
+        ("TCP connect 10.0.0.1:80:\n refused\n", "TCP connect 10.0.0.1:80: refused"),
+        ('{"error": {"message": "no database"}}', "no database"),
+        (json.dumps(SPRING)[:130], REFUSED),
+        ('{"free": 3}', '{"free": 3}'),
+        ("HTTP GET http://a/: 502 Bad Gateway Output: <html><body>nginx", "502 Bad Gateway"),
+        ("", ""),
+    ],
+)
+def test_other_output_is_told_in_one_line(output: str, expected: str) -> None:
+    assert gist(output) == expected
+
+
+def test_equal_is_what_differs_by_digits_and_addresses_alone() -> None:
+    texts = (
+        "no answer from 10.0.0.1:80 after 5001 ms, request 4f1a-22",
+        "no answer from [fe80::1]:80 after 12 ms, request 9c",
+    )
+    assert len({alike(text.replace("[", "").replace("]", "")) for text in texts}) == 1
+    assert alike("db refused") != alike("disk full")
+
+
+JSON = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.text(),
+    lambda inner: (
+        st.lists(inner)
+        | st.dictionaries(st.sampled_from(["status", "checks", "error", "data", "db"]), inner)
+    ),
+)
+
+
+@given(st.text() | JSON.map(json.dumps))
+def test_whatever_a_check_says_becomes_a_short_line(output: str) -> None:
+    said = gist(output)
+    assert len(said) <= GIST_LETTERS_MAX
+    assert "\n" not in said

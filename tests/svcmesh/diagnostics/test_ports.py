@@ -1,0 +1,17 @@
+"""Who has the ports that an agent needs."""
+
+import socket
+
+import pytest
+
+from svcmesh.diagnostics import ports
+
+
+def test_who_has_a_port_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        assert ports.taken_ports({port: "HTTP"}) == []  # it is ours
+        monkeypatch.setattr(ports.os, "getpid", lambda: 0)
+        (found,) = ports.taken_ports({port: "HTTP"})
+    assert found.startswith(f"port {port} (HTTP) is taken by ")
+    assert "(process " in found

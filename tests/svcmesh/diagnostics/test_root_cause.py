@@ -1,0 +1,150 @@
+"""What comes first, what stands below it, and the sentence for the phone."""
+
+import pytest
+from msgspec.structs import replace
+
+from svcmesh.diagnostics.detectors.services import NO_REASON
+from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
+from svcmesh.diagnostics.root_cause import arranging, headline, story_of
+from svcmesh.store.state.steps import at_once
+
+DB, WEB = Ref(Subject.SERVICE, "db"), Ref(Subject.SERVICE, "web")
+
+
+def arranged(problems: list[Problem]) -> list[Problem]:
+    return at_once(arranging(problems))
+
+
+def service(
+    name: str, *blames: Ref, severity: Severity = Severity.OUTAGE, at: float = 1
+) -> Problem:
+    return Problem(
+        severity, Subject.SERVICE, name, "its only instance is out", since_utc=at, blames=blames
+    )
+
+
+def node(name: str, *services: str, severity: Severity = Severity.DEGRADED) -> Problem:
+    return Problem(severity, Subject.NODE, name, "does not answer", services=services)
+
+
+def names(*problems: Problem) -> list[str]:
+    return [f"{'  ' if one.under else ''}{one.name}" for one in arranged([*problems])]
+
+
+def test_what_takes_others_along_comes_before_what_is_newer() -> None:
+    orders, pay = service("orders", DB, at=3), service("pay", DB, at=2)
+    assert names(orders, service("mail", at=9), pay, service("DB")) == [
+        "DB", "  orders", "  pay", "mail",
+    ]  # fmt: skip
+
+
+def test_a_small_cause_comes_as_early_as_the_worst_that_it_brings_about() -> None:
+    cause = service("db", severity=Severity.MAINTENANCE)
+    assert names(node("n1"), cause, service("web", DB)) == ["db", "  web", "n1"]
+
+
+def test_of_those_that_blame_each_other_the_first_to_go_is_the_cause() -> None:
+    assert names(service("web", DB, at=2), service("db", WEB, at=1)) == ["db", "  web"]
+
+
+def test_who_misses_a_service_that_has_lost_one_instance_stands_below_its_node() -> None:
+    assert names(service("web", DB), node("n2", "db", "web")) == ["n2", "  web"]
+
+
+def test_what_several_miss_is_a_problem_though_its_checks_pass() -> None:
+    found = arranged([service("web", DB), service("pay", DB)])
+    assert [one.name for one in found] == ["db", "pay", "web"]
+    assert headline(found) == ("db is missed by 2 others, though no check of its own fails")
+    assert names(service("web", DB)) == ["web"]
+
+
+@pytest.mark.parametrize(
+    ("problems", "expected"),
+    [
+        ([], ""),
+        ([service("db")], "db is down"),
+        ([service("db"), service("orders", DB)], "db is down, and orders with it"),
+        (
+            [service("db"), *(service(f"s{number}", DB) for number in range(5))],
+            "db is down, and 5 services with it",
+        ),
+        (
+            [service("db", at=2), service("orders", DB), service("mail")],
+            "db is down, and orders with it; mail is down too",
+        ),
+        (
+            [service("db", at=9), *(service(f"s{number}") for number in range(5))],
+            "db is down; 5 services are down too",
+        ),
+        ([node("n2", "db")], "n2 does not answer"),
+        (
+            [node("n2", "db"), service("db", Ref(Subject.NODE, "n2"))],
+            "n2 does not answer, and db is down with it",
+        ),
+        (
+            [node("n2", "db"), service("db", Ref(Subject.NODE, "n2")), service("web", DB)],
+            "n2 does not answer: db is down, and web with it",
+        ),
+        (
+            [Problem(Severity.OUTAGE, Subject.STORE, "", "has no leader: keys cannot be used")],
+            "The store has no leader",
+        ),
+        (
+            [
+                Problem(Severity.DEGRADED, Subject.AGENT, "n1", "is cut off from the servers"),
+                Problem(
+                    Severity.OUTAGE, Subject.STORE, "", "fails", blames=(Ref(Subject.AGENT, "n1"),)
+                ),
+            ],
+            "n1 is cut off from the servers",
+        ),
+        (
+            [Problem(Severity.DEGRADED, Subject.SERVICE, "web", "1 of 4 instances is out")],
+            "1 of 4 instances of web is out",
+        ),
+        (
+            [Problem(Severity.WARNING, Subject.AGENT, "n1", "its clock is 5 s ahead")],
+            "n1: its clock is 5 s ahead",
+        ),
+        (
+            [
+                node("n1", severity=Severity.MAINTENANCE),
+                service("db", severity=Severity.MAINTENANCE),
+            ],
+            "All is well, with db and n1 in maintenance",
+        ),
+    ],
+)
+def test_it_is_said_as_on_the_phone(problems: list[Problem], expected: str) -> None:
+    assert headline(arranged(problems)) == expected
+
+
+def test_the_story_of_a_problem_begins_with_its_cause() -> None:
+    found = arranged([service("web", DB), service("db", Ref(Subject.NODE, "n2")), node("n2", "db")])
+    assert [one.name for one in story_of(found, WEB)] == ["n2", "db", "web"]
+    assert story_of(found, Ref(Subject.SERVICE, "mail")) == []
+
+
+def test_a_node_that_the_reader_may_not_see_has_no_name() -> None:
+    hidden = Problem(Severity.DEGRADED, Subject.AGENT, "", "is cut off from the servers")
+    assert headline([hidden]) == "A node that you may not see is cut off from the servers"
+
+
+def test_services_that_fail_for_equal_reasons_follow_each_other_and_are_one_sentence() -> None:
+    def failing(name: str, text: str, at: float) -> Problem:
+        return replace(service(name, at=at), causes=(Cause(text),))
+
+    refused = "db.example.com:5432: refused after {} ms"
+    found = arranged(
+        [
+            failing("cart", refused.format(3), 9),
+            failing("mail", "disk full", 8),
+            failing("pay", refused.format(5), 7),
+        ]
+    )
+    assert [(one.name, one.repeats) for one in found] == [
+        ("cart", False), ("pay", True), ("mail", False),
+    ]  # fmt: skip
+    assert headline(found) == f"cart and pay are down: {refused.format(3)}; mail is down too"
+    silent = [failing(name, NO_REASON, 1) for name in ("cart", "pay")]
+    assert not any(one.repeats for one in arranged(silent))

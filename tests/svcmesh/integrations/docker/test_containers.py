@@ -1,0 +1,122 @@
+"""What is registered of a container, by the labels and variables that Registrator's users have."""
+
+import re
+from typing import Any
+
+import msgspec
+import pytest
+
+from svcmesh.integrations.docker.containers import Container, Placement, registrations
+from tests.interop.manual import snippets
+from tests.svcmesh.integrations.docker.standin import container
+
+HOST = Placement("host1", "10.0.0.5")
+
+
+def services(described: dict[str, Any], place: Placement = HOST) -> list[dict[str, Any]]:
+    read = msgspec.convert(described, Container)
+    return [*registrations(read, place)]
+
+
+def test_a_container_without_a_word_has_the_name_of_its_image() -> None:
+    (found,) = services(container("db"))
+    assert found["ID"] == "host1:db:6379"
+    assert (found["Name"], found["Address"], found["Port"]) == ("redis", "10.0.0.5", 32768)
+    assert (found["Tags"], found["Checks"]) == ([], [])
+
+
+def test_labels_win_over_variables_and_what_is_said_of_a_port_over_both() -> None:
+    described = container(
+        "web",
+        env=("PATH=/bin", "SERVICE_NAME=by-env", "SERVICE_TAGS=a,b\\,c", "SERVICE_80_REGION=eu"),
+        labels={"SERVICE_NAME": "by-label", "SERVICE_443_NAME": "secure", "SERVICE_REGION": "us"},
+        ports={"80/tcp": ("0.0.0.0", 8080), "443/tcp": ("10.0.0.9", 8443), "90/tcp": None},
+    )
+    plain, secure = services(described)
+    assert (plain["Name"], plain["Meta"]["region"]) == ("by-label-80", "eu")
+    assert plain["Tags"] == ["a", "b,c"]
+    assert (secure["Name"], secure["Meta"]["region"]) == ("secure", "us")
+    assert secure["Address"] == "10.0.0.9"
+
+
+@pytest.mark.parametrize(
+    ("place", "expected"),
+    [
+        (Placement("h", "10.0.0.5"), []),
+        (Placement("h", "127.0.0.1"), [("127.0.0.1", 8080)]),
+        (Placement("h", "10.0.0.5", uses_internal=True), [("172.17.0.2", 80)]),
+    ],
+)
+def test_what_only_the_host_reaches_is_for_agents_that_only_it_reaches(
+    place: Placement, expected: list[tuple[str, int]]
+) -> None:
+    described = container("web", ports={"80/tcp": ("127.0.0.1", 8080)})
+    assert [(one["Address"], one["Port"]) for one in services(described, place)] == expected
+
+
+def test_of_several_bindings_the_first_that_others_reach_counts() -> None:
+    described = container("web", ports={"80/tcp": ("127.0.0.1", 8080)})
+    bindings = described["NetworkSettings"]["Ports"]["80/tcp"]
+    bindings += [{"HostIp": "10.0.0.9", "HostPort": "80"}, {"HostIp": "::", "HostPort": "81"}]
+    assert [(one["Address"], one["Port"]) for one in services(described)] == [("10.0.0.9", 80)]
+
+
+def test_a_container_in_the_hosts_network_has_the_ports_that_it_exposes() -> None:
+    (found,) = services(container("dns", ports={"53/udp": None}, mode="host"))
+    assert (found["ID"], found["Port"], found["Tags"]) == ("host1:dns:53:udp", 53, ["udp"])
+
+
+def test_secrets_and_what_is_no_metadata_are_not_published() -> None:
+    env = ("SERVICE_PASSWORD=x", f"SERVICE_ACCOUNT={'x' * 600}", "SERVICE_A.B=x", "SERVICE_ZONE=a")
+    urls = ("SERVICE_DB=postgres://me:secret@db/x", "SERVICE_HOME=http://db:80/@x")
+    (found,) = services(container("db", env=env + urls))
+    assert found["Meta"].keys() == {"zone", "home", "container"}
+
+
+@pytest.mark.parametrize("labels", [{"SERVICE_IGNORE": "1"}, {"SERVICE_6379_IGNORE": "yes"}])
+def test_a_container_can_stay_out(labels: dict[str, str]) -> None:
+    assert services(container("db", labels=labels)) == []
+
+
+def test_only_those_that_name_a_service_can_be_wanted() -> None:
+    place = Placement("h", "10.0.0.5", is_explicit=True)
+    assert services(container("db"), place) == []
+    assert len(services(container("db", labels={"SERVICE_NAME": "db"}), place)) == 1
+
+
+@pytest.mark.parametrize(
+    ("labels", "check"),
+    [
+        ({"HTTP": "/up", "TIMEOUT": "1s"}, {"HTTP": "http://10.0.0.5:32768/up", "Timeout": "1s"}),
+        ({"HTTPS": "/up"}, {"HTTP": "https://10.0.0.5:32768/up"}),
+        ({"TCP": "true", "INTERVAL": "5s"}, {"TCP": "10.0.0.5:32768", "Interval": "5s"}),
+        (
+            {"SCRIPT": "nc $SERVICE_IP $SERVICE_PORT"},
+            {"Args": ["/bin/sh", "-c", "nc 10.0.0.5 32768"]},
+        ),
+    ],
+)
+def test_a_check_is_of_the_registered_address(
+    labels: dict[str, str], check: dict[str, object]
+) -> None:
+    said = {f"SERVICE_CHECK_{key}": value for key, value in labels.items()}
+    (found,) = services(container("db", labels=said))
+    assert found["Checks"] == [{"Interval": "10s", **check}]
+
+
+def test_a_script_is_given_an_ipv6_address_that_it_can_call() -> None:
+    script = "curl http://$SERVICE_IP:$SERVICE_PORT/ $SERVICE_IP"
+    place = Placement("host1", "fd00::5")
+    (found,) = services(container("db", labels={"SERVICE_CHECK_SCRIPT": script}), place)
+    assert found["Checks"][0]["Args"][-1] == "curl http://[fd00::5]:32768/ fd00::5"
+
+
+@pytest.mark.parametrize(("host", "at"), [("10.0.0.5", "10.0.0.5"), ("fd00::5", "[fd00::5]")])
+def test_the_manuals_compose_file_registers_a_service_with_its_check(host: str, at: str) -> None:
+    (text,) = snippets("Docker Compose", "127.0.0.1")
+    labels = dict(re.findall(r"(SERVICE_\w+): ([^,}]+)", text))
+    ((published, exposed),) = re.findall(r'"(\d+):(\d+)"', text)
+    described = container("web", labels=labels, ports={f"{exposed}/tcp": ("", int(published))})
+    (found,) = services(described, Placement("host1", host))
+    assert (found["Name"], found["Address"], found["Port"]) == ("web", host, int(published))
+    assert found["Checks"] == [{"Interval": "10s", "HTTP": f"http://{at}:{published}/"}]

@@ -1,0 +1,280 @@
+"""Services come and go with containers, whatever happens to Docker, the agent and the events."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.resolver import Judge
+from svcmesh.integrations.docker import follower
+from svcmesh.integrations.docker.containers import Placement
+from svcmesh.integrations.docker.follower import ContainerFollower
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.loop import backoff
+from svcmesh.services.checks.runner import run_probe
+from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.local import LocalState
+from svcmesh.services.persistence import REGISTRATIONS, load_kept
+from svcmesh.services.probes.dialing import Dialer
+from svcmesh.services.probes.docker import DockerProbe
+from tests.patience import until
+from tests.svcmesh.api.fakes import config
+from tests.svcmesh.api.test_permissions import Tokens
+from tests.svcmesh.integrations.docker.standin import Docker, container
+from tests.svcmesh.services.test_local import Published, local_state, service
+
+Story = Callable[[Docker, LocalState, Published], Coroutine[Any, Any, None]]
+
+
+class Access:
+    """What the agent may do by its own token, and everybody without one: nothing, at first."""
+
+    def __init__(self) -> None:
+        settings = config(hcl=['acl { tokens { agent = "own" } }'])
+        own = OwnTokens(settings.acl, GroupCommitter(DataDir(None)))
+        self.tokens = Tokens({"own": "", "anonymous": ""})
+        self.judge = Judge(own, self.tokens, node_name="host1")
+
+    async def give(self, rules: str, *, to: str = "own") -> None:
+        self.tokens.bearers |= Tokens({to: rules}).bearers
+        await self.judge.look()
+
+
+def play(folder: Path, story: Story, *, before: Story | None = None, judge: Any = None) -> None:
+    async def scene() -> None:
+        data_dir, published = DataDir(folder / "data", journaled=REGISTRATIONS), Published()
+        local = local_state(data_dir, published)
+        local.load(load_kept(data_dir), ())
+        docker = Docker(folder / "docker.sock")
+        await docker.start()
+        if before is not None:
+            await before(docker, local, published)
+        subject = ContainerFollower(
+            str(docker.socket), local, Placement("host1", "10.0.0.5"), judge=judge
+        )
+        await subject.start()
+        try:
+            await story(docker, local, published)
+        finally:
+            await subject.close()
+            await docker.stop()
+            await local.close()
+            data_dir.close()
+
+    asyncio.run(scene())
+
+
+def test_services_follow_containers(tmp_path: Path) -> None:
+    async def before(docker: Docker, _: LocalState, __: Published) -> None:
+        await docker.put(container("db"))
+
+    async def story(docker: Docker, _: LocalState, published: Published) -> None:
+        await until(lambda: {*published.ports} == {"host1:db:6379"})
+        web = container("web", health="starting")
+        await docker.put(web)
+        await until(lambda: len(published.ports) == 2)
+        assert published.statuses == {"container:host1:web:6379": "critical"}
+        web["State"]["Health"]["Status"] = "healthy"
+        await docker.tell(web, "health_status: healthy")
+        await until(lambda: published.statuses == {"container:host1:web:6379": "passing"})
+        web["Name"] = "/www"
+        await docker.tell(web, "rename")
+        await until(lambda: "host1:www:6379" in published.ports)
+        await docker.end(web)
+        await until(lambda: {*published.ports} == {"host1:db:6379"})
+        assert published.statuses == {}
+
+    play(tmp_path, story, before=before)
+
+
+@pytest.mark.parametrize("check", ["SERVICE_CHECK_HTTP", "SERVICE_CHECK_CMD"])
+def test_what_is_registered_already_is_not_written_again(tmp_path: Path, check: str) -> None:
+    async def story(docker: Docker, local: LocalState, published: Published) -> None:
+        db = container("db", labels={check: "/up"}, health="starting")
+        await docker.put(db)
+        await until(lambda: len(published.ports) == 1)
+        there = local.running.services["host1:db:6379"]
+        db["State"]["Health"]["Status"] = "healthy"
+        await docker.tell(db, "health_status: healthy")
+        await docker.put(container("web"))
+        await until(lambda: len(published.ports) == 2)
+        assert local.running.services["host1:db:6379"] is there
+
+    play(tmp_path, story)
+
+
+def test_a_container_that_makes_no_sense_keeps_no_other_from_being_registered(
+    tmp_path: Path,
+) -> None:
+    async def story(docker: Docker, _: LocalState, published: Published) -> None:
+        await docker.put(container("bad", ports={"80/tcp": ("nowhere", 80)}))
+        await docker.put(container("worse", labels={"SERVICE_CHECK_TTL": "soon"}))
+        await docker.put({**container("broken"), "Config": None})
+        tags = ",".join(f"{number:0500}" for number in range(100))
+        await docker.put(container("huge", labels={"SERVICE_TAGS": tags}, health="healthy"))
+        await docker.put(container("db"))
+        await until(lambda: {*published.ports} == {"host1:db:6379"})
+
+    play(tmp_path, story)
+
+
+def test_neither_a_copied_label_nor_a_faulty_port_costs_another_service(tmp_path: Path) -> None:
+    async def story(docker: Docker, _: LocalState, published: Published) -> None:
+        labels = {"SERVICE_ID": "web", "SERVICE_81_CHECK_TTL": "soon"}
+        for number in (1, 2):
+            at = {port: ("10.0.0.5", number * port) for port in (79, 80, 81)}
+            ports = {f"{port}/tcp": place for port, place in at.items()}
+            await docker.put(container(f"web{number}", ports=ports, labels=labels))
+        await until(lambda: {*published.ports.values()} == {79, 80, 158, 160})
+        assert published.ports["web"] == 80
+
+    play(tmp_path, story)
+
+
+def test_a_container_that_waits_for_its_next_try_is_not_running(tmp_path: Path) -> None:
+    async def story(docker: Docker, _: LocalState, published: Published) -> None:
+        dns = container("dns", ports={"53/tcp": None}, mode="host")
+        await docker.put(dns)
+        await until(lambda: {*published.ports} == {"host1:dns:53"})
+        # Docker says both of one that has crashed and is to be started again.
+        dns["State"] |= {"Running": True, "Restarting": True}
+        await docker.tell(dns, "die")
+        await until(lambda: published.ports == {})
+
+    play(tmp_path, story)
+
+
+def test_nothing_changes_while_docker_is_away_and_nothing_is_missed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(follower, "RETRY_S", 0.01)
+
+    async def story(docker: Docker, _: LocalState, published: Published) -> None:
+        db = container("db")
+        await docker.put(db)
+        await until(lambda: len(published.ports) == 1)
+        await docker.stop()
+        await asyncio.sleep(0.05)
+        assert len(published.ports) == 1
+        del docker.containers[db["Id"]]
+        await docker.put(container("web"))
+        await docker.start()
+        await until(lambda: {*published.ports} == {"host1:web:6379"})
+
+    play(tmp_path, story)
+
+
+def test_what_ended_while_no_agent_ran_goes_and_others_stay(tmp_path: Path) -> None:
+    async def first(docker: Docker, _: LocalState, published: Published) -> None:
+        await docker.put(container("db"))
+        await until(lambda: len(published.ports) == 1)
+
+    async def before(_: Docker, local: LocalState, published: Published) -> None:
+        assert {*published.ports} == {"host1:db:6379"}
+        # Somebody's own, whatever its id looks like.
+        await local.register_service(service("host1:api:80", 80))
+
+    async def second(_: Docker, __: LocalState, published: Published) -> None:
+        await until(lambda: {*published.ports} == {"host1:api:80"})
+
+    play(tmp_path, first)
+    with suppress(FileNotFoundError):
+        (tmp_path / "docker.sock").unlink()
+    play(tmp_path, second, before=before)
+
+
+@pytest.mark.parametrize("whose", ["own", "anonymous"])
+def test_a_container_is_registered_as_soon_as_the_agent_may_do_so(
+    tmp_path: Path, whose: str
+) -> None:
+    async def story(docker: Docker, _: LocalState, published: Published) -> None:
+        await access.judge.look()
+        await docker.put(container("db"))
+        await until(lambda: access.judge.denials.by_token())
+        assert published.ports == {}
+        await access.give("service:w:redis", to=whose)
+        await until(lambda: {*published.ports} == {"host1:db:6379"})
+
+    access = Access()
+    play(tmp_path, story, judge=access.judge)
+
+
+@pytest.mark.parametrize("has_ended", [True, False])
+def test_health_is_followed_while_nobody_can_say_what_is_allowed(
+    tmp_path: Path, has_ended: bool
+) -> None:
+    async def story(docker: Docker, _: LocalState, published: Published) -> None:
+        await access.give("service:w:*")
+        db = container("db", health="healthy")
+        await docker.put(db)
+        await until(lambda: published.statuses == {"container:host1:db:6379": "passing"})
+        # Nor does a token that has ended take anything out of the catalog.
+        del access.tokens.bearers["own"]
+        access.tokens.is_away = not has_ended
+        await access.judge.look()
+        await docker.put(container("web"))
+        db["State"]["Health"]["Status"] = "unhealthy"
+        await docker.tell(db, "health_status: unhealthy")
+        await until(lambda: published.statuses == {"container:host1:db:6379": "critical"})
+        assert {*published.ports} == {"host1:db:6379"}
+        await access.give("service:w:*")
+        await until(lambda: len(published.ports) == 2)
+
+    access = Access()
+    play(tmp_path, story, judge=access.judge)
+
+
+def test_a_check_that_may_not_run_is_critical(tmp_path: Path) -> None:
+    async def story(docker: Docker, _: LocalState, published: Published) -> None:
+        await docker.put(container("db", labels={"SERVICE_CHECK_CMD": "redis-cli ping"}))
+        await until(lambda: published.statuses == {"host1:db:6379:check": "critical"})
+
+    play(tmp_path, story)
+
+
+@pytest.mark.parametrize(
+    ("name", "code", "expected"),
+    [
+        ("db", 0, ("passing", "all is well\n")),
+        ("db", 1, ("warning", "all is well\n")),
+        ("db", 2, ("critical", "all is well\n")),
+        ("gone", 0, ("critical", "container gone: No such container")),
+    ],
+)
+async def test_a_docker_check_runs_its_command_in_the_container(
+    tmp_path: Path, name: str, code: int, expected: tuple[str, str]
+) -> None:
+    docker = Docker(tmp_path / "docker.sock")
+    docker.exit_code = code
+    await docker.start()
+    there = container("db")
+    await docker.put(there)
+    probe = DockerProbe(there["Id"][:12] if name == "db" else name, ("ping",))
+    dialer = Dialer(docker_socket=str(docker.socket))
+    definition = CheckDefinition("c", "c", probe, timeout_s=10)
+    result = await run_probe(definition, dialer, output_bytes_max=4096)
+    dialer.close()
+    await docker.stop()
+    assert (result.status, result.output) == expected
+    assert docker.commands == ([["ping"]] if name == "db" else [])
+
+
+def test_failed_inspection_is_retried_without_an_event(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backoff, "RETRY_S_MIN", 0.01)
+
+    async def before(docker: Docker, _: LocalState, __: Published) -> None:
+        docker.inspections_to_fail = 2
+        await docker.put(container("db"))
+
+    async def story(_: Docker, __: LocalState, published: Published) -> None:
+        await until(lambda: published.ports)
+        assert {*published.ports} == {"host1:db:6379"}
+
+    play(tmp_path, story, before=before)

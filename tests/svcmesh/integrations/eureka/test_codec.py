@@ -1,0 +1,91 @@
+"""What clients may send: two forms of the same, and anything else."""
+
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from svcmesh.errors import ConfigError
+from svcmesh.integrations.eureka.codec import read_json_untrusted, read_xml_untrusted, xml_bytes
+from svcmesh.integrations.eureka.instances import Port, definition, read_instance_untrusted
+
+WEB = {
+    "instanceId": "h:web:80",
+    "hostName": "h",
+    "app": "WEB",
+    "ipAddr": "10.0.0.1",
+    "port": {"$": 80, "@enabled": "true"},
+    "status": "STARTING",
+    "leaseInfo": {"durationInSecs": 30},
+    "metadata": {"zone": "a&b"},
+    "lastDirtyTimestamp": "5",
+}
+
+
+def test_an_instance_that_no_agent_would_take_is_refused() -> None:
+    instance = read_instance_untrusted("WEB", WEB | {"homePageUrl": "x" * 70_000}, now_ms=9)
+    with pytest.raises(ConfigError, match="may not exceed"):
+        definition("WEB", instance)
+
+
+def test_both_forms_say_the_same() -> None:
+    by_json = read_instance_untrusted("WEB", WEB, now_ms=9)
+    document = read_xml_untrusted(xml_bytes("instance", WEB))
+    assert read_instance_untrusted("WEB", document["instance"], now_ms=9) == by_json
+    assert (by_json.id, by_json.port, by_json.lease_s) == ("h:web:80", Port(80, True), 30)
+    assert (by_json.status, by_json.dirty_ms, by_json.metadata) == ("STARTING", 5, {"zone": "a&b"})
+
+
+def test_empty_metadata_of_xml_is_empty() -> None:
+    document = read_xml_untrusted(b'<instance><metadata class="java.util.Map"/></instance>')
+    instance = read_instance_untrusted("WEB", WEB | document["instance"], now_ms=9)
+    assert instance.metadata == {}
+
+
+@pytest.mark.parametrize(
+    ("changed", "named"),
+    [({"hostName": ""}, "hostName"), ({"app": "DB"}, "app"), ({"port": "x"}, "port")],
+)
+def test_a_refusal_names_the_field(changed: dict[str, Any], named: str) -> None:
+    with pytest.raises(ConfigError, match=f"instance.{named}"):
+        read_instance_untrusted("WEB", WEB | changed, now_ms=9)
+
+
+@pytest.mark.parametrize(
+    "document",
+    [
+        b'<!DOCTYPE a [<!ENTITY x "y">]><a>&x;</a>',
+        b"<a>" * 100 + b"</a>" * 100,
+        b'<?xml version="1.0" encoding="none"?><a/>',
+    ],
+)
+def test_xml_that_could_do_harm_is_refused(document: bytes) -> None:
+    with pytest.raises(ConfigError):
+        read_xml_untrusted(document)
+
+
+@pytest.mark.parametrize("body", [b"{", b'{"a":' * 300 + b"1" + b"}" * 300])
+def test_json_that_could_not_be_written_again_is_refused(body: bytes) -> None:
+    with pytest.raises(ConfigError, match="JSON"):
+        read_json_untrusted(body)
+
+
+JSON = st.recursive(
+    st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.text(),
+    lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),
+    max_leaves=8,
+)
+
+
+@given(st.sampled_from(["port", "metadata", "leaseInfo", "dataCenterInfo", "status"]), JSON)
+def test_any_value_is_read_or_refused(key: str, value: object) -> None:
+    with suppress(ConfigError):
+        read_instance_untrusted("WEB", WEB | {key: value}, now_ms=9)
+
+
+@given(st.binary())
+def test_any_bytes_are_xml_or_refused(body: bytes) -> None:
+    with suppress(ConfigError):
+        read_xml_untrusted(body)

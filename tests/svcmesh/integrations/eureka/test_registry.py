@@ -1,0 +1,244 @@
+"""One instance at several agents, and what those are told who follow changes."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from msgspec.structs import replace
+
+from svcmesh.acl.authorizer import EVERYTHING, Access, Resource, Rights, Rule
+from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeId, NodeRecord, ServiceRecord
+from svcmesh.catalog.replica.changes import NodeBound, NodeUnbound, OwnNode, RecordChanged
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.integrations.eureka.instances import Instance, Port, definition
+from svcmesh.integrations.eureka.registry import InstanceRegistry, Registered
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.services.last_states import RESTART_S
+from svcmesh.services.local import LocalState
+from svcmesh.services.persistence import REGISTRATIONS, load_kept
+from tests.patience import until
+from tests.svcmesh.services.test_local import Published, local_state
+
+OWN = NodeId("id")
+OTHER = NodeId("bbbbbbbb-0000-0000-0000-000000000000")
+WEB = Instance(
+    id="i1",
+    host="h",
+    address="10.0.0.1",
+    port=Port(80, True),
+    texts={"homePageUrl": f"http://h/{'x' * 600}"},
+    dirty_ms=5,
+)
+
+Story = Callable[[InstanceRegistry, LocalState, CatalogView], Coroutine[Any, Any, None]]
+
+
+class Shown(Published):
+    """An agent whose own services are in its catalog."""
+
+    def put_own(self, body: Body) -> None:
+        super().put_own(body)
+        kind = Kind.CHECK if isinstance(body, CheckRecord) else Kind.SERVICE
+        assert isinstance(body, (CheckRecord, ServiceRecord))
+        self.view.apply(RecordChanged(OwnNode(OWN), kind, body.id, None, body))
+
+    def delete_own(self, kind: Kind, record_id: str) -> None:
+        super().delete_own(kind, record_id)
+        self.view.apply(RecordChanged(OwnNode(OWN), kind, record_id, None, None))
+
+
+def play(folder: Path, story: Story) -> None:
+    async def scene() -> None:
+        data_dir, published = DataDir(folder, journaled=REGISTRATIONS), Shown()
+        for node, name in ((OWN, "own"), (OTHER, "other")):
+            published.view.apply(
+                NodeBound(node, name, is_alive=True),
+                RecordChanged(OwnNode(node), Kind.NODE, "", None, NodeRecord(name, "10.0.0.2", "")),
+            )
+        local = local_state(data_dir, published)
+        registry = InstanceRegistry(published.view, local)
+        local.load(load_kept(data_dir), ())
+        await story(registry, local, published.view)
+        await registry.close()
+        await local.close()
+        data_dir.close()
+
+    asyncio.run(scene())
+
+
+def put_elsewhere(view: CatalogView, record: ServiceRecord | None, old: str = "") -> None:
+    record_id = old if record is None else record.id
+    view.apply(RecordChanged(OwnNode(OTHER), Kind.SERVICE, record_id, None, record))
+
+
+async def read(registry: InstanceRegistry) -> Registered:
+    return await in_turns(registry.read(EVERYTHING))
+
+
+async def status(registry: InstanceRegistry) -> Any:
+    (instance,) = (await read(registry)).instances.values()
+    return instance["status"]
+
+
+def test_the_earlier_of_two_registrations_is_dropped(tmp_path: Path) -> None:
+    async def story(registry: InstanceRegistry, local: LocalState, view: CatalogView) -> None:
+        await registry.register("WEB", WEB)
+        put_elsewhere(view, definition("WEB", replace(WEB, dirty_ms=4)).record)
+        await asyncio.sleep(0.05)
+        assert await registry.renew(("WEB", "i1"), 5)
+        put_elsewhere(view, definition("WEB", replace(WEB, dirty_ms=6)).record)
+        await until(lambda: not local.running.services)
+        assert not await registry.renew(("WEB", "i1"), 5)
+
+    play(tmp_path, story)
+
+
+def test_of_two_registrations_the_one_said_later_counts_whichever_arrives_last(
+    tmp_path: Path,
+) -> None:
+    async def story(registry: InstanceRegistry, local: LocalState, view: CatalogView) -> None:
+        later, earlier = replace(WEB, dirty_ms=9), replace(WEB, dirty_ms=8, status="STARTING")
+        # The second is there before the first is on disk.
+        await asyncio.gather(registry.register("WEB", later), registry.register("WEB", earlier))
+        assert await status(registry) == "UP"
+        # The same when another agent has the later one,
+        put_elsewhere(view, definition("WEB", replace(WEB, dirty_ms=10)).record)
+        await until(lambda: not local.running.services)
+        await registry.register("WEB", later)
+        assert not local.running.services
+        # until that is gone.
+        view.apply(NodeBound(OTHER, "other", is_alive=False))
+        await registry.register("WEB", later)
+        assert local.running.services
+
+    play(tmp_path, story)
+
+
+@pytest.mark.parametrize("said", ["STARTING", "DOWN", "OUT_OF_SERVICE", "UP"])
+def test_what_is_decided_counts_until_the_instance_registers_again(
+    tmp_path: Path, said: str
+) -> None:
+    async def story(registry: InstanceRegistry, _: LocalState, __: CatalogView) -> None:
+        async def decide(decided: str, *, now_says: str = "") -> str:
+            assert await registry.decide(("WEB", "i1"), decided, said=now_says, dirty_ms=6)
+            assert await registry.renew(("WEB", "i1"), 6)
+            return await status(registry)
+
+        await registry.register("WEB", replace(WEB, status=said))
+        assert await status(registry) == said
+        assert await decide("UP") == "UP"
+        assert await decide("DOWN") == "DOWN"
+        assert await decide("UNKNOWN") == said
+        assert await decide("UNKNOWN", now_says="UP") == "UP"
+        await decide("OUT_OF_SERVICE")
+        await registry.register("WEB", replace(WEB, status="STARTING", dirty_ms=7))
+        assert await status(registry) == "STARTING"
+        await registry.register("WEB", replace(WEB, dirty_ms=8))
+        assert await status(registry) == "OUT_OF_SERVICE"
+
+    play(tmp_path, story)
+
+
+def test_an_instance_outlives_a_restart_of_its_agent(tmp_path: Path) -> None:
+    async def first(registry: InstanceRegistry, _: LocalState, __: CatalogView) -> None:
+        await registry.register("WEB", replace(WEB, status="OUT_OF_SERVICE"))
+
+    async def second(registry: InstanceRegistry, local: LocalState, _: CatalogView) -> None:
+        assert await registry.renew(("WEB", "i1"), 5)
+        assert {
+            local.running.check_record(one).status
+            for one in local.running.check_ids("eureka:WEB:i1")
+        } == {
+            "passing",
+            "critical",
+        }
+
+    play(tmp_path, first)
+    play(tmp_path, second)
+
+
+@pytest.mark.parametrize(
+    ("said", "name"),
+    [({"name": "Netflix"}, "Netflix"), ({"name": "home", "@class": "Home"}, "MyOwn"),
+     ({"name": "Amazon"}, "MyOwn"), ({"name": ["a"]}, "MyOwn")],
+)  # fmt: skip
+def test_an_odd_instance_is_shown_so_that_clients_take_the_list(
+    tmp_path: Path, said: dict[str, Any], name: str
+) -> None:
+    async def story(registry: InstanceRegistry, _: LocalState, __: CatalogView) -> None:
+        await registry.register("WEB", replace(WEB, data_center=said))
+        (instance,) = (await read(registry)).instances.values()
+        assert instance["dataCenterInfo"] == {
+            "@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo",
+            "name": name,
+        }
+
+    play(tmp_path, story)
+
+
+def test_a_service_is_called_at_its_address(tmp_path: Path) -> None:
+    async def story(registry: InstanceRegistry, _: LocalState, view: CatalogView) -> None:
+        put_elsewhere(view, ServiceRecord("db-1", "db", port=5, address="fd00::1"))
+        (instance,) = (await read(registry)).instances.values()
+        # Clients write `http://{hostName}:{port}`.
+        assert (instance["hostName"], instance["ipAddr"]) == ("[fd00::1]", "fd00::1")
+
+    play(tmp_path, story)
+
+
+def test_what_has_gone_is_among_the_changes(tmp_path: Path) -> None:
+    async def story(registry: InstanceRegistry, _: LocalState, view: CatalogView) -> None:
+        put_elsewhere(view, ServiceRecord("consul", "consul", port=8300))
+        put_elsewhere(view, ServiceRecord("db-1", "db", port=5))
+        found = await read(registry)
+        assert [*found.instances] == [("DB", "other:db-1")]
+        assert [one["actionType"] for one in found.changes] == ["ADDED"]
+        # Who may not see the node is not told that an instance on it has gone.
+        finds = Rights([Rule(Resource.SERVICE, "", True, Access.READ)])
+        assert (await in_turns(registry.read(finds))).changes == []
+        view.apply(NodeUnbound(OTHER))
+        found = await read(registry)
+        assert found.instances == {}
+        assert [(one["instanceId"], one["actionType"]) for one in found.changes] == [
+            ("other:db-1", "DELETED")
+        ]
+
+    play(tmp_path, story)
+
+
+def test_an_instance_whose_lease_ended_while_its_agent_was_down_is_not_up(tmp_path: Path) -> None:
+    async def first(registry: InstanceRegistry, _: LocalState, __: CatalogView) -> None:
+        await registry.register("WEB", replace(WEB, lease_s=1))
+
+    async def second(registry: InstanceRegistry, local: LocalState, _: CatalogView) -> None:
+        lease = "lease:eureka:WEB:i1"
+        assert local.running.check_record(lease).status == "critical"
+        assert await registry.renew(("WEB", "i1"), 5)
+        assert local.running.check_record(lease).status == "passing"
+
+    play(tmp_path, first)
+    with patch("time.time", lambda: datetime.now(UTC).timestamp() + RESTART_S):
+        play(tmp_path, second)
+
+
+def test_an_operators_maintenance_outlives_a_restart_of_the_instance(tmp_path: Path) -> None:
+    async def story(registry: InstanceRegistry, local: LocalState, _: CatalogView) -> None:
+        await registry.register("WEB", WEB)
+        await local.set_maintenance("eureka:WEB:i1", "disk")
+        for status in ("STARTING", "UP"):
+            await registry.register("WEB", replace(WEB, status=status))
+        maintenance = "_service_maintenance:eureka:WEB:i1"
+        assert local.running.check_record(maintenance).notes == "disk"
+        # What is decided meanwhile counts afterwards.
+        await registry.decide(("WEB", "i1"), "OUT_OF_SERVICE", said="", dirty_ms=0)
+        assert local.running.check_record(maintenance).notes == "disk"
+        await local.set_maintenance("eureka:WEB:i1", None)
+        await until(lambda: local.running.find_check(maintenance) is not None)
+        assert local.running.check_record(maintenance).notes == "Eureka's client: OUT_OF_SERVICE"
+
+    play(tmp_path, story)

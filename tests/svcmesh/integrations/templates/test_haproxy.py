@@ -1,0 +1,99 @@
+"""What a running HAProxy is told, and when it had better be reloaded."""
+
+import asyncio
+import socket
+from pathlib import Path
+
+import pytest
+
+from svcmesh.integrations.templates.haproxy import HaproxyError, RunningHaproxy
+
+ONE = "backend web\n    server a 10.0.0.1:80 check\n"
+
+
+class Haproxy:
+    """Notes commands, and keeps servers for the requests that are under way."""
+
+    def __init__(self, socket: Path) -> None:
+        self.socket = socket
+        self.commands: list[str] = []
+        self.refusal = b"Server still has connections attached to it, cannot remove it.\n"
+
+    async def start(self) -> asyncio.Server:
+        return await asyncio.start_unix_server(self._answer, self.socket)
+
+    async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        command = (await reader.readline()).decode().strip()
+        self.commands.append(command)
+        writer.write(self.refusal * command.startswith("del"))
+        writer.close()
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        # To take it away and add it again would leave the backend without it meanwhile.
+        (ONE, ONE.replace("check", "check weight 2")),
+        (f'{ONE} http-request set-header a "#1"\n', f'{ONE} http-request set-header a "#2"\n'),
+        (ONE, f"{ONE}    server b;c 10.0.0.1:80\n"),
+    ],
+)
+def test_what_cannot_be_said_without_harm_takes_a_reload(
+    tmp_path: Path, old: str, new: str
+) -> None:
+    async def scene() -> list[str]:
+        haproxy = Haproxy(tmp_path / "socket")
+        async with await haproxy.start():
+            with pytest.raises(HaproxyError):
+                await RunningHaproxy(haproxy.socket).apply(old, new)
+        return haproxy.commands
+
+    assert asyncio.run(scene()) == []
+
+
+def test_who_does_not_answer_takes_a_reload_that_says_why(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("svcmesh.integrations.templates.haproxy.ANSWER_S", 0.01)
+
+    with socket.socket(socket.AF_UNIX) as silent:
+        silent.bind(str(tmp_path / "socket"))
+        silent.listen()
+        with pytest.raises(HaproxyError, match="no answer"):
+            asyncio.run(RunningHaproxy(tmp_path / "socket").apply(ONE, "backend web\n"))
+
+
+async def test_a_server_that_is_back_with_a_reload_is_left_alone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("svcmesh.integrations.templates.haproxy.DRAIN_S", 0.1)
+    haproxy = Haproxy(tmp_path / "socket")
+    async with await haproxy.start():
+        subject = RunningHaproxy(haproxy.socket)
+        await subject.apply(ONE, "backend web\n")
+        haproxy.refusal = b"Only servers in maintenance mode can be deleted.\n"
+        async with asyncio.timeout(4):
+            await subject.drained()
+        assert not any(command.startswith("shutdown") for command in haproxy.commands)
+
+
+async def test_a_server_that_is_back_while_it_leaves_is_used_at_once(tmp_path: Path) -> None:
+    haproxy = Haproxy(tmp_path / "socket")
+    async with await haproxy.start():
+        subject = RunningHaproxy(haproxy.socket)
+        await subject.apply(ONE, "backend web\n")
+        await subject.apply("backend web\n", ONE)
+        await subject.drained()
+    states = [f"set server web/a state {state}" for state in ("maint", "ready")]
+    assert haproxy.commands == states
+
+
+def test_one_refusal_holds_up_no_other_change(tmp_path: Path) -> None:
+    async def scene() -> None:
+        haproxy = Haproxy(tmp_path / "socket")
+        async with await haproxy.start():
+            with pytest.raises(HaproxyError, match="add server web/b"):
+                await RunningHaproxy(haproxy.socket).apply(ONE, ONE.replace("server a", "server b"))
+        assert haproxy.commands[-1] == "set server web/a state maint"
+
+    asyncio.run(scene())

@@ -1,0 +1,328 @@
+"""When a file is replaced, and when it had better stay."""
+
+import asyncio
+import base64
+import os
+from collections.abc import Callable, Coroutine, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from svcmesh.client.errors import AgentUnreachableError, RequestRefusedError
+from svcmesh.client.transport import JsonAnswer, Transport
+from svcmesh.integrations.templates.rendering import TemplateError, safe_name
+from svcmesh.integrations.templates.runner import Job, Keeper
+from svcmesh.lib.loop import backoff
+from svcmesh.net.api_connection import AgentAccess
+from tests.interop.processes import wait_until
+from tests.patience import until
+
+
+class Agent(Transport):
+    """Answers by path; what it does not know it refuses, and while it is away it does nothing."""
+
+    def __init__(self, **answers: Any) -> None:
+        super().__init__(AgentAccess())
+        self.answers = answers
+        self.is_away = False
+        self.is_whole = True
+        """Whether it knows the whole catalog."""
+        self.asked = 0
+        self._index = 1
+        self._news = asyncio.Event()
+
+    def say(self, path: str, value: Any) -> None:
+        self.answers[path] = value
+        self._index += 1
+        self._news.set()
+
+    async def get(
+        self, path: str, query: Sequence[tuple[str, str]] = (), *, timeout_s: float
+    ) -> JsonAnswer:
+        self.asked += 1
+        if dict(query).get("index") == str(self._index):
+            self._news.clear()
+            await self._news.wait()
+        if self.is_away:
+            raise AgentUnreachableError("away")
+        name = path.rpartition("/")[2]
+        if name not in self.answers:
+            raise RequestRefusedError(404, "")
+        return JsonAnswer(self.answers[name], self._index, is_whole=self.is_whole)
+
+
+def instance(address: str, port: int = 80, service_id: str = "web-1") -> dict[str, Any]:
+    service = {"ID": service_id, "Service": "web", "Address": address, "Port": port, "Tags": None}
+    return {"Node": {"Node": "n1", "Address": "10.0.0.1"}, "Service": service, "Checks": []}
+
+
+WEB = "{% for one in service('web') %}\n{{ one.address }}:{{ one.port }}\n{% endfor %}\n"
+
+
+def play(
+    folder: Path,
+    template: str,
+    story: Callable[[Agent, Path], Coroutine[Any, Any, None]],
+    agent: Callable[[], Agent] = lambda: Agent(web=[instance("10.0.0.2")]),
+    **options: Any,
+) -> None:
+    async def scene() -> None:
+        source, target = folder / "in", folder / "out"
+        source.write_bytes(b"\xef\xbb\xbf" + template.replace("\n", "\r\n").encode())
+        subject = agent()
+        keeper = Keeper(subject, [Job(source, target)], wait_s=0.0, **options)
+        running = asyncio.create_task(keeper.run())
+        try:
+            await story(subject, target)
+        finally:
+            running.cancel()
+
+    asyncio.run(scene())
+
+
+def content(file: Path) -> str | None:
+    return file.read_text() if file.exists() else None
+
+
+async def says(file: Path, text: str) -> None:
+    await until(lambda: content(file) == text)
+
+
+def test_a_file_follows_and_stays_while_nobody_answers(tmp_path: Path) -> None:
+    async def story(agent: Agent, file: Path) -> None:
+        await says(file, "10.0.0.2:80\n")
+        agent.say("web", [instance("10.0.0.2"), instance("evil; drop", service_id="web-2")])
+        agent.say("web", [instance("10.0.0.3")])
+        await says(file, "10.0.0.3:80\n")
+        agent.is_away = True
+        agent.say("web", [])
+        await asyncio.sleep(0.05)
+        assert content(file) == "10.0.0.3:80\n"
+        agent.is_away = False
+        await says(file, "")
+
+    play(tmp_path, WEB, story)
+
+
+def test_servers_are_what_any_load_balancer_takes(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    odd = [("db.local", 80), ("fe80::1%eth7", 80), ("10.0.0.1:80", 80), ("10.0.0.2", 0)]
+    found = [("::1", 80), ("10.0.0.3", 80), *odd]
+
+    async def story(_: Agent, file: Path) -> None:
+        await says(file, "n1_-a.0 [::1]:80\nn1_-a.1 10.0.0.3:80\n")
+
+    template = "{% for one in servers('web') %}\n{{ one.label }} {{ one.at }}\n{% endfor %}\n"
+    answer = [instance(*one, service_id=f"a.{number}") for number, one in enumerate(found)]
+    play(tmp_path, template, story, lambda: Agent(web=answer))
+    for number in range(2, 6):
+        assert caplog.text.count(f"a.{number} on n1") == 1
+
+
+@pytest.mark.parametrize(("state", "at_first"), [("is_away", True), ("is_whole", False)])
+def test_nothing_is_written_before_an_agent_answers_that_knows_everything(
+    tmp_path: Path, state: str, *, at_first: bool
+) -> None:
+    async def story(agent: Agent, file: Path) -> None:
+        await until(lambda: agent.asked)
+        await asyncio.sleep(0.05)
+        assert content(file) is None
+        setattr(agent, state, not at_first)
+        await says(file, "10.0.0.2:80\n")
+
+    def new() -> Agent:
+        agent = Agent(web=[instance("10.0.0.2")])
+        setattr(agent, state, at_first)
+        return agent
+
+    play(tmp_path, WEB, story, new)
+
+
+@pytest.mark.parametrize(
+    ("template", "options"),
+    [
+        ("{{ key('none') }}\n", {}),
+        ("{{ nothing }}\n", {}),
+        ("{{ service('web')[5].port }}\n", {}),
+        (WEB, {"check": "grep nothing %s"}),
+    ],
+)
+def test_a_file_stays_when_the_new_one_would_be_wrong(
+    tmp_path: Path, template: str, options: dict[str, str]
+) -> None:
+    (tmp_path / "in").write_text(template)
+    (tmp_path / "out").write_text("old")
+    job = Job(tmp_path / "in", tmp_path / "out")
+    keeper = Keeper(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0, **options)
+    assert not asyncio.run(keeper.run_once())
+    assert content(tmp_path / "out") == "old"
+    assert {file.name for file in tmp_path.iterdir()} == {"in", "out"}
+
+
+@pytest.mark.parametrize(("command", "is_well"), [("true", True), ("false", False)])
+def test_writing_once_says_whether_all_went_well(
+    tmp_path: Path, command: str, is_well: bool
+) -> None:
+    async def scene() -> bool:
+        (tmp_path / "in").write_text(WEB)
+        job = Job(tmp_path / "in", tmp_path / "out", command)
+        return await Keeper(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0).run_once()
+
+    assert asyncio.run(scene()) is is_well
+    assert content(tmp_path / "out") == "10.0.0.2:80\n"
+
+
+def test_a_file_that_cannot_be_made_keeps_no_other_from_being_written(tmp_path: Path) -> None:
+    class NoKeys(Agent):
+        async def get(
+            self, path: str, query: Sequence[tuple[str, str]] = (), *, timeout_s: float
+        ) -> JsonAnswer:
+            if "/kv/" in path:
+                raise RequestRefusedError(500, "No cluster leader")
+            await asyncio.sleep(0.05)
+            return await super().get(path, query, timeout_s=timeout_s)
+
+    async def scene() -> bool:
+        jobs = []
+        for name, text in (("a", "{{ key('x') }}"), ("b", WEB)):
+            (tmp_path / name).write_text(text)
+            jobs.append(Job(tmp_path / name, tmp_path / f"{name}.out"))
+        return await Keeper(NoKeys(web=[instance("10.0.0.2")]), jobs, wait_s=0.0).run_once()
+
+    assert not asyncio.run(scene())
+    assert content(tmp_path / "a.out") is None
+    assert content(tmp_path / "b.out") == "10.0.0.2:80\n"
+
+
+def test_whoever_knows_no_such_page_is_no_agent_without_instances(tmp_path: Path) -> None:
+    (tmp_path / "in").write_text(WEB)
+    (tmp_path / "out").write_text("old")
+    job = Job(tmp_path / "in", tmp_path / "out")
+    assert not asyncio.run(Keeper(Agent(), [job], wait_s=0.0).run_once())
+    assert content(tmp_path / "out") == "old"
+
+
+@pytest.mark.parametrize("value", ["a\r\nb", "\ufeffa"])
+def test_the_command_runs_only_when_the_file_has_changed(tmp_path: Path, value: str) -> None:
+    encoded = base64.b64encode(value.encode()).decode()
+    (tmp_path / "in").write_text("{{ key('one') }}")
+    job = Job(tmp_path / "in", tmp_path / "out", f"echo >>'{tmp_path}/runs'")
+    for _ in range(2):
+        agent = Agent(one=[{"Key": "one", "Value": encoded}])
+        assert asyncio.run(Keeper(agent, [job], wait_s=0.0).run_once())
+    assert content(tmp_path / "runs") == "\n"
+
+
+def test_a_command_for_several_files_runs_once_when_all_are_written(tmp_path: Path) -> None:
+    (tmp_path / "in").write_text("text")
+    command = f"cat '{tmp_path}/a' '{tmp_path}/b' >>'{tmp_path}/runs'"
+    jobs = [Job(tmp_path / "in", tmp_path / name, command) for name in ("a", "b")]
+    assert asyncio.run(Keeper(Agent(), jobs, wait_s=0.0).run_once())
+    assert content(tmp_path / "runs") == "texttext"
+
+
+def test_only_ordinary_files_are_written(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (tmp_path / "in").write_text("text")
+    os.mkfifo(tmp_path / "out")
+    pipe = os.pipe()
+    for target in tmp_path / "out", Path(f"/dev/fd/{pipe[1]}"):
+        job = Job(tmp_path / "in", target)
+        assert not asyncio.run(Keeper(Agent(), [job], wait_s=0.0).run_once())
+        assert f"{target} stays as it is: that is no ordinary file" in caplog.text
+    for end in pipe:
+        os.close(end)
+
+
+def test_a_command_may_leave_a_program_behind(tmp_path: Path) -> None:
+    (tmp_path / "in").write_text("text")
+    pipe = tmp_path / "pipe"
+    os.mkfifo(pipe)
+    job = Job(tmp_path / "in", tmp_path / "out", f"cat '{pipe}' & echo done")
+    assert asyncio.run(Keeper(Agent(), [job], wait_s=0.0).run_once())
+    # Refused unless somebody reads; the program ends when the pipe is closed.
+    wait_until(
+        lambda: os.close(os.open(pipe, os.O_WRONLY | os.O_NONBLOCK)) is None,
+        what="the program still runs",
+    )
+
+
+def test_keys_have_defaults_and_trees(tmp_path: Path) -> None:
+    value = base64.b64encode("ü".encode()).decode()
+
+    async def story(_: Agent, file: Path) -> None:
+        await says(file, "a ü b=ü c/d=ü ")
+
+    def agent() -> Agent:
+        tree = [{"Key": f"app/{key}", "Value": value} for key in ("b", "c/d")]
+        return Agent(**{"one": [{"Key": "one", "Value": value}], "": tree})
+
+    template = (
+        "{{ key('none', 'a') }} {{ key('one') }} "
+        "{% for one in tree('app') %}{{ one.key }}={{ one.value }} {% endfor %}\n"
+    )
+    play(tmp_path, template, story, agent)
+
+
+def test_a_template_may_come_by_a_pipe(tmp_path: Path) -> None:
+    reads, writes = os.pipe()
+    os.write(writes, WEB.encode())
+    os.close(writes)
+    job = Job(Path(f"/dev/fd/{reads}"), tmp_path / "out")
+    keeper = Keeper(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0)
+    os.close(reads)
+    assert asyncio.run(keeper.run_once())
+    assert content(tmp_path / "out") == "10.0.0.2:80\n"
+
+
+def test_a_template_of_go_is_refused_by_name(tmp_path: Path) -> None:
+    async def story(_: Agent, __: Path) -> None:
+        """It does not come so far."""
+
+    with pytest.raises(TemplateError, match="consul-template"):
+        play(tmp_path, '{{ range service "web" }}{{ .Address }}{{ end }}', story)
+
+
+def test_variables_may_have_names_that_mean_something_to_go(tmp_path: Path) -> None:
+    async def story(_: Agent, file: Path) -> None:
+        await says(file, "a")
+
+    play(tmp_path, "{% for key in ['a'] %}{{ key or 'b' }}{% endfor %}", story)
+
+
+@given(st.text(), st.text())
+def test_safe_names_are_safe_and_differ_where_names_do(one: str, other: str) -> None:
+    assert safe_name(one).isascii()
+    assert not {*" \t\r\n;#'\"{}$\\"} & {*safe_name(one)}
+    assert (safe_name(one) == safe_name(other)) == (one == other)
+
+
+@pytest.mark.parametrize("failing", ["command", "check"])
+async def test_failed_command_or_check_is_retried_without_a_change(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failing: str
+) -> None:
+    monkeypatch.setattr(backoff, "RETRY_S_MIN", 0.01)
+    (tmp_path / "in").write_text("text")
+    fails_once = f"! mkdir '{tmp_path}/tried' 2>/dev/null"
+    steps = {"command": "true", "check": "true", failing: fails_once}
+    reload = f"{steps['command']} && cp '{tmp_path}/out' '{tmp_path}/loaded'"
+    job = Job(tmp_path / "in", tmp_path / "out", reload)
+    task = asyncio.create_task(Keeper(Agent(), [job], wait_s=0.0, check=steps["check"]).run())
+    await says(tmp_path / "loaded", "text")
+    await until(lambda: not (tmp_path / ".out.pending").exists())
+    task.cancel()
+
+
+def test_next_run_repeats_a_failed_command_until_it_succeeds(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "in").write_text("text")
+    command = f"echo >>'{tmp_path}/runs'; ! mkdir '{tmp_path}/tried' # http://u:hunter2@lb/"
+    job = Job(tmp_path / "in", tmp_path / "out", command)
+    results = [asyncio.run(Keeper(Agent(), [job], wait_s=0.0).run_once()) for _ in range(3)]
+    assert results == [False, True, True]
+    assert content(tmp_path / "runs") == "\n\n"
+    assert "http://***@lb/: exit status 1" in caplog.text

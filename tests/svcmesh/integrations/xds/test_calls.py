@@ -1,0 +1,218 @@
+"""What a client may do to the port: its messages are bounded, and it is told why it is refused."""
+
+import asyncio
+from typing import Any
+
+import h2.config
+import h2.connection
+import h2.events
+import h2.settings
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from svcmesh.integrations.xds.calls import MESSAGE_BYTES_MAX, Call, CallError, Connection
+from svcmesh.lib.golang.protobuf import MessageError
+from svcmesh.net.http.limits import ConnectionBounds
+from tests.garbage import made_since
+
+METHOD = "/test/Echo"
+BAD = "that (of a\nb) was 100 % bäd"
+
+
+class Echo:
+    takes = "EchoRequest"
+
+    def __init__(self, call: Call) -> None:
+        self._call = call
+
+    def receive(self, message: bytes) -> None:
+        if message == b"bad":
+            raise CallError(3, BAD)
+        if message == b"odd":
+            raise MessageError("a number is cut off")
+        self._call.send(message)
+
+    def go_on(self) -> None:
+        self._call.send(b"room again")
+
+    def close(self) -> None:
+        """Nothing to release."""
+
+
+class Client(asyncio.Transport):
+    """A client of `h2`, and the transport to it."""
+
+    def __init__(self, window: int = 65535) -> None:
+        self.refused: list[str] = []
+        bounds = ConnectionBounds()
+        self.subject = Connection({METHOD: Echo}, bounds, set(), self.refused.append)
+        self.h2 = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="utf-8"))
+        self.h2.local_settings = h2.settings.Settings(
+            initial_values={h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: window}
+        )
+        self.is_closed = False
+        self.data = b""
+        self.headers: dict[str, str] = {}
+        self.h2.initiate_connection()
+        self.subject.connection_made(self)
+        self.flush()
+
+    def flush(self) -> None:
+        self.subject.data_received(self.h2.data_to_send())
+
+    def call(self, path: str = METHOD, *, stream: int = 1) -> None:
+        names = {":method": "POST", ":scheme": "http", ":path": path, ":authority": "a"}
+        self.h2.send_headers(stream, [*names.items()])
+        self.flush()
+
+    def send(self, message: bytes, *, stream: int = 1) -> None:
+        self.h2.send_data(stream, framed(message))
+        self.flush()
+
+    # -- for the subject
+
+    def get_extra_info(self, name: str, default: object = None) -> Any:
+        return ("127.0.0.1", 1) if name == "peername" else self
+
+    def setsockopt(self, *option: int) -> None:
+        """A socket would."""
+
+    def write(self, data: Any) -> None:
+        for event in self.h2.receive_data(bytes(data)):
+            match event:
+                case h2.events.DataReceived():
+                    self.data += event.data or b""
+                case h2.events.ResponseReceived() | h2.events.TrailersReceived():
+                    self.headers.update((str(k), str(v)) for k, v in event.headers or ())
+
+    def is_closing(self) -> bool:
+        return self.is_closed
+
+    def close(self) -> None:
+        self.is_closed = True
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+
+def framed(message: bytes) -> bytes:
+    return b"\0" + len(message).to_bytes(4, "big") + message
+
+
+def test_messages_are_taken_however_they_are_cut() -> None:
+    client = Client()
+    client.call()
+    for byte in framed(b"one") + framed(b"two"):
+        client.h2.send_data(1, bytes((byte,)))
+        client.flush()
+    assert client.data == framed(b"one") + framed(b"two")
+
+
+def test_the_reason_arrives_whatever_names_are_in_it() -> None:
+    client = Client()
+    client.call()
+    client.send(b"bad")
+    assert client.headers["grpc-message"] == "that (of a%0Ab) was 100 %25 b%C3%A4d"
+
+
+def test_who_sends_something_else_is_told_what_was_expected() -> None:
+    client = Client()
+    client.call()
+    client.send(b"odd")
+    assert client.headers["grpc-message"] == "no EchoRequest: a number is cut off"
+
+
+def test_another_method_is_refused_by_name() -> None:
+    client = Client()
+    client.call("/other/Method")
+    assert client.headers["grpc-status"] == "12"
+    assert METHOD in client.headers["grpc-message"]
+
+
+@pytest.mark.parametrize(
+    ("sent", "status", "counted"),
+    [
+        (framed(b"bad"), "3", []),
+        (framed(b"odd"), "3", []),
+        (b"\1" + framed(b"compressed")[1:], "12", []),
+        (b"\0" + (MESSAGE_BYTES_MAX + 1).to_bytes(4, "big"), "8", ["message"]),
+    ],
+)
+def test_a_call_with_a_message_that_is_refused_ends(
+    sent: bytes, status: str, counted: list[str]
+) -> None:
+    client = Client()
+    client.call()
+    client.h2.send_data(1, sent)
+    client.flush()
+    assert (client.headers["grpc-status"], client.refused) == (status, counted)
+
+
+def test_what_the_client_has_no_window_for_waits_until_it_has() -> None:
+    client = Client(window=8)
+    client.call()
+    client.send(b"more than eight")
+    assert len(client.data) == 8
+    client.h2.increment_flow_control_window(100, 1)
+    client.flush()
+    assert client.data == framed(b"more than eight") + framed(b"room again")
+
+
+def test_a_call_goes_on_when_its_client_gives_up_another_one_with_the_same_bytes() -> None:
+    client = Client(window=8)
+    client.call()
+    client.call(stream=3)
+    client.send(b"more than eight", stream=3)
+    client.h2.increment_flow_control_window(100, 3)
+    client.h2.reset_stream(1)
+    client.call(stream=5)
+    assert client.data == framed(b"more than eight") + framed(b"room again")
+
+
+def test_a_window_that_opens_with_a_question_is_news_all_the_same() -> None:
+    client = Client(window=8)
+    client.call()
+    client.send(b"more than eight")
+    client.h2.send_data(1, framed(b"question"))
+    client.h2.increment_flow_control_window(100, 1)
+    client.flush()
+    assert client.data.endswith(framed(b"question") + framed(b"room again"))
+
+
+def test_a_client_that_is_gone_already_is_let_go() -> None:
+    class Gone(Client):
+        def get_extra_info(self, name: str, default: object = None) -> Any:
+            return None if name == "peername" else super().get_extra_info(name)
+
+        abort = Client.close
+
+    assert Gone().is_closed
+
+
+def test_a_client_that_has_gone_leaves_no_garbage_for_the_collector() -> None:
+    with made_since(Connection, Call, Echo, h2.connection.H2Connection) as left:
+        client = Client()
+        client.call()
+        client.send(b"hello")
+        client.subject.connection_lost(None)
+        del client.subject
+        assert left() == [client.h2]
+
+
+def test_who_asks_without_reading_is_stopped() -> None:
+    client = Client(window=8)
+    client.call()
+    while "grpc-status" not in client.headers:
+        client.send(b"x" * 10_000)
+    assert client.headers["grpc-status"] == "8"
+
+
+@given(st.binary(max_size=200), st.booleans())
+def test_no_bytes_raise(data: bytes, has_begun: bool) -> None:
+    client = Client()
+    client.call()
+    if has_begun:
+        client.subject.data_received(data)
+    else:
+        Client().subject.data_received(data)

@@ -1,0 +1,326 @@
+"""Which endpoints a name stands for."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from itertools import count
+from random import Random
+from types import SimpleNamespace
+from typing import Any, ClassVar
+from unittest.mock import AsyncMock
+
+import pytest
+
+from dnsserver.directory import Lost
+from dnsserver.instances import NodeAnswer, ServiceAnswer
+from dnsserver.pool import ServicePool
+from svcmesh.acl.authorizer import EVERYTHING, Access, Need, Resource, Rights, Rule
+from svcmesh.acl.resolver import Bearer
+from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.records import (
+    CheckRecord,
+    HealthStatus,
+    Kind,
+    MeshServiceRecord,
+    QueryRecord,
+    ServiceRecord,
+)
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.config import load_config
+from svcmesh.integrations.xds.calls import CallError
+from svcmesh.integrations.xds.endpoints import PAUSE_SHARE, Followed, ServiceEndpoints
+from svcmesh.integrations.xds.instances import Instances
+from svcmesh.integrations.xds.messages import assignment, endpoint, locality
+from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.queries.execution import Asker
+from tests.patience import until
+from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.api.test_permissions import Tokens, guarded
+from tests.svcmesh.dns.test_directory import put, view_with_web
+from tests.virtual import run
+
+READY = Readiness(is_ready=True)
+WEB = endpoint("10.0.0.1", 80, 10)
+WARNING = endpoint("10.0.0.1", 80, 2)
+
+Change = Callable[[CatalogView], None]
+
+
+def following(
+    view: CatalogView | None = None, *, readiness: Readiness = READY, **more: Any
+) -> ServiceEndpoints:
+    """What clients follow of a catalog, `more` of its sources as in `Instances`."""
+    view, config = view or view_with_web(), load_config({"dev": True}, [])
+    sources = {"judge": None, "queries": FakeAgent().queries, **more}
+    return ServiceEndpoints(config, view, Instances(config, view, readiness=readiness, **sources))
+
+
+def told(
+    name: str, expected: bytes | None, *, change: Change = lambda _: None, **more: Any
+) -> bool:
+    """Whether who follows a name is told of these endpoints, and of no others before."""
+
+    async def scenario() -> bool:
+        view, where = view_with_web(), locality(more.pop("where", "DC1"))
+        subject = following(view, **more)
+        news: asyncio.Queue[bytes] = asyncio.Queue()
+
+        def tell(followed: Followed) -> None:
+            news.put_nowait(followed.packed)
+
+        change(view)
+        is_known = subject.follow(name, tell) is not None
+        try:
+            if expected is None:
+                return not is_known
+            async with asyncio.timeout(30):
+                return await news.get() == assignment(name, where, [expected])
+        finally:
+            await subject.close()
+
+    work: Coroutine[Any, Any, bool] = scenario()
+    return asyncio.run(work)
+
+
+def test_names_are_read_as_by_dns_and_may_be_short() -> None:
+    assert WEB is not None
+    for name in (
+        "web",
+        "WEB",
+        "blue.web",
+        "web.service",
+        "web.service.dc1.consul",
+        "web.service.svcmesh",
+    ):
+        assert told(name, WEB), name
+    assert told("green.web", b"")
+
+
+def test_one_service_too_many_is_refused_and_not_left_out(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("svcmesh.integrations.xds.endpoints.FOLLOWED_MAX", 0)
+    with pytest.raises(CallError, match="together"):
+        told("web", None)
+
+
+@pytest.mark.parametrize("name", ["a.node", "grpc/server?address=0.0.0.0:80", "", "x" * 300])
+def test_other_names_are_refused(name: str) -> None:
+    assert told(name, None)
+
+
+@pytest.mark.parametrize(
+    ("status", "expected"), [(HealthStatus.WARNING, WARNING), (HealthStatus.CRITICAL, b"")]
+)
+def test_health_decides_as_in_dns(status: HealthStatus, expected: bytes) -> None:
+    def change(view: CatalogView) -> None:
+        put(view, Kind.CHECK, "c", CheckRecord(id="c", name="c", status=status))
+
+    assert told("web", expected, change=change)
+
+
+@pytest.mark.parametrize(
+    ("address", "port"),
+    [("::ffff:10.0.0.1", 80), ("fe80::1%eth7", 80), ("db.local", 80), ("10.0.0.1:80", 80),
+     ("10.0.0.2", 0), ("10.0.0.2", 70000)],
+)  # fmt: skip
+def test_one_instance_that_clients_refuse_does_not_cost_them_the_others(
+    address: str, port: int
+) -> None:
+    odd = ServiceRecord("odd", "web", address=address, port=port)
+    assert told("web", WEB, change=lambda view: put(view, Kind.SERVICE, "odd", odd))
+
+
+async def test_a_host_name_that_is_left_out_is_named_whenever_it_comes(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    view = view_with_web()
+    subject = following(view)
+    news: asyncio.Queue[Followed] = asyncio.Queue()
+    subject.follow("web", news.put_nowait)
+    async with asyncio.timeout(30):
+        await news.get()
+        put(view, Kind.SERVICE, "w2", ServiceRecord("w2", "web", address="db.local", port=1))
+        await until(lambda: "w2 at db.local" in caplog.text)
+    await subject.close()
+
+
+def test_nobody_is_told_a_part_of_the_catalog_and_all_are_told_as_soon_as_it_is_whole() -> None:
+    async def scenario() -> float:
+        readiness, clock = Readiness(is_ready=False), asyncio.get_running_loop().time
+        subject = following(readiness=readiness)
+        news: asyncio.Queue[Followed] = asyncio.Queue()
+        subject.follow("web", news.put_nowait)
+        await asyncio.sleep(1.5)
+        assert news.empty()
+        readiness.change(is_ready=True, is_alone=False)
+        whole_at = clock()
+        await news.get()
+        await subject.close()
+        return clock() - whole_at
+
+    assert run(scenario()) < 0.1
+
+
+@pytest.mark.parametrize(
+    ("rights", "expected"),
+    [(EVERYTHING, WEB), (Rights((Rule(Resource.NODE, "", True, Access.READ),)), b"")],
+)
+def test_what_the_default_token_may_not_read_is_left_out(rights: Rights, expected: bytes) -> None:
+    hidden: list[Need] = []
+    judge = SimpleNamespace(
+        by_default=rights,
+        listen=lambda _: None,
+        hide_by_default=lambda need, _: hidden.append(need),
+    )
+    assert told("web", expected, judge=judge)
+    # And it leaves a trace.
+    assert [need.name for need in hidden] == ([] if expected else ["web"])
+
+
+def test_another_data_center_is_asked_and_no_answer_is_not_nobody() -> None:
+    node = NodeAnswer("b", "10.2.0.1", {})
+    # Clients refuse all endpoints if one is there twice.
+    there = [ServiceAnswer(node, "db", "", 5432, weight, ()) for weight in (1, 5)]
+
+    class Others:
+        answers: ClassVar = [Lost.UNREACHABLE, ServicePool.of(there, Random(1))]
+
+        def service(self, *asked: str | None) -> Any:
+            assert asked == ("dc2", "db", None, "")
+            return self.answers.pop(0)
+
+    expected = endpoint("10.2.0.1", 5432, 5)
+    assert told("db.service.dc2", expected, others=Others(), where="dc2")
+
+
+def test_a_service_that_has_rested_tells_of_a_change_at_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    publishing_s = 0.1
+    worked_s = count(step=publishing_s)
+    monkeypatch.setattr("svcmesh.integrations.xds.endpoints.thread_time", lambda: next(worked_s))
+
+    async def scene() -> float:
+        clock = asyncio.get_running_loop().time
+        view = view_with_web()
+        subject = following(view)
+        news: asyncio.Queue[Followed] = asyncio.Queue()
+        subject.follow("web", news.put_nowait)
+        await news.get()
+        await asyncio.sleep(PAUSE_SHARE * publishing_s)
+        changed_at = clock()
+        put(view, Kind.SERVICE, "w2", ServiceRecord("w2", "web", address="10.0.0.9", port=1))
+        await news.get()
+        await subject.close()
+        return clock() - changed_at
+
+    assert asyncio.run(scene()) < PAUSE_SHARE * publishing_s
+
+
+def test_a_prepared_query_is_executed_when_something_has_changed_and_not_before() -> None:
+    async def scene() -> None:
+        agent, told, executed = FakeAgent(), list[bytes](), list[str]()
+        execute = agent.queries.execute
+
+        async def counted(name: str, *args: Any, **more: Any) -> Any:
+            executed.append(name)
+            return await execute(name, *args, **more)
+
+        agent.queries.execute = counted
+        subject = following(agent.view, queries=agent.queries)
+        subject.follow("near.query", lambda it: told.append(it.packed))
+        await asyncio.sleep(60)
+        await agent.queries.create({"Name": "near", "Service": {"Service": "db"}})
+        for port in 1, 2:
+            await asyncio.sleep(60)
+            agent.put_own(MeshServiceRecord(f"p{port}", "p", port=port, stands_for="db"))
+        await asyncio.sleep(60)
+        assert executed == ["near"] * 4
+        own = locality("dc1")
+        found = [endpoint("127.0.0.9", port, 1) for port in (1, 2)]
+        assert told == [assignment("near.query", own, found[:count]) for count in range(3)]
+        await subject.close()
+
+    run(scene())
+
+
+def test_a_query_with_a_data_center_in_its_name_is_executed_there() -> None:
+    async def scene() -> None:
+        there, told = FakeAgent(), asyncio.Queue[bytes]()
+        await there.queries.create({"Name": "near", "Service": {"Service": "db"}})
+        there.put_own(ServiceRecord("db", "db", port=5432))
+        there.put_own(MeshServiceRecord("p", "p", port=21000, stands_for="db"))
+
+        async def named(datacenter: str, name: str, *, client: str) -> Any:
+            assert datacenter == "dc2"
+            return await there.queries.execute(name, Asker(address=client))
+
+        async def execute(query: QueryRecord, *, limit: int) -> Any:
+            assert query.datacenters == ("dc2",)
+            return await there.queries.execute_here(query, Asker(), limit=limit)
+
+        here = FakeAgent()
+        await here.queries.create({"Name": "near", "Service": {"Service": "other"}})
+        here.queries.failover = SimpleNamespace(execute=execute, execute_named=named)
+        subject = following(here.view, queries=here.queries)
+        for name, found in (
+            ("near.query.dc2", [endpoint("127.0.0.9", 21000, 1)]),
+            ("none.query.dc2", []),
+        ):
+            subject.follow(name, lambda it: told.put_nowait(it.packed))
+            assert await told.get() == assignment(name, locality("dc2"), found)
+        await subject.close()
+
+    run(scene())
+
+
+def test_other_data_centers_are_asked_by_the_token_of_a_sidecar() -> None:
+    async def scene() -> None:
+        asked = list[str | None]()
+
+        class Others:
+            def service(self, _: str, __: str, ___: str | None, token: str = "") -> Any:
+                asked.append(token)
+                return Lost.UNREACHABLE
+
+        async def failover(*_: object, token: str | None, **__: object) -> None:
+            asked.append(token or TOKEN.get())
+
+        agent = guarded(Tokens({"of-web": "service:r:*"}))
+        agent.queries.failover = SimpleNamespace(execute=failover)
+        elsewhere = {"Service": "db", "Failover": {"Datacenters": ["dc2"]}}
+        await agent.queries.create({"Name": "far", "Service": elsewhere})
+        subject = following(agent.view, judge=agent.judge, queries=agent.queries, others=Others())
+        for name in "db.connect.dc2", "far.query":
+            subject.follow(name, lambda _: None, "of-web")
+        await asyncio.sleep(0.1)
+        assert asked == ["of-web", "of-web"]
+        await subject.close()
+
+    run(scene())
+
+
+async def test_who_has_a_token_of_his_own_is_shown_what_that_may_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("svcmesh.integrations.xds.endpoints.TOKEN_S", 0.01)
+    rights = Rights(())
+
+    async def find(token: str) -> Bearer:
+        assert token == "of-api"
+        return Bearer("api", rights)
+
+    judge: Any = SimpleNamespace(
+        by_default=EVERYTHING, listen=lambda _: None, find=find, hide_from_token=AsyncMock()
+    )
+    subject = following(judge=judge)
+    news: asyncio.Queue[bytes] = asyncio.Queue()
+    subject.follow("web", lambda it: news.put_nowait(it.packed), "of-api")
+    try:
+        async with asyncio.timeout(30):
+            assert await news.get() == assignment("web", locality("DC1"), [])
+            # A policy may be changed at any time.
+            rights = EVERYTHING
+            assert await news.get() == assignment("web", locality("DC1"), [WEB])
+    finally:
+        await subject.close()

@@ -1,0 +1,27 @@
+"""gRPC without a proxy: names of the mesh, and bytes that gRPC has taken."""
+
+import pytest
+
+from svcmesh.integrations.xds.grpc_mesh import client_tls, is_of_mesh, server_listener
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [("db.connect", True), ("db.connect.dc2", True), ("server/10.0.0.2:50051", True),
+     ("db", False), ("connect", False), ("connect.service.consul", False)],
+)  # fmt: skip
+def test_names_of_the_mesh_are_told_from_others(name, expected):
+    assert is_of_mesh(name) is expected
+
+
+def test_a_client_expects_a_certificate_of_its_service():
+    made = client_tls("spiffe://x/svc/db")
+    # transport_socket is field 24 of a cluster.
+    assert made.startswith(b"\xc2\x01")
+    assert b"spiffe://x/svc/db" in made
+
+
+def test_a_server_is_told_whom_to_let_in():
+    made = server_listener("server/10.0.0.2:50051", 0)
+    assert b"\x12\x0810.0.0.2\x18\x83\x87\x03" in made  # address, port_value
+    assert b"DownstreamTlsContext" in made

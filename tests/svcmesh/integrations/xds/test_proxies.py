@@ -1,0 +1,323 @@
+"""Whatever the configuration of a sidecar depends on reaches its Envoy, without a restart."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from svcmesh.acl.authorizer import Rights
+from svcmesh.acl.resolver import Bearer
+from svcmesh.catalog.records import ServiceRecord
+from svcmesh.integrations.xds.delta import DeltaStream
+from svcmesh.integrations.xds.endpoints import ServiceEndpoints
+from svcmesh.integrations.xds.instances import TOKEN_S, Instances
+from svcmesh.integrations.xds.listeners import ROUTE
+from svcmesh.integrations.xds.messages import CLUSTER, ENDPOINTS, LISTENER, Request
+from svcmesh.integrations.xds.proxies import TYPES, GrpcMaker, Proxies
+from svcmesh.integrations.xds.sidecars import ANY_ADDRESS
+from svcmesh.integrations.xds.stream import DiscoveryStream
+from svcmesh.integrations.xds.tls import SECRET
+from svcmesh.lib.golang.protobuf import inside_untrusted, message, text, text_untrusted
+from svcmesh.mesh.certificates import with_root
+from svcmesh.mesh.records import Entry, Intention
+from svcmesh.services.definitions.services import parse_service_definition
+from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.api.test_permissions import Tokens, guarded
+from tests.virtual import run
+
+UPSTREAM = {"DestinationName": "db", "LocalBindPort": 9000}
+QUERY = {"DestinationType": "prepared_query", "DestinationName": "near", "LocalBindPort": 9001}
+Change = Callable[[FakeAgent], Awaitable[Any]]
+
+
+class Envoy:
+    """Keeps what it is told."""
+
+    is_room, token = True, "of-web"
+
+    def __init__(self) -> None:
+        self.has: dict[str, dict[str, bytes]] = {}
+        self.ended = ""
+
+    def send(self, answer: bytes) -> None:
+        self.has[text_untrusted(answer, 4)] = {
+            text_untrusted(one, 2, 1): one for one in inside_untrusted(answer, 2)
+        }
+
+    def end(self, _: int, reason: str) -> None:
+        self.ended = reason
+
+
+async def register(agent: FakeAgent, *upstreams: object, **more: str) -> None:
+    proxy = {"DestinationServiceName": "web", "Upstreams": [*upstreams]}
+    body = {"Name": "web-proxy", "Kind": "connect-proxy", "Port": 21000, "Proxy": proxy, **more}
+    await agent.local.register_service(parse_service_definition(body, where="", strict=True))
+
+
+@contextmanager
+def connected(agent: FakeAgent) -> Iterator[Envoy]:
+    """An Envoy that is the sidecar of `web`."""
+    instances = Instances(agent.config, agent.view, agent.judge, agent.readiness, agent.queries)
+    proxies = Proxies(
+        agent.local.running, agent.view, agent.mesh, agent.judge, instances, node_name="n1"
+    )
+    envoy = Envoy()
+    first = Request(CLUSTER, frozenset(), "", "web-proxy")
+    stream = proxies.open(envoy, first, lambda _: None, lambda: None)
+    assert stream is not None
+    for type_url in TYPES:
+        stream.ask(type_url, frozenset())
+    yield envoy
+    stream.close()
+
+
+def write(*records: Any) -> Change:
+    async def change(agent: FakeAgent) -> None:
+        assert agent.mesh.store is not None
+        await agent.mesh.store.change(records)
+
+    return change
+
+
+async def another_root(agent: FakeAgent) -> None:
+    authority = agent.mesh.known.table.authority
+    assert authority is not None
+    await write(
+        with_root(authority, "", "", leaf_life_s=3600.0, now_utc=authority.roots[0].begins_s_utc)
+    )(agent)
+
+
+@pytest.mark.parametrize(
+    ("change", "type_url", "name"),
+    [
+        (write(Intention("i", "api", "web", "deny")), SECRET, "callers"),
+        (write(Intention("i", "*", "*", "deny")), ROUTE, "inbound"),
+        (write(Entry("service-defaults", "web", {"Protocol": "http"})), LISTENER, "inbound"),
+        (write(Entry("service-defaults", "db", {"Protocol": "grpc"})), CLUSTER, "db.connect"),
+        (write(Entry("proxy-defaults", "global", {"Config": {"bind_port": 1}})),
+         LISTENER, "inbound"),
+        (lambda agent: agent.queries.create({"Name": "near", "Service": {"Service": "db"}}),
+         CLUSTER, "near.query"),
+        (lambda agent: register(agent, {**UPSTREAM, "LocalBindPort": 9002}),
+         LISTENER, "out-127.0.0.1:9002"),
+        (another_root, SECRET, "roots"),
+    ],
+)  # fmt: skip
+def test_a_change_is_told(change: Change, type_url: str, name: str) -> None:
+    async def scene() -> None:
+        agent = FakeAgent()
+        await register(agent, UPSTREAM, QUERY)
+        with connected(agent) as envoy:
+            await asyncio.sleep(1)
+            before = envoy.has[type_url].get(name)
+            await change(agent)
+            await asyncio.sleep(1)
+            assert envoy.has[type_url][name] != before
+
+    run(scene())
+
+
+def test_what_has_no_effect_is_named_until_it_is_gone(caplog: pytest.LogCaptureFixture) -> None:
+    async def scene() -> None:
+        agent = FakeAgent()
+        await register(agent, UPSTREAM | {"Config": {"limits": {"x": 1}}})
+        with connected(agent):
+            await asyncio.sleep(1)
+            await register(agent, UPSTREAM)
+            await asyncio.sleep(1)
+
+    run(scene())
+    assert [one.partition("effect: ")[2] for one in caplog.messages if "effect" in one] == [
+        "Config.limits.x of the upstream db", "nothing any more"
+    ]  # fmt: skip
+
+
+def test_a_change_is_told_that_came_while_its_certificate_was_signed() -> None:
+    async def scene() -> None:
+        agent = FakeAgent()
+        await register(agent)
+        find = agent.mesh.leaves.find
+
+        async def slowly(service: str, token: str) -> Any:
+            found = await find(service, token)
+            await asyncio.sleep(1)
+            return found
+
+        agent.mesh.leaves.find = slowly
+        with connected(agent) as envoy:
+            await asyncio.sleep(0.5)
+            await register(agent, UPSTREAM)
+            await asyncio.sleep(5)
+            assert "out-127.0.0.1:9000" in envoy.has[LISTENER]
+
+    run(scene())
+
+
+def test_a_sidecar_is_told_nothing_more_when_its_token_is_revoked() -> None:
+    async def scene() -> None:
+        tokens = Tokens({"of-web": "service:w:web"})
+        agent = guarded(tokens)
+        await register(agent)
+        with connected(agent) as envoy:
+            await asyncio.sleep(1)
+            assert envoy.has.keys() == {*TYPES}
+            tokens.bearers["of-web"] = Bearer("web", Rights(()))
+            await asyncio.sleep(TOKEN_S + 1)
+            assert 'service:write\' on "web"' in envoy.ended
+
+    run(scene())
+
+
+def test_a_sidecar_stays_connected_while_nobody_knows_its_token() -> None:
+    async def scene() -> None:
+        tokens = Tokens({"of-web": "service:w:web"}, slow=("of-web",))
+        agent = guarded(tokens)
+        await register(agent)
+        with connected(agent) as envoy:
+            await asyncio.sleep(1)
+            # Another one of the same service has shown its own since.
+            await agent.mesh.leaves.find("web", "of-other")
+            tokens.is_away = True
+            await asyncio.sleep(TOKEN_S + 1)
+            await register(agent, UPSTREAM)
+            tokens.is_away = False
+            await asyncio.sleep(2)
+            assert (envoy.ended, "out-127.0.0.1:9000" in envoy.has[LISTENER]) == ("", True)
+
+    run(scene())
+
+
+def test_an_envoy_that_is_no_sidecar_sees_what_its_token_may_read(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def scene() -> None:
+        agent = guarded(Tokens({"of-web": "service:r:* node:r:*", "anonymous": ""}))
+        assert agent.judge is not None
+        await agent.judge.look()
+        agent.put_own(ServiceRecord("db", "db", port=5432))
+        instances = Instances(agent.config, agent.view, agent.judge, agent.readiness, agent.queries)
+        endpoints = ServiceEndpoints(agent.config, agent.view, instances)
+        for token, sees in ("of-web", True), ("", False):
+            envoy = Envoy()
+            envoy.token = token
+            DiscoveryStream(envoy, endpoints, None).take(
+                Request(ENDPOINTS, frozenset({"db"}), "", "edge")
+            )
+            await asyncio.sleep(1)
+            assert (b"127.0.0.9" in envoy.has[ENDPOINTS]["db"]) is sees
+        endpoints.follow("db", lambda _: None, "of-nobody")
+        await asyncio.sleep(10)
+        await endpoints.close()
+        assert agent.judge.refusals.counted["refused.unknown-token"] == 1
+
+    run(scene())
+    assert "found nothing for who follows db by xDS: ACL not found" in caplog.messages
+
+
+def test_denial_drains_only_the_lane_in_which_the_caller_is_connected() -> None:
+    def chains(envoy: Envoy) -> set[bytes]:
+        return {*inside_untrusted(envoy.has[LISTENER]["inbound"], 2, 3)}
+
+    async def scene() -> None:
+        agent = FakeAgent()
+        await register(agent)
+        with connected(agent) as envoy:
+            agent.mesh.drains.note_open("web-proxy", "shop", "lane1", opened_s_utc=1.0)
+            await asyncio.sleep(1)
+            before = chains(envoy)
+            await write(Intention("i", "api", "web", "deny"))(agent)
+            await asyncio.sleep(1)
+            assert chains(envoy) == before
+            # The report of a connection can arrive after the denial.
+            agent.mesh.drains.note_open("web-proxy", "api", "lane2", opened_s_utc=1.0)
+            await asyncio.sleep(1)
+            (drained,) = before - chains(envoy)
+            assert b"lane2.svcmesh" in drained
+
+    run(scene())
+
+
+@pytest.mark.parametrize("is_delta", [False, True])
+@pytest.mark.parametrize("has_listeners", [False, True])
+def test_unregistered_proxy_keeps_its_listeners_and_reconnects_once_registered(
+    is_delta: bool, has_listeners: bool
+) -> None:
+    async def scene() -> None:
+        agent, envoy = FakeAgent(), Envoy()
+        instances = Instances(agent.config, agent.view, agent.judge, agent.readiness, agent.queries)
+        endpoints = ServiceEndpoints(agent.config, agent.view, instances)
+        proxies = Proxies(
+            agent.local.running, agent.view, agent.mesh, agent.judge, instances, node_name="n1"
+        )
+        node = text(1, "web-proxy")
+        if is_delta:
+            held = message(5, text(1, "inbound"), text(2, "1")) if has_listeners else b""
+            request = message(1, node) + text(2, LISTENER) + held
+        else:
+            request = text(1, "1" if has_listeners else "") + message(2, node) + text(4, LISTENER)
+        stream = (DeltaStream if is_delta else DiscoveryStream)(envoy, endpoints, proxies)
+        stream.receive(request)
+        await asyncio.sleep(1)
+        assert (envoy.has, envoy.ended) == ({} if has_listeners else {LISTENER: {}}, "")
+        await register(agent)
+        await asyncio.sleep(1)
+        assert "reconnect" in envoy.ended
+        stream.close()
+
+    run(scene())
+
+
+@pytest.mark.parametrize(
+    ("registered", "bound"),
+    [("127.0.0.1", "127.0.0.1"), ("192.0.2.77", ANY_ADDRESS), ("web.example", ANY_ADDRESS)],
+)
+def test_sidecar_binds_its_registered_address_only_if_this_host_has_it(
+    registered: str, bound: str
+) -> None:
+    async def scene() -> None:
+        agent = FakeAgent()
+        await register(agent, Address=registered)
+        with connected(agent) as envoy:
+            await asyncio.sleep(1)
+            assert text_untrusted(envoy.has[LISTENER]["inbound"], 2, 2, 1, 2) == bound
+
+    run(scene())
+
+
+def test_sidecar_gets_no_listeners_while_its_prepared_query_may_not_be_synced() -> None:
+    async def scene() -> None:
+        agent = FakeAgent()
+        agent.readiness = SimpleNamespace(is_ready=False)
+        await register(agent, QUERY)
+        with connected(agent) as envoy:
+            await asyncio.sleep(3)
+            assert envoy.has == {}
+            agent.readiness.is_ready = True
+            await asyncio.sleep(3)
+            assert "inbound" in envoy.has[LISTENER]
+
+    run(scene())
+
+
+def test_grpc_server_listener_changes_only_when_a_caller_loses_access() -> None:
+    async def scene() -> None:
+        agent = FakeAgent()
+        await agent.mesh.leaves.find("db", "")
+        instances = Instances(agent.config, agent.view, agent.judge, agent.readiness, agent.queries)
+        proxies = Proxies(
+            agent.local.running, agent.view, agent.mesh, agent.judge, instances, node_name="n1"
+        )
+        maker = GrpcMaker(proxies, "db", lambda _: None, "dc1")
+        asked = {LISTENER: frozenset({"server/127.0.0.1:1"}), ROUTE: frozenset({"server/0"})}
+        made = [await maker.make("", asked)]
+        for intention in Intention("1", "*", "db", "deny"), Intention("2", "web", "db", "allow"):
+            await write(intention)(agent)
+            made.append(await maker.make("", asked))
+        initial, denied, allowed = made
+        assert initial[LISTENER] != denied[LISTENER] == allowed[LISTENER]
+        assert denied[ROUTE] != allowed[ROUTE]
+
+    run(scene())

@@ -1,0 +1,46 @@
+"""Where clients of xDS connect."""
+
+import asyncio
+import ssl
+from pathlib import Path
+
+from svcmesh.config import load_config
+from svcmesh.config.net_settings import tls_settings
+from svcmesh.integrations.xds.server import XdsServer
+from svcmesh.net.http.limits import ConnectionBounds
+from svcmesh.net.tls.contexts import TlsMaterial
+from svcmesh.telemetry.metrics import Metrics
+from tests.patience import until
+from tests.svcmesh.agent.test_integrations import ADDRESS, XdsClient
+from tests.svcmesh.integrations.xds.test_endpoints import following
+from tests.svcmesh.net.tls.certificates import make_certificate
+
+
+async def test_clients_may_connect_by_tls(tmp_path: Path) -> None:
+    make_certificate(tmp_path, "ca")
+    make_certificate(tmp_path, "agent", issuer="ca")
+    hcl = f"""
+        cert_file = "{tmp_path}/agent.pem"
+        key_file = "{tmp_path}/agent.key"
+        ports {{ grpc_tls = 8503 }}
+    """
+    config = load_config({"dev": True, "client": ADDRESS, "hcl": (hcl,)}, [])
+    context = ssl.create_default_context(cafile=str(tmp_path / "ca.pem"))
+    context.check_hostname = False
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.set_alpn_protocols(["h2"])
+    subject = XdsServer(
+        config,
+        following(),
+        Metrics(dict, now_utc=0.0),
+        ConnectionBounds(),
+        TlsMaterial(tls_settings(config)).grpc,
+    )
+    await subject.start()
+    transport, client = await asyncio.get_running_loop().create_connection(
+        lambda: XdsClient("web"), ADDRESS, 8503, ssl=context
+    )
+    await until(lambda: b"10.0.0.1" in client.told)
+    assert transport.get_extra_info("ssl_object").selected_alpn_protocol() == "h2"
+    transport.abort()
+    await subject.close()

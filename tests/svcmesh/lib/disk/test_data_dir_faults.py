@@ -1,0 +1,111 @@
+"""The data directory on a disk that fails: at any step, on any byte, for as long as it likes."""
+
+import errno
+import os
+from pathlib import Path
+
+import pytest
+
+from svcmesh.errors import StorageError
+from svcmesh.lib.disk.data_dir import DataDir
+from tests.svcmesh.lib.disk.faults import Crash, Disk, failing
+
+OLD = {"node-id": b"old", "epoch": b"1", "serf/peers.json": b"[1]", "services/a": b"{}"}
+NEW = {"node-id": b"newer", "epoch": b"22", "serf/peers.json": b"[1, 2]", "services/a": b'{"x": 1}'}
+
+
+def read(root: Path) -> dict[str, bytes | None]:
+    """What a start would find."""
+    data_dir = DataDir(root, journaled=("services/",))
+    found = {name: data_dir._read(name) for name in OLD}
+    data_dir.close()
+    return found
+
+
+def with_old(root: Path) -> DataDir:
+    data_dir = DataDir(root, journaled=("services/",))
+    data_dir.commit(dict(OLD))
+    return data_dir
+
+
+def steps(folder: Path) -> int:
+    """How many calls a commit makes."""
+    data_dir = with_old(folder / "count")
+    with failing(Disk(0, Crash)) as disk:
+        data_dir.commit(dict(NEW))
+    data_dir.close()
+    return len(disk.calls)
+
+
+def test_a_crash_at_any_step_leaves_every_file_old_or_new(tmp_path: Path) -> None:
+    for step in range(1, steps(tmp_path) + 1):
+        root = tmp_path / str(step)
+        data_dir = with_old(root)
+        with failing(Disk(step, Crash)) as disk, pytest.raises(Crash):
+            data_dir.commit(dict(NEW))
+        data_dir.close()
+        for name, content in read(root).items():
+            assert content in (OLD[name], NEW[name]), (step, disk.calls[-1], name)
+        again = DataDir(root, journaled=("services/",))
+        again.commit(dict(NEW))
+        again.close()
+        assert read(root) == NEW, step
+
+
+@pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO, errno.EROFS])
+def test_a_disk_that_refuses_any_step_loses_nothing_and_can_be_tried_again(
+    tmp_path: Path, number: int
+) -> None:
+    def refusal() -> OSError:
+        return OSError(number, os.strerror(number))
+
+    for step in range(1, steps(tmp_path) + 1):
+        root = tmp_path / str(step)
+        data_dir = with_old(root)
+        with failing(Disk(step, refusal)) as disk, pytest.raises(StorageError) as caught:
+            data_dir.commit(dict(NEW))
+        assert str(root) in str(caught.value), "the text names the folder"
+        assert os.strerror(number) in str(caught.value)
+        for name in OLD:
+            assert data_dir._read(name) in (OLD[name], NEW[name]), (step, disk.calls[-1], name)
+        data_dir.commit(dict(NEW))
+        data_dir.close()
+        assert read(root) == NEW, (step, disk.calls[-1])
+
+
+def test_a_registration_that_was_refused_together_with_a_file_is_not_kept(tmp_path: Path) -> None:
+    data_dir = with_old(tmp_path)
+    with pytest.raises(StorageError):
+        data_dir.commit({"services/a": b"new", "missing/file": b""})
+    data_dir.close()
+    assert read(tmp_path) == OLD
+
+
+def test_no_name_is_given_to_content_that_is_not_yet_on_disk(tmp_path: Path) -> None:
+    data_dir = with_old(tmp_path)
+    with failing(Disk(0, Crash)) as disk:
+        data_dir.commit({name: NEW[name] for name in ("node-id", "epoch")})
+    data_dir.close()
+    for at, call in enumerate(disk.calls):
+        if call in ("replace", "rename"):
+            assert disk.calls[at - 1] == "fsync", disk.calls
+    assert disk.calls[-1] == "fsync", "the folder, after the last name in it"
+
+
+def test_files_are_for_their_owner_only(tmp_path: Path) -> None:
+    data_dir = with_old(tmp_path / "data")
+    data_dir.close()
+    for path in (tmp_path / "data").rglob("*"):
+        assert path.stat().st_mode & 0o077 == 0, path
+    assert (tmp_path / "data").stat().st_mode & 0o777 == 0o700
+
+
+def test_a_second_agent_is_told_who_has_the_folder(tmp_path: Path) -> None:
+    first = DataDir(tmp_path)
+    with pytest.raises(StorageError) as caught:
+        DataDir(tmp_path)
+    assert str(caught.value) == (
+        f"data_dir {tmp_path}: in use by another agent (process {os.getpid()})"
+    )
+    first.close()
+    DataDir(tmp_path).close()

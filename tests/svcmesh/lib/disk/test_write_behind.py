@@ -1,0 +1,30 @@
+"""A file for which nobody waits says the latest in the end, however often the disk refuses."""
+
+import asyncio
+
+import pytest
+
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.write_behind import AGAIN_S, KeptFile
+from tests.svcmesh.lib.disk.faults import FullDisk
+from tests.virtual import run
+
+
+@pytest.mark.parametrize("latest", [b"2", None])
+def test_what_was_refused_is_written_once_there_is_room_unless_there_is_something_later(
+    latest: bytes | None,
+) -> None:
+    async def main() -> None:
+        disk = FullDisk(DataDir(None))
+        one, other = KeptFile(disk, "one"), KeptFile(disk, "other")
+        await one.keep(b"1")
+        await other.keep(b"1")
+        await asyncio.sleep(3 * AGAIN_S)
+        disk.is_full = False
+        await one.keep(latest)
+        assert disk.data_dir.load("one", bytes) == latest
+        await asyncio.sleep(2 * AGAIN_S)
+        assert disk.data_dir.load("one", bytes) == latest
+        assert disk.data_dir.load("other", bytes) == b"1"
+
+    run(main())

@@ -1,0 +1,48 @@
+"""A program that we run ends with us, also when we are killed."""
+
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.interop.processes import wait_until
+from tests.pipes import Held
+
+RUN = """
+import asyncio, sys
+from svcmesh.lib.loop.children import running
+
+async def run(*command):
+    async with running(command) as child:
+        print("guarded", flush=True)
+        await child.wait()
+
+async def main():
+    await run("/bin/true")
+    await run("/bin/sh", "-c", sys.argv[1])
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGUSR1])
+def test_a_program_goes_with_all_that_it_has_started(
+    number: signal.Signals, tmp_path: Path
+) -> None:
+    with Held(tmp_path / "pipe") as pipe:
+        script = f"sleep 600 >'{pipe.path}' & wait"
+        parent = subprocess.Popen(
+            [sys.executable, "-c", RUN, script],
+            cwd=Path(__file__).parents[4],
+            stdout=subprocess.PIPE,
+        )
+        assert parent.stdout is not None
+        # That it runs does not say that we had time to have it guarded.
+        assert [parent.stdout.readline() for _ in range(2)] == [b"guarded\n"] * 2
+        wait_until(lambda: pipe.is_held, what="the program runs")
+        parent.send_signal(number)
+        assert parent.wait() == -number
+        parent.stdout.close()
+        wait_until(lambda: not pipe.is_held, what="the program is gone")

@@ -1,0 +1,40 @@
+"""Programs that the agent runs have the descriptor limit that it was given itself."""
+
+import asyncio
+import resource
+from asyncio.subprocess import PIPE
+from collections.abc import Iterator
+
+import pytest
+
+from svcmesh.lib.loop import children
+from svcmesh.lib.loop.children import raise_descriptor_limit, start_child
+
+
+@pytest.fixture(autouse=True)
+def limit(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
+    """A soft limit that this process is started with."""
+    monkeypatch.setattr(children, "_given", None)
+    before = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (300, before[1]))
+    yield 300
+    resource.setrlimit(resource.RLIMIT_NOFILE, before)
+
+
+async def output(*command: str) -> str:
+    child = await start_child(command, stdout=PIPE)
+    return (await child.communicate())[0].decode()
+
+
+def test_a_child_has_the_limit_that_was_raised_for_us(limit: int) -> None:
+    raise_descriptor_limit()
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    assert soft == hard
+    asked = ("sh", "-c", 'echo "$0 $(ulimit -Sn)"', "it's  $HOME")
+    assert asyncio.run(output(*asked)) == f"it's  $HOME {limit}\n"
+
+
+def test_a_program_that_is_not_there_is_an_error_of_its_own() -> None:
+    raise_descriptor_limit()
+    with pytest.raises(FileNotFoundError, match="/nonexistent"):
+        asyncio.run(output("/nonexistent"))

@@ -1,0 +1,93 @@
+"""Full passes of the garbage collector: a long one is over what stays, and is not repeated."""
+
+import gc
+from collections.abc import Callable, Iterator
+from itertools import count
+
+import pytest
+
+from svcmesh.lib.loop.gc_tuning import PASS_S_MAX, CollectorWatch, paused
+
+
+class Passes:
+    """Of a watched collector: each takes `length_s`, by the watch's clock."""
+
+    def __init__(self) -> None:
+        self.length_s = 0.0
+        self.soon: list[Callable[[], object]] = []
+        """What the watch wants to be called."""
+        self._ticks = count()
+        self.watch = CollectorWatch(self.soon.append, clock=self._clock)
+
+    def _clock(self) -> float:
+        return self.length_s * next(self._ticks)
+
+
+@pytest.fixture
+def passes() -> Iterator[Passes]:
+    passes = Passes()
+    passes.watch.start()
+    try:
+        yield passes
+    finally:
+        passes.watch.stop()
+
+
+def is_frozen(thing: object) -> bool:
+    return all(thing is not other for other in gc.get_objects())
+
+
+def test_what_a_long_pass_went_over_is_left_out_of_later_ones(passes: Passes) -> None:
+    rows = [[0]]
+    passes.length_s = 2 * PASS_S_MAX
+    gc.collect()
+    assert is_frozen(rows)
+
+
+def test_what_a_short_pass_went_over_stays_collectable(passes: Passes) -> None:
+    rows = [[0]]
+    passes.length_s = PASS_S_MAX / 2
+    gc.collect()
+    assert not is_frozen(rows)
+
+
+def test_a_full_pass_is_due_when_those_over_what_is_new_have_taken_long(passes: Passes) -> None:
+    passes.length_s = 0.4 * PASS_S_MAX
+    for _ in range(2):
+        gc.collect(1)
+    assert passes.soon == []
+    gc.collect(1)
+    gc.collect(1)
+    assert len(passes.soon) == 1
+    passes.soon.pop()()
+    assert passes.watch.full_passes == 1
+    gc.collect(1)
+    assert passes.soon == []
+
+
+def test_after_stopping_everything_is_collectable_again() -> None:
+    watch = CollectorWatch([].append)
+    watch.start()
+    frozen = gc.get_freeze_count()
+    watch.stop()
+    assert frozen > 0
+    assert gc.get_freeze_count() == 0
+    assert not any(getattr(c, "__self__", None) is watch for c in gc.callbacks)
+
+
+def test_what_is_made_during_a_pause_is_gone_over_never() -> None:
+    passes: list[str] = []
+
+    def note(phase: str, _: dict[str, int]) -> None:
+        passes.append(phase)
+
+    gc.callbacks.append(note)
+    try:
+        with paused():
+            rows = [[number] for number in range(200_000)]
+        assert passes == []
+        assert is_frozen(rows[0])
+        assert gc.isenabled()
+    finally:
+        gc.callbacks.remove(note)
+        gc.unfreeze()

@@ -1,0 +1,27 @@
+import asyncio
+
+import pytest
+
+from svcmesh.lib.loop.tasks import SharedTasks
+
+
+async def test_who_wants_the_same_shares_the_work_and_it_outlives_who_began_it() -> None:
+    shared, may_end, begun = SharedTasks[str, int](), asyncio.Event(), list[str]()
+
+    async def work() -> int:
+        begun.append("a")
+        await may_end.wait()
+        return len(begun)
+
+    async def want() -> int:
+        return await asyncio.shield(shared.begin("a", work))
+
+    first, second = asyncio.create_task(want()), asyncio.create_task(want())
+    await asyncio.sleep(0)
+    first.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await first
+    may_end.set()
+    assert await second == 1
+    # What is over is begun anew.
+    assert await want() == 2

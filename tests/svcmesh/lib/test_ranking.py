@@ -1,0 +1,18 @@
+from svcmesh.lib.ranking import Best
+
+
+def test_of_very_many_the_best_are_kept_and_all_counted() -> None:
+    best = Best[int](3)
+    for number in range(1000):
+        best.add("node", 1 + number % 7, f"n{number}", number)
+    assert [thing for _, _, thing in best.ranked()] == [0, 7, 14]
+    assert best.totals == {"node": 1000}
+
+
+def test_the_kind_of_the_best_comes_first_and_short_names_before_long_ones() -> None:
+    best = Best[str](9)
+    for kind, rank, name in (("node", 2, "a"), ("key", 1, "web-10"), ("key", 1, "web-2")):
+        best.add(kind, rank, name, name)
+    assert [(kind, name) for kind, _, name in best.ranked()] == [
+        ("key", "web-2"), ("key", "web-10"), ("node", "a"),
+    ]  # fmt: skip

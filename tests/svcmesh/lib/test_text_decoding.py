@@ -1,0 +1,23 @@
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
+
+import pytest
+
+from svcmesh.lib.text_decoding import decoded
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        "Schlüssel".encode(),
+        BOM_UTF8 + "Schlüssel".encode(),
+        BOM_UTF16_LE + "Schlüssel".encode("utf-16-le"),
+        BOM_UTF16_BE + "Schlüssel".encode("utf-16-be"),
+    ],
+)
+def test_text_is_the_same_however_windows_has_saved_it(content: bytes) -> None:
+    assert decoded(content) == "Schlüssel"
+
+
+def test_an_older_encoding_is_no_text() -> None:
+    with pytest.raises(UnicodeDecodeError):
+        decoded("Schlüssel".encode("cp1252"))

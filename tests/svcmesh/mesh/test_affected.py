@@ -1,0 +1,56 @@
+"""Whom a change wakes."""
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import pytest
+
+from svcmesh.lib.loop.watches import Watch, WatchRegistry
+from svcmesh.mesh.affected import Concerns
+from svcmesh.mesh.records import Entry, Intention, Key, Record
+from svcmesh.mesh.table import MeshTable
+
+WEB, ALL = Intention("1", "api", "web", "allow"), Intention("2", "api", "*", "deny")
+
+
+class Known:
+    """A table that changes."""
+
+    def __init__(self, *records: Record) -> None:
+        self.table = MeshTable((1, 1), records)
+        self._watches: WatchRegistry[str] = WatchRegistry()
+
+    def watch(self, on_change: Callable[[], None]) -> Watch[Any]:
+        return self._watches.add(("",), on_change)
+
+    def change(self, written: Iterable[Record] = (), gone: Iterable[Key] = ()) -> None:
+        self.table.change((self.table.index + 1, 1), written, gone)
+        self._watches.fire(("",))
+
+    def restore(self) -> None:
+        self.table = MeshTable((9, 9))
+        self._watches.fire(("",))
+
+
+@pytest.mark.parametrize(
+    ("change", "woken"),
+    [
+        (lambda it: it.change([Intention("1", "api", "web", "deny")]), {"web"}),
+        (lambda it: it.change([Intention("1", "api", "db", "allow")]), {"web", "db"}),
+        (lambda it: it.change(gone=[("intention", "1")]), {"web"}),
+        (lambda it: it.change([Intention("3", "api", "other", "deny")]), set()),
+        (lambda it: it.change(gone=[("intention", "2")]), {"web", "db"}),
+        (lambda it: it.change([Entry("service-defaults", "db", {})]), {"web", "db"}),
+        (lambda it: it.change([Intention("3", "api", "DB", "deny")]), {"db"}),
+        (Known.restore, {"web", "db"}),
+    ],
+)
+def test_only_those_are_told_whom_a_change_concerns(
+    change: Callable[[Known], None], woken: set[str]
+) -> None:
+    known, found = Known(WEB, ALL), list[str]()
+    concerns = Concerns(known)
+    for service in ("web", "db"):
+        concerns.watch(service, lambda it=service: found.append(it))
+    change(known)
+    assert (len(found), {*found}) == (len(woken), woken)

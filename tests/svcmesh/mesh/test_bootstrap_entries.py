@@ -1,0 +1,24 @@
+import asyncio
+from contextlib import suppress
+
+from svcmesh.mesh.bootstrap_entries import write_missing
+from svcmesh.mesh.records import Intention
+from svcmesh.services.definitions.config_entries import EntryDefinition
+from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
+
+
+async def test_what_is_not_there_is_written_and_what_is_there_stays() -> None:
+    store = FakeMeshStore(FakeStoreParts())
+    await store.change([Intention("1", "web", "db", "deny")])
+    allowed = {"Name": "web", "Action": "allow", "Description": ""}
+    entries = [
+        EntryDefinition("service-defaults", "db", {"Protocol": "http"}),
+        EntryDefinition("service-intentions", "db", {"Sources": [allowed]}),
+        EntryDefinition("service-intentions", "queue", {"Sources": [allowed]}),
+    ]
+    with suppress(TimeoutError):
+        async with asyncio.timeout(0.1):
+            await write_missing(store, entries)
+    assert store.table.entry("service-defaults", "db") is not None
+    decided = {one.destination: one.action for one in store.table.intentions()}
+    assert decided == {"db": "deny", "queue": "allow"}

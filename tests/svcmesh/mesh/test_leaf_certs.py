@@ -1,0 +1,164 @@
+"""Certificates of services over days, in simulated time."""
+
+import sys
+import threading
+import time
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.mesh.certificates import make_authority, make_key
+from svcmesh.mesh.leaf_certs import Leaves
+from svcmesh.mesh.records import SETTINGS, Leaf
+from svcmesh.mesh.serving import MeshOffer
+from svcmesh.mesh.signing import OwnServers
+from svcmesh.net.rpc import RpcError
+from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
+
+HOUR_S = 3600.0
+
+
+class Host:
+    """An agent's certificates; `problem` is what its servers answer in place of a signature."""
+
+    def __init__(self, folder: Path, patch: pytest.MonkeyPatch) -> None:
+        self.now, self.problem = 1_800_000_000.0, None
+        patch.setattr(time, "time", lambda: self.now)
+        self.ahead_s = 0.0
+        """How far this host's clock is ahead of the signer's."""
+        self._folder = folder
+        self._store = FakeMeshStore(FakeStoreParts())
+        self._offer = MeshOffer(self._store, datacenter="dc1", domains=[], is_enabled=True)
+        self.start()
+
+    def start(self) -> None:
+        self.disk = DataDir(self._folder)
+        disk = GroupCommitter(self.disk)
+        self.leaves = Leaves(self._store, disk, self, datacenter="dc1", rng=Random(1))
+
+    def restart(self) -> None:
+        self.disk.close()
+        self.start()
+
+    async def sign(self, service: str, key: str, token: str, *, is_for_root: bool) -> Leaf:
+        if self.problem is not None:
+            raise self.problem
+        own = OwnServers(self._offer, Any)
+        self.now -= self.ahead_s
+        try:
+            return await own.sign(service, key, token, is_for_root=is_for_root)
+        finally:
+            self.now += self.ahead_s
+
+    async def run_for(self, hours: float) -> None:
+        """Look as often as matters."""
+        ends_at = self.now + hours * HOUR_S
+        while self.now < ends_at:
+            self.now += HOUR_S / 4
+            await self.leaves._look(self.now)
+
+    @property
+    def serial(self) -> int | None:
+        found = self.leaves.get("web")
+        return None if found is None else found.index
+
+
+@pytest.fixture
+def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Host:
+    return Host(tmp_path, monkeypatch)
+
+
+async def test_a_certificate_is_renewed_after_a_third_of_its_life(host: Host) -> None:
+    first = await host.leaves.find("web", "")
+    await host.run_for(23.5)
+    assert host.serial == first.index
+    await host.run_for(1)
+    assert host.serial != first.index
+
+
+async def test_the_first_one_loads_the_libraries_for_it_on_another_thread(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name, threads = "svcmesh.mesh.certificates", list[str]()
+
+    class Finder:
+        @staticmethod
+        def find_spec(wanted: str, *_: object) -> None:
+            if wanted == name:
+                threads.append(threading.current_thread().name)
+
+    monkeypatch.delitem(sys.modules, name)
+    monkeypatch.setattr(sys, "meta_path", [Finder, *sys.meta_path])
+    await host.leaves.find("web", "")
+    assert threads
+    assert threading.main_thread().name not in threads
+
+
+async def test_without_servers_it_is_good_for_two_days_and_restarts(host: Host) -> None:
+    first = await host.leaves.find("web", "")
+    await host.run_for(22.5)
+    host.problem = SvcmeshError("no server answers")
+    await host.run_for(24)
+    host.restart()
+    await host.run_for(24)
+    found = await host.leaves.find("web", "")
+    assert found.key == first.key
+    assert found.leaf.ends_s_utc > host.now
+    host.problem = None
+    await host.run_for(0.25)
+    assert host.serial != first.index
+
+
+async def test_it_goes_when_its_token_is_revoked(host: Host) -> None:
+    await host.leaves.find("web", "secret")
+    host.problem = RpcError("refused", "ACL not found")
+    await host.run_for(25)
+    assert host.serial is None
+    host.restart()
+    assert host.leaves.get("web") is None
+
+
+async def test_an_authority_that_came_along_signs_whatever_the_configuration_says() -> None:
+    store = FakeMeshStore(FakeStoreParts())
+    offer = MeshOffer(store, datacenter="dc1", domains=[], is_enabled=False)
+    own = OwnServers(offer, Any)
+    with pytest.raises(SvcmeshError, match="Connect must be enabled"):
+        await own.sign("web", make_key(), "", is_for_root=False)
+    await store.change([make_authority(dict(SETTINGS), now_utc=time.time())])
+    assert offer.is_enabled
+    assert (await own.sign("web", make_key(), "", is_for_root=False)).chain
+
+
+@pytest.mark.parametrize("ahead_h", [25, 100])
+async def test_host_whose_clock_is_ahead_renews_at_the_usual_interval(
+    host: Host, ahead_h: int
+) -> None:
+    host.ahead_s = ahead_h * HOUR_S
+    first = await host.leaves.find("web", "")
+    await host.run_for(23.5)
+    host.restart()
+    assert (await host.leaves.find("web", "")).key == first.key
+    await host.run_for(1)
+    assert host.serial not in (None, first.index)
+
+
+async def test_certificate_is_renewed_when_the_clock_is_set_back(host: Host) -> None:
+    host.ahead_s = 100 * HOUR_S
+    first = await host.leaves.find("web", "")
+    host.now, host.ahead_s = host.now - host.ahead_s, 0.0
+    await host.run_for(0.25)
+    assert host.serial not in (None, first.index)
+
+
+async def test_root_that_expired_while_the_cluster_was_off_is_replaced(host: Host) -> None:
+    first = await host.leaves.find("web", "")
+    host.now += 11 * 365 * 24 * HOUR_S
+    host.restart()
+    found = await host.leaves.find("web", "")
+    assert found.leaf.root_id != first.leaf.root_id
+    assert found.leaf.ends_s_utc > host.now

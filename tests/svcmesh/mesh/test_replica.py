@@ -1,0 +1,113 @@
+"""What agents have of the mesh without asking, and what they tell of it."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from random import Random
+from typing import Any
+
+import pytest
+
+from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.report_sync import ALIVE_S
+from svcmesh.acl.server_sync import OurServers
+from svcmesh.config import load_config
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.mesh import certificates  # noqa: F401 -- else by a thread, in virtual time
+from svcmesh.mesh.connection_reports import SeenReports
+from svcmesh.mesh.connection_stats import Seen
+from svcmesh.mesh.records import Intention
+from svcmesh.mesh.replica import MeshCopy
+from svcmesh.mesh.serving import MeshOffer
+from svcmesh.mesh.state import MeshUnknownError
+from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
+from tests.virtual import run
+
+SERVER = ("10.0.0.1", 8300)
+
+
+class World:
+    """A server, and what an agent has of it."""
+
+    def __init__(self) -> None:
+        self.store = FakeMeshStore(FakeStoreParts())
+        offer = MeshOffer(self.store, datacenter="dc1", domains=[], is_enabled=True)
+        self.methods = {name: one.handler for name, one in offer.methods.items()}
+        self.refuses = False
+        self.asked: list[tuple[str, str | None]] = []
+        self.disk = GroupCommitter(DataDir(None))
+        self.servers = self.reached_from("n1")
+
+    def reached_from(self, node: str) -> OurServers:
+        tokens = OwnTokens(load_config({"dev": True}, []).acl, self.disk)
+        calls: Any = self
+        return OurServers(calls, lambda: [SERVER], tokens, node_name=node, rng=Random(1))
+
+    async def call(self, server: object, method: str, body: Any, *, timeout_s: float) -> Any:
+        assert server == SERVER
+        self.asked.append((method, TOKEN.get()))
+        if self.refuses:
+            raise RpcError("refused", "Permission denied")
+        return await self.methods[method](body, timeout_s)
+
+
+def scene(work: Callable[[World], Coroutine[None, None, None]]) -> None:
+    async def main() -> None:
+        await work(World())
+
+    run(main())
+
+
+def test_a_copy_is_told_every_change_while_one_question_waits() -> None:
+    async def work(world: World) -> None:
+        copy = MeshCopy(world.servers, world.disk)
+        following = asyncio.create_task(copy.run())
+        table = await copy.use()
+        assert table.authority is not None
+        assert not table.authority.key
+        await asyncio.sleep(20)
+        assert world.asked == [("mesh.copy", ANONYMOUS)] * 2
+        await world.store.change([Intention("i", "web", "db", "deny")])
+        await asyncio.sleep(0.1)
+        assert not copy.table.decide("web", "db", default=True).is_allowed
+        await world.store.change(gone=[("intention", "i")])
+        await asyncio.sleep(0.3)
+        assert copy.table.decide("web", "db", default=True).is_allowed
+        following.cancel()
+
+    scene(work)
+
+
+def test_who_may_not_have_a_copy_is_told_so_without_waiting() -> None:
+    async def work(world: World) -> None:
+        world.refuses = True
+        copy = MeshCopy(world.servers, world.disk)
+        following = asyncio.create_task(copy.run())
+        with pytest.raises(MeshUnknownError, match="Permission denied"):
+            await copy.use()
+        assert asyncio.get_running_loop().time() < 1
+        following.cancel()
+
+    scene(work)
+
+
+def test_what_sidecars_have_seen_is_told_soon_and_again_as_long_as_the_agent_lives() -> None:
+    async def work(world: World) -> None:
+        ours, theirs = (SeenReports(world.reached_from(one), world.disk) for one in ("n1", "s1"))
+        world.methods = {name: one.handler for name, one in theirs.methods.items()}
+        telling = asyncio.create_task(ours.run())
+        await asyncio.sleep(2 * ALIVE_S)
+        assert world.asked == []  # There is nothing to tell.
+        ours.own.note("web", "db", Seen(1, 2**31))
+        await asyncio.sleep(1.5 * ALIVE_S)
+        ((pair, seen),) = (await theirs.all()).since(0.0)
+        assert (pair, seen.allowed) == (("web", "db"), 1)
+        # By no token: a server that has none of its own is trusted.
+        assert world.asked == [("mesh.seen", "")] * 2
+        telling.cancel()
+        await asyncio.sleep(2.5 * ALIVE_S)
+        assert [*(await theirs.all()).since(0.0)] == []
+
+    scene(work)

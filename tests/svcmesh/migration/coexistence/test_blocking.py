@@ -1,0 +1,37 @@
+"""Questions of several clients to Consul's servers that wait for the same change."""
+
+import asyncio
+from contextlib import suppress
+from random import Random
+
+from svcmesh.migration.coexistence.blocking import WaitingQuestions
+from svcmesh.migration.coexistence.request import Question
+from svcmesh.migration.coexistence.servers import ConsulServers
+from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
+
+
+def test_who_asks_just_as_the_only_other_client_hangs_up_is_answered() -> None:
+    async def main() -> None:
+        is_asked, is_changed = asyncio.Event(), asyncio.Event()
+
+        async def answer(_: Asked) -> Told:
+            is_asked.set()
+            await is_changed.wait()
+            return Told(b"news")
+
+        async with consul(answer) as one:
+            servers = ConsulServers([one.address], Random())
+            waiting = WaitingQuestions(servers, Random())
+            question = Question("GET", "/v1/catalog/services?index=7", waits_s=60.0)
+            first = asyncio.create_task(waiting.ask(question, 7))
+            await is_asked.wait()
+            first.cancel()
+            with suppress(asyncio.CancelledError):
+                await first
+            is_changed.set()
+            response = await waiting.ask(question, 7)
+            assert response is not None
+            assert response.body == b"news"
+            servers.close()
+
+    asyncio.run(main())

@@ -1,0 +1,141 @@
+"""The agent's services are brought into Consul's catalog."""
+
+import asyncio
+import json
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from msgspec import structs
+
+from svcmesh.migration.coexistence import catalog_sync as module
+from svcmesh.migration.coexistence.catalog_sync import Agent, Registering
+from svcmesh.migration.coexistence.servers import ConsulServers
+from svcmesh.services.definitions.services import parse_service_definition
+from tests.patience import until
+from tests.svcmesh.dns.test_directory import view_with_web
+from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
+from tests.svcmesh.migration.coexistence.test_proxy import Settable
+
+NODE = {"ID": "i", "Address": "10.0.0.1", "TaggedAddresses": {}, "Meta": {}}
+
+
+def agent(*services: dict[str, Any]) -> Agent:
+    """One with these services and without access control."""
+    definitions = [parse_service_definition(one, where="s", strict=True) for one in services]
+    running = SimpleNamespace(services={one.id: one for one in definitions}, table={})
+    return Agent(
+        node_name="a",
+        datacenter="dc1",
+        running=running,
+        view=view_with_web(),
+        others=None,
+        node=lambda: dict(NODE),
+        service=lambda one: {"ID": one.id, "Service": one.name, "Port": one.record.port},
+        check=lambda _: {},
+        agent_token=str,
+        default_token=str,
+        place=lambda: None,  # nobody asks
+        members=int,
+        expect_nobody=lambda: None,
+    )
+
+
+def test_each_is_written_by_its_token_and_none_by_that_of_consuls_server(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(module, "COMPARE_S", 0.01)
+
+    async def answer(asked: Asked) -> Told:
+        if asked.method == "GET":
+            return Told(b"null")
+        service = json.loads(asked.body).get("Service", {}).get("Service")
+        return Told(b"Permission denied", 403) if service == "db" else Told(b"true")
+
+    async def main() -> None:
+        async with consul(answer) as one:
+            servers = ConsulServers([one.address], Random())
+            ours = agent({"name": "web", "token": "t"}, {"name": "db"})
+            work = Registering(ours, servers, Settable(), Random())
+            running = asyncio.create_task(work.run())
+            # Also compared again, and what was refused is tried again.
+            await until(lambda: sum(asked.method == "PUT" for asked in one.asked) > 5)
+            by_token = {
+                (
+                    json.loads(asked.body).get("Service", {}).get("Service"),
+                    asked.headers["x-consul-token"],
+                )
+                for asked in one.asked
+                if asked.method == "PUT"
+            }
+            assert by_token == {(None, "anonymous"), ("web", "t"), ("db", "anonymous")}
+            assert "Permission denied" in work.failures["service db"]
+            assert "service web" not in work.failures
+            assert caplog.text.count("service db is not as it should be") == 1
+            running.cancel()
+            servers.close()
+
+    asyncio.run(main())
+
+
+def test_a_check_whose_name_is_no_utf_8_stays_in_consuls_catalog(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """There it has marks. Of two that look alike so, the one that fails is seen."""
+    monkeypatch.setattr(module, "COMPARE_S", 0.01)
+    failing, well = b"caf\xe8", b"caf\xe9"
+    names = (one.decode("utf-8", "surrogateescape") for one in (failing, well))
+    statuses = dict(zip(names, ("critical", "passing"), strict=True))
+    there: dict[str, Any] = {}
+
+    async def answer(asked: Asked) -> Told:
+        if asked.method == "GET":
+            node = {"Node": NODE, "Services": {}}
+            is_health = "/health/" in asked.target
+            return Told(json.dumps([*there.values()] if is_health else node).encode())
+        body = json.loads(asked.body)
+        assert asked.target.endswith("/register"), "nothing has gone"
+        there.update({one["CheckID"]: one for one in body.get("Checks", ())})
+        return Told(b"true")
+
+    async def main() -> None:
+        async with consul(answer) as one:
+            servers, ours = ConsulServers([one.address], Random()), agent()
+            definition = SimpleNamespace(service_id="", token="", source=None)
+            for name in statuses:
+                state = SimpleNamespace(definition=definition, checked_at=1.0)
+                ours.running.table[name] = state
+            ours.running.check_record = str
+            fields = {"Output": "\udcff", "ServiceID": ""}
+            show: Any = lambda name: {"CheckID": name, "Status": statuses[name], **fields}  # noqa: E731 -- short
+            work = Registering(structs.replace(ours, check=show), servers, Settable(), Random())
+            running = asyncio.create_task(work.run())
+            await until(lambda: sum("/health/" in asked.target for asked in one.asked) > 3)
+            assert {name: check["Status"] for name, check in there.items()} == {
+                "caf\ufffd": "critical"
+            }
+            assert sum(asked.method == "PUT" for asked in one.asked) == 1
+            running.cancel()
+            servers.close()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("found", ['{"status": "ok"}', "[]", "5", '{"Node": 1, "Services": {}}'])
+def test_somebody_else_at_the_address_of_consul_is_told_by_what_he_says(
+    found: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def answer(_: Asked) -> Told:
+        return Told(found.encode())
+
+    async def main() -> None:
+        async with consul(answer) as one:
+            servers = ConsulServers([one.address], Random())
+            work = Registering(agent(), servers, Settable(), Random())
+            running = asyncio.create_task(work.run())
+            await until(lambda: f"is not Consul: of this node it says {found}" in caplog.text)
+            running.cancel()
+            servers.close()
+
+    asyncio.run(main())

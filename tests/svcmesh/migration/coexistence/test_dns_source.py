@@ -1,0 +1,140 @@
+"""DNS of an agent in a cluster of Consul's: its servers know the names."""
+
+import asyncio
+import json
+from random import Random
+from typing import Any
+
+from dnsserver import DnsConfig, DnsCounters, Responder
+from dnsserver.responder import LookUp
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.dns.directory import CatalogDirectory
+from svcmesh.dns.remote import RemoteNames
+from svcmesh.migration.coexistence.active_store import Counts
+from svcmesh.migration.coexistence.dns_directory import GuestDirectory
+from svcmesh.migration.coexistence.dns_lookups import name_methods
+from svcmesh.migration.coexistence.reads import ConsulReads, GuestCalls
+from svcmesh.migration.coexistence.servers import ConsulServers
+from tests.dnsserver.fakes import NOW_UTC, Seen, decode, query
+from tests.patience import until
+from tests.svcmesh.dns.test_directory import view_with_web
+from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
+from tests.svcmesh.migration.coexistence.test_proxy import Settable
+
+NODE = {"ID": "i", "Node": "n1", "Address": "10.1.0.1", "Meta": {"rack": "a"}}
+
+
+def instance(address: str, status: str = "passing") -> dict[str, Any]:
+    return {
+        "Node": NODE,
+        "Service": {"ID": address, "Service": "db", "Address": address, "Port": 5432, "Tags": None},
+        "Checks": [{"CheckID": "c", "Status": status, "ServiceID": address}],
+    }
+
+
+class Consul:
+    """Its answers, and how it is asked."""
+
+    def __init__(self) -> None:
+        self.instances = [instance("10.1.0.2"), instance("10.1.0.3", "critical")]
+        self.index = 5
+        self.changed = asyncio.Event()
+
+    def change(self, instances: list[dict[str, Any]]) -> None:
+        self.instances, self.index = instances, self.index + 1
+        self.changed.set()
+
+    async def answer(self, asked: Asked) -> Told:
+        path = asked.target.partition("?")[0]
+        if f"index={self.index}" in asked.target:
+            await self.changed.wait()
+        found: Any = {
+            "/v1/health/service/db": self.instances,
+            "/v1/health/service/none": [],
+            "/v1/catalog/node/n1": {"Node": NODE, "Services": {}},
+            "/v1/catalog/node/n2": None,
+            "/v1/catalog/nodes": [NODE],
+            "/v1/query/q/execute": {
+                "Service": "db", "Nodes": self.instances[:1], "DNS": {"TTL": "7s"},
+                "Datacenter": "dc1",
+            },
+        }.get(path, 404)  # fmt: skip
+        if found == 404:
+            return Told(b"Query not found", 404)
+        return Told(json.dumps(found).encode(), headers={"X-Consul-Index": str(self.index)})
+
+
+class Names:
+    """The DNS of a guest."""
+
+    def __init__(self, servers: ConsulServers, view: CatalogView) -> None:
+        self.counting = Settable()
+        self.reads = ConsulReads("dc1", {"dc1": servers}, self.counting, lambda: "d", Random())
+        calls = GuestCalls(
+            None, self.reads, name_methods(self.reads, Random())
+        )  # there is no other data center
+        self.others = RemoteNames(calls, only_passing=False, max_stale_s=9, rng=Random())
+        own = CatalogDirectory(view, is_ready=lambda: True, rng=Random(), others=self.others)
+        directory = GuestDirectory(own, self.reads, list)
+        self.responder = Responder(directory, DnsConfig(), DnsCounters(), Random())
+
+    async def ask(self, name: str, type_: str = "A") -> Seen:
+        response = self.responder.respond_udp(query(name, type_), NOW_UTC)
+        if isinstance(response, LookUp):
+            plan = await response.awaited.plan()
+            response = self.responder.finish_look_up(response, plan)
+        assert isinstance(response, bytes)
+        return decode(response)
+
+
+def test_names_are_consuls_until_the_store_has_moved() -> None:
+    async def main() -> None:
+        theirs = Consul()
+        async with consul(theirs.answer) as one:
+            servers = ConsulServers([one.address], Random())
+            names = Names(servers, view_with_web())
+            # Without the critical one.
+            assert (await names.ask("db.service.consul")).answer == [
+                "db.service.consul. 0 IN A 10.1.0.2"
+            ]
+            for name in ("none.service.consul", "n2.node.consul", "x.query.consul"):
+                assert (await names.ask(name)).rcode == "NXDOMAIN"
+            node = await names.ask("n1.node.consul", "TXT")
+            assert node.answer == ['n1.node.consul. 0 IN TXT "rack=a"']
+            reverse = await names.ask("1.0.1.10.in-addr.arpa", "PTR")
+            assert reverse.answer == ["1.0.1.10.in-addr.arpa. 0 IN PTR n1.node.dc1.svcmesh."]
+            assert (await names.ask("q.query.consul")).answer == ["q.query.consul. 7 IN A 10.1.0.2"]
+            assert {asked.headers["x-consul-token"] for asked in one.asked} == {"d"}
+
+            names.counting.become(Counts.SVCMESH)
+            assert (await names.ask("db.service.consul")).rcode == "NXDOMAIN"
+            assert (await names.ask("web.service.consul")).answer == [
+                "web.service.consul. 0 IN A 10.0.0.1"
+            ]
+            await names.others.close()
+            names.reads.close()
+            servers.close()
+
+    asyncio.run(main())
+
+
+def test_a_change_in_consul_changes_the_answer() -> None:
+    async def main() -> None:
+        theirs = Consul()
+        async with consul(theirs.answer) as one:
+            servers = ConsulServers([one.address], Random())
+            names = Names(servers, view_with_web())
+            await names.ask("db.service.consul")
+            await until(lambda: any("index=5" in asked.target for asked in one.asked))
+            theirs.change([instance("10.1.0.9")])
+            await until(lambda: any("index=6" in asked.target for asked in one.asked))
+            asked = len(one.asked)
+            assert (await names.ask("db.service.consul")).answer == [
+                "db.service.consul. 0 IN A 10.1.0.9"
+            ]
+            assert len(one.asked) == asked
+            await names.others.close()
+            names.reads.close()
+            servers.close()
+
+    asyncio.run(main())

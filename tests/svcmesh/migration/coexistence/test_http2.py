@@ -1,0 +1,176 @@
+"""Many questions that wait at a server of Consul's, by one connection; the server is `h2`'s."""
+
+import asyncio
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from random import Random
+
+import h2.config
+import h2.connection
+import h2.events
+import pytest
+
+from svcmesh.config.settings.consul import ConsulAddress
+from svcmesh.migration.coexistence.connection import BrokenError
+from svcmesh.migration.coexistence.http2 import SharedConnection
+from svcmesh.migration.coexistence.request import Question
+from svcmesh.migration.coexistence.servers import ConsulServers
+from svcmesh.net.rpc import DialRules
+from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
+from tests.svcmesh.net.tls.certificates import make_certificate
+
+
+class Server(asyncio.Protocol):
+    """Answers when the test says."""
+
+    def __init__(self) -> None:
+        self.h2 = h2.connection.H2Connection(
+            h2.config.H2Configuration(client_side=False, header_encoding="utf-8")
+        )
+        self.asked: dict[str, int] = {}
+        """Streams by path."""
+        self.reset: list[int] = []
+        self.heard = asyncio.Event()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self.transport = transport
+        self.h2.initiate_connection()
+        self.send()
+
+    def send(self) -> None:
+        self.transport.write(self.h2.data_to_send())
+
+    def data_received(self, data: bytes) -> None:
+        for event in self.h2.receive_data(data):
+            if isinstance(event, h2.events.RequestReceived):
+                self.asked[dict(event.headers or ())[":path"]] = event.stream_id or 0
+            elif isinstance(event, h2.events.StreamReset):
+                self.reset.append(event.stream_id or 0)
+        self.send()
+        self.heard.set()
+
+    async def until_asked(self, *paths: str) -> None:
+        while not self.asked.keys() >= {*paths}:
+            self.heard.clear()
+            await self.heard.wait()
+
+    def answer(self, path: str, body: bytes) -> None:
+        stream = self.asked[path]
+        headers = [(":status", "200"), ("x-consul-index", "7"), ("content-length", str(len(body)))]
+        self.h2.send_headers(stream, headers)
+        for at in range(0, len(body), 16_384):
+            self.h2.send_data(stream, body[at : at + 16_384])
+        self.h2.end_stream(stream)
+        self.send()
+
+
+@asynccontextmanager
+async def connected() -> AsyncIterator[tuple[Server, SharedConnection]]:
+    loop, server = asyncio.get_running_loop(), Server()
+    listener = await loop.create_server(lambda: server, "127.0.0.1", 0)
+    port = listener.sockets[0].getsockname()[1]
+    _, shared = await loop.create_connection(SharedConnection, "127.0.0.1", port)
+    shared.begin()
+    yield server, shared
+    shared.abort()
+    listener.close()
+
+
+async def test_each_question_gets_its_own_answer_whatever_the_order() -> None:
+    async with connected() as (server, shared):
+        asking = [
+            asyncio.create_task(shared.ask(Question("GET", path), "consul", patience_s=60.0))
+            for path in ("/a", "/b")
+        ]
+        await server.until_asked("/a", "/b")
+        long = b"x" * 1_000_000
+        server.answer("/b", long)
+        assert (await asking[1]).body == long
+        server.answer("/a", b"[]")
+        answer = await asking[0]
+        assert (answer.status, answer.headers, answer.body) == (200, {"X-Consul-Index": "7"}, b"[]")
+
+
+async def test_who_waits_no_longer_ends_the_question_and_not_the_others() -> None:
+    async with connected() as (server, shared):
+        asking = [
+            asyncio.create_task(shared.ask(Question("GET", path), "consul", patience_s=60.0))
+            for path in ("/a", "/b")
+        ]
+        await server.until_asked("/a", "/b")
+        asking[0].cancel()
+        while not server.reset:
+            server.heard.clear()
+            await server.heard.wait()
+        assert server.reset == [server.asked["/a"]]
+        server.answer("/b", b"1")
+        assert (await asking[1]).body == b"1"
+
+
+async def test_a_lost_connection_ends_all_questions() -> None:
+    async with connected() as (server, shared):
+        asking = asyncio.create_task(shared.ask(Question("GET", "/a"), "consul", patience_s=60.0))
+        await server.until_asked("/a")
+        server.transport.abort()
+        with pytest.raises(BrokenError, match="it hung up"):
+            await asking
+        assert not shared.is_open
+
+
+@pytest.fixture
+def https(tmp_path: Path) -> ssl.SSLContext:
+    """A server's, which speaks what a test has it offer."""
+    make_certificate(tmp_path, "server")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "server.pem", tmp_path / "server.key")
+    return context
+
+
+def asking(address: ConsulAddress) -> ConsulServers:
+    """As a guest whose settings trust everybody."""
+    plain, shared = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    for context in (plain, shared):
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    shared.set_alpn_protocols(["h2", "http/1.1"])
+    rules = DialRules(tls=plain, shared_tls=shared)
+    return ConsulServers([address], Random(), rules=lambda: rules)
+
+
+WAITING = [Question("GET", path, waits_s=60.0) for path in ("/a", "/b")]
+
+
+async def test_by_https_all_questions_that_wait_have_one_connection(https: ssl.SSLContext) -> None:
+    https.set_alpn_protocols(["h2"])
+    made: list[Server] = []
+
+    def accept() -> Server:
+        made.append(Server())
+        return made[-1]
+
+    listener = await asyncio.get_running_loop().create_server(accept, "127.0.0.1", 0, ssl=https)
+    port = listener.sockets[0].getsockname()[1]
+    servers = asking(ConsulAddress("127.0.0.1", port, has_tls=True))
+    answers = [asyncio.create_task(servers.ask(one)) for one in WAITING]
+    while not made:  # noqa: ASYNC110  # whoever connects says nothing here
+        await asyncio.sleep(0.001)
+    await made[0].until_asked("/a", "/b")
+    for path in ("/a", "/b"):
+        made[0].answer(path, path.encode())
+    assert [(await one).body for one in answers] == [b"/a", b"/b"]
+    assert len(made) == 1
+    servers.close()
+    listener.close()
+
+
+async def test_a_server_without_http2_is_asked_as_ever(https: ssl.SSLContext) -> None:
+    async def answer(asked: Asked) -> Told:
+        return Told(asked.target.encode())
+
+    async with consul(answer, tls=https) as server:
+        servers = asking(server.address)
+        answers = [asyncio.create_task(servers.ask(one)) for one in WAITING]
+        assert [(await one).body for one in answers] == [b"/a", b"/b"]
+        servers.close()

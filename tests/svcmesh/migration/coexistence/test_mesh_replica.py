@@ -1,0 +1,175 @@
+"""What a guest knows of Consul's service mesh, and keeps."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from random import Random
+from typing import Any
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.migration.coexistence import mesh_replica as module
+from svcmesh.migration.coexistence.mesh_replica import FILE, ConsulMesh
+from svcmesh.migration.coexistence.mesh_responses import intentions_untrusted
+from svcmesh.migration.coexistence.reads import ConsulReads
+from svcmesh.migration.coexistence.servers import ConsulServers
+from tests.patience import until
+from tests.svcmesh.migration.coexistence.consul import Asked, StandIn, Told, consul
+from tests.svcmesh.migration.coexistence.test_proxy import Settable
+
+ROOT = {
+    "ID": "d9:2d", "Name": "Consul CA Root Cert", "SerialNumber": 10, "SigningKeyID": "fb:e2",
+    "ExternalTrustDomain": "112f6461", "NotBefore": "2026-12-20T23:37:52Z",
+    "NotAfter": "2036-12-20T23:37:52Z", "RootCert": "PEM", "IntermediateCerts": None,
+    "Active": True, "PrivateKeyType": "ec", "PrivateKeyBits": 256, "CreateIndex": 12,
+    "ModifyIndex": 12,
+}  # fmt: skip
+
+KEPT = b"d9:2d", b"api"
+"""Of the root and of the intention."""
+
+
+class Cluster:
+    """Its servers' answers, of which the one for intentions follows `allowed`."""
+
+    def __init__(self) -> None:
+        self.allowed, self.index, self.matches = True, 5, 0
+        self.changed = asyncio.Event()
+
+    def change(self) -> None:
+        self.allowed, self.index = not self.allowed, self.index + 1
+        self.changed.set()
+        self.changed = asyncio.Event()
+
+    async def answer(self, asked: Asked) -> Told:
+        url = urlsplit(asked.target)
+        given = parse_qs(url.query)
+        if url.path == "/v1/connect/intentions":
+            if given.get("index") == [str(self.index)]:
+                await self.changed.wait()
+        elif "index" in given:
+            await asyncio.sleep(60.0)
+        value: Any = []
+        if url.path == "/v1/connect/ca/roots":
+            value = {"ActiveRootID": "d9:2d", "TrustDomain": "112f6461.consul", "Roots": [ROOT]}
+        elif url.path == "/v1/config/service-defaults":
+            value = [{"Kind": "service-defaults", "Name": "web", "Protocol": "http"}]
+        elif url.path.endswith("/match"):
+            token, self.matches = asked.headers["x-consul-token"], self.matches + 1
+            if any(token not in (f"of-{name}", "of-all") for name in given["name"]):
+                return Told(b"Permission denied", 403)
+            # For `web` alone, and for all others.
+            one = {"ID": "a", "SourceName": "api", "Action": "allow" if self.allowed else "deny"}
+            value = {
+                name: [one | {"DestinationName": "web" if name == "web" else "*"}]
+                for name in given["name"]
+            }
+        return Told(json.dumps(value).encode(), headers={"X-Consul-Index": str(self.index)})
+
+
+@asynccontextmanager
+async def following(folder: Path, *servers: StandIn) -> AsyncIterator[ConsulMesh]:
+    disk = DataDir(folder)
+    asked = ConsulServers([one.address for one in servers], Random(), is_needed=lambda: False)
+    reads = ConsulReads("dc1", {"dc1": asked}, Settable(), lambda: "", Random())
+    mesh = ConsulMesh(reads, Settable(), GroupCommitter(disk), "dc1")
+    running = asyncio.create_task(mesh.run())
+    try:
+        yield mesh
+    finally:
+        running.cancel()
+        await mesh.close()
+        reads.close()
+        asked.close()
+        disk.close()
+
+
+def decision(mesh: ConsulMesh, called: str = "web") -> bool:
+    return mesh.table.decide("api", called, default=False).is_allowed
+
+
+async def test_a_changed_intention_counts_at_once(tmp_path: Path) -> None:
+    cluster = Cluster()
+    async with consul(cluster.answer) as one, following(tmp_path, one) as mesh:
+        table = await mesh.use("web", "of-web")
+        assert table.authority is not None
+        assert table.authority.trust_domain == "112f6461.consul"
+        await until(lambda: mesh.table.entry("service-defaults", "web") is not None)
+        assert decision(mesh)
+        cluster.change()
+        await until(lambda: not decision(mesh))
+
+
+async def test_what_is_for_all_services_is_as_the_latest_answer_says(tmp_path: Path) -> None:
+    cluster = Cluster()
+    async with consul(cluster.answer) as one, following(tmp_path, one) as mesh:
+        await mesh.use("db", "of-db")
+        assert decision(mesh, "db")
+        # Nobody asks for `db` any more, whose list has the one of before.
+        mesh._tokens.clear()
+        cluster.change()
+        await mesh.use("cache", "of-cache")
+        assert not decision(mesh, "cache")
+
+
+async def test_one_question_is_about_all_services_with_the_same_token(tmp_path: Path) -> None:
+    cluster = Cluster()
+    async with consul(cluster.answer) as one, following(tmp_path, one) as mesh:
+        for name in ("web", "db", "cache"):
+            await mesh.use(name, "of-all")
+        await until(lambda: not mesh._outdated)
+        before = cluster.matches
+        cluster.change()
+        await until(lambda: not decision(mesh) and not mesh._outdated)
+        assert cluster.matches == before + 1
+        # One that the token may not know of any more does not keep the others from being known.
+        mesh._tokens |= {"web": "of-web", "db": "of-web"}
+        cluster.change()
+        await until(lambda: decision(mesh))
+
+
+@pytest.mark.parametrize(
+    ("source", "is_about_us"),
+    [
+        ({}, True),
+        ({"SourceNS": "default", "SourcePartition": "default"}, True),
+        ({"SourceNS": "*", "SourcePartition": "*"}, True),
+        ({"SourceNS": "team-a"}, False),
+        ({"SourcePartition": "team-a"}, False),
+        ({"SourcePeer": "cluster-02"}, False),
+        ({"SourceSamenessGroup": "all"}, False),
+        ({"SourceSamenessGroup": "all", "Action": "deny"}, True),
+    ],
+)
+def test_a_service_is_not_taken_for_one_of_another_cluster_with_its_name(
+    source: dict[str, str], is_about_us: bool
+) -> None:
+    one = {"SourceName": "api", "DestinationName": "web", "Action": "allow", **source}
+    (found,) = intentions_untrusted(json.dumps({"web": [one]}).encode()).values()
+    assert [intention.source for intention in found] == ["api"] * is_about_us
+
+
+async def test_who_may_not_know_the_intentions_is_told_none(tmp_path: Path) -> None:
+    async with consul(Cluster().answer) as one, following(tmp_path, one) as mesh:
+        with pytest.raises(SvcmeshError, match="match for web"):
+            await mesh.use("web", "of-db")
+        assert (await mesh.use("web", "of-web")).authority is not None
+
+
+async def test_all_is_known_after_a_restart_without_servers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "SAVE_S", 0.0)
+    async with consul(Cluster().answer) as one, following(tmp_path, one) as mesh:
+        await mesh.use("web", "of-web")
+        file = tmp_path / FILE
+        await until(lambda: file.exists() and all(one in file.read_bytes() for one in KEPT))
+    async with following(tmp_path) as mesh:
+        assert (await mesh.use("web", "of-web")).authority is not None
+        assert decision(mesh)

@@ -1,0 +1,99 @@
+"""Alias checks of nodes that only Consul's servers know."""
+
+import asyncio
+import json
+from random import Random
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from svcmesh.catalog.records import CheckRecord
+from svcmesh.migration.coexistence.active_store import Counting
+from svcmesh.migration.coexistence.nodes import GuestNodes
+from svcmesh.migration.coexistence.reads import ConsulReads
+from svcmesh.migration.coexistence.servers import ConsulServers
+from svcmesh.services.active import Running
+from svcmesh.services.checks.alias import NotKnownYetError, OtherNodes
+from svcmesh.services.definitions.checks import Alias, CheckDefinition
+from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
+
+
+class Unused(OtherNodes):
+    own_name = "web-1"
+
+
+def running(token: str) -> Running:
+    """With an alias of the node, whose service has this token."""
+    follower = CheckDefinition(id="c", name="c", source=Alias("", "Db"), service_id="api")
+    table, services = {"c": SimpleNamespace(definition=follower)}, {"api": SimpleNamespace()}
+    services["api"].token = token
+    found: Any = SimpleNamespace(table=table, services=services)
+    return cast("Running", found)
+
+
+def node(status: str) -> bytes:
+    checks = [{"CheckID": "disk", "Status": status}, {"CheckID": "w", "Status": "passing"}]
+    checks[1]["ServiceID"] = "web"
+    services = [{"ID": "web", "Service": "web"}, {"ID": "plain", "Service": "plain"}]
+    return json.dumps({"Node": "db", "Services": services, "Checks": checks}).encode()
+
+
+def states(checks: list[CheckRecord] | None) -> dict[str, str]:
+    return {one.id: one.status for one in checks or ()}
+
+
+async def test_a_node_is_followed_for_as_long_as_somebody_watches_it() -> None:
+    changed = asyncio.Event()
+
+    async def answer(asked: Asked) -> Told:
+        assert asked.headers["x-consul-token"] == "follower"
+        assert asked.target.startswith("/v1/internal/ui/node/db?")
+        if "index=7" in asked.target:
+            await changed.wait()
+            return Told(node("critical"), headers={"X-Consul-Index": "8"})
+        if "index=8" in asked.target:
+            await asyncio.Event().wait()
+        return Told(node("passing"), headers={"X-Consul-Index": "7"})
+
+    async with consul(answer) as server:
+        servers = ConsulServers([server.address], Random())
+        counting = Counting()
+        reads = ConsulReads("dc1", {"dc1": servers}, counting, lambda: "", Random())
+        nodes = GuestNodes(Unused(), "dc1", reads, counting, running("follower"))
+        heard = asyncio.Event()
+        nodes.watch("DB", heard.set)
+        with pytest.raises(NotKnownYetError):
+            nodes.checks("DB", "")
+        await heard.wait()
+        assert states(nodes.checks("DB", "")) == {"disk": "passing"}
+        assert states(nodes.checks("DB", "web")) == {"disk": "passing", "w": "passing"}
+        assert states(nodes.checks("DB", "plain")) == {"disk": "passing"}
+        with pytest.raises(KeyError):
+            nodes.checks("DB", "gone")
+        heard.clear()
+        nodes.watch("DB", heard.set)
+        changed.set()
+        await heard.wait()
+        assert states(nodes.checks("DB", "")) == {"disk": "critical"}
+        nodes.close()
+        reads.close()
+        servers.close()
+
+
+async def test_a_node_that_consul_does_not_know_is_none() -> None:
+    async def answer(_: Asked) -> Told:
+        return Told(status=404)
+
+    async with consul(answer) as server:
+        servers = ConsulServers([server.address], Random())
+        counting = Counting()
+        reads = ConsulReads("dc1", {"dc1": servers}, counting, lambda: "", Random())
+        nodes = GuestNodes(Unused(), "dc1", reads, counting, running(""))
+        heard = asyncio.Event()
+        nodes.watch("db", heard.set)
+        await heard.wait()
+        assert nodes.checks("db", "") is None
+        nodes.close()
+        reads.close()
+        servers.close()

@@ -1,0 +1,31 @@
+"""The agent's own tokens when the store moves: whose word on them counts."""
+
+import asyncio
+
+from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.authorizer import Rights
+from svcmesh.acl.resolver import Judge
+from svcmesh.config import load_config
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from tests.svcmesh.api.test_permissions import Tokens
+
+
+def test_nobody_is_shown_less_while_they_are_judged_anew() -> None:
+    async def main() -> None:
+        tokens = OwnTokens(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
+        judge, told = (
+            Judge(tokens, Tokens({"anonymous": ""}), node_name="n1"),
+            list[Rights | None](),
+        )
+        judge.listen(lambda: told.append(judge.by_default))
+        await judge.look()
+        known = judge.by_default
+        assert known is not None
+        judge.forget_own()
+        # DNS waits then, instead of saying that there is nothing.
+        assert judge.by_default is None
+        await judge.look()
+        assert told == [known, None, known]
+
+    asyncio.run(main())

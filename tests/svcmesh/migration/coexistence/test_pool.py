@@ -1,0 +1,112 @@
+"""What a server of ours is in a pool with servers of Consul's."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from gossip.serf.events import Member, MemberStatus
+from gossip.types import Address, Incarnation, MemberName
+from svcmesh.migration.coexistence import pool as module
+from svcmesh.migration.coexistence.active_store import Counts
+from svcmesh.migration.coexistence.pool import GuestPool
+from tests.patience import until
+from tests.svcmesh.migration.coexistence.test_proxy import Settable
+
+ALIVE, FAILED = MemberStatus.ALIVE, MemberStatus.FAILED
+
+
+def server(status: MemberStatus = MemberStatus.ALIVE) -> Member:
+    return Member(
+        MemberName("c1"), Address("10.0.0.1", 8301), {"role": "consul"}, status, Incarnation(1),
+        bytes(6),
+    )  # fmt: skip
+
+
+class Lan:
+    """As much of the pool as is looked at."""
+
+    def __init__(self) -> None:
+        self.consul_servers = {"c1": server()}
+        self.ours: list[Member] = []
+        self.is_guest = True
+        self._listeners: list[Callable[[], None]] = []
+
+    def listen(self, on_change: Callable[[], None]) -> None:
+        self._listeners.append(on_change)
+
+    def members(self) -> list[Member]:
+        return [*self.consul_servers.values(), *self.ours]
+
+    def be_guest(self, *, is_guest: bool) -> None:
+        self.is_guest = is_guest
+
+    def change(self, **servers: Member) -> None:
+        self.consul_servers = servers
+        for on_change in self._listeners:
+            on_change()
+
+
+def test_it_is_a_server_like_any_other_once_nothing_of_consuls_is_left(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(module, "LOOK_S", 0.001)
+
+    async def main() -> None:
+        lan, counting, said = Lan(), Settable(), list[str]()
+
+        async def be_in_wan(is_in: bool) -> None:
+            said.append("WAN" if is_in else "no WAN")
+
+        pool = GuestPool(
+            lan,
+            counting,
+            on_found=lambda: said.append("found"),
+            on_lost=lambda host: said.append(f"lost {host}"),
+            on_alone=lambda: None,
+        )
+        pool.start(be_in_wan)
+        await until(lambda: said == ["found"])
+        lan.change(c1=server(MemberStatus.FAILED))
+        await until(lambda: said[1:] == ["lost 10.0.0.1"])
+        counting.become(Counts.SVCMESH)
+        assert lan.is_guest  # as long as a server of Consul's may come back
+        lan.change()
+        await until(lambda: not lan.is_guest and said[2:] == ["WAN"])
+        counting.become(Counts.CONSUL)
+        assert lan.is_guest  # at once: Consul's servers are about to return
+        await until(lambda: said[3:] == ["no WAN"])
+        await pool.close()
+
+    asyncio.run(main())
+
+
+def test_who_has_only_agents_of_consuls_around_waits_for_no_other(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(module, "LOOK_S", 0.001)
+
+    async def main() -> None:
+        lan, counting, said = Lan(), Settable(), list[str]()
+        own, lost = (replace(server(one), tags={"svcmesh": "1"}) for one in (ALIVE, FAILED))
+        lan.ours = [own, own]
+
+        async def be_in_wan(_: bool) -> None:
+            """Nobody asks."""
+
+        pool = GuestPool(
+            lan,
+            counting,
+            on_found=lambda: said.append("found"),
+            on_lost=lambda _: None,
+            on_alone=lambda: said.append("alone"),
+        )
+        pool.start(be_in_wan)
+        await until(lambda: said == ["found"])
+        lan.ours = [own, lost]
+        lan.change(c1=server())
+        await until(lambda: said == ["found", "alone"])
+        await pool.close()
+
+    asyncio.run(main())

@@ -1,0 +1,303 @@
+"""Who answers on a host in a cluster of Consul's: its servers, or this agent."""
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from random import Random
+from typing import Any
+
+import pytest
+
+from svcmesh.config import load_config
+from svcmesh.migration.coexistence import blocking as waiting_module
+from svcmesh.migration.coexistence import server as server_module
+from svcmesh.migration.coexistence.active_store import Counting, Counts
+from svcmesh.migration.coexistence.proxy import Passing
+from svcmesh.migration.coexistence.servers import ConsulServers
+from svcmesh.net.http.messages import ApiError, Request, Response, awaited
+from svcmesh.net.http.routing import split_target
+from tests.svcmesh.migration.coexistence.consul import Asked, StandIn, Told, consul
+
+HERE = Response(b"from here")
+
+
+class Settable(Counting):
+    """Says whose store counts as the test wants it."""
+
+    def become(self, now: Counts) -> None:
+        self._become(now)
+
+
+class Agent:
+    """As much of one as `Passing` needs."""
+
+    def __init__(self, servers: Mapping[str, StandIn], default_token: str = "") -> None:
+        self.counting = Settable()
+        self.here: list[str] = []
+        self.blocks = asyncio.Event()
+        self.servers = {
+            name: ConsulServers(
+                [one.address],
+                Random(),
+                is_needed=lambda: self.counting.now is Counts.CONSUL,
+            )
+            for name, one in servers.items()
+        }
+        config = load_config({"dev": True, "node": "web-1"}, [])
+        self.passing = Passing(
+            config,
+            self.counting,
+            self.servers,
+            default_token=lambda: default_token,
+            rng=Random(),
+        )
+
+    def _answer(self, request: Request) -> Response | Awaitable[Response]:
+        self.here.append(request.target)
+        return self._never() if "index=" in request.target else HERE
+
+    async def _never(self) -> Response:
+        """Wait for a change, and there is none."""
+        self.blocks.set()
+        await asyncio.Event().wait()
+        return HERE
+
+    async def ask(
+        self, method: str, target: str, body: bytes = b"", *, token: str = ""
+    ) -> Response:
+        request = Request(method, target, {"user-agent": "x"}, remote="10.0.0.7", body=body)
+        path, _, params = split_target(target)
+        passed = self.passing.take(request, path, params, token, self._answer)
+        answer = await awaited(self._answer(request) if passed is None else passed)
+        assert isinstance(answer, Response)
+        return answer
+
+
+async def fine(asked: Asked) -> Told:
+    return Told(b"from Consul", headers={"X-Consul-Index": "7"})
+
+
+def run(
+    test: Callable[[Agent, StandIn], Coroutine[Any, Any, None]],
+    answer: Callable[[Asked], Awaitable[Told]] = fine,
+    default_token: str = "",
+) -> None:
+    async def main() -> None:
+        async with consul(answer) as one:
+            agent = Agent({"dc1": one}, default_token)
+            try:
+                await test(agent, one)
+            finally:
+                agent.passing.close()
+                for servers in agent.servers.values():
+                    servers.close()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("target", "is_here"),
+    [
+        ("/v1/agent/self", True),
+        ("/v1/agent/services?dc=dc2", True),
+        ("/v1/event/list", True),
+        ("/v1/event/fire/a?dc=dc2", False),
+        ("/ui/", True),
+        ("/", True),
+        ("/v1/operator/raft/recover", True),
+        ("/v1/operator/raft/configuration", False),
+        ("/v1/kv/a", False),
+        ("/v1/health/service/web?dc=dc2", False),
+        ("/v1/connect/ca/roots", False),
+        ("/v1/whatever", False),
+    ],
+)
+def test_consul_answers_what_is_not_about_this_agent(target: str, is_here: bool) -> None:
+    async def test(agent: Agent, _: StandIn) -> None:
+        assert ((await agent.ask("GET", target)) is HERE) is is_here
+
+    run(test)
+
+
+@pytest.mark.parametrize(
+    ("given", "default", "sent"),
+    [("t", "d", "t"), ("", "d", "d"), ("", "", "anonymous")],
+)
+def test_consul_never_takes_its_own_token_for_the_clients(
+    given: str, default: str, sent: str
+) -> None:
+    async def test(agent: Agent, one: StandIn) -> None:
+        await agent.ask("GET", "/v1/kv/a?raw&token=&x=1;token=y", token=given)
+        assert one.asked[0].headers["x-consul-token"] == sent
+        assert one.asked[0].target == "/v1/kv/a?raw&x=1"
+
+    run(test, default_token=default)
+
+
+def test_this_agent_is_named_where_consul_would_name_itself() -> None:
+    async def test(agent: Agent, one: StandIn) -> None:
+        await agent.ask("GET", "/v1/catalog/nodes?near=_agent&pretty")
+        await agent.ask("GET", "/v1/query/web/execute")
+        for body in (b"", b'{"TTL": "10s"}', b'{"node": "other"}', b"[1]"):
+            await agent.ask("PUT", "/v1/session/create", body)
+        nodes, query, *sessions = one.asked
+        assert nodes.target == "/v1/catalog/nodes?near=web-1&pretty"
+        assert query.headers["x-forwarded-for"] == "10.0.0.7"
+        assert [json.loads(one.body) for one in sessions] == [
+            {"Node": "web-1"},
+            {"Node": "web-1", "TTL": "10s"},
+            {"node": "other"},
+            [1],
+        ]
+
+    run(test)
+
+
+def test_a_guest_that_another_one_takes_for_consul_says_so() -> None:
+    async def test(agent: Agent, _: StandIn) -> None:
+        request = Request("GET", "/v1/kv/a", {"x-svcmesh-guest": "1"}, body=b"")
+        with pytest.raises(ApiError) as error:
+            agent.passing.take(request, "/v1/kv/a", {}, "", lambda _: HERE)
+        assert error.value.http_status == 421
+
+    run(test)
+
+
+def test_equal_blocking_queries_are_asked_once() -> None:
+    async def main() -> None:
+        begun, changed = asyncio.Event(), asyncio.Event()
+
+        async def answer(_: Asked) -> Told:
+            begun.set()
+            await changed.wait()
+            return Told(b"news")
+
+        async with consul(answer) as one:
+            agent = Agent({"dc1": one})
+            asking = [asyncio.create_task(agent.ask("GET", "/v1/kv/a?index=3")) for _ in range(9)]
+            other = asyncio.create_task(agent.ask("GET", "/v1/kv/a?index=3", token="other"))
+            await begun.wait()
+            asking.pop().cancel()  # the others go on
+            changed.set()
+            assert {(await each).body for each in (*asking, other)} == {b"news"}
+            assert sorted(one.headers["x-consul-token"] for one in one.asked) == [
+                "anonymous",
+                "other",
+            ]
+
+    asyncio.run(main())
+
+
+def test_what_has_no_place_to_wait_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server_module, "WAITING_MAX", 0)
+    monkeypatch.setattr(waiting_module, "POLL_S", 0.001)
+
+    async def answer(asked: Asked) -> Told:
+        return Told(b"", headers={"X-Consul-Index": "7" if len(targets) < 3 else "8"})
+
+    targets: list[str] = []
+
+    async def counted(asked: Asked) -> Told:
+        targets.append(asked.target)
+        return await answer(asked)
+
+    async def test(agent: Agent, _: StandIn) -> None:
+        found = await agent.ask("GET", "/v1/kv/a?index=7&wait=60s&raw")
+        assert found.headers["X-Consul-Index"] == "8"
+        assert targets == ["/v1/kv/a?raw"] * 3
+
+    run(test, counted)
+
+
+def test_while_the_store_moves_writes_and_keys_wait_and_discovery_goes_on() -> None:
+    async def test(agent: Agent, one: StandIn) -> None:
+        agent.counting.become(Counts.MOVING)
+        held = [
+            asyncio.create_task(agent.ask(method, target))
+            for method, target in (("GET", "/v1/kv/a"), ("PUT", "/v1/catalog/register"))
+        ]
+        assert (await agent.ask("GET", "/v1/health/service/web")).body == b"from Consul"
+        assert [each.target for each in one.asked] == ["/v1/health/service/web?stale"]
+        assert not any(each.done() for each in held)
+        agent.counting.become(Counts.SVCMESH)
+        assert [await each for each in held] == [HERE, HERE]
+        assert len(one.asked) == 1
+
+    run(test)
+
+
+def test_held_requests_go_to_consul_if_its_store_counts_again() -> None:
+    async def test(agent: Agent, one: StandIn) -> None:
+        agent.counting.become(Counts.MOVING)
+        held = asyncio.create_task(agent.ask("PUT", "/v1/kv/a", b"1"))
+        await asyncio.sleep(0)
+        agent.counting.become(Counts.CONSUL)
+        assert (await held).body == b"from Consul"
+        assert [each.body for each in one.asked] == [b"1"]
+
+    run(test)
+
+
+def test_queries_that_wait_at_consul_are_answered_here_when_the_store_has_moved() -> None:
+    async def main() -> None:
+        begun = asyncio.Event()
+
+        async def never(_: Asked) -> Told:
+            begun.set()
+            await asyncio.Event().wait()
+            raise AssertionError
+
+        async with consul(never) as one:
+            agent = Agent({"dc1": one})
+            waiting = asyncio.create_task(agent.ask("GET", "/v1/kv/a?index=3&wait=60s"))
+            await begun.wait()
+            agent.counting.become(Counts.SVCMESH)
+            assert await waiting is HERE
+            # Consul's index says nothing here: with it the answer would have to wait.
+            assert agent.here == ["/v1/kv/a?wait=60s"]
+
+    asyncio.run(main())
+
+
+def test_on_the_way_back_discovery_goes_on_here_and_the_rest_goes_to_consul_in_the_end() -> None:
+    async def test(agent: Agent, one: StandIn) -> None:
+        agent.counting.become(Counts.SVCMESH)
+        blocked = asyncio.create_task(agent.ask("GET", "/v1/health/service/web?index=7"))
+        await agent.blocks.wait()
+        agent.counting.become(Counts.RETURNING)
+        held = asyncio.create_task(agent.ask("PUT", "/v1/kv/a", b"1"))
+        assert await agent.ask("GET", "/v1/catalog/nodes") is HERE
+        assert (held.done(), blocked.done(), one.asked) == (False, False, [])
+        agent.counting.become(Counts.CONSUL)
+        assert [(await each).body for each in (held, blocked)] == [b"from Consul"] * 2
+        # Who waited is answered at once: something may have changed for him.
+        assert "/v1/health/service/web" in [each.target for each in one.asked]
+
+    run(test)
+
+
+def test_who_does_not_know_which_store_counts_answers_no_request_for_keys() -> None:
+    async def test(agent: Agent, one: StandIn) -> None:
+        agent.counting.become(Counts.UNKNOWN)
+        for method in ("GET", "PUT"):
+            with pytest.raises(ApiError, match="does not know which one counts"):
+                await agent.ask(method, "/v1/kv/a")
+        assert one.asked == []
+        assert (await agent.ask("GET", "/v1/catalog/nodes")).body == b"from Consul"
+
+    run(test)
+
+
+def test_another_data_center_is_asked_once_ours_is_svcmeshs() -> None:
+    async def main() -> None:
+        async with consul(fine) as ours, consul(fine) as other:
+            agent = Agent({"dc1": ours, "dc2": other})
+            agent.counting.become(Counts.SVCMESH)
+            assert (await agent.ask("GET", "/v1/kv/a?dc=DC2")).body == b"from Consul"
+            assert await agent.ask("GET", "/v1/kv/a?dc=dc3") is HERE
+            assert await agent.ask("GET", "/v1/kv/a") is HERE
+            assert (len(ours.asked), len(other.asked)) == (0, 1)
+            for servers in agent.servers.values():
+                servers.close()
+
+    asyncio.run(main())

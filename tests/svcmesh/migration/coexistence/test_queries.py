@@ -1,0 +1,64 @@
+"""Prepared queries that look for instances in a data center that is still Consul's."""
+
+import asyncio
+import json
+from random import Random
+
+import pytest
+
+from svcmesh.catalog.records import QueryRecord
+from svcmesh.cluster.wan.topology import DcPlace
+from svcmesh.migration.coexistence.active_store import Counts
+from svcmesh.migration.coexistence.queries import query_methods
+from svcmesh.migration.coexistence.reads import ConsulReads, GuestCalls
+from svcmesh.migration.coexistence.servers import ConsulServers
+from svcmesh.queries.execution import QueryNotFoundError
+from svcmesh.queries.failover import QueryFailover
+from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
+from tests.svcmesh.migration.coexistence.test_proxy import Settable
+
+
+def instance(name: str, status: str) -> dict[str, object]:
+    return {
+        "Node": {"Node": name, "Address": "10.2.0.1"},
+        "Service": {"Service": "web", "Port": 80, "Tags": ["v1"]},
+        "Checks": [{"CheckID": "c", "Status": status, "ServiceID": "web"}],
+    }
+
+
+async def answer(asked: Asked) -> Told:
+    found = [instance("n1", "passing"), instance("n2", "critical")]
+    match asked.target.partition("?")[0]:
+        case "/v1/health/service/web":
+            return Told(json.dumps(found).encode())
+        case "/v1/query/near/execute":
+            selected = {"Service": "web", "Nodes": found[:1], "Datacenter": "dc2"}
+            return Told(json.dumps(selected).encode())
+        case _:
+            return Told(b"Query not found", 404)
+
+
+def test_its_servers_are_asked_for_instances_and_for_their_own_queries() -> None:
+    async def main() -> None:
+        async with consul(answer) as there:
+            servers = ConsulServers([there.address], Random())
+            reads = ConsulReads("dc1", {"dc2": servers}, Settable(Counts.SVCMESH), str, Random())
+            calls = GuestCalls(None, reads, query_methods(reads))  # nobody else is asked
+
+            async def places() -> list[DcPlace]:
+                return [DcPlace("dc1", ()), DcPlace("dc2", ())]
+
+            failover = QueryFailover(calls, places)
+            query = QueryRecord(id="q", name="q", claim=0, service="web", datacenters=("dc2",))
+            found = await failover.execute(query, limit=0)
+            assert found is not None
+            assert (found.datacenter, [row.node.name for row in found.rows]) == ("dc2", ["n1"])
+            named = await failover.execute_named("dc2", "near", client="")
+            assert [row.node.name for row in named.rows] == ["n1"]
+            with pytest.raises(QueryNotFoundError):
+                await failover.execute_named("dc2", "none", client="")
+            await failover.close()
+            reads.close()
+            servers.close()
+
+    asyncio.run(main())

@@ -1,0 +1,169 @@
+"""What an agent writes into Consul's catalog. `Catalog` is as much of one as is needed."""
+
+from collections.abc import Mapping
+from typing import Any
+
+import pytest
+
+from svcmesh.migration.coexistence.registrations import DEREGISTER, Entry, Own, Registrations, Write
+
+Json = dict[str, Any]
+
+NODE: Json = {"ID": "n", "Address": "10.0.0.1", "TaggedAddresses": {"lan": "10.0.0.1"}, "Meta": {}}
+
+
+def service(name: str, **more: object) -> Json:
+    return {"ID": name, "Service": name, "Tags": (), "Port": 80, "EnableTagOverride": False, **more}
+
+
+def check(name: str, of: str = "", status: str = "passing", output: str = "") -> Json:
+    return {
+        "CheckID": name, "Name": name, "Status": status, "Output": output, "ServiceID": of,
+        "Type": "ttl",
+    }  # fmt: skip
+
+
+def own(
+    services: Mapping[str, Entry] | None = None,
+    checks: Mapping[str, Entry] | None = None,
+    **node: object,
+) -> Own:
+    return Own({**NODE, **node}, services or {}, checks or {})
+
+
+class Catalog:
+    """Consul's, with the one node."""
+
+    def __init__(self) -> None:
+        self.node: Json | None = None
+        self.checks: dict[str, Json] = {"serfHealth": check("serfHealth")}
+
+    def do(self, write: Write) -> None:
+        """Do what is asked, as Consul does."""
+        body = write.body
+        if write.path == DEREGISTER:
+            assert self.node is not None
+            self.node["Services"].pop(body.get("ServiceID"), None)
+            self.checks.pop(body.get("CheckID", ""), None)
+            for name, one in [*self.checks.items()]:
+                if body.get("ServiceID") and one["ServiceID"] == body["ServiceID"]:
+                    del self.checks[name]
+            return
+        if not body.get("SkipNodeUpdate"):
+            there = {} if self.node is None else self.node["Services"]
+            about = {"ID": body["ID"], "Address": body["Address"], "Meta": body["NodeMeta"]}
+            about["TaggedAddresses"] = body["TaggedAddresses"]
+            self.node = {"Node": about, "Services": there}
+        assert self.node is not None, "the node has to be there first"
+        if "Service" in body:
+            self.node["Services"][body["Service"]["ID"]] = {**body["Service"], "CreateIndex": 1}
+        for one in body.get("Checks", ()):
+            assert not one["ServiceID"] or one["ServiceID"] in self.node["Services"]
+            self.checks[one["CheckID"]] = one
+
+
+def synchronize(catalog: Catalog, wanted: Own, known: Registrations | None = None) -> list[Write]:
+    """Do all there is to do, and see that nothing is left."""
+    if known is None:
+        known = Registrations("web-1", "dc1")
+        known.take(catalog.node, [*catalog.checks.values()])
+    writes = [*known.writes(wanted)]
+    for write in writes:
+        catalog.do(write)
+        known.note(write)
+    assert [*known.writes(wanted)] == []
+    again = Registrations("web-1", "dc1")
+    again.take(catalog.node, [*catalog.checks.values()])
+    assert [*again.writes(wanted)] == []
+    return writes
+
+
+def test_a_service_comes_with_its_checks_and_by_its_token() -> None:
+    catalog = Catalog()
+    wanted = own(
+        {"web": Entry(service("web"), "t1"), "db": Entry(service("db"), "t2")},
+        {"c": Entry(check("c", "web"), "t1"), "d": Entry(check("d"), "t3")},
+    )
+    node, web, db, of_node = synchronize(catalog, wanted)
+    assert "Service" not in node.body
+    assert (web.token, db.token, of_node.token) == ("t1", "t2", "t3")
+    assert [one["CheckID"] for one in web.body["Checks"]] == ["c"]
+
+
+def test_only_what_has_changed_is_written() -> None:
+    catalog = Catalog()
+    services = {"web": Entry(service("web"), "t"), "db": Entry(service("db"), "t")}
+    checks = {"c": Entry(check("c", "web"), "t")}
+    synchronize(catalog, own(services, checks))
+    [changed] = synchronize(
+        catalog, own(services, {"c": Entry(check("c", "web", "critical"), "t")})
+    )
+    assert "Service" not in changed.body
+    [changed] = synchronize(catalog, own(services | {"db": Entry(service("db", Port=81), "t")}))[:1]
+    assert changed.body["Service"]["Port"] == 81
+    [changed] = synchronize(catalog, own(services, Meta={"rack": "a"}))[:1]
+    assert changed.body["NodeMeta"] == {"rack": "a"}
+
+
+def test_what_nobody_has_registered_here_goes_but_not_what_consuls_leader_says() -> None:
+    catalog = Catalog()
+    services = {"web": Entry(service("web"), "t")}
+    synchronize(
+        catalog, own(services, {"c": Entry(check("c", "web"), "t"), "d": Entry(check("d"), "t")})
+    )
+    gone = synchronize(catalog, own())
+    assert [write.body for write in gone] == [
+        {"Node": "web-1", "ServiceID": "web"},
+        {"Node": "web-1", "CheckID": "d"},
+    ]
+    assert [*catalog.checks] == ["serfHealth"]
+
+
+def test_all_comes_back_when_the_catalog_has_lost_it() -> None:
+    catalog, wanted = Catalog(), own({"web": Entry(service("web"), "t")})
+    synchronize(catalog, wanted)
+    catalog.node = None
+    assert len(synchronize(catalog, wanted)) == 2
+
+
+def test_a_check_that_has_not_run_yet_leaves_what_the_catalog_says_of_it() -> None:
+    catalog, services = Catalog(), {"web": Entry(service("web"), "t")}
+    synchronize(catalog, own(services, {"c": Entry(check("c", "web"), "t")}))
+    fresh = Entry(check("c", "web", "critical"), "t", is_known=False)
+    assert synchronize(catalog, own(services, {"c": fresh})) == []
+    # One that the catalog does not have is written as it is.
+    catalog.checks.clear()
+    assert len(synchronize(catalog, own(services, {"c": fresh}))) == 1
+
+
+def test_tags_that_may_be_overridden_in_the_catalog_are_left_as_they_are_there() -> None:
+    catalog = Catalog()
+    free = service("web", Tags=("a",), EnableTagOverride=True)
+    synchronize(catalog, own({"web": Entry(free, "t")}))
+    assert catalog.node is not None
+    catalog.node["Services"]["web"]["Tags"] = ["theirs"]
+    assert synchronize(catalog, own({"web": Entry(free, "t")})) == []
+    synchronize(catalog, own({"web": Entry({**free, "Port": 81}, "t")}))
+    assert catalog.node["Services"]["web"]["Tags"] == ["theirs"]
+
+
+def test_what_a_proxy_does_is_compared_by_what_it_says() -> None:
+    upstream = {"DestinationName": "db", "LocalBindPort": 9191}
+    proxy = {"DestinationServiceName": "web", "Upstreams": [upstream], "Config": {"x": False}}
+    wanted = own({"web-proxy": Entry(service("web-proxy", Kind="connect-proxy", Proxy=proxy), "t")})
+    catalog = Catalog()
+    synchronize(catalog, wanted)
+    assert catalog.node is not None
+    there = catalog.node["Services"]["web-proxy"]
+    assert there["Proxy"] == proxy
+    # As Consul shows it.
+    shown = {**upstream, "Datacenter": "", "Config": None, "MeshGateway": {}}
+    there["Proxy"] = {**proxy, "Upstreams": [shown], "MeshGateway": {}, "Expose": {}}
+    assert synchronize(catalog, wanted) == []
+
+
+def test_a_check_whose_service_has_no_name_is_none() -> None:
+    with pytest.raises(TypeError):
+        Registrations("n1", "dc1").take(
+            {"Node": NODE, "Services": {}}, [check("c") | {"ServiceID": ["web"]}]
+        )

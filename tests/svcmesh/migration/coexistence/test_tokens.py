@@ -1,0 +1,174 @@
+"""Who may do what on a guest, as Consul's servers say."""
+
+import asyncio
+import json
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from datetime import UTC, datetime
+from random import Random
+from typing import Any
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from svcmesh.acl.authorizer import EVERYTHING, Access, Resource, Rights
+from svcmesh.acl.deferred_authorizer import decided
+from svcmesh.acl.resolver import Bearer, NotKnownNowError
+from svcmesh.config import load_config
+from svcmesh.migration.coexistence import servers as servers_module
+from svcmesh.migration.coexistence.active_store import Counts
+from svcmesh.migration.coexistence.servers import ConsulServers
+from svcmesh.migration.coexistence.tokens import ConsulTokens
+from tests.svcmesh.migration.coexistence.consul import Asked, StandIn, Told, consul
+from tests.svcmesh.migration.coexistence.test_proxy import Settable
+
+
+class ConsulAccess:
+    """Answers as Consul 1.8.7 does: one token, which may read the node n1 and what is companion."""
+
+    def __init__(self) -> None:
+        self.is_up = True
+
+    async def answer(self, asked: Asked) -> Told:
+        """As recorded."""
+        if not self.is_up:
+            return Told(b"No cluster leader", 500)
+        if asked.headers["x-consul-token"] != "good":
+            return Told(b"ACL not found", 403)
+        if asked.method == "GET":
+            ends = datetime.fromtimestamp(time.time() + 3600, UTC).isoformat()
+            token = {"AccessorID": "a1", "SecretID": "good", "Policies": [], "ExpirationTime": ends}
+            return Told(json.dumps(token).encode())
+        found = [
+            {**one, "Allow": one["Segment"] == "n1" and one["Access"] == "read"}
+            for one in json.loads(asked.body)
+        ]
+        return Told(json.dumps(found).encode())
+
+
+def run(
+    test: Callable[[ConsulTokens, ConsulAccess, StandIn, Settable], Coroutine[Any, Any, None]],
+    *,
+    down_policy: str = "extend-cache",
+    ttl: str = "30s",
+) -> None:
+    async def main() -> None:
+        access, counting = ConsulAccess(), Settable()
+        async with consul(access.answer) as one:
+            servers = ConsulServers([one.address], Random())
+            hcl = f'acl {{ down_policy = "{down_policy}", token_ttl = "{ttl}" }}'
+            own = MagicMock()
+            own.find = AsyncMock(return_value=Bearer("own", EVERYTHING))
+            config = load_config({"dev": True, "hcl": [hcl]}, []).acl
+            tokens = ConsulTokens(own, servers, counting, config, lambda _: ["n1", "n2"])
+            try:
+                await test(tokens, access, one, counting)
+            finally:
+                await tokens.close()
+                servers.close()
+
+    asyncio.run(main())
+
+
+def reads(rights: Rights, name: str) -> Awaitable[bool]:
+    return decided(lambda: rights.allows(Resource.NODE, Access.READ, name))
+
+
+async def rights_of(tokens: ConsulTokens) -> Rights:
+    bearer = await tokens.find("good")
+    assert bearer is not None
+    return bearer.rights
+
+
+@pytest.fixture(autouse=True)
+def _without_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(servers_module, "HOLD_S", 0.0)
+
+
+def test_consul_is_asked_once_what_a_token_may_do() -> None:
+    async def test(tokens: ConsulTokens, _: ConsulAccess, one: StandIn, __: Settable) -> None:
+        assert tokens.known("good") is None
+        rights = await rights_of(tokens)
+        assert [await reads(rights, name) for name in ("n1", "n2", "n1")] == [True, False, True]
+        assert [asked.target for asked in one.asked] == [
+            "/v1/acl/token/self",
+            "/v1/internal/acl/authorize",
+        ]
+        assert (await tokens.find("good")) is tokens.known("good")
+
+    run(test)
+
+
+def test_a_token_that_nobody_made_is_nobodys() -> None:
+    async def test(tokens: ConsulTokens, _: ConsulAccess, __: StandIn, ___: Settable) -> None:
+        assert await tokens.find("bad") is None
+
+    run(test)
+
+
+def test_who_does_not_wait_is_told_no_until_consul_has_said_yes() -> None:
+    async def test(tokens: ConsulTokens, _: ConsulAccess, __: StandIn, ___: Settable) -> None:
+        before = await rights_of(tokens)
+        assert not before.allows(Resource.NODE, Access.READ, "n1")
+        async with asyncio.timeout(30):
+            while (rights := await rights_of(tokens)) is before:  # noqa: ASYNC110 -- polled
+                await asyncio.sleep(0.001)
+        assert rights.allows(Resource.NODE, Access.READ, "n1")
+
+    run(test)
+
+
+def test_what_is_told_no_at_once_is_asked_together() -> None:
+    async def test(tokens: ConsulTokens, _: ConsulAccess, one: StandIn, __: Settable) -> None:
+        before = await rights_of(tokens)
+        assert not any(before.allows(Resource.NODE, Access.READ, name) for name in ("n2", "n1"))
+        async with asyncio.timeout(30):
+            while (rights := await rights_of(tokens)) is before:  # noqa: ASYNC110 -- polled
+                await asyncio.sleep(0.001)
+        assert rights.allows(Resource.NODE, Access.READ, "n1")
+        await tokens.close()
+        assert [asked.method for asked in one.asked] == ["GET", "POST"]
+
+    run(test)
+
+
+@pytest.mark.parametrize(("down_policy", "is_known"), [("extend-cache", True), ("deny", False)])
+def test_while_consul_has_no_leader_the_down_policy_counts(
+    down_policy: str, is_known: bool
+) -> None:
+    async def test(tokens: ConsulTokens, access: ConsulAccess, _: StandIn, __: Settable) -> None:
+        assert await reads(await rights_of(tokens), "n1")
+        access.is_up = False
+        if is_known:
+            assert await reads(await rights_of(tokens), "n1")
+        else:
+            with pytest.raises(NotKnownNowError):
+                await tokens.find("good")
+        with pytest.raises(NotKnownNowError):
+            await tokens.find("other")
+
+    run(test, down_policy=down_policy, ttl="0s")
+
+
+@pytest.mark.parametrize("is_up", [True, False])
+def test_a_token_that_has_ended_is_nobodys_whatever_was_known_of_it(
+    monkeypatch: pytest.MonkeyPatch, is_up: bool
+) -> None:
+    async def test(tokens: ConsulTokens, access: ConsulAccess, _: StandIn, __: Settable) -> None:
+        assert await tokens.find("good") is not None
+        access.is_up = is_up
+        later = time.time() + 3601
+        monkeypatch.setattr(time, "time", lambda: later)
+        assert tokens.known("good") is None
+        assert await tokens.find("good") is None
+
+    run(test, ttl="30s" if is_up else "0s")
+
+
+def test_once_the_store_has_moved_our_own_servers_know() -> None:
+    async def test(tokens: ConsulTokens, _: ConsulAccess, one: StandIn, counting: Settable) -> None:
+        counting.become(Counts.SVCMESH)
+        assert await tokens.find("good") == Bearer("own", EVERYTHING)
+        assert one.asked == []
+
+    run(test)

@@ -1,0 +1,80 @@
+"""xDS endpoints that come from Consul servers."""
+
+import asyncio
+import json
+from collections.abc import Callable
+
+from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.integrations.xds.messages import assignment, endpoint, locality
+from svcmesh.migration.coexistence.xds_catalog import ConsulXdsCatalog
+from svcmesh.net.http.messages import Response
+from svcmesh.net.rpc.token_context import TOKEN
+from tests.svcmesh.integrations.xds.test_endpoints import WEB, following
+
+
+class Reads:
+    """Consul's servers, as long as their store counts."""
+
+    def __init__(self) -> None:
+        self.counts, self.asked = True, list[tuple[str, str | None]]()
+        self.moved = asyncio.Event()
+        self._on_change: Callable[[], None] = lambda: None
+
+    def listen(self, on_change: Callable[[], None]) -> None:
+        self._on_change = on_change
+
+    def is_consuls(self, _: str) -> bool:
+        return self.counts
+
+    def move(self, *, counts: bool) -> None:
+        self.counts = counts
+        self.moved.set()
+        self._on_change()
+
+    async def read(
+        self, _: str, path: str, __: object, *, index: int = 0, **___: object
+    ) -> Response:
+        self.asked.append((path, TOKEN.get()))
+        if index:
+            await self.moved.wait()
+            raise UnreachableError
+        node = {"Node": "db-1", "Address": "10.0.0.9"}
+        service = {"ID": "web-p", "Service": "web-sidecar-proxy", "Port": 21000}
+        found: object = [{"Node": node, "Service": service, "Checks": []}]
+        if path.startswith("/v1/query/"):
+            found = {"Service": "web", "Datacenter": "dc2", "Nodes": found}
+        return Response(json.dumps(found).encode(), {"X-Consul-Index": "7"})
+
+
+async def test_a_sidecar_is_told_what_consul_knows_until_its_store_moves_and_when_it_is_back() -> (
+    None
+):
+    reads = Reads()
+    subject = following(external=ConsulXdsCatalog(reads))
+    news: asyncio.Queue[bytes] = asyncio.Queue()
+    subject.follow("web", lambda it: news.put_nowait(it.packed), "secret")
+    theirs = assignment("web", locality("dc1"), [endpoint("10.0.0.9", 21000, 1)])
+    try:
+        async with asyncio.timeout(30):
+            assert await news.get() == theirs
+            assert reads.asked[0] == ("/v1/health/service/web", "secret")
+            reads.move(counts=False)
+            assert await news.get() == assignment("web", locality("DC1"), [WEB])
+            reads.move(counts=True)
+            assert await news.get() == theirs
+    finally:
+        await subject.close()
+
+
+async def test_a_sidecar_is_told_what_a_prepared_query_of_consuls_finds() -> None:
+    reads = Reads()
+    subject = following(external=ConsulXdsCatalog(reads))
+    news: asyncio.Queue[bytes] = asyncio.Queue()
+    subject.follow("any.query", lambda it: news.put_nowait(it.packed), "secret")
+    try:
+        async with asyncio.timeout(30):
+            found = [endpoint("10.0.0.9", 21000, 1)]
+            assert await news.get() == assignment("any.query", locality("dc2"), found)
+    finally:
+        await subject.close()
+    assert reads.asked == [("/v1/query/any/execute", "secret")]

@@ -1,0 +1,101 @@
+"""What Consul's servers are asked by whoever moves the store."""
+
+import json
+from contextlib import AsyncExitStack, closing
+
+import pytest
+
+from svcmesh.migration.cutover.consul import ConsulCluster, ConsulError
+from svcmesh.net.rpc import DialRules
+from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul, nobody
+
+LEADS, NONE = Told(b'"10.0.0.1:8300"'), Told(b'""')
+SILENT, OURS = Told(status=0), Told(status=421)
+
+
+@pytest.mark.parametrize(
+    ("servers", "expected"),
+    [
+        ([NONE, LEADS], True),
+        ([SILENT, LEADS], True),
+        ([NONE, OURS], False),
+        ([SILENT, NONE], None),
+        ([Told(b"", 500)], None),
+    ],
+)
+async def test_a_leader_is_seen_whatever_the_token_may_do(
+    servers: list[Told], expected: bool | None
+) -> None:
+    """`None`: nobody can say. A server that has ended does not count."""
+    async with AsyncExitStack() as stack:
+        addresses = [await nobody()]
+        for told in servers:
+
+            async def answer(asked: Asked, told: Told = told) -> Told:
+                if asked.target == "/v1/status/leader":
+                    return told
+                return Told(b"Permission denied", 403)
+
+            addresses.append((await stack.enter_async_context(consul(answer))).address)
+        cluster = ConsulCluster(addresses, rules=DialRules, datacenter="dc1", token="wrong")
+        stack.callback(cluster.close)
+        if expected is None:
+            with pytest.raises(ConsulError, match="does not say it"):
+                await cluster.has_leader()
+        else:
+            assert await cluster.has_leader() is expected
+
+
+EVERYTHING = " ".join(
+    f'{one}_prefix "" {{ policy = "read" }}' for one in ("key", "node", "service", "session")
+)
+
+
+@pytest.mark.parametrize(
+    ("rules", "datacenters", "hidden"),
+    [
+        (EVERYTHING, None, ""),
+        (EVERYTHING, ["dc1"], ""),
+        (EVERYTHING, ["dc2"], "key"),
+        ('acl = "write" operator = "read"', None, "key"),
+        (EVERYTHING + 'key_prefix "vault/" { policy = "deny" }', None, "key"),
+        (EVERYTHING + 'session "n1" { policy = "deny" }', None, "session"),
+    ],
+)
+async def test_a_token_that_does_not_see_everything_is_refused(
+    rules: str, datacenters: list[str] | None, hidden: str
+) -> None:
+    """Consul would leave keys out of its lists, as if they had been deleted."""
+    policy = {"Rules": rules} | ({"Datacenters": datacenters} if datacenters else {})
+    answers: dict[str, object] = {
+        "/v1/agent/self": {"Config": {"NodeName": "s1"}},
+        "/v1/operator/raft/configuration": {"Servers": []},
+        "/v1/acl/token/self": {"Roles": [{"ID": "r"}]},
+        "/v1/acl/role/r": {"Policies": [{"ID": "p"}]},
+        "/v1/acl/policy/p": policy,
+    }
+
+    async def answer(asked: Asked) -> Told:
+        return Told(json.dumps(answers[asked.target]).encode())
+
+    async with consul(answer) as one:
+        cluster = ConsulCluster([one.address], rules=DialRules, datacenter="dc1", token="t")
+        with closing(cluster):
+            if hidden:
+                with pytest.raises(ConsulError, match=f"may not read every {hidden}"):
+                    await cluster.look()
+            else:
+                await cluster.look()
+
+
+async def test_without_access_control_any_token_sees_everything() -> None:
+    async def answer(asked: Asked) -> Told:
+        if asked.target.startswith("/v1/acl/"):
+            return Told(b"ACL support disabled", 401)
+        return Told(json.dumps({"Config": {"NodeName": "s1"}, "Servers": []}).encode())
+
+    async with consul(answer) as one:
+        cluster = ConsulCluster([one.address], rules=DialRules, datacenter="dc1", token="")
+        with closing(cluster):
+            await cluster.look()
+            assert cluster.nodes == {"s1"}

@@ -1,0 +1,62 @@
+"""The keys that Consul's servers get, most of them before requests wait."""
+
+from io import BytesIO
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from svcmesh.acl.records import Policy, Token, encode_record
+from svcmesh.config import load_config
+from svcmesh.migration.cutover.consul import ConsulError
+from svcmesh.migration.cutover.export import KeysAhead, Span, compose
+from svcmesh.migration.cutover.rollback_records import Leftovers
+from svcmesh.migration.snapshot import writing
+from svcmesh.migration.snapshot.stream import read_untrusted
+from svcmesh.store.state import CommandKind, Row, StoreState, encode_command
+
+KEYS = st.dictionaries(st.text("ab", max_size=3), st.tuples(st.binary(max_size=3), st.just(0)))
+
+
+def rows(keys: dict[str, tuple[bytes, int]]) -> list[Row]:
+    return [(key, value, 0, 0, "", 1, index) for key, (value, index) in sorted(keys.items())]
+
+
+@given(KEYS, KEYS, st.sets(st.text("ab", max_size=3)))
+def test_what_came_ahead_and_what_has_changed_are_all_keys_once(
+    before: dict[str, tuple[bytes, int]],
+    written: dict[str, tuple[bytes, int]],
+    deleted: set[str],
+) -> None:
+    now = before | {key: (value, 9) for key, (value, _) in written.items()}
+    now = {key: one for key, one in now.items() if key not in deleted}
+    ahead, gone = KeysAhead(), list[Span]()
+    there = b"".join(ahead.pack(rows(before)))
+    changed = b"".join(ahead.pack_changed(rows(now), gone))
+    for start, end in sorted(gone, reverse=True):
+        there = there[:start] + there[end:]
+    header, *found = read_untrusted(BytesIO(writing.header(1) + changed + there))
+    assert header.value == {b"LastIndex": 1}
+    assert sorted((one.value[b"Key"].decode(), one.value[b"Value"] or b"") for one in found) == [
+        (key, value) for key, (value, _) in sorted(now.items())
+    ]
+
+
+async def test_a_token_that_does_not_see_everything_is_refused() -> None:
+    """Our API would leave sessions out of its lists, and Consul would go on without them."""
+    store = StoreState()
+    records = (
+        Policy("p", "p", text='acl = "write" key_prefix "" { policy = "read" }'),
+        Token("a", "secret", policies=("p",)),
+    )
+    for index, record in enumerate(records, start=1):
+        body = [encode_record(record), 0]
+        store.apply(index, encode_command(CommandKind.ACCESS_SET, body, wall_ms=1))
+    config = load_config({"dev": True, "hcl": ["acl { enabled = true }"]}, [])
+    agent: Any = SimpleNamespace(
+        server=SimpleNamespace(state=store), config=lambda: config, read=None
+    )
+    with pytest.raises(ConsulError, match="may not read every node"):
+        await compose(agent, Leftovers(1, (), ()), "secret", KeysAhead())

@@ -1,0 +1,105 @@
+"""Finding what has changed at Consul, by a stand-in that answers as its API does."""
+
+from base64 import b64encode
+from typing import Any
+from urllib.parse import unquote
+
+from svcmesh.migration.cutover.consul import Read
+from svcmesh.migration.cutover.keys import Changes, find_changes
+from svcmesh.net.http.encoding import marked
+
+
+class Store:
+    """Keys with their indexes, asked as `ConsulCluster` is."""
+
+    def __init__(self, names: list[str]) -> None:
+        self.index = 0
+        self.keys: dict[str, int] = {}
+        self.changed: dict[str, int] = {}
+        """Deleted ones included."""
+        self.read = 0
+        """Values that were read."""
+        for name in names:
+            self.put(name)
+
+    def put(self, name: str) -> None:
+        self.index += 1
+        self.keys[name] = self.changed[name] = self.index
+
+    def delete(self, name: str) -> None:
+        self.index += 1
+        del self.keys[name]
+        self.changed[name] = self.index
+
+    async def get(self, path: str, *flags: str, at: str = "") -> Read:
+        assert at == "leader"
+        assert "stale" in flags
+        prefix = unquote(path.removeprefix("/v1/kv/"), errors="surrogateescape")
+        if "keys" not in flags and "recurse" not in flags:
+            found = [prefix] if prefix in self.keys else []
+        else:
+            found = sorted(key for key in self.keys if key.startswith(prefix))
+        below = [at for key, at in self.changed.items() if key.startswith(prefix)]
+        index = max(below, default=self.index)
+        if not found:
+            return Read(None, index)
+        if "separator=/" in flags:
+            return Read(["a few names"], index)
+        if "keys" in flags:
+            return Read([marked(key) for key in found], index)
+        self.read += len(found)
+        return Read([self._entry(key) for key in found], index)
+
+    def _entry(self, key: str) -> dict[str, Any]:
+        value = b64encode(f"{marked(key)}{self.keys[key]}".encode()).decode()
+        indexes = {"CreateIndex": 1, "ModifyIndex": self.keys[key]}
+        return {"Key": marked(key), "Value": value, "Flags": 7, "LockIndex": 0, **indexes}
+
+
+async def changes(store: Store, copied: dict[str, int], since: int) -> Changes:
+    return await find_changes(store, copied, since, at="leader")
+
+
+NAMES = [f"config/team-{n % 8}/setting-{n}" for n in range(3000)] + ["config", "config/", "ä b?"]
+
+
+async def test_only_what_has_changed_is_found_and_few_others_are_read():
+    store = Store(NAMES)
+    copied, since = dict(store.keys), store.index
+    store.put("config/team-3/setting-3")
+    store.put("config")
+    store.put("new")
+    store.delete("config/team-5/setting-5")
+    found = await changes(store, copied, since)
+    assert sorted(row[0] for row in found.written) == ["config", "config/team-3/setting-3", "new"]
+    assert found.written[0][1:3] == (f"{found.written[0][0]}{found.written[0][6]}".encode(), 7)
+    assert found.gone == ["config/team-5/setting-5"]
+    assert found.index == store.index
+    assert store.read < 1000
+
+
+async def test_nothing_is_read_where_nothing_has_changed():
+    store = Store(NAMES)
+    found = await changes(store, dict(store.keys), store.index)
+    assert (found.written, found.gone, store.read) == ([], [], 0)
+
+
+async def test_names_that_are_no_utf_8_are_told_apart_though_consul_shows_them_alike():
+    alike = ["caf\udce8", "caf\udce9", "caf\ufffd", "\udcff\udcfe/x"]
+    store = Store([*NAMES, *alike])
+    copied, since = dict(store.keys), store.index
+    assert len(await changes(store, copied, since)) == 0
+    store.put("caf\udce9")
+    store.put("caf\udcea")
+    store.put("new\udce2\udc82")
+    store.delete("caf\udce8")
+    store.delete("\udcff\udcfe/x")
+    found = await changes(store, copied, since)
+    assert sorted(row[0] for row in found.written) == ["caf\udce9", "caf\udcea", "new\udce2\udc82"]
+    assert sorted(found.gone) == ["caf\udce8", "\udcff\udcfe/x"]
+
+
+async def test_an_empty_store_has_lost_all_that_was_copied():
+    store = Store(["a"])
+    store.delete("a")
+    assert (await changes(store, {"a": 1}, 1)).gone == ["a"]

@@ -1,0 +1,73 @@
+"""What is named before the store moves."""
+
+from gossip.serf.events import Member, MemberStatus
+from gossip.types import Address, Incarnation, MemberName
+from svcmesh.migration.cutover.preflight import (
+    consul_servers,
+    guests_of,
+    missing_hosts,
+    missing_servers,
+    missing_store,
+    missing_to_return,
+    unknown,
+)
+
+GUEST = {"role": "node", "svcmesh": "1", "counts": "0:"}
+
+
+def member(name: str, status: MemberStatus = MemberStatus.ALIVE, **tags: str) -> Member:
+    return Member(MemberName(name), Address("127.0.0.1", 1), tags, status, Incarnation(1), b"")
+
+
+POOL = [
+    member("h1", **GUEST),
+    member("h2", MemberStatus.FAILED, **GUEST),
+    member("h3", MemberStatus.LEFT, **GUEST),
+    member("h4", role="node"),
+    member("h5", role="node", svcmesh="1"),
+    member("s1", role="consul"),
+]
+
+
+def test_each_host_that_is_not_ready_is_named_with_what_to_do() -> None:
+    assert list(missing_hosts(POOL, ())) == [
+        "h2 is down: start svcmesh there, or say -without=h2 if the host is off",
+        "h4 is still Consul's: run `svcmesh migrate host` there",
+        "h5 is no guest of Consul's: set consul.servers there",
+    ]
+    assert list(missing_hosts(POOL, ("h2", "h4", "h5"))) == []
+
+
+def test_all_who_might_pass_writes_on_have_to_let_them_wait() -> None:
+    assert guests_of(POOL, ()) == ["h1", "h2", "h5"]
+    assert guests_of(POOL, ("h2",)) == ["h1", "h5"]
+
+
+def test_consuls_servers_need_somebody_who_ends_them() -> None:
+    assert consul_servers(POOL) == ["s1"]
+    assert list(missing_servers(["s1"], ["s1"], ["s1"])) == []
+    (nowhere, idle) = missing_servers(["s1"], [], [])
+    assert nowhere.startswith("s1 is none of consul.servers")
+    assert "`svcmesh migrate host`" in idle
+
+
+def test_without_servers_that_can_take_the_store_it_is_said_what_they_lack() -> None:
+    first = member("h1", **GUEST, svcmesh_server="1", id="1", expect="3", store="1")
+    assert "set server and bootstrap_expect" in (missing_store(POOL) or "")
+    assert "takes 3 servers" in (missing_store([*POOL, first]) or "")
+    of_a_group = member("h2", **GUEST, svcmesh_server="1", id="2", store="1:group")
+    assert missing_store([first, of_a_group]) is None
+
+
+def test_before_the_way_back_each_host_is_named_that_is_not_ready() -> None:
+    down, stranger, consul, idle = missing_to_return(POOL, (), ["s2", "s3"], ["s3"])
+    assert down.startswith("h2 is down: start svcmesh there, or say -without=h2")
+    assert stranger.startswith("h5 is no guest any more: put the consul block back")
+    assert consul.startswith("Consul's server runs on s1")
+    assert "`svcmesh migrate host -back`" in idle
+    assert idle.endswith("-without=s2")
+    assert [*missing_to_return(POOL[:1], (), ["s3"], ["s3"])] == []
+
+
+def test_a_host_that_nobody_knows_is_no_reason_to_go_without_it() -> None:
+    assert [*unknown(["h1", "h9"], ["h1"])] == ["h9 is no member: see -without"]

@@ -1,0 +1,111 @@
+"""How a state reaches the hosts of Consul's servers."""
+
+import asyncio
+import tempfile
+from typing import Any
+
+import pytest
+from msgspec import structs
+
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.disk import reading
+from svcmesh.migration.cutover.export import Composed
+from svcmesh.migration.cutover.rollback_records import Voter
+from svcmesh.migration.cutover.rollback_transfer import Offer, Offering
+from tests.virtual import run
+
+OFFER = Offer(5, 3, 90, 3, tuple(Voter(node, f"id-{node}", node) for node in ("s1", "s2")))
+
+
+def composed(content: bytes) -> Composed:
+    file = tempfile.TemporaryFile()  # noqa: SIM115 -- the offering's
+    file.write(content)
+    file.flush()
+    return Composed(file, len(content), 90)
+
+
+async def at_once(call: Any) -> Any:
+    """In place of a thread, which has no virtual time."""
+    return call()
+
+
+def test_all_hosts_have_the_same_state_before_it_may_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reading, "in_thread", at_once)
+    taken: dict[str, bytes] = {}
+
+    async def host(node: str, to: Offering) -> None:
+        offer = await to.ask(node, 0)
+        while not offer.edition:
+            offer = await to.ask(node, 0)
+        assert [one.node for one in offer.voters] == ["s1", "s2"]
+        taken[node] = await to.read(offer.edition, 0)
+        assert await to.read(offer.edition, len(taken[node])) == b""
+        await to.ask(node, offer.edition)
+
+    async def test() -> None:
+        to = Offering()
+        hosts = [asyncio.create_task(host(node, to)) for node in ("s1", "s2")]
+        await to.wait_for(["s1", "s2"])
+        await to.bring(composed(b"all"), OFFER, ["s1", "s2"])
+        assert taken == {"s1": b"all", "s2": b"all"}
+        await asyncio.gather(*hosts)
+        to.close()
+
+    run(test())
+
+
+def test_a_host_that_waits_no_more_is_named() -> None:
+    async def test() -> None:
+        to = Offering()
+        await to.ask("s1", 0)
+        assert to.waiting == {"s1"}
+        with pytest.raises(SvcmeshError, match="does not wait any more on s1"):
+            await to.bring(composed(b""), OFFER, ["s1"])
+        with pytest.raises(SvcmeshError, match="not offered any more"):
+            await to.read(4, 0)
+        to.close()
+
+    run(test())
+
+
+def test_a_host_may_take_long_to_write_but_not_begin_anew() -> None:
+    """Keys come ahead, and what comes afterwards is for who has them."""
+
+    async def test() -> None:
+        to, has = Offering(), dict.fromkeys(["s1", "s2"], 0)
+        for node in has:
+            await to.ask(node, 0)
+        bringing = asyncio.ensure_future(to.bring(composed(b"keys"), Offer(7000, 4), has))
+        for node in has:
+            has[node] = (await to.ask(node, 0)).edition
+        await asyncio.sleep(60.0)
+        assert not bringing.done()
+        for node, edition in has.items():
+            await to.ask(node, edition)
+        await bringing
+
+        offer = structs.replace(OFFER, after=7000)
+        rest = asyncio.ensure_future(to.bring(composed(b"x"), offer, has))
+        assert await to.ask("s1", 7000) == offer
+        await to.ask("s2", 0)
+        with pytest.raises(SvcmeshError, match="does not wait any more on s2"):
+            await rest
+        to.close()
+
+    run(test())
+
+
+def test_an_attempt_that_ends_leaves_nothing_to_take() -> None:
+    async def test() -> None:
+        to = Offering()
+        one = composed(b"x")
+        await to.ask("s1", 0)
+        bringing = to.bring(one, OFFER, ["s1"])
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(bringing, 0.1)
+        to.close()
+        assert one.file.closed
+        with pytest.raises(SvcmeshError):
+            await to.read(5, 0)
+
+    run(test())

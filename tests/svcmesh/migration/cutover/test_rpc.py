@@ -1,0 +1,22 @@
+"""The order to move the store, where it can reach nobody."""
+
+from random import Random
+
+import pytest
+
+from svcmesh.errors import SvcmeshError
+from svcmesh.migration.cutover.request import Order
+from svcmesh.migration.cutover.rpc import MoveCalls
+from svcmesh.net.rpc import RpcPool
+from svcmesh.store.forwarding.forwarder import Forwarder
+
+
+@pytest.mark.parametrize("missing", ["svcmesh has no server", None])
+async def test_who_orders_the_move_hears_what_svcmeshs_servers_lack(missing: str | None) -> None:
+    async def why() -> str | None:
+        return missing
+
+    nobody = Forwarder(RpcPool(), list, None, Random(1))
+    calls = MoveCalls(nobody, None, lambda: False, why)
+    with pytest.raises(SvcmeshError, match=missing or "No cluster leader"):
+        await calls.begin(Order(token="operator"))

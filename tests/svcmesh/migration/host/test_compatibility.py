@@ -1,0 +1,150 @@
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from svcmesh.config import AgentConfig, load_config
+from svcmesh.migration.host.compatibility import RunningConsul, losses
+from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
+from tests.svcmesh.migration.host.recorded import NODE_ID, SIDECAR, WORKER, check, write_consul_dir
+
+API = {"ID": "api", "Service": "api", "Tags": [], "Port": 80}
+SERVICES = {"api": API, "worker-7": WORKER["Service"]}
+OWN_API = 'service { name = "api" port = 80 }'
+
+
+def configured(tmp_path: Path, *fragments: str) -> AgentConfig:
+    flags = {
+        "node": "web-1", "bind": "127.0.0.1", "advertise": "127.0.0.11",
+        "data-dir": str(tmp_path), "hcl": ['node_meta { rack = "a1" }', *fragments],
+    }  # fmt: skip
+    return load_config(flags, [])
+
+
+def running(
+    services: dict[str, Any] = SERVICES, checks: dict[str, Any] | None = None, **debug: object
+) -> RunningConsul:
+    """What Consul 1.8.7 says of itself, as far as it is looked at."""
+    itself = {
+        "Config": {"Datacenter": "dc1", "NodeName": "web-1", "NodeID": NODE_ID, "Server": False},
+        "Meta": {"consul-network-segment": "", "rack": "a1"},
+        "DebugConfig": {
+            "AdvertiseAddrLAN": "127.0.0.11", "HTTPPort": 8500, "HTTPSPort": -1, "DNSPort": 8600,
+            "SerfPortLAN": 8301, "DNSDomain": "consul.", **debug,
+        },
+    }  # fmt: skip
+    return RunningConsul(itself, services, checks or {})
+
+
+@pytest.fixture
+def kept(tmp_path: Path) -> ConsulState:
+    return read_consul_dir(write_consul_dir(tmp_path / "consul", checks=()))
+
+
+def test_nothing_is_lost_when_registrations_and_files_have_everything(
+    tmp_path: Path, kept: ConsulState
+) -> None:
+    config = configured(tmp_path, OWN_API)
+    assert [*losses(config, running(checks={"serfHealth-like": {"ServiceID": "gone"}}), kept)] == []
+
+
+def test_what_consul_has_from_files_has_to_be_in_ours(tmp_path: Path, kept: ConsulState) -> None:
+    checks = {"of-node": {"ServiceID": ""}, "of-api": {"ServiceID": "api"}}
+    found = [*losses(configured(tmp_path), running(checks=checks), kept)]
+    assert [one.split(":")[0] for one in found] == ['service "api"', 'check "of-node"']
+
+
+@pytest.mark.parametrize(
+    ("upstream", "grpc", "said"),
+    [
+        ({}, -1, 'service "side-sidecar-proxy": sidecars are told by ports.grpc'),
+        ({}, 8503, 'ports.grpc is "8503"'),
+        ({"DestinationType": "prepared_query", "DestinationName": "cache"}, 8502, None),
+        ({"DestinationName": "cache"}, 8502, 'upstream "cache": has a service-router'),
+        ({}, 8502, None),
+    ],
+)
+def test_what_a_sidecar_would_miss_is_named(
+    tmp_path: Path, upstream: dict[str, str], grpc: int, said: str | None
+) -> None:
+    folder = write_consul_dir(tmp_path / "consul", services=(SIDECAR,), checks=())
+    called = {"DestinationType": "service", "DestinationName": "db", **upstream}
+    proxy = {"DestinationServiceName": "side", "Upstreams": [called]}
+    services = {"side-sidecar-proxy": SIDECAR["Service"] | {"Proxy": proxy}}
+    plain = {"resolver:db": {"Type": "resolver", "Resolver": {"Default": True}}}
+    chains = {"db": {"Nodes": plain}, "cache": {"Nodes": {"router:cache": {}, **plain}}}
+    config = configured(tmp_path, f"ports {{ grpc = {grpc} }}")
+    consul = RunningConsul(running(GRPCPort=8502).itself, services, {}, chains)
+    found = [*losses(config, consul, read_consul_dir(folder))]
+    assert len(found) == (said is not None)
+    assert said is None or found[0].startswith(said)
+
+
+def test_sidecars_of_services_in_files_come_with_these(tmp_path: Path) -> None:
+    kept = read_consul_dir(write_consul_dir(tmp_path / "consul", services=(), checks=()))
+    config = configured(
+        tmp_path,
+        'ports { grpc = 8502 } service { name = "side" port = 80 connect { sidecar_service {} } }',
+    )
+    services = {"side": {"ID": "side"}, "side-sidecar-proxy": SIDECAR["Service"]}
+    checks = {"service:side-sidecar-proxy:1": {"ServiceID": "side-sidecar-proxy"}}
+    assert [*losses(config, running(services, checks), kept)] == []
+
+
+@pytest.mark.parametrize(
+    ("debug", "said"),
+    [
+        ({"HTTPPort": 80}, 'ports.http is "8500": Consul\'s agent has "80"'),
+        ({"AdvertiseAddrLAN": "10.0.0.1"}, "advertise_addr"),
+        ({"DNSDomain": "example.org."}, 'Consul\'s agent answers for "example.org."'),
+    ],
+)
+def test_settings_by_which_others_would_not_find_this_node_are_named(
+    tmp_path: Path, kept: ConsulState, debug: dict[str, object], said: str
+) -> None:
+    (found,) = losses(configured(tmp_path, OWN_API), running(**debug), kept)
+    assert said in found
+
+
+def test_what_programs_on_this_host_ask_has_to_stay(tmp_path: Path, kept: ConsulState) -> None:
+    had = running(ClientAddrs=["127.0.0.1", "172.17.0.1"], DNSRecursors=["10.0.0.53"])
+    found = [*losses(configured(tmp_path, OWN_API), had, kept)]
+    assert found == [
+        'client_addr is "127.0.0.1": Consul\'s agent has "127.0.0.1 172.17.0.1"',
+        'recursors is missing: Consul\'s agent has "10.0.0.53"',
+    ]
+    same = ('client_addr = "0.0.0.0"', 'recursors = ["10.0.0.54"]', OWN_API)
+    assert [*losses(configured(tmp_path, *same), had, kept)] == []
+
+
+def test_another_id_would_make_another_node(tmp_path: Path, kept: ConsulState) -> None:
+    own_id = 'node_id = "11111111-2222-3333-4444-555555555555"'
+    (found,) = losses(configured(tmp_path, OWN_API, own_id), running(), kept)
+    assert found.startswith("node_id is")
+    same = configured(tmp_path, OWN_API, f'node_id = "{NODE_ID}"')
+    assert [*losses(same, running(), kept)] == []
+
+
+def test_missing_metadata_of_the_node_is_named(tmp_path: Path, kept: ConsulState) -> None:
+    consul = running()
+    consul.itself["Meta"]["zone"] = "b"
+    (found,) = losses(configured(tmp_path, OWN_API), consul, kept)
+    assert found == 'node_meta.zone is missing: Consul\'s agent has "b"'
+
+
+def test_checks_that_run_commands_need_the_setting_for_it(tmp_path: Path) -> None:
+    script = check("script", ScriptArgs=["/bin/true"], Interval=10**9)
+    state = read_consul_dir(write_consul_dir(tmp_path / "consul", checks=(script,)))
+    (found,) = losses(configured(tmp_path, OWN_API), running(), state)
+    assert found == 'check "script": runs a command: set enable_script_checks'
+    allowing = configured(tmp_path, OWN_API, "enable_script_checks = true")
+    assert [*losses(allowing, running(), state)] == []
+
+
+def test_weaker_security_than_the_consul_agent_is_a_loss(tmp_path: Path, kept: ConsulState) -> None:
+    consul = running(ACLsEnabled=True, ACLDefaultPolicy="deny", VerifyOutgoing=True)
+    config = configured(tmp_path, OWN_API, "acl { enabled = true }")
+    assert [one.partition(": set ")[2] for one in losses(config, consul, kept)] == [
+        'acl { default_policy = "deny" }',
+        "verify_outgoing = true",
+    ]

@@ -1,0 +1,75 @@
+import pytest
+
+from svcmesh.config import load_config
+from svcmesh.migration.host.preflight import advice, differences, from_command_line, security_advice
+
+BASE = 'data_dir = "/opt/consul" bind_addr = "10.0.0.1"'
+SERVER = f"{BASE} server = true"
+OPEN = 'addresses { http = "0.0.0.0" }'
+ACCESS = "acl { enabled = true }"
+
+
+def subjects(text: str) -> list[str]:
+    config = load_config({"hcl": [text]}, [])
+    return [one.split(":")[0] for one in advice(config)]
+
+
+@pytest.mark.parametrize(
+    ("text", "about"),
+    [
+        (BASE, []),
+        (f"{SERVER} {ACCESS}", ["addresses.http"]),
+        (f"{SERVER} {ACCESS} ports {{ http = -1 https = 8501 }}", ["addresses.http"]),
+        (f'{SERVER} {ACCESS} client_addr = "127.0.0.1 10.0.0.1"', []),
+        (f"{SERVER} {OPEN}", ["acl"]),
+    ],
+)
+def test_what_has_to_be_done_first(text: str, about: list[str]) -> None:
+    assert subjects(text) == about
+
+
+def test_what_would_not_do_for_our_agent() -> None:
+    master = 'acl { enabled = true tokens { master = "a" } }'
+    config = load_config({"hcl": [f"{SERVER} {master} bootstrap_expect = 3"]}, [])
+    found = [one.split(":")[0] for one in differences(config)]
+    assert found == ["acl.tokens.master", "bootstrap_expect"]
+    assert [*differences(load_config({"hcl": [f"{BASE} {ACCESS}"]}, []))] == []
+
+
+def test_what_consuls_agent_has_from_its_command_line() -> None:
+    """Consul 1.8.7 of Debian's package, started with -client, -dns-port and -server."""
+    debug = {
+        "DataDir": "/var/lib/consul", "NodeName": "db-1", "BindAddr": "10.0.0.1", "DNSPort": 53,
+        "ClientAddrs": ["127.0.0.1", "10.0.0.1"], "ServerMode": True, "HTTPPort": 8500,
+        "Datacenter": "dc1", "RetryJoinLAN": [], "DNSDomain": "consul.", "HTTPSPort": -1,
+    }  # fmt: skip
+    found = [*from_command_line(debug, {"bind_addr"}, host_name="db-1")]
+    assert found == [
+        "server = true",
+        'client_addr = "127.0.0.1 10.0.0.1"',
+        "ports { dns = 53 }",
+    ]
+    assert [*from_command_line(debug, {"bind_addr"}, host_name="db")][-1] == 'node_name = "db-1"'
+    assert [*from_command_line({}, (), host_name="db")] == []
+
+
+def test_setting_implied_by_enable_script_checks_is_not_reported_as_a_flag() -> None:
+    debug = {"EnableRemoteScriptChecks": True, "EnableLocalScriptChecks": True}
+    assert [*from_command_line(debug, {"enable_script_checks"}, host_name="db")] == []
+
+
+@pytest.mark.parametrize(
+    ("text", "settings"),
+    [
+        (BASE, []),
+        (SERVER, []),
+        (f'{BASE} ca_file = "ca" verify_server_hostname = true', ["verify_incoming_rpc = true"]),
+        (
+            f'{SERVER} ca_file = "ca" cert_file = "c" key_file = "k" verify_incoming = true',
+            ["verify_incoming_rpc = true"],
+        ),
+    ],
+)
+def test_security_advice_names_settings_to_carry_over(text: str, settings: list[str]) -> None:
+    config = load_config({"hcl": [text]}, [])
+    assert [one.split(":")[0] for one in security_advice(config)] == settings

@@ -1,0 +1,155 @@
+import asyncio
+import socket
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from svcmesh.catalog.records import HealthStatus
+from svcmesh.config import AgentConfig, load_config
+from svcmesh.errors import StorageError
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.migration.host.handover import CheckSaid, Go, Handover
+from svcmesh.migration.host.ports import PortError
+from svcmesh.migration.host.standby import Successor, takes_over
+from svcmesh.services.persistence import REGISTRATIONS, load_kept
+from tests.svcmesh.migration.host.recorded import CHECKS, NODE_ID, TOKEN, WORKER, write_consul_dir
+
+OTHER = WORKER | {"Service": WORKER["Service"] | {"ID": "late"}}
+
+
+@pytest.fixture
+def gossip_port() -> Iterator[socket.socket]:
+    """The port that Consul's agent has until the test closes it."""
+    with socket.create_server(("127.0.0.1", 0)) as held:
+        yield held
+
+
+def configured(tmp_path: Path, port: int, **more: object) -> AgentConfig:
+    flags = {
+        "data-dir": str(tmp_path / "own"), "bind": "127.0.0.1", "serf-lan-port": str(port),
+        "dns-port": "-1", "http-port": "-1", "node": "web-1", **more,
+        "hcl": [f'consul {{ servers = ["127.0.0.1"] data_dir = "{tmp_path}/consul" }}'],
+    }  # fmt: skip
+    return load_config(flags, [])
+
+
+def opened(config: AgentConfig) -> DataDir:
+    return DataDir(config.data_dir, journaled=REGISTRATIONS)
+
+
+def port_of(held: socket.socket) -> int:
+    port: int = held.getsockname()[1]
+    return port
+
+
+async def test_what_was_registered_until_the_last_moment_comes_along(
+    tmp_path: Path, gossip_port: socket.socket
+) -> None:
+    folder = write_consul_dir(tmp_path / "consul")
+    config = configured(tmp_path, port_of(gossip_port))
+    data_dir = opened(config)
+    successor = Successor(config, data_dir)
+    waiting = asyncio.create_task(successor.wait())
+    await asyncio.sleep(0.05)
+    assert not waiting.done()
+    write_consul_dir(folder, services=(OTHER,), checks=())
+    (folder / "checks/0000").unlink()
+    Handover(tmp_path / "own").say_go(Go(time.time()))
+    gossip_port.close()
+    await waiting
+    assert takes_over(config)
+    successor.take()
+    assert not takes_over(config)
+    data_dir.close()
+    kept = load_kept(opened(config))
+    assert [one.id for one in kept.services] == ["late"]
+    assert "service:worker-7" not in [one.id for one in kept.checks]
+    own = tmp_path / "own"
+    assert (own / "node-id").read_text() == NODE_ID
+    assert TOKEN in (own / "acl-tokens.json").read_text()
+    assert (own / "serf/local.keyring").read_bytes() == (folder / "serf/local.keyring").read_bytes()
+
+
+async def test_checks_begin_with_what_they_said_in_consul(
+    tmp_path: Path, gossip_port: socket.socket
+) -> None:
+    write_consul_dir(tmp_path / "consul")
+    config = configured(tmp_path, port_of(gossip_port))
+    successor = Successor(config, data_dir := opened(config))
+    said = {"web": CheckSaid(HealthStatus.PASSING, "200 OK")}
+    Handover(tmp_path / "own").say_go(Go(time.time(), said))
+    successor.take()
+    states = {one.check_id: one for one in load_kept(data_dir).last_states}
+    assert (states["web"].status, states["web"].output) == (HealthStatus.PASSING, "200 OK")
+    assert states["web"].boot, "it holds although it has no end"
+    assert states["service:worker-7"].expires_utc == 4_000_000_000
+
+
+async def test_an_agent_of_consuls_that_is_only_restarted_gets_its_ports_back(
+    tmp_path: Path, gossip_port: socket.socket
+) -> None:
+    write_consul_dir(tmp_path / "consul")
+    config = configured(tmp_path, port_of(gossip_port))
+    successor = Successor(config, opened(config))
+    gossip_port.close()
+    waiting = asyncio.create_task(successor.wait())
+    await asyncio.sleep(0.05)
+    assert not waiting.done()
+    Handover(tmp_path / "own").say_go(Go(time.time()))
+    await waiting
+
+
+async def test_files_that_are_for_consuls_user_only_are_copied_for_us(
+    tmp_path: Path, gossip_port: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = write_consul_dir(tmp_path / "consul")
+    config = configured(tmp_path, port_of(gossip_port))
+
+    def refused(path: Path, _: object) -> bytes:
+        if folder in path.parents:
+            raise PermissionError(13, "Permission denied")
+        return path.read_bytes()
+
+    monkeypatch.setattr("svcmesh.migration.host.consul_dir.read_limited", refused)
+    data_dir, handover = opened(config), Handover(tmp_path / "own")
+    successor = Successor(config, data_dir)
+    waiting = asyncio.create_task(successor.wait())
+    await asyncio.sleep(0)
+    assert handover.waiting is not None
+    handover.say_go(Go(time.time()))
+    gossip_port.close()
+    while not handover.wants_copy:  # noqa: ASYNC110  # as the command does it
+        await asyncio.sleep(0.001)
+    files = {path.relative_to(folder) for path in folder.rglob("*") if path.is_file()}
+    handover.put_copy({str(name): (folder / name).read_bytes() for name in files})
+    await waiting
+    successor.take()
+    assert [one.id for one in load_kept(data_dir).services] == ["worker-7"]
+    assert not handover.copy.exists()
+
+
+def test_who_cannot_have_a_port_says_so_while_consul_runs(tmp_path: Path) -> None:
+    write_consul_dir(tmp_path / "consul")
+    config = configured(tmp_path, 8301, **{"serf-lan-bind": "192.0.2.1"})
+    with pytest.raises(PortError, match=r"192\.0\.2\.1:8301: Cannot assign"):
+        Successor(config, opened(config))
+
+
+def test_a_folder_that_is_not_there_is_told_while_consul_runs(tmp_path: Path) -> None:
+    config = configured(tmp_path, 8301)
+    with pytest.raises(StorageError, match="no Consul agent has run here"):
+        Successor(config, opened(config))
+
+
+def test_a_host_that_has_gone_back_begins_anew(tmp_path: Path) -> None:
+    write_consul_dir(tmp_path / "consul", checks=CHECKS[:1])
+    config = configured(tmp_path, 8301)
+    Successor(config, data_dir := opened(config)).take()
+    data_dir.close()
+    Handover(tmp_path / "own").go_back()
+    assert takes_over(config)
+    (tmp_path / "consul/services/0000").unlink()
+    Successor(config, data_dir := opened(config)).take()
+    assert [*load_kept(data_dir).services] == []

@@ -1,0 +1,67 @@
+"""What Consul 1.8.7 answered about the samples reads as its snapshots of them do."""
+
+import json
+from io import BytesIO
+from pathlib import Path
+
+import pytest
+
+from svcmesh.migration.snapshot.api_records import record_of, records_of_node
+from svcmesh.migration.snapshot.builder import Collected
+from svcmesh.migration.snapshot.conversion import collect_untrusted
+from svcmesh.migration.snapshot.kinds import RecordType
+from svcmesh.migration.snapshot.stream import RawRecord, read_untrusted
+from svcmesh.store.forwarding.archive import read_archive_untrusted
+
+SAMPLES = Path(__file__).parent / "samples"
+
+
+def collected(records: list[RawRecord], agents: set[str] | None = None) -> Collected:
+    into = Collected(BytesIO(), (), agents)
+    collect_untrusted(records, into)
+    return into
+
+
+@pytest.mark.parametrize(("name", "missing"), [("access", 2), ("catalog", 0)])
+def test_answers_of_the_api_are_read_as_the_records_of_a_snapshot(name: str, missing: int) -> None:
+    answers = json.loads((SAMPLES / "answers.json").read_text())[name]
+    asked = [record_of(int(kind), one) for kind, listed in answers.items() for one in listed]
+    with (SAMPLES / f"{name}.snap").open("rb") as file, read_archive_untrusted(file) as archive:
+        kinds = {int(kind) for kind in answers}
+        saved = [one for one in read_untrusted(archive.file()) if one.type in kinds]
+    found, expected = collected(asked), collected(saved)
+    assert all(one in expected.access for one in found.access)
+    # One token is of before Consul 1.4: it has a policy of its own, and no id to be asked for.
+    assert len(expected.access) - len(found.access) == missing
+    assert found.external == expected.external
+    assert found.sessions == expected.sessions
+
+
+NODE = {
+    "Node": "S1",
+    "ID": "10000000-0000-4000-8000-00000000000a",
+    "Address": "127.0.0.1",
+    "TaggedAddresses": None,
+    "Meta": {"rack": "a"},
+    "Services": [
+        {"ID": "consul", "Service": "consul", "Port": 8300},
+        {"ID": "pg", "Service": "pg", "Port": 5432, "Tags": ["main"]},
+    ],
+    "Checks": [
+        {"Node": "S1", "CheckID": "serfHealth", "Name": "Serf", "Status": "passing"},
+        {"Node": "S1", "CheckID": "pg", "Name": "pg", "Status": "passing", "ServiceID": "pg"},
+    ],
+}
+
+
+@pytest.mark.parametrize(("agents", "ids"), [({"s1"}, []), ({"s2"}, ["", "pg", "pg"]), (None, [])])
+def test_what_runs_beside_an_agent_of_consuls_comes_along_while_the_store_moves(
+    agents: set[str] | None, ids: list[str]
+) -> None:
+    found = collected(list(records_of_node(NODE, "dc1")), agents)
+    assert sorted(key.id for key in found.external) == ids
+
+
+def test_a_session_is_known_by_what_the_api_leaves_out() -> None:
+    plain = {"ID": "s", "Node": "n", "CreateIndex": 1, "ModifyIndex": 1}
+    assert collected([record_of(RecordType.SESSION, plain)]).sessions[0][5:8] == [0, "release", ""]

@@ -1,0 +1,275 @@
+"""Snapshots that Consul 1.8.7 wrote (`samples`), and records of later versions, as states here.
+
+All names, tokens and keys in the samples were made up for them.
+"""
+
+import time
+from collections.abc import Collection
+from io import BytesIO
+from pathlib import Path
+from typing import Any
+
+import msgpack
+import pytest
+from cryptography import x509
+
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.records import AuthMethod, BindingRule, Policy, ServiceIdentity, Token
+from svcmesh.catalog.records import CheckRecord, NodeRecord, QueryRecord, ServiceRecord
+from svcmesh.mesh.certificates import make_key, public_key, sign_leaf
+from svcmesh.migration.snapshot.conversion import convert_untrusted
+from svcmesh.migration.snapshot.inspection import count_untrusted
+from svcmesh.store.forwarding.archive import (
+    ArchiveError,
+    ArchiveMeta,
+    SnapshotArchive,
+    read_archive_untrusted,
+)
+from svcmesh.store.state import AccessPart, CommandKind, MeshPart, StoreState
+from svcmesh.store.state.autopilot_component import AutopilotPart
+from svcmesh.store.state.cluster_version import RAW_NAMES, new_in
+
+SAMPLES = Path(__file__).parent / "samples"
+KEY = {"Key": "k", "Value": b"v", "Flags": 0, "LockIndex": 0, "Session": ""}
+INDEXES = {"CreateIndex": 7, "ModifyIndex": 8}
+TOKEN: dict[str, Any] = {
+    "AccessorID": "AAAAAAAA-0000-4000-8000-000000000001",
+    "SecretID": "s1",
+    "Description": "",
+    "Policies": None,
+    "Roles": None,
+    "ServiceIdentities": None,
+    "Local": False,
+    "AuthMethod": "",
+    "CreateTime": None,
+    "ExpirationTime": None,
+    **INDEXES,
+}
+
+INTENTION: dict[str, Any] = {
+    "ID": "I",
+    "SourceName": "web",
+    "DestinationName": "db",
+    "Action": "allow",
+    "Description": "",
+    "Meta": None,
+    "CreatedAt": None,
+    "UpdatedAt": None,
+    **INDEXES,
+}
+
+
+def sample(name: str) -> SnapshotArchive:
+    with (SAMPLES / f"{name}.snap").open("rb") as file:
+        return read_archive_untrusted(file)
+
+
+def made(*records: tuple[int, dict[str, Any]], end: bytes = b"") -> SnapshotArchive:
+    """As a later version may write it."""
+    state = msgpack.packb({"LastIndex": 9}, use_bin_type=False)
+    for kind, value in records:
+        state += bytes([kind]) + msgpack.packb(value, use_bin_type=False)
+    file = BytesIO(state + end)
+    return SnapshotArchive(ArchiveMeta("id", 9, 1, 1, len(state), is_ours=False), file)
+
+
+def wrapped(entry: dict[str, Any]) -> bytes:
+    """A config entry, as Consul writes it."""
+    packed = (entry["Kind"], {"Entry": {**entry, **INDEXES}})
+    return b"".join(msgpack.packb(one, use_bin_type=False) for one in packed)
+
+
+def restored(given: SnapshotArchive, skipped: Collection[str] = ()) -> StoreState:
+    with given, convert_untrusted(given, skipped) as converted:
+        store = StoreState()
+        store.restore(store.load(converted.state()))
+        return store
+
+
+def test_keys_keep_their_values_flags_locks_and_indexes() -> None:
+    store = restored(sample("keys"))
+    assert len(store.keys) == 40
+    largest, locked = store.keys.get("flags/largest"), store.keys.get("locks/leader")
+    assert largest is not None
+    assert largest.flags == 2**64 - 1
+    assert locked is not None
+    assert store.sessions.get(locked.session) is not None
+    odd = store.keys.get("name/\udcffnot-utf8")
+    assert odd is not None
+    assert 0 < odd.modify_index < store.index
+
+
+def test_keys_that_differ_in_bytes_that_are_no_utf_8_stay_apart() -> None:
+    names = (b"caf\xe8", b"caf\xe9", "caf\ufffd".encode())
+    given = made(*[(2, {**KEY, "Key": name, **INDEXES}) for name in names])
+    with given, convert_untrusted(given) as converted:
+        restoring = ["id", b"".join(converted.state())]
+        assert [one.level for one in new_in(CommandKind.RESTORE_PART, restoring)] == [RAW_NAMES]
+        store = StoreState()
+        store.restore(store.load(converted.state()))
+    for name in ("caf\udce8", "caf\udce9", "caf\ufffd"):
+        assert store.keys.get(name) is not None
+
+
+def test_nodes_come_along_unless_they_have_an_agent() -> None:
+    with sample("catalog") as given, convert_untrusted(given) as converted:
+        external = converted.external_records() or {}
+    kinds = [type(body) for body in external.values()]
+    assert [kinds.count(one) for one in (NodeRecord, ServiceRecord, QueryRecord)] == [8, 25, 3]
+    assert CheckRecord in kinds
+    assert "consul-a" not in {key.node for key in external}
+
+
+def test_tokens_let_in_whom_they_let_in_before() -> None:
+    part = restored(sample("access")).part(AccessPart)
+    part.judge_as("dc1", Access.DENY)
+
+    def may(secret: str, key: str) -> bool:
+        rights = part.rights_of(secret, wall_ms=0)
+        assert rights is not None
+        return rights.allows(Resource.KEY, Access.READ, key)
+
+    reads_keys, old = "cccccccc-0000-4000-8000-000000000001", "dddddddd-0000-4000-8000-000000000001"
+    found = [
+        may(secret, key) for secret in (reads_keys, old) for key in ("app/x", "app/secret", "old/x")
+    ]
+    assert found == [True, False, False, False, False, True]
+    assert may("aaaaaaaa-0000-4000-8000-000000000001", "anything")
+    assert [one.name for one in part.all(AuthMethod)] == ["from-ci"]
+
+
+def test_autopilot_is_set_as_it_was() -> None:
+    settings = restored(sample("keys")).part(AutopilotPart).settings
+    assert settings["last_contact_threshold"] == "200ms"
+    assert settings["server_stabilization_time"] == "10s"
+
+
+def test_what_has_no_place_is_counted_by_kind() -> None:
+    with sample("mesh") as given:
+        counts, left_out, notes = count_untrusted(given)
+    assert ("Keys", 1) in [(name, count) for name, count, _ in counts]
+    assert left_out == ["Config entries: service-resolver"]
+    assert notes == []
+
+
+def test_the_mesh_goes_on_with_the_same_authority() -> None:
+    table = restored(sample("mesh")).part(MeshPart).table
+    authority = table.authority
+    assert authority is not None
+    (root,) = authority.roots
+    assert root.certificate.startswith("-----BEGIN CERTIFICATE")
+    key = public_key(make_key())
+    leaf = sign_leaf(
+        authority, "web", key, datacenter="dc1", domains=[], life_s=3600, now_utc=time.time()
+    )
+    signed, issuer = (
+        x509.load_pem_x509_certificate(pem.encode()) for pem in (leaf.chain, root.certificate)
+    )
+    signed.verify_directly_issued_by(issuer)
+    assert [(one.source, one.destination, one.action) for one in table.intentions()] == [
+        ("web", "db", "deny")
+    ]
+    assert [one.fields for one in table.entries("service-defaults")] == [{"Protocol": "http"}]
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "named", "skipped"),
+    [
+        (2, {**KEY, **INDEXES, "Partition": "team-a"}, "partition 'team-a'", "tenants"),
+        (12, {**INTENTION, "SourceNS": "team-a"}, "namespace 'team-a'", "tenants"),
+        (2, {**KEY, **INDEXES, "PeerName": "east"}, "peer 'east'", "peers"),
+        (99, {}, "type 99", "unknown"),
+        (2, {**KEY, **INDEXES, "Value": bytes(3 * 1024 * 1024 + 1)}, "'k'", "keys"),
+        (
+            17,
+            {**TOKEN, "TemplatedPolicies": [{"TemplateName": "builtin/dns"}]},
+            "'builtin/dns'",
+            "access",
+        ),
+        (27, {"Name": "k8s", "Type": "kubernetes", "Config": None, **INDEXES}, "'k8s'",
+         "auth-methods"),
+        (22, wrapped({"Kind": "service-intentions", "Name": "db", "Sources": [
+            {"Name": "web", "Permissions": [{"Action": "deny", "HTTP": {"PathPrefix": "/"}}]}
+        ]}), "service-intentions/'db'", "mesh"),
+    ],
+)  # fmt: skip
+def test_what_has_no_counterpart_is_refused_by_name_or_left_out(
+    kind: int, value: dict[str, Any], named: str, skipped: str
+) -> None:
+    kept = (2, {**KEY, **INDEXES, "Key": "kept"})
+    with pytest.raises(ArchiveError, match=rf"{named}.*-skip={skipped}\)"):
+        restored(made(kept, (kind, value)))
+    store = restored(made(kept, (kind, value)), [skipped])
+    assert [entry.key for entry in store.keys.below("")] == ["kept"]
+    assert not store.part(MeshPart).table.intentions()
+
+
+def test_logins_of_a_method_that_is_not_built_go_with_it() -> None:
+    method = {"Name": "k8s", "Type": "kubernetes", "Config": None, **INDEXES}
+    rule = {"ID": "r", "AuthMethod": "k8s", "BindType": "role", "BindName": "x", "Selector": "",
+            "Description": "", **INDEXES}  # fmt: skip
+    records = (17, {**TOKEN, "AuthMethod": "k8s"}), (25, rule), (27, method)
+    part = restored(made(*records), ["auth-methods"]).part(AccessPart)
+    assert part.token("s1", wall_ms=0) is None
+    assert part.all(BindingRule) == []
+
+
+def test_a_template_that_stands_for_an_identity_becomes_one() -> None:
+    template = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "api"}}
+    part = restored(made((17, {**TOKEN, "TemplatedPolicies": [template]}))).part(AccessPart)
+    token = part.get(Token, TOKEN["AccessorID"])
+    assert token is not None
+    assert token.services == (ServiceIdentity("api"),)
+    assert token.accessor == TOKEN["AccessorID"]
+
+
+@pytest.mark.parametrize(
+    ("number", "name", "may", "may_not"),
+    [
+        (5, "", (Resource.QUERY, Access.READ, "any"), (Resource.SERVICE, Access.WRITE, "any")),
+        (6, "", (Resource.ACL, Access.WRITE, ""), (Resource.KEY, Access.READ, "any")),
+        (9, "", (Resource.SERVICE, Access.WRITE, "any"), (Resource.KEY, Access.WRITE, "any")),
+        (14, "app/", (Resource.KEY, Access.READ, "app/x"), (Resource.KEY, Access.WRITE, "app/x")),
+        (29, "n1", (Resource.SESSION, Access.WRITE, "n1"), (Resource.SESSION, Access.READ, "n11")),
+    ],
+)
+def test_other_templates_become_policies(
+    number: int,
+    name: str,
+    may: tuple[Resource, Access, str],
+    may_not: tuple[Resource, Access, str],
+) -> None:
+    """Numbers and rules are those of Consul's sources."""
+    template = {
+        "TemplateID": f"00000000-0000-0000-0000-{number:012}",
+        "TemplateName": "builtin/some",
+        "TemplateVariables": {"Name": name} if name else None,
+    }
+    role = {"ID": "r", "Name": "r", "Description": "", "Policies": None, "ServiceIdentities": None}
+    given = {**role, **INDEXES, "TemplatedPolicies": [template]}
+    part = restored(made((23, given), (17, {**TOKEN, "TemplatedPolicies": [template]}))).part(
+        AccessPart
+    )
+    part.judge_as("dc1", Access.DENY)
+    rights = part.rights_of("s1", wall_ms=0)
+    assert rights is not None
+    assert (rights.allows(*may), rights.allows(*may_not)) == (True, False)
+    assert len([one for one in part.all(Policy) if one.name.startswith("builtin-some-")]) == 1
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        b"\x02", b"\x02\x81", b"\x02\xc1", b"\x02\x01", b"\x02\x80", b"\x02\xdd\xff\xff\xff\xff",
+        # A config entry, which is wrapped, and cut short within.
+        b"\x16\xa1\xa9",
+    ],
+)  # fmt: skip
+def test_a_damaged_state_is_refused(end: bytes) -> None:
+    with pytest.raises(ArchiveError, match="consul-state"):
+        restored(made((2, {**KEY, **INDEXES}), end=end))
+
+
+def test_a_kind_that_cannot_be_skipped_is_refused() -> None:
+    with pytest.raises(ArchiveError, match="cannot skip 'token'"):
+        restored(made(), ["token"])

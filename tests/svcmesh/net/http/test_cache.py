@@ -1,0 +1,186 @@
+"""Requests that repeat: their answers are the ordinary ones, and never older than the catalog."""
+
+import pytest
+
+from svcmesh.catalog.records import NodeRecord, ServiceRecord
+from svcmesh.catalog.replica.changes import ExternalNode
+from svcmesh.catalog.view.topics import NODES
+from svcmesh.net.http.cache import BODY_BYTES_MAX, KEPT_BYTES_MAX, KeptAnswer, KeptAnswers
+from svcmesh.net.http.messages import Response
+from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.net.http.wire import Wire, head_lines, run
+
+WEB = b"GET /v1/health/service/web HTTP/1.1\r\nHost: localhost\r\n\r\n"
+OFTEN = 3
+"""The first answer is built, the second is a kept one, the third is that without a parser."""
+
+
+def test_repeated_requests_get_the_same_answer_until_the_catalog_changes() -> None:
+    async def scenario(wire: Wire) -> None:
+        first, *others = [await wire.ask(WEB) for _ in range(OFTEN)]
+        assert wire.recalled == 2
+        for other in others:
+            assert head_lines(other[0]) == head_lines(first[0])
+            assert other[1] == first[1]
+        assert b'"web1"' in first[1]
+        wire.register("web2")
+        assert b'"web2"' in (await wire.ask(WEB))[1]
+
+    run(scenario)
+
+
+def test_a_change_of_another_service_leaves_an_answer_kept() -> None:
+    async def scenario(wire: Wire) -> None:
+        for _ in range(OFTEN):
+            await wire.ask(WEB)
+        wire.register("db1", name="db")
+        await wire.ask(WEB)
+        assert wire.recalled == 3
+
+    run(scenario)
+
+
+def test_requests_with_other_headers_are_answered_as_they_ask() -> None:
+    zipped = WEB.replace(b"Host: localhost", b"Host: localhost\r\nAccept-Encoding: gzip")
+
+    async def scenario(wire: Wire) -> None:
+        wire.register("web2")
+        wire.register("web3")
+        for _ in range(OFTEN):
+            assert b"Content-Encoding: gzip" in (await wire.ask(zipped))[0]
+            assert b"Content-Encoding" not in (await wire.ask(WEB))[0]
+        assert wire.recalled == 4
+
+    run(scenario)
+
+
+def test_a_page_by_a_name_of_its_own_gets_no_kept_answer_either() -> None:
+    async def scenario(wire: Wire) -> None:
+        for _ in range(OFTEN):
+            await wire.ask(WEB)
+        head, _ = await wire.ask(WEB.replace(b"localhost", b"evil.example"))
+        assert head.startswith(b"HTTP/1.1 403 ")
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("cut", [1, 20, len(WEB) - 1])
+def test_a_request_in_pieces_is_answered_on_a_connection_that_repeats_itself(cut: int) -> None:
+    async def scenario(wire: Wire) -> None:
+        whole = [await wire.ask(WEB) for _ in range(OFTEN)]
+        wire.writer.write(WEB[:cut])
+        # Read by the server as a piece of its own.
+        await wire.other_connection_has_been_served()
+        assert (await wire.ask(WEB[cut:]))[1] == whole[0][1]
+        assert (await wire.ask(WEB))[1] == whole[0][1]
+
+    run(scenario)
+
+
+def test_pipelined_requests_are_answered_in_order() -> None:
+    nodes = WEB.replace(b"health/service/web", b"catalog/nodes")
+
+    async def scenario(wire: Wire) -> None:
+        for _ in range(OFTEN):
+            web, node_list = await wire.ask(WEB), await wire.ask(nodes)
+        # The first is another one, and is built.
+        wire.writer.write(nodes.replace(b"nodes", b"nodes?a=b") + WEB + nodes)
+        bodies = [(await wire.read())[1] for _ in range(3)]
+        assert bodies == [node_list[1], web[1], node_list[1]]
+
+    run(scenario)
+
+
+def test_pipelined_requests_that_repeat_themselves_are_all_answered() -> None:
+    nodes = WEB.replace(b"health/service/web", b"catalog/nodes")
+
+    async def scenario(wire: Wire) -> None:
+        web, node_list = await wire.ask(WEB), await wire.ask(nodes)
+        for _ in range(OFTEN):
+            wire.writer.write(WEB + nodes)
+            assert [(await wire.read())[1] for _ in range(2)] == [web[1], node_list[1]]
+
+    run(scenario)
+
+
+def test_a_body_between_repeated_requests_is_no_request() -> None:
+    put = (
+        b"PUT /v1/agent/service/register HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
+        % len(WEB)
+    )
+
+    async def scenario(wire: Wire) -> None:
+        for _ in range(OFTEN):
+            await wire.ask(WEB)
+        wire.writer.write(put)
+        await wire.other_connection_has_been_served()
+        # The body looks exactly like a repeated request.
+        assert (await wire.ask(WEB))[0].startswith(b"HTTP/1.1 400 ")
+        assert (await wire.ask(WEB))[0].startswith(b"HTTP/1.1 200 ")
+
+    run(scenario)
+
+
+def test_a_body_like_all_that_came_before_it_is_no_request() -> None:
+    head = b"PUT /v1/catalog/nodes HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
+    both = WEB + head % len(WEB + head % 100)
+
+    async def scenario(wire: Wire) -> None:
+        await wire.ask(WEB)
+        assert (await wire.ask(both))[0].startswith(b"HTTP/1.1 200 ")
+        # The second time it is the body of the request that it ended with.
+        assert (await wire.ask(both))[0].startswith(b"HTTP/1.1 405 ")
+        assert (
+            b'"Node":"e"'
+            in (await wire.ask(WEB.replace(b"health/service/web", b"catalog/nodes")))[1]
+        )
+        assert wire.recalled == 1
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("name", ["traceparent", "X-Request-Id", "User-Agent"])
+def test_a_header_that_no_answer_depends_on_does_not_matter(name: str) -> None:
+    async def scenario(wire: Wire) -> None:
+        for number in range(5):
+            await wire.ask(WEB.replace(b"Host", b"%s: %d\r\nHost" % (name.encode(), number)))
+        assert wire.recalled == 4
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("field", "status"),
+    [
+        (b"Cache-Control: max-age=x", b"400"),
+        (b"CACHE-CONTROL: max-age=x", b"400"),
+        (b"Cache-Control: max-age=1", b"200"),
+        (b"Connection: keep-alive", b"200"),
+    ],
+)
+def test_a_header_that_an_answer_depends_on_is_looked_at(field: bytes, status: bytes) -> None:
+    async def scenario(wire: Wire) -> None:
+        await wire.ask(WEB)
+        for _ in range(OFTEN):
+            head, _ = await wire.ask(WEB.replace(b"Host", field + b"\r\nHost"))
+            assert head.startswith(b"HTTP/1.1 " + status)
+        assert wire.recalled == 0
+
+    run(scenario)
+
+
+def test_kept_answers_are_bounded_and_large_ones_are_not_kept() -> None:
+    agent = FakeAgent()
+    agent.change(ExternalNode("e"), NodeRecord(name="e", address="a", datacenter="dc1"))
+    agent.change(ExternalNode("e"), ServiceRecord(id="s", name="s"))
+    answers = KeptAnswers(agent.view)
+    index = agent.view.topic_index([NODES])
+    body = b"x" * 100_000
+    for number in range(200):
+        answers.put((str(number), False), KeptAnswer((NODES,), index, Response(body)))
+    kept = [n for n in range(200) if answers.get((str(n), False)) is not None]
+    assert 0 < len(kept) * len(body) <= KEPT_BYTES_MAX
+    assert kept[-1] == 199
+    large = Response(b"x" * (BODY_BYTES_MAX + 1))
+    answers.put(("large", False), KeptAnswer((NODES,), index, large))
+    assert answers.get(("large", False)) is None

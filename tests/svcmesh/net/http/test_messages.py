@@ -1,0 +1,81 @@
+"""What logs and other agents are told of a request, and for whom one is worked on."""
+
+import asyncio
+import gc
+from contextvars import Context
+
+import pytest
+
+from svcmesh.net.http.messages import Answer, ApiError, Pending, Response, for_log, without_token
+from svcmesh.net.rpc.token_context import TOKEN
+
+SECRET = "742c1143-7401-4b89-aaa3-08c0cd66bb2e"
+
+
+@pytest.mark.parametrize(
+    ("target", "passed", "logged"),
+    [
+        (f"/v1/kv/a?token={SECRET}&raw", "/v1/kv/a?raw", "/v1/kv/a?raw"),
+        (f"/v1/kv/a?raw;t%6Fken={SECRET}", "/v1/kv/a?raw", "/v1/kv/a?raw"),
+        (f"/v1/acl/token/{SECRET}", f"/v1/acl/token/{SECRET}", "/v1/acl/token/742c1143..."),
+        (
+            f"/v1/acl/token/{SECRET}/clone?x",
+            f"/v1/acl/token/{SECRET}/clone?x",
+            "/v1/acl/token/742c1143.../clone?x",
+        ),
+        ("/v1/acl/token/self", "/v1/acl/token/self", "/v1/acl/token/self"),
+    ],
+)
+def test_secrets_in_a_target_stay_secrets(target: str, passed: str, logged: str) -> None:
+    assert (without_token(target), for_log(target)) == (passed, logged)
+
+
+def test_an_answer_that_takes_a_task_after_all_is_made_for_whoever_asked() -> None:
+    async def answer() -> Answer:
+        return Response((TOKEN.get() or "nobody").encode())
+
+    async def main() -> None:
+        TOKEN.set(SECRET)
+        pending = Pending()
+        asyncio.get_running_loop().call_soon(pending.settle_by, answer, context=Context())
+        assert await pending == Response(SECRET.encode())
+
+    asyncio.run(main())
+
+
+def test_an_answer_that_is_not_wanted_any_more_when_its_task_begins_is_not_made() -> None:
+    made = list[str]()
+
+    async def answer() -> Answer:
+        made.append("answer")
+        return None
+
+    async def main() -> None:
+        pending = Pending()
+        pending.settle_by(answer)
+        pending.cancel()
+        await asyncio.sleep(0)
+
+    asyncio.run(main())
+    assert made == []
+
+
+@pytest.mark.parametrize("is_awaited", [False, True])
+def test_a_failure_leaves_no_garbage_for_the_collector(is_awaited: bool) -> None:
+    async def fail() -> Answer:
+        raise ApiError(404, "")
+
+    async def main() -> None:
+        gc.collect()
+        pending = Pending()
+        pending.settle_by(fail)
+        if is_awaited:
+            with pytest.raises(ApiError):
+                await pending
+        else:
+            pending.then(lambda _: None)
+        del pending
+        await asyncio.sleep(0)
+        assert gc.collect() == 0
+
+    asyncio.run(main())

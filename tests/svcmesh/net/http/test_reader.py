@@ -1,0 +1,33 @@
+"""From bytes to requests."""
+
+import pytest
+
+from svcmesh.net.http.limits import BODY_AHEAD_BYTES_MAX
+from svcmesh.net.http.messages import Request
+from svcmesh.net.http.reader import RequestReader
+from tests.svcmesh.net.http.test_blocking import Client
+
+
+@pytest.mark.parametrize(
+    ("fields", "begins_with_its_head"),
+    [
+        ("Content-Length: 5", False),
+        (f"Content-Length: {BODY_AHEAD_BYTES_MAX}", True),
+        ("Transfer-Encoding: chunked", True),
+        ("Content-Length: 5\r\nExpect: 100-continue", True),
+    ],
+)
+def test_a_request_begins_when_its_short_body_is_there(
+    fields: str, begins_with_its_head: bool
+) -> None:
+    begun: list[Request] = []
+    reader = RequestReader(
+        Client(), "", begin=begun.append, recall=lambda _: False, minded=frozenset()
+    )
+    reader.feed(f"PUT /v1/kv/a HTTP/1.1\r\nHost: n1\r\n{fields}\r\n\r\n".encode())
+    assert len(begun) == begins_with_its_head
+    if not begins_with_its_head:
+        reader.feed(b"hel")
+        assert begun == []
+        reader.feed(b"lo")
+        assert [request.whole_body for request in begun] == [b"hello"]

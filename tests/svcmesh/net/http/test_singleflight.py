@@ -1,0 +1,60 @@
+import asyncio
+from functools import partial
+
+import pytest
+
+from svcmesh.net.http.singleflight import KEPT_MAX, SharedWork
+
+
+class Maker:
+    def __init__(self) -> None:
+        self.shared, self.made = SharedWork[int](), 0
+        self.failure: Exception | None = None
+
+    async def get(self, question: str = "", source: object = None) -> int:
+        return await self.shared.get(question, source, self._make)
+
+    async def _make(self) -> int:
+        self.made += 1
+        await asyncio.sleep(0)
+        if self.failure is not None:
+            raise self.failure
+        return self.made
+
+
+async def test_it_is_made_once_for_all_who_ask_the_same_until_its_source_is_another() -> None:
+    maker = Maker()
+    assert set(await asyncio.gather(*(maker.get("a") for _ in range(5)))) == {1}
+    assert await maker.get("b") == 2
+    assert await maker.get("a") == 1
+    assert await maker.get("a", "other") == 3
+
+
+async def test_a_failure_is_told_to_who_waits_and_not_kept() -> None:
+    maker = Maker()
+    maker.failure = LookupError("no")
+    with pytest.raises(LookupError):
+        await maker.get()
+    maker.failure = None
+    assert await maker.get() == 2
+
+
+async def test_who_hangs_up_takes_the_result_from_nobody() -> None:
+    maker = Maker()
+    first = asyncio.create_task(maker.get())
+    await asyncio.sleep(0)
+    second = asyncio.create_task(maker.get())
+    first.cancel()
+    assert await second == 1
+
+
+async def test_only_the_latest_results_are_kept_for_who_else_wants_them() -> None:
+    shared, made = SharedWork[int](), list[int]()
+
+    async def make(number: int) -> int:
+        made.append(number)
+        return number
+
+    for number in (*range(KEPT_MAX + 1), 1, KEPT_MAX, 0):
+        assert await shared.get(number, None, partial(make, number)) == number
+    assert made == [*range(KEPT_MAX + 1), 0]

@@ -1,0 +1,139 @@
+"""A connection goes through its states as the tables have it, whatever the client and we do."""
+
+import asyncio
+from collections.abc import Callable
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from svcmesh.net.http.connection import Connection, Shared
+from svcmesh.net.http.limits import ConnectionBounds
+from svcmesh.net.http.messages import Pending, Request, Response
+from svcmesh.net.http.states import ANSWERING, Answering, Event, Receiving
+
+
+class Wire(asyncio.Transport):
+    """A client that hangs up only when a test has it do so."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.is_paused = self.is_closed = False
+
+    def write(self, data: object) -> None:
+        pass
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+    def can_write_eof(self) -> bool:
+        return False
+
+    def is_closing(self) -> bool:
+        return self.is_closed
+
+    def close(self) -> None:
+        self.is_closed = True
+
+    abort = close
+
+    def pause_reading(self) -> None:
+        self.is_paused = True
+
+    def resume_reading(self) -> None:
+        self.is_paused = False
+
+
+class Walk:
+    """One connection, and what can happen to it."""
+
+    def __init__(self) -> None:
+        self.wire, self.asked = Wire(), list[Pending]()
+        bounds = ConnectionBounds()
+        shared = Shared(
+            self.handle, lambda _: None, frozenset(), None, bounds, {}, has_tokens=False
+        )
+        self.connection = Connection(shared)
+        self.connection.connection_made(self.wire)
+
+    def handle(self, _: Request) -> Pending:
+        self.asked.append(Pending())
+        return self.asked[-1]
+
+    def get(self) -> None:
+        self.connection.data_received(b"GET / HTTP/1.1\r\n\r\n")
+
+    def get_last(self) -> None:
+        self.connection.data_received(b"GET / HTTP/1.1\r\nConnection: close\r\n\r\n")
+
+    def begin_put(self) -> None:
+        self.connection.data_received(b"PUT / HTTP/1.1\r\nContent-Length: 2\r\n\r\na")
+
+    def end_put(self) -> None:
+        self.connection.data_received(b"b")
+
+    def settle(self) -> None:
+        if self.asked:
+            self.asked.pop(0).settle(Response())
+
+    def end(self) -> None:
+        self.connection.end()
+
+    def send_garbage(self) -> None:
+        self.connection.data_received(b"\0\r\n\r\n")
+
+    def stall(self) -> None:
+        self.connection.pause_writing()
+
+    def read(self) -> None:
+        self.connection.resume_writing()
+
+    def hang_up(self) -> None:
+        self.connection.connection_lost(None)
+
+
+TO: dict[Answering, list[Callable[[Walk], None]]] = {
+    Answering.READY: [],
+    Answering.BUSY: [Walk.get],
+    Answering.ENDING: [Walk.begin_put, Walk.end],
+    Answering.LAST: [Walk.get, Walk.end],
+    Answering.OVER: [Walk.send_garbage],
+}
+HAPPENS = {
+    Event.BEGUN: Walk.get,
+    Event.ANSWERED: Walk.settle,
+    Event.ENDED: Walk.end,
+    Event.CUT: Walk.hang_up,
+}
+
+
+@pytest.mark.parametrize(("state", "event"), ANSWERING)
+async def test_every_entry_of_the_table_can_happen(state: Answering, event: Event) -> None:
+    walk = Walk()
+    for step in TO[state]:
+        step(walk)
+    assert walk.connection.answering is state
+    is_put = (state, event) == (Answering.ENDING, Event.BEGUN)
+    (Walk.end_put if is_put else HAPPENS[event])(walk)
+    assert walk.connection.answering is ANSWERING[state, event]
+
+
+STEPS = (
+    Walk.get, Walk.get_last, Walk.begin_put, Walk.end_put, Walk.settle, Walk.end,
+    Walk.send_garbage, Walk.stall, Walk.read,
+)  # fmt: skip
+
+
+@given(st.lists(st.sampled_from(STEPS), max_size=20))
+def test_nothing_else_can_happen(steps: list[Callable[[Walk], None]]) -> None:
+    async def main() -> None:
+        walk = Walk()
+        for step in [*steps, Walk.hang_up]:
+            step(walk)
+            connection = walk.connection
+            is_busy = connection.answering in (Answering.BUSY, Answering.LAST)
+            assert is_busy == (connection.current is not None)
+            assert walk.wire.is_paused == (connection.receiving is Receiving.HELD)
+        assert connection.answering is Answering.OVER
+
+    asyncio.run(main())

@@ -1,0 +1,30 @@
+"""What the kernel says of a connection."""
+
+import socket
+from typing import cast
+
+import pytest
+
+from svcmesh.net.rpc.sockets import is_unheard
+
+
+class Socket:
+    """Says so much of `struct tcp_info` (linux/tcp.h) as is asked for."""
+
+    def __init__(self, *info: int) -> None:
+        self._info = bytes(info)
+
+    def getsockopt(self, level: int, option: int, size_bytes: int) -> bytes:
+        assert (level, option) == (socket.IPPROTO_TCP, socket.TCP_INFO)
+        return self._info[:size_bytes]
+
+
+# State, state of congestion control, retransmits, probes, backoff, options.
+@pytest.mark.parametrize(
+    ("info", "expected"),
+    [((1, 0, 0, 0, 0, 7), False), ((1, 4, 1, 0, 1, 7), False), ((1, 4, 3, 0, 3, 7), True)],
+)
+def test_a_host_that_acknowledges_nothing_for_long_is_unheard(
+    info: tuple[int, ...], expected: bool
+) -> None:
+    assert is_unheard(cast("socket.socket", Socket(*info))) is expected

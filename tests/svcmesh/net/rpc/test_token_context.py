@@ -1,0 +1,79 @@
+"""Whom a call is made for, and who may make one of its own accord."""
+
+import asyncio
+
+import pytest
+
+from svcmesh.agent.rpc import ServerProofs
+from svcmesh.net.rpc import AcceptRules, DialRules, Methods, RpcError, RpcPool, RpcServer
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+
+KEY, OTHER = b"k" * 16, b"o" * 16
+
+
+async def bearer(_: object, __: float) -> object:
+    return TOKEN.get()
+
+
+METHODS = Methods({"bearer": bearer, "secrets": bearer}, {}, frozenset({"secrets"}))
+
+
+def proofs(*keys: bytes, can_all_prove: bool = True) -> ServerProofs:
+    return ServerProofs(lambda: keys, can_all_prove=lambda: can_all_prove)
+
+
+async def ask(accept: AcceptRules, dial: DialRules) -> list[object]:
+    """What the callee takes us for: with a token, with another, with none."""
+    server, pool = RpcServer(METHODS, rules=accept), RpcPool(rules=dial)
+    address = await server.start("127.0.0.1", 0)
+    found = []
+    try:
+        for token in ("a", "b", None):
+            TOKEN.set(token)
+            found.append(await pool.call(address, "bearer", None, timeout_s=5))
+        try:
+            found.append(await pool.call(address, "secrets", None, timeout_s=5))
+        except RpcError as error:
+            found.append(error.code)
+    finally:
+        await pool.close()
+        await server.close()
+    return found
+
+
+def test_a_call_names_the_token_that_it_is_made_for() -> None:
+    assert asyncio.run(ask(AcceptRules(), DialRules())) == ["a", "b", None, None]
+
+
+@pytest.mark.parametrize(
+    ("held", "is_server"), [((KEY,), True), ((OTHER,), False), ((OTHER, KEY), False), ((), False)]
+)
+def test_only_who_has_the_key_is_taken_for_a_server(
+    held: tuple[bytes, ...], is_server: bool
+) -> None:
+    accept = AcceptRules(proofs=proofs(KEY).expected)
+    found = asyncio.run(ask(accept, DialRules(prove=proofs(*held).answer)))
+    assert found == ["a", "b", *([None, None] if is_server else [ANONYMOUS, "not-a-server"])]
+
+
+def test_another_agent_is_anonymous_where_it_names_no_token() -> None:
+    accept = AcceptRules(proofs=proofs(KEY).expected)
+    assert asyncio.run(ask(accept, DialRules())) == ["a", "b", ANONYMOUS, "not-a-server"]
+
+
+def test_nobody_has_to_prove_anything_beside_older_servers_or_without_a_key() -> None:
+    for own in (proofs(KEY, can_all_prove=False), proofs()):
+        found = asyncio.run(ask(AcceptRules(proofs=own.expected), DialRules()))
+        assert found == ["a", "b", None, None]
+
+
+def test_an_older_server_is_let_in_although_it_called_before_it_was_known() -> None:
+    known: list[bool] = []
+
+    def can_all_prove() -> bool:
+        known.append(True)  # when the connection was taken nobody else was
+        return len(known) == 1
+
+    own = ServerProofs(lambda: [KEY], can_all_prove=can_all_prove)
+    found = asyncio.run(ask(AcceptRules(proofs=own.expected), DialRules()))
+    assert found[-1] is None

@@ -1,0 +1,384 @@
+"""Groups that are founded, meet others, lose disks and majorities: each stays one, and itself."""
+
+from collections.abc import Callable
+from random import Random
+
+import pytest
+
+from svcmesh.cluster.lan.cluster_selection import FollowedGroup
+from svcmesh.cluster.lan.tags import StoreTag
+from svcmesh.raft.config import RaftConfig
+from svcmesh.store.state.cluster_version import LATEST
+from tests.svcmesh.raft.checkers import check_linearizable
+from tests.svcmesh.raft.world import Founder, GroupServer, World
+
+SEEDS_QUICK = range(6)
+SEEDS = range(25)
+STORM_S = 15.0
+CALM_S = 10.0
+
+
+class Havoc:
+    """Does one thing after the other to a world, and undoes it all at the end.
+
+    A disk is lost only while every other server of its group has all that it had: more than a
+    minority of the disks is more than anybody promises to survive.
+    """
+
+    def __init__(self, world: World, seed: int) -> None:
+        self._world, self._rng = world, Random(seed)
+
+    def act(self) -> None:
+        world, rng = self._world, self._rng
+        victim = rng.choice(world.groups)
+        match rng.randrange(10):
+            case 0 | 1:
+                if victim.is_running:
+                    victim.crash()
+            case 2 | 3:
+                for server in world.groups:
+                    if not server.is_running:
+                        server.start()
+            case 4:
+                side = rng.sample(world.groups, rng.randint(1, len(world.groups) // 2))
+                world.split({server.id for server in side})
+            case 5:
+                world.heal()
+            case 6:
+                victim.is_paused = victim.is_running
+                world.clock.post(rng.uniform(0.1, 2.0), lambda: _resume(victim))
+            case 7 | 8:
+                self._lose_a_disk(victim)
+            case _:
+                world.meet()
+
+    def rest(self) -> None:
+        """Everything that can run runs, and everybody hears everybody."""
+        self._world.heal()
+        self._world.loss = self._world.duplication = 0.0
+        for server in self._world.groups:
+            server.is_paused = False
+            if not server.is_running:
+                server.start()
+
+    def _lose_a_disk(self, victim: GroupServer) -> None:
+        world = self._world
+        others = world.founded_by(victim.founder) if victim.founder else []
+        is_calm = not world.cut and all(s.is_running and not s.is_paused for s in world.groups)
+        if is_calm and len(others) > 2 and world.is_whole(others):
+            victim.lose_disk()
+            victim.start()
+
+
+def _resume(server: GroupServer) -> None:
+    server.is_paused = False
+
+
+def storm(seed: int) -> None:
+    """Two groups of one pool, or soon of one, in bad weather, then in calm."""
+    rng = Random(seed)
+    world = World(
+        seed,
+        {"a": 3, "b": rng.choice((1, 3))},
+        loss=rng.choice((0.0, 0.02, 0.1)),
+        duplication=rng.choice((0.0, 0.1)),
+        latency_s=rng.choice(((0.001, 0.01), (0.001, 0.1))),
+        save_s_max=rng.choice((0.001, 0.02)),
+        clock_drift=0.1,
+    )
+    for pool in "ab":
+        world.run_until(lambda pool=pool: world.is_whole(world.of_pool(pool)), within_s=60.0)
+    founders = {server.founder for server in world.groups}
+    for number, founder in enumerate(sorted(filter(None, founders))):
+        for client in range(2):
+            world.start_client(10 * number + client, prefix=founder, asks=is_of(founder))
+    world.start_client(99, prefix="far", asks=from_afar(world))
+    havoc = Havoc(world, seed)
+    ends_at = world.clock.now + STORM_S
+    while world.clock.now < ends_at:
+        world.run(rng.uniform(0.1, 1.5))
+        havoc.act()
+    havoc.rest()
+    world.run(CALM_S)
+    done_before = done_by_founder(world)
+    world.run(2.0)
+    check_linearizable(world.history)
+    now = [server.founder for server in world.groups]
+    # While there are two groups, a server that has lost its disk is taken in by none.
+    assert {founder for founder in now if founder} == founders, f"{founders} have become {now}"
+    for founder in founders:
+        assert founder is not None
+        assert world.is_whole(world.founded_by(founder)), f"{founder}: somebody is left out"
+    assert all(done > done_before[founder] for founder, done in done_by_founder(world).items()), (
+        "nothing gets done in calm weather"
+    )
+
+
+def is_of(founder: Founder | None) -> Callable[[object], bool]:
+    return lambda server: isinstance(server, GroupServer) and server.founder == founder
+
+
+def from_afar(world: World) -> Callable[[object], bool]:
+    """Whom an agent of another data center asks, for which both groups have one data center's name.
+
+    What it writes must be where it reads, whoever of both is down.
+    """
+    followed, tags = FollowedGroup(), dict[str, StoreTag]()
+
+    def asks(server: object) -> bool:
+        alive = [one for one in world.groups if one.is_running and not one.is_paused]
+        tags.update({one.id: StoreTag(LATEST, one.machine.charter.group) for one in alive})
+        chosen = followed.choose(tags, [one.id for one in alive])
+        return isinstance(server, GroupServer) and server.id in chosen
+
+    return asks
+
+
+def done_by_founder(world: World) -> dict[str, int]:
+    done: dict[str, int] = {}
+    for operation in world.history:
+        founder = operation.key.rpartition("k")[0]
+        done[founder] = done.get(founder, 0) + (operation.returned_at is not None)
+    return done
+
+
+@pytest.mark.parametrize("seed", SEEDS_QUICK)
+def test_groups_stay_apart_and_whole_in_storms(seed: int) -> None:
+    storm(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("start", range(0, len(SEEDS), 25))
+def test_groups_stay_apart_and_whole_in_many_storms(start: int) -> None:
+    for seed in SEEDS[start : start + 25]:
+        try:
+            storm(1000 + seed)
+        except AssertionError as error:
+            raise AssertionError(f"seed {1000 + seed}: {error}") from error
+
+
+def grown(seed: int, *, reads: int = LATEST) -> tuple[World, GroupServer]:
+    """A group of three that its first server has founded alone."""
+    world = World(seed, {"a": 1, "": 2})
+    first, *others = world.groups
+    for server in others:
+        server.pool, server.expects = "a", 0
+    for server in world.groups:
+        server.set_release(reads)
+    world.run_until(lambda: world.is_whole(world.groups), within_s=30.0)
+    return world, first
+
+
+def put(world: World, founder: Founder | None, key: str, value: int) -> None:
+    """Write to a group, which acknowledges it."""
+    done: list[object] = []
+
+    def is_taken() -> bool:
+        leaders = [server for server in world.leaders if is_of(founder)(server)]
+        return any(leader.propose(("put", key, value), done.append) for leader in leaders)
+
+    world.run_until(is_taken, within_s=10.0)
+    world.run_until(lambda: done == [True], within_s=5.0)
+
+
+def first_server_founds_again(seed: int) -> None:
+    """It loses its disk, sees nobody, and founds a group as it did the first time."""
+    world, first = grown(seed)
+    founder = first.founder
+    put(world, founder, "k", 1)
+    world.split({first.id})
+    first.lose_disk()
+    first.start()
+    world.run_until(lambda: first.founder is not None, within_s=10.0)
+    put(world, first.founder, "k", 2)
+    put(world, founder, "k", 3)
+    world.heal()
+    world.run(10.0)
+    put(world, founder, "k", 4)
+    put(world, first.founder, "k", 5)
+    world.run(1.0)
+    assert [server.state["k"] for server in world.groups] == [5, 4, 4]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_server_that_founds_again_is_heard_by_nobody_of_its_former_group(seed: int) -> None:
+    first_server_founds_again(seed)
+
+
+def voter_without_its_disk(seed: int) -> None:
+    """What was acknowledged is on two disks; one of them is lost, and the other server is down."""
+    world, first = grown(seed)
+    world.run(1.0)
+    leader = world.leader()
+    lost, lagging = (server for server in world.groups if server is not leader)
+    world.split({lagging.id})
+    put(world, first.founder, "k", 1)
+    leader.crash()
+    lost.lose_disk()
+    world.heal()
+    lost.start()
+    world.run(10.0)
+    assert not world.leaders
+    leader.start()
+    world.run_until(lambda: world.is_whole(world.groups), within_s=20.0)
+    world.run(1.0)
+    assert [server.state["k"] for server in world.groups] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_voter_that_lost_its_disk_votes_for_nobody_before_it_has_all_again(seed: int) -> None:
+    voter_without_its_disk(seed)
+
+
+def disk_is_copied(seed: int) -> None:
+    """While clients write, a server is started with what another one has on its disk.
+
+    A third one crashes before the two have met.
+    """
+    world, first = grown(seed)
+    assert first.founder is not None
+    for client in range(3):
+        world.start_client(client, asks=is_of(first.founder))
+    world.run(2.0)
+    rng = Random(seed)
+    copied, crashes, _ = rng.sample(world.groups, 3)
+    world.copy_disk(copied)
+    world.run(rng.uniform(0.0, 1.0))
+    crashes.crash()
+    world.run(3.0)
+    assert not world.copies
+    crashes.start()
+    world.run_until(lambda: world.is_whole(world.groups), within_s=20.0)
+    check_linearizable(world.history)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_copy_of_a_disk_gives_way_and_nothing_is_lost(seed: int) -> None:
+    disk_is_copied(seed)
+
+
+def upgraded(seed: int) -> World:
+    """A group from before groups had names, upgraded server by server while clients write."""
+    world, first = grown(seed, reads=0)
+    assert first.founder is not None
+    for client in range(3):
+        world.start_client(client, asks=is_of(first.founder))
+    rng = Random(seed)
+    for server in rng.sample(world.groups, 3):
+        world.run(rng.uniform(0.0, 3.0))
+        assert not any(s.machine.charter.group for s in world.running)
+        server.set_release(LATEST)
+    world.run_until(lambda: all(s.machine.charter.level for s in world.groups), within_s=20.0)
+    return world
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_group_from_before_gets_its_name_with_the_last_release_that_reads_it(seed: int) -> None:
+    world = upgraded(seed)
+    assert len({server.machine.charter for server in world.groups}) == 1
+    world.run(2.0)
+    check_linearizable(world.history)
+
+
+def away_while_it_is_named(seed: int) -> None:
+    """A member is down when the others have all that the name needs."""
+    world, first = grown(seed, reads=0)
+    for server in world.groups:
+        server.set_release(LATEST)
+    away = Random(seed).choice(world.groups)
+    away.crash()
+    world.run(10.0)
+    away.start()
+    world.run_until(lambda: world.is_whole(world.groups), within_s=20.0)
+    put(world, first.founder, "k", 1)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_member_that_is_away_when_its_group_gets_its_name_is_not_left_behind(seed: int) -> None:
+    away_while_it_is_named(seed)
+
+
+def newcomer_stops_halfway(seed: int) -> None:
+    """A new server crashes again and again while it is given a log that got its name late."""
+    world = World(seed, {"a": 1, "": 1}, config=RaftConfig(append_entries_max=2), save_s_max=0.1)
+    first, new = world.groups
+    new.crash()
+    first.set_release(0)
+    world.run_until(lambda: bool(world.leaders), within_s=10.0)
+    for value in range(30):
+        put(world, first.founder, "k", value)
+    first.set_release(LATEST)
+    world.run_until(lambda: bool(first.machine.charter.level), within_s=10.0)
+    new.pool, new.expects = "a", 0
+    new.start()
+    rng = Random(seed)
+    for _ in range(8):
+        world.run(rng.uniform(0.3, 1.0))
+        new.set_release(LATEST)
+    world.run_until(lambda: world.is_whole(world.groups), within_s=20.0)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_newcomer_knows_its_group_wherever_it_stops(seed: int) -> None:
+    newcomer_stops_halfway(seed)
+
+
+def test_a_server_that_returns_with_state_from_before_the_name_is_kept_out() -> None:
+    world, first = grown(1, reads=0)
+    gone = next(server for server in world.groups if server not in world.leaders)
+    gone.crash()
+    gone.has_left = True
+    others = [server for server in world.groups if server is not gone]
+    for server in others:
+        server.set_release(LATEST)
+    world.run_until(lambda: world.is_whole(others), within_s=60.0)
+    put(world, first.founder, "k", 1)
+    gone.reads = LATEST
+    gone.start()
+    world.run(10.0)
+    assert world.is_whole(others)
+    assert "k" not in gone.state
+    # As it is told to.
+    gone.lose_disk()
+    gone.start()
+    world.run_until(lambda: world.is_whole(world.groups), within_s=20.0)
+
+
+def test_what_is_left_of_a_group_goes_on_and_who_returns_of_it_is_kept_out() -> None:
+    world, first = grown(2)
+    put(world, first.founder, "k", 1)
+    world.run(1.0)
+    survivor, *lost = world.groups
+    for server in lost:
+        server.crash()
+    world.run(5.0)
+    assert not world.leaders
+    survivor.go_on_alone()
+    world.run_until(lambda: bool(world.leaders), within_s=10.0)
+    put(world, survivor.founder, "k2", 2)
+    for server in lost:
+        server.start()
+    world.run(10.0)
+    assert survivor.state == {"k": 1, "k2": 2}
+    assert [server.state for server in lost] == [{"k": 1}] * 2
+    for server in lost:
+        server.lose_disk()
+        server.start()
+    world.run_until(lambda: world.is_whole(world.groups), within_s=20.0)
+    assert all(server.state == survivor.state for server in world.groups)
+
+
+def test_new_servers_in_place_of_a_lost_group_found_another_at_once() -> None:
+    world = World(3, {"a": 3, "": 3})
+    old, new = world.of_pool("a"), world.of_pool("")
+    for server in new:
+        server.crash()
+    world.run_until(lambda: world.is_whole(old), within_s=20.0)
+    for server in old:
+        server.crash()
+    for server in new:
+        server.pool = "a"
+        for other in old:
+            server.hear_of(other)
+        server.start()
+    world.run_until(lambda: world.is_whole(new), within_s=20.0)

@@ -1,0 +1,133 @@
+"""Sidecars and proxies, as files and requests define them."""
+
+import json
+from typing import Any
+
+import pytest
+
+from svcmesh.catalog.records import MeshServiceRecord
+from svcmesh.errors import ConfigError
+from svcmesh.services.definitions.services import (
+    definition_to_json,
+    parse_service_definition,
+    sidecar_of,
+)
+from svcmesh.services.probes.tcp import SidecarProbe
+
+PROXY = {"Name": "p", "Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "a"}}
+
+
+def parse(obj: dict[str, Any]):
+    return parse_service_definition(obj, where="", strict=True)
+
+
+def test_what_is_not_said_of_a_sidecar_follows_from_its_service():
+    web = parse({"ID": "w1", "Name": "web", "Port": 80, "Tags": ["a"],
+                 "Connect": {"SidecarService": {}}})  # fmt: skip
+    sidecar = sidecar_of(web, port=21000)
+    assert sidecar is not None
+    record = sidecar.record
+    assert isinstance(record, MeshServiceRecord)
+    assert (record.id, record.name, record.port, record.tags, record.stands_for) == (
+        "w1-sidecar-proxy", "web-sidecar-proxy", 21000, ("a",), "web",
+    )  # fmt: skip
+    assert json.loads(record.proxy)["LocalServicePort"] == 80
+    listening, alias = sidecar.checks
+    assert listening.source == SidecarProbe("127.0.0.1:21000")
+    assert alias.name == "Connect Sidecar Aliasing w1"
+
+
+@pytest.mark.parametrize(
+    ("address", "said", "expected"),
+    [
+        ("127.0.0.5", {}, "127.0.0.5"),
+        ("127.0.0.5", {"Address": "127.0.0.6"}, "127.0.0.6"),
+        ("web.example", {}, ""),
+    ],
+)
+def test_a_sidecar_is_called_where_its_service_is(
+    address: str, said: dict[str, str], expected: str
+):
+    web = parse({"Name": "web", "Address": address, "Connect": {"SidecarService": said}})
+    found = sidecar_of(web, port=21000)
+    assert found is not None
+    assert found.record.address == expected
+    assert found.checks[0].source == SidecarProbe(f"{expected or '127.0.0.1'}:21000")
+
+
+def test_what_is_said_of_a_sidecar_counts_in_the_spelling_of_files_too():
+    sidecar = {"port": 9, "tags": ["b"], "proxy": {"upstreams": [
+        {"destination_name": "db", "local_bind_port": 5432}]}}  # fmt: skip
+    web = parse({"name": "web", "connect": {"sidecar_service": sidecar}})
+    found = sidecar_of(web, port=21000)
+    assert found is not None
+    assert (found.record.port, found.record.tags) == (9, ("b",))
+    (upstream,) = json.loads(found.record.proxy)["Upstreams"]
+    assert (upstream["DestinationName"], upstream["LocalBindPort"]) == ("db", 5432)
+
+
+def test_fields_of_a_sidecar_that_say_nothing_are_as_if_they_were_not_there():
+    service = {"Name": "web", "Port": 80, "Tags": ["a"]}
+    proxy = {"DestinationServiceName": "", "local_service_port": 0, "Config": None}
+    said = {"name": None, "Tags": None, "Meta": {}, "Checks": None, "Port": 0, "Proxy": proxy}
+    bare, full = (
+        sidecar_of(parse(service | {"Connect": {"SidecarService": one}}), port=21000)
+        for one in ({}, said)
+    )
+    assert full == bare
+
+
+def test_a_proxy_is_read_again_as_it_was_kept():
+    definition = parse(PROXY | {"Proxy": {"DestinationServiceName": "a", "Config": {"x": 1}}})
+    assert parse(definition_to_json(definition)) == definition
+    native = parse({"Name": "n", "Connect": {"Native": True}})
+    assert parse(definition_to_json(native)) == native
+    assert sidecar_of(native, port=1) is None
+
+
+@pytest.mark.parametrize(
+    ("change", "why"),
+    [
+        ({"Port": 0}, "Port must be set"),
+        ({"Proxy": {}}, "DestinationServiceName must be non-empty"),
+        ({"Connect": {"Native": True}}, "cannot also be Connect Native"),
+        ({"Kind": "teapot"}, "expected 'connect-proxy'"),
+        ({"Kind": "mesh-gateway"}, "gateways are not built"),
+        ({"Proxy": {"DestinationServiceName": "a", "Mode": "transparent"}}, "transparent proxies"),
+        ({"Proxy": {"DestinationServiceName": "a", "Upstreams": [{}]}}, "DestinationName"),
+    ],
+)
+def test_a_wrong_proxy_is_refused_with_the_reason(change, why):
+    with pytest.raises(ConfigError, match=why):
+        parse(PROXY | change)
+
+
+@pytest.mark.parametrize(
+    ("sidecar", "why"),
+    [
+        ({"ID": "x"}, "ID"),
+        ({"Connect": {"SidecarService": {}}}, "a sidecar has none itself"),
+        ({"Proxy": "x"}, "Connect.SidecarService: json: cannot unmarshal string"),
+        ({"Address": 5}, "cannot unmarshal number into Go struct field .Address"),
+    ],
+)
+def test_what_cannot_be_said_of_a_sidecar_is_refused_with_the_reason(sidecar, why):
+    web = parse({"Name": "web", "Connect": {"SidecarService": sidecar}})
+    with pytest.raises(ConfigError, match=why):
+        sidecar_of(web, port=1)
+
+
+@pytest.mark.parametrize(
+    ("proxy", "host"),
+    [
+        ({"local_service_address": "127.0.0.77"}, "127.0.0.77"),
+        ({"local_service_address": "db.example"}, "127.0.0.1"),
+        ({"config": {"bind_address": "127.0.0.8"}}, "127.0.0.8"),
+        ({"config": {"bind_address": "::"}}, "127.0.0.1"),
+    ],
+)
+def test_default_check_connects_where_the_sidecar_listens(proxy: dict[str, Any], host: str):
+    web = parse({"name": "web", "connect": {"sidecar_service": {"proxy": proxy}}})
+    found = sidecar_of(web, port=21000)
+    assert found is not None
+    assert found.checks[0].source == SidecarProbe(f"{host}:21000")

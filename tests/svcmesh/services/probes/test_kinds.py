@@ -1,0 +1,53 @@
+"""What whoever adds a kind of check may forget: each test says so by its failure."""
+
+import importlib
+import pkgutil
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from msgspec.structs import fields
+
+from svcmesh.services import probes
+from svcmesh.services.definitions.check_parsing import check_to_json, parse_check_definition
+from svcmesh.services.probes.kind import Header, Probe, Texts
+from svcmesh.services.probes.kinds import KINDS, probe_to_json
+
+EXAMPLES = {str: "x", bool: True, Texts: ("a", "b"), Header: (("A", ("b", "c")),)}
+
+
+def test_every_kind_is_in_the_list() -> None:
+    modules = [
+        importlib.import_module(f"{probes.__name__}.{one.name}")
+        for one in pkgutil.iter_modules(probes.__path__)
+    ]
+    classes = {one for module in modules for one in vars(module).values() if hasattr(one, "TYPE")}
+    assert classes - {Probe} == {*KINDS}, "add it to KINDS in svcmesh/services/probes/kinds.py"
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_definition_is_read_as_it_was_written(kind: type[Probe]) -> None:
+    needed = {one for one in (*vars(Probe), *Probe.__annotations__) if one[0] != "_"}
+    assert needed - {*dir(kind)} == set()
+    types = {one.type for one in fields(kind)}
+    assert types - {*EXAMPLES} == set(), "svcmesh/services/probes/kind.py says what fields may be"
+    probe = kind(**{one.name: EXAMPLES[one.type] for one in fields(kind)})
+    given = {"Name": "c", "Interval": "9s", **probe_to_json(probe)}
+    definition = parse_check_definition(given, where="", strict=True)
+    assert (definition.source, definition.type) == (probe, kind.TYPE)
+    assert parse_check_definition(check_to_json(definition), where="", strict=True) == definition
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_manual_has_it(kind: type[Probe]) -> None:
+    manual = Path(__file__).parents[4] / "docs/checks.md"
+    settings = {one.replace("_", "") for one in re.findall(r"`(\w+)`", manual.read_text())}
+    assert fields(kind)[0].encode_name.lower() in settings, "add a row to docs/checks.md"
+
+
+def test_reading_definitions_imports_nothing_that_is_slow_to_import() -> None:
+    program = "import sys, svcmesh.services.probes.kinds; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert "asyncio" not in loaded.stdout.split(), "import it in `probe`, not at the top"

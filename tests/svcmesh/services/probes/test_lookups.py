@@ -1,0 +1,125 @@
+"""A resolver that is silent costs nobody its health but the names that only it knows."""
+
+import asyncio
+import socket
+import threading
+from collections.abc import Callable, Coroutine, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from svcmesh.services.probes import lookups
+from svcmesh.services.probes.lookups import Lookups
+from tests.patience import until
+
+
+class Resolver:
+    """The system's, as far as it is looked up here: it answers, refuses, or is silent."""
+
+    def __init__(self) -> None:
+        self.speaks = threading.Event()
+        self.speaks.set()
+        self.asked: list[str] = []
+        self.failure: socket.gaierror | None = None
+
+    def getaddrinfo(self, host: str, *_: object, **__: object) -> list[Any]:
+        self.asked.append(host)
+        self.speaks.wait(60)
+        if self.failure is not None:
+            raise self.failure
+        return [
+            (family, socket.SOCK_STREAM, 6, "", (address, 0))
+            for family, address in (
+                (socket.AF_INET6, "2001:db8::1"), (socket.AF_INET, "192.0.2.1"),
+            )
+        ]  # fmt: skip
+
+
+@pytest.fixture
+def resolver(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Resolver]:
+    resolver = Resolver()
+    monkeypatch.setattr(socket, "getaddrinfo", resolver.getaddrinfo)
+    monkeypatch.setattr(lookups, "HOSTS_FILE", tmp_path / "hosts")
+    # A busy machine takes its time to begin a thread.
+    monkeypatch.setattr(lookups, "PATIENCE_S", 60.0)
+    yield resolver
+    resolver.speaks.set()
+
+
+def run(scenario: Callable[[Lookups], Coroutine[Any, Any, None]]) -> None:
+    async def main() -> None:
+        found = Lookups()
+        try:
+            async with asyncio.timeout(60):
+                await scenario(found)
+        finally:
+            found.close()
+
+    asyncio.run(main())
+
+
+def test_an_answer_is_used_for_a_while_and_ipv4_comes_first(resolver: Resolver) -> None:
+    async def scenario(found: Lookups) -> None:
+        for _ in range(3):
+            assert await found.find("db.example") == ["192.0.2.1", "2001:db8::1"]
+        assert resolver.asked == ["db.example"]
+
+    run(scenario)
+
+
+def test_what_the_hosts_file_has_needs_no_resolver(
+    resolver: Resolver, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    (tmp_path / "hosts").write_text(
+        "# ours\n::1 ip6\n2001:db8::2 Db db.lan # replica\n\n192.0.2.2\tdb\nnonsense x\n"
+    )
+    monkeypatch.setattr(lookups, "AT_ONCE_MAX", 2)
+    resolver.speaks.clear()
+
+    async def scenario(found: Lookups) -> None:
+        silent = [asyncio.create_task(found.find(f"db{n}.example")) for n in range(5)]
+        await until(lambda: len(resolver.asked) == 2)
+        assert await found.find("localhost") == ["127.0.0.1", "::1"]
+        assert await found.find("db") == ["192.0.2.2", "2001:db8::2"]
+        assert await found.find("DB.lan") == ["2001:db8::2"]
+        assert len(resolver.asked) == 2
+        resolver.speaks.set()
+        assert [await one for one in silent] == [["192.0.2.1", "2001:db8::1"]] * 5
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("is_slow", [True, False])
+def test_while_the_resolver_is_silent_a_name_has_its_last_addresses(
+    resolver: Resolver, monkeypatch: pytest.MonkeyPatch, is_slow: bool
+) -> None:
+    monkeypatch.setattr(lookups, "FRESH_S", 0.0)
+
+    async def scenario(found: Lookups) -> None:
+        before = await found.find("db.example")
+        if is_slow:
+            monkeypatch.setattr(lookups, "PATIENCE_S", 0.01)
+            resolver.speaks.clear()
+        else:
+            resolver.failure = socket.gaierror(socket.EAI_AGAIN, "Temporary failure")
+        for _ in range(3):
+            assert await found.find("db.example") == before
+        # One that hangs is not asked again meanwhile.
+        await until(lambda: len(resolver.asked) == (2 if is_slow else 4))
+
+    run(scenario)
+
+
+def test_a_name_that_is_gone_is_gone_at_once(
+    resolver: Resolver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lookups, "FRESH_S", 0.0)
+
+    async def scenario(found: Lookups) -> None:
+        await found.find("db.example")
+        resolver.failure = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        with pytest.raises(socket.gaierror):
+            await found.find("db.example")
+
+    run(scenario)

@@ -1,0 +1,150 @@
+"""Each thing that can fail while requests wait, by itself; `test_simulation.py` mixes them."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+
+import pytest
+
+from svcmesh.errors import SvcmeshError
+from svcmesh.migration.coexistence.active_store import Counts
+from svcmesh.store.state.cutover_component import CONSULS, HELD, Phase
+from tests.svcmesh.store.cutover.world import Leader, World
+from tests.virtual import run
+
+OLD = {"there": CONSULS, "back": {Phase.SVCMESH}}
+"""Whose store counts if an attempt comes to nothing."""
+
+
+@asynccontextmanager
+async def holding(way: str) -> AsyncIterator[tuple[World, "asyncio.Future[bool]"]]:
+    """A world in which all have just been told to wait, and the attempt that has told them.
+
+    Nothing that was acknowledged may be lost in the end.
+    """
+    world = World(1, consul_servers=3)
+    world.start()
+    try:
+        await asyncio.sleep(1.0)
+        attempt: Callable[[Leader], Awaitable[bool]] = Leader.move
+        if way == "back":
+            assert await world.leaders[0].move()
+            await asyncio.sleep(3.0)
+            attempt = Leader.go_back
+        moving = asyncio.ensure_future(attempt(world.leaders[0]))
+        while True:
+            await asyncio.sleep(0.001)
+            if world.group.word().phase in HELD:
+                break
+        yield world, moving
+        await asyncio.sleep(20.0)
+        done = len(world.acknowledged)
+        await asyncio.sleep(3.0)
+        assert len(world.acknowledged) > done + 30, "nothing gets done afterwards"
+        assert not world.lost()
+    finally:
+        await world.end()
+
+
+@pytest.mark.parametrize("way", ["there", "back"])
+def test_the_next_leader_of_ours_gives_up_what_the_last_one_has_begun(way: str) -> None:
+    async def test() -> None:
+        async with holding(way) as (world, moving):
+            world.group.leader = None
+            await asyncio.sleep(1.0)
+            world.group.leader = 1
+            assert not await moving
+            await asyncio.sleep(2.0)
+            assert world.group.word().phase in OLD[way]
+
+    run(test())
+
+
+@pytest.mark.parametrize("way", ["there", "back"])
+def test_without_our_majority_requests_are_refused_until_it_is_back(way: str) -> None:
+    async def test() -> None:
+        async with holding(way) as (world, moving):
+            world.group.leader = None
+            await asyncio.sleep(10.0)
+            guest = world.guests["g0"]
+            assert guest.counting is not None
+            assert guest.counting.now in (Counts.UNKNOWN, Counts.CUT_OFF)
+            with pytest.raises(SvcmeshError, match="nobody can say"):
+                await guest.write("refused", b"x")
+            assert not await moving
+            world.group.leader = 2
+
+    run(test())
+
+
+@pytest.mark.parametrize("way", ["there", "back"])
+def test_a_guest_that_is_cut_off_ends_the_attempt_and_writes_nowhere(way: str) -> None:
+    async def test() -> None:
+        async with holding(way) as (world, moving):
+            guest = world.guests["g0"]
+            guest.is_cut_off = True
+            await asyncio.sleep(0.2)
+            await guest.crash()
+            guest.start()
+            assert not await moving
+            assert world.group.word().phase in OLD[way]
+            guest.is_cut_off = False
+
+    run(test())
+
+
+@pytest.mark.parametrize("way", ["there", "back"])
+def test_who_starts_with_a_disk_that_says_wait_does_so_until_he_is_told(way: str) -> None:
+    async def test() -> None:
+        async with holding(way) as (world, moving):
+            guest = world.guests["g0"]
+            await asyncio.sleep(0.3)
+            assert guest.disk.phase in HELD
+            await guest.crash()
+            await moving
+            guest.is_cut_off = True
+            guest.start()
+            await asyncio.sleep(10.0)
+            with pytest.raises(SvcmeshError, match="nobody can say"):
+                await guest.write("refused", b"x")
+            guest.is_cut_off = False
+
+    run(test())
+
+
+@pytest.mark.parametrize("way", ["there", "back"])
+def test_an_old_store_that_cannot_be_read_to_its_end_counts_again(
+    way: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def gone(_: object) -> None:
+        raise SvcmeshError("its leader is another")
+
+    async def test() -> None:
+        async with holding(way) as (world, moving):
+            owner = "Leader" if way == "there" else "_Back"
+            monkeypatch.setattr(f"tests.svcmesh.store.cutover.world.{owner}.read_last", gone)
+            assert not await moving
+            assert world.group.word().phase in OLD[way]
+
+    run(test())
+
+
+def test_a_person_ends_the_hold_for_all_when_our_servers_are_lost() -> None:
+    async def test() -> None:
+        async with holding("there") as (world, moving):
+            await asyncio.sleep(0.5)
+            world.group.leader = None
+            assert not await moving
+            await asyncio.sleep(10.0)
+            guests = [one.counting for one in world.guests.values() if one.counting is not None]
+            assert guests[0].force()
+            await asyncio.sleep(3.0)
+            assert {one.now for one in guests} == {Counts.CONSUL}
+            before = len(world.acknowledged)
+            await asyncio.sleep(3.0)
+            assert len(world.acknowledged) > before
+            world.group.leader = 1
+            await asyncio.sleep(3.0)
+            assert world.group.word().phase is Phase.CONSUL
+
+    run(test())

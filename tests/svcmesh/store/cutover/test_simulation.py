@@ -1,0 +1,99 @@
+"""The store moves, and goes back, while everything fails that can; by seed.
+
+Every acknowledged write is in the store that counts, no lock is held twice, nobody waits for ever.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from random import Random
+
+import pytest
+
+from svcmesh.store.state.cutover_component import Phase
+from tests.svcmesh.store.cutover.world import Leader, World
+from tests.virtual import run
+
+WAIT_S_MAX = 25.0
+"""An attempt that makes no progress at the last moment, with all that fails around it."""
+
+
+async def _fail(world: World, rng: Random) -> None:
+    """Do one thing to them."""
+    now = asyncio.get_running_loop().time()
+    # The same one mostly: what is hard are several faults of one guest.
+    guest = world.guests[rng.choice(("g0", "g0", "g0", "g1", "g2"))]
+    match rng.randrange(7):
+        case 0:
+            await guest.crash()
+        case 1:
+            if guest.counting is None:
+                guest.start()
+        case 2:
+            guest.is_cut_off = True
+        case 3:
+            guest.is_cut_off = False
+        case 4:
+            world.group.leader = rng.choice((None, 0, 1, 2))
+        case 5:
+            world.consul.leaderless_until = now + rng.uniform(0.1, 4.0)
+        case _:
+            pass
+
+
+def _rest(world: World) -> None:
+    """Everything runs, and everybody hears everybody."""
+    if world.group.leader is None:
+        world.group.leader = 0
+    for guest in world.guests.values():
+        guest.is_cut_off = False
+        if guest.counting is None:
+            guest.start()
+
+
+async def _attempts(
+    world: World, rng: Random, attempt: Callable[[Leader], Awaitable[bool]], goal: Phase
+) -> None:
+    """Try it some times amid faults, and have it succeed in calm weather."""
+    moving: list[asyncio.Future[bool]] = []
+    for _ in range(rng.randrange(4)):
+        await asyncio.sleep(rng.uniform(0.0, 2.0))
+        if world.group.leader is not None:
+            moving.append(asyncio.ensure_future(attempt(world.leaders[world.group.leader])))
+        for _ in range(rng.randrange(12)):
+            await asyncio.sleep(rng.choice((0.01, 0.1, 0.5, 3.0)) * rng.random())
+            await _fail(world, rng)
+        if rng.random() < 0.5:
+            await asyncio.gather(*moving)
+    _rest(world)
+    await asyncio.gather(*moving)
+    await asyncio.sleep(5.0)
+    assert not world.lost(), f"lost before the end: {sorted(world.lost())[:3]}"
+    if world.group.word().phase is not goal:
+        assert world.group.leader is not None
+        assert await attempt(world.leaders[world.group.leader]), "it does not move"
+    # Whoever ended or started Consul's servers needs a moment.
+    await asyncio.sleep(3.0)
+    done = len(world.acknowledged)
+    await asyncio.sleep(5.0)
+    assert len(world.acknowledged) > done + 50, "nothing gets done in calm weather"
+    assert not world.lost(), f"lost: {sorted(world.lost())[:3]}"
+
+
+async def storm(seed: int, *, consul_servers: int) -> World:
+    """The store moves and goes back."""
+    rng = Random(seed)
+    world = World(seed, consul_servers=consul_servers)
+    world.start()
+    try:
+        await _attempts(world, rng, Leader.move, Phase.SVCMESH)
+        await _attempts(world, rng, Leader.go_back, Phase.RETURNED)
+        assert world.slowest_s < WAIT_S_MAX
+    finally:
+        await world.end()
+    return world
+
+
+@pytest.mark.parametrize("consul_servers", [1, 3])
+@pytest.mark.parametrize("seed", range(8))
+def test_a_move_and_a_return_amid_faults_lose_nothing(seed: int, consul_servers: int) -> None:
+    run(storm(seed, consul_servers=consul_servers))

@@ -1,0 +1,493 @@
+"""A store that moves and goes back, in virtual time: Consul on its hosts, three servers of ours,
+guests and their programs.
+
+What decides is the real thing: the state machine of our store, attempts, and what guests know.
+Around it is what takes time and fails. Everything follows from one seed.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+import msgpack
+
+from svcmesh.errors import SvcmeshError
+from svcmesh.migration.coexistence.active_store import Counting, Counts
+from svcmesh.net.rpc import OutcomeUnknownError
+from svcmesh.store.cutover.attempt import BACK, THERE, Attempt, Way
+from svcmesh.store.cutover.cutover_state import NOTHING_SAID, Word
+from svcmesh.store.cutover.driver import Stores, carry_out, give_up_others
+from svcmesh.store.results import NoLeaderError
+from svcmesh.store.state import CommandKind, StoreState, encode_command
+from svcmesh.store.state.component import COUNTS
+from svcmesh.store.state.cutover_component import CONSULS, HELD, NEXT, CountingPart, Phase
+
+LOCK = "lock"
+
+Keys = dict[str, tuple[bytes, int]]
+"""Values and indexes."""
+
+
+class Consul:
+    """Its servers. A write is acknowledged when a majority has it."""
+
+    def __init__(self, rng: Random, *, servers: int) -> None:
+        self._rng = rng
+        self.keys: Keys = {}
+        self.index = 1000
+        self.servers = servers
+        self.running = set(range(servers))
+        self.leaderless_until = 0.0
+
+    @property
+    def can_write(self) -> bool:
+        now = asyncio.get_running_loop().time()
+        return now >= self.leaderless_until and 2 * len(self.running) > self.servers
+
+    async def lead(self) -> None:
+        """Return when they have a leader."""
+        while True:
+            if self.can_write:
+                return
+            await asyncio.sleep(0.1)
+
+    async def write(self, key: str, value: bytes, *, before: bytes | None = None) -> bool:
+        """Write a key; if `before` is given only if it has that value, or is not there."""
+        await asyncio.sleep(self._rng.choice((0.001, 0.01, 0.03, 0.3)))
+        if not self.can_write:
+            raise SvcmeshError("No cluster leader")
+        found = self.keys.get(key, (b"", 0))[0]
+        if before is not None and found != before:
+            return False
+        self.index += 1
+        self.keys[key] = (value, self.index)
+        await asyncio.sleep(self._rng.uniform(0.001, 0.03))
+        return True
+
+
+class Group:
+    """Our servers: one log, whose leader changes."""
+
+    def __init__(self, rng: Random) -> None:
+        self._rng = rng
+        self.store, self._index = StoreState(), 0
+        self.leader: int | None = 0
+        self.held: Callable[[str, int], None] = lambda _guest, _edition: None
+
+    def apply(self, kind: CommandKind, *body: object) -> Any:
+        self._index += 1
+        status, value = self.store.apply(
+            self._index, encode_command(kind, list(body), wall_ms=1_000_000)
+        )
+        if status == "error":
+            raise SvcmeshError(value)
+        return value
+
+    async def propose(self, by: int | None, kind: CommandKind, *body: object) -> Any:
+        """As a leader that may be none any more when it is committed."""
+        if by is None or by != self.leader:
+            raise NoLeaderError
+        await asyncio.sleep(self._rng.uniform(0.001, 0.02))
+        if by != self.leader:
+            if self._rng.random() < 0.5:
+                with suppress(SvcmeshError):
+                    self.apply(kind, *body)
+            raise OutcomeUnknownError("it may have happened")
+        value = self.apply(kind, *body)
+        await asyncio.sleep(self._rng.uniform(0.001, 0.02))
+        return value
+
+    def word(self) -> Word:
+        counting = self.store.part(CountingPart)
+        return Word(counting.edition, counting.phase)
+
+    async def write(self, key: str, value: bytes, *, before: bytes | None = None) -> bool:
+        """As `Consul.write`."""
+        row = self.store.keys.get(key)
+        if before is None:
+            return bool(await self.propose(self.leader, CommandKind.SET, key, value, 0))
+        if (b"" if row is None else row.value) != before:
+            return False
+        index = 0 if row is None else row.modify_index
+        return bool(await self.propose(self.leader, CommandKind.CAS, key, value, 0, index))
+
+    async def attend(self, guest: str, known: Word, is_held: bool) -> Word:
+        """As `Attendance.ask`, over a network."""
+        await asyncio.sleep(self._rng.choice((0.001, 0.005, 0.02, 0.1)))
+        leader = self.leader
+        if leader is None:
+            raise NoLeaderError
+        word = self.word()
+        is_forced = known.phase is Phase.FORCED and known.edition > word.edition
+        if is_forced and Phase.FORCED in NEXT[word.phase]:
+            await self.propose(leader, CommandKind.COUNTS_SET, word.edition, "forced")
+        if is_held:
+            self.held(guest, known.edition)
+        if self.word() == known and (is_held or known.phase not in HELD):
+            changed = asyncio.Event()
+            watch = self.store.watch((COUNTS,), changed.set)
+            try:
+                async with asyncio.timeout(5.0):
+                    await changed.wait()
+            except TimeoutError:
+                pass
+            finally:
+                self.store.cancel_watch(watch)
+        if leader != self.leader:
+            raise NoLeaderError
+        word = self.word()
+        await asyncio.sleep(self._rng.choice((0.001, 0.005, 0.02, 0.1)))
+        return word
+
+
+class Leader:
+    """One of our servers: moves the store when it is asked to, and gives up what others began."""
+
+    def __init__(self, number: int, world: "World") -> None:
+        self.number, self._world = number, world
+        self._running = asyncio.Event()
+        self._restoration = ""
+        self._known: dict[str, int] = {}
+
+    # As `Log` of `holding.py`.
+
+    def said(self) -> Word:
+        if self._world.group.leader != self.number:
+            raise NoLeaderError
+        return self._world.group.word()
+
+    async def say(self, phase: Phase, *, seen: Word) -> None:
+        body = (seen.edition, phase.value)
+        await self._world.group.propose(self.number, CommandKind.COUNTS_SET, *body)
+
+    async def take_over(self, *, seen: Word) -> None:
+        kind = CommandKind.RESTORE_MOVED
+        await self._world.group.propose(self.number, kind, self._restoration, seen.edition)
+
+    # As `Stores`, with `take_over`.
+
+    async def close(self) -> None:
+        consul = self._world.consul
+        if consul.servers == 1:
+            return
+        await asyncio.sleep(self._world.rng.choice((0.05, 0.5, 5.0)))
+        for host in self._world.hosts[1:]:
+            host.end(self._world.group.word().edition)
+
+    async def read_last(self) -> None:
+        consul = self._world.consul
+        await asyncio.sleep(self._world.rng.choice((0.001, 0.05, 3.0)))
+        now = dict(consul.keys)
+        changed = [
+            [key, value, 0, 0, "", at, at]
+            for key, (value, at) in now.items()
+            if self._known.get(key) != at
+        ]
+        head = {
+            "format": 2, "index": consul.index, "key_index": consul.index, "sequences": {},
+            "session_index": consul.index, "sessions": [], "delays": {}, "autopilot": {},
+            "autopilot_index": 1, "restoring": None,
+        }  # fmt: skip
+        parts = [head] if not self._known else [["m", head]]
+        data = b"".join(map(msgpack.packb, [*parts, ["l", changed]]))
+        self._known |= {key: at for key, (_, at) in now.items()} | {"": 0}
+        await self._put(data)
+
+    async def _put(self, data: bytes) -> None:
+        kind = CommandKind.RESTORE_PART
+        await self._world.group.propose(self.number, kind, self._restoration, data)
+
+    async def move(self) -> bool:
+        """Copy, and have the store move; whether that has worked."""
+        if self._running.is_set() or self.said().phase is Phase.SVCMESH:
+            return False
+        self._running.set()
+        try:
+            self._restoration, self._known = f"{self.number}-{self._world.rng.random()}", {}
+            begin = CommandKind.RESTORE_BEGIN
+            await self._world.group.propose(self.number, begin, self._restoration)
+            await self.read_last()
+            await asyncio.sleep(self._world.rng.uniform(0.0, 1.0))
+            return await self._attempt(THERE, self)
+        except SvcmeshError:
+            return False
+        finally:
+            self._running.clear()
+
+    async def go_back(self) -> bool:
+        """Have Consul's store count again; whether that has worked."""
+        if self._running.is_set() or self.said().phase is not Phase.SVCMESH:
+            return False
+        self._running.set()
+        try:
+            return await self._attempt(BACK, _Back(self, self._world))
+        except SvcmeshError:
+            return False
+        finally:
+            self._running.clear()
+
+    async def _attempt(self, way: Way, stores: Stores) -> bool:
+        time = asyncio.get_running_loop().time
+        attempt = Attempt(self._world.guests, self.said(), now=time(), way=way)
+
+        def held(guest: str, edition: int) -> None:
+            attempt.note_held(guest, edition, now=time())
+
+        self._world.group.held = held
+        return await carry_out(attempt, self, stores)
+
+    async def run(self) -> None:
+        await give_up_others(self, self._running)
+
+
+class _Back:
+    """What the leader does on the way back, as `Stores` of `holding.py`."""
+
+    def __init__(self, leader: Leader, world: "World") -> None:
+        self._leader, self._world = leader, world
+
+    async def close(self) -> None:
+        edition = self._world.group.word().edition
+        await self._world.group.propose(self._leader.number, CommandKind.COUNTS_CLOSE, edition)
+
+    async def read_last(self) -> None:
+        store = self._world.group.store
+        edition, index = self._world.group.word().edition, store.index
+        entries = [row for part in store.keys.walk().parts() for row in part]
+        keys: Keys = {row[0]: (row[1], row[-1]) for row in entries}
+        for host in self._world.hosts:
+            await asyncio.sleep(self._world.rng.choice((0.001, 0.1, 2.0)))
+            host.take(edition, keys, index)
+
+    async def take_over(self, *, seen: Word) -> None:
+        await self._leader.say(Phase.RETURNED, seen=seen)
+
+
+class Host:
+    """Of a Consul server: `svcmesh migrate host` ends it there, and starts it again."""
+
+    def __init__(self, number: int, world: "World") -> None:
+        self._number, self._world = number, world
+        self._since = 0
+        """The edition for which it was ended, or has taken a state."""
+        self._taken: tuple[Keys, int] | None = None
+
+    def end(self, edition: int) -> None:
+        """Its server's vote is missing from now on."""
+        self._since, self._taken = edition, None
+        self._world.consul.running.discard(self._number)
+
+    def take(self, edition: int, keys: Keys, index: int) -> None:
+        """Put what is to count onto the disk of Consul's server, which does not run."""
+        assert self._number not in self._world.consul.running
+        self._since, self._taken = edition, (dict(keys), index)
+
+    async def run(self) -> None:
+        """Follow what our servers say, late."""
+        rng, consul = self._world.rng, self._world.consul
+        while True:
+            await asyncio.sleep(rng.uniform(0.05, 0.3))
+            word = self._world.group.word()
+            if self._world.group.leader is None or word.edition <= self._since:
+                continue
+            await asyncio.sleep(rng.choice((0.0, 0.1, 1.0)))
+            if word != self._world.group.word():
+                continue
+            if word.phase is Phase.SVCMESH:
+                self.end(word.edition)
+            elif word.phase in CONSULS and self._number not in consul.running:
+                if self._taken is not None and not consul.running:
+                    consul.keys, consul.index = self._taken
+                self._since, self._taken = word.edition, None
+                consul.running.add(self._number)
+
+
+class Native:
+    """A program on the host of a Consul server, which asks that one and knows of nothing else."""
+
+    def __init__(self, name: str, consul: Consul) -> None:
+        self.name, self.write = name, consul.write
+
+
+class Guest:
+    """An agent with a disk, whose programs write and take a lock."""
+
+    def __init__(self, name: str, world: "World") -> None:
+        self.name, self._world = name, world
+        self.disk = NOTHING_SAID
+        self.told = NOTHING_SAID
+        """What its tag says."""
+        self.is_cut_off = False
+        self.counting: Counting | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._ended = asyncio.Event()
+        self._requests: set[asyncio.Task[bool]] = set()
+
+    def start(self) -> None:
+        self._ended = asyncio.Event()
+        self.counting = Counting()
+        self.counting.consul_leads = self._world.consul.lead
+        self.counting.begin(self.disk)
+        self._task = asyncio.create_task(self.counting.run(self._ask, self._save, self._tell))
+
+    async def crash(self) -> None:
+        task, self.counting, self._task = self._task, None, None
+        self._ended.set()
+        if task is not None:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+    async def _save(self, word: Word) -> bool:
+        await asyncio.sleep(0.002)
+        self.disk = word
+        return True
+
+    def _tell(self, word: Word) -> None:
+        self.told = word
+
+    async def _ask(self, known: Word, is_held: bool) -> Word:
+        if self.is_cut_off:
+            await asyncio.sleep(0.05)
+            raise NoLeaderError
+        return await self._world.group.attend(self.name, known, is_held)
+
+    async def write(self, key: str, value: bytes, *, before: bytes | None = None) -> bool:
+        """Pass a write on to the store that counts.
+
+        Raises:
+            SvcmeshError: It may have happened or not.
+        """
+        if self.counting is None:
+            raise SvcmeshError("connection refused")
+        request = asyncio.create_task(self._pass_on(self.counting, key, value, before))
+        # What is under way at a server goes on when the agent dies.
+        self._requests.add(request)
+        request.add_done_callback(self._requests.discard)
+        ended = asyncio.create_task(self._ended.wait())
+        await asyncio.wait((request, ended), return_when=asyncio.FIRST_COMPLETED)
+        if ended.done():
+            request.add_done_callback(lambda one: one.cancelled() or one.exception())
+            raise SvcmeshError("connection closed")
+        ended.cancel()
+        return request.result()
+
+    async def _pass_on(
+        self, counting: Counting, key: str, value: bytes, before: bytes | None
+    ) -> bool:
+        counts = await counting.wait_settled()
+        if counts is None:
+            raise SvcmeshError("nobody can say which store counts")
+        store = self._world.group if counts is Counts.SVCMESH else self._world.consul
+        with counting.writing():
+            return await store.write(key, value, before=before)
+
+    def forget_requests(self) -> None:
+        """Nobody waits for them any more."""
+        for request in self._requests:
+            request.cancel()
+
+
+class World:
+    """All of them, and what has been acknowledged."""
+
+    def __init__(self, seed: int, *, consul_servers: int, guests: int = 4) -> None:
+        self.rng = Random(seed)
+        self.consul = Consul(Random(seed + 1), servers=consul_servers)
+        self.group = Group(Random(seed + 2))
+        self.guests = {f"g{n}": Guest(f"g{n}", self) for n in range(guests)}
+        self.leaders = [Leader(number, self) for number in range(3)]
+        self.hosts = [Host(number, self) for number in range(consul_servers)]
+        self.acknowledged: set[str] = set()
+        self.holders: set[str] = set()
+        self.slowest_s = 0.0
+        """The longest that a request has taken."""
+        self._tasks: list[asyncio.Task[Any]] = []
+
+    def start(self) -> None:
+        for guest in self.guests.values():
+            guest.start()
+        work = [one.run() for one in (*self.leaders, *self.hosts)] + [self._gossip()]
+        if self.consul.servers > 1:
+            work += [self._write_there(), self._lock(Native("there", self.consul))]
+        for guest in self.guests.values():
+            work += [self._write(guest), self._lock(guest)]
+        self._tasks = [asyncio.create_task(one) for one in work]
+
+    async def end(self) -> None:
+        for guest in self.guests.values():
+            await guest.crash()
+            guest.forget_requests()
+        for task in self._tasks:
+            task.cancel()
+        for outcome in await asyncio.gather(*self._tasks, return_exceptions=True):
+            if isinstance(outcome, Exception):
+                raise outcome
+
+    async def _gossip(self) -> None:
+        """What members say reaches the others, late."""
+        while True:
+            words = [guest.told for guest in self.guests.values() if guest.counting]
+            await asyncio.sleep(self.rng.uniform(0.1, 1.0))
+            for guest in self.guests.values():
+                if guest.counting is not None and not guest.is_cut_off:
+                    guest.counting.hear(words)
+
+    async def _write(self, guest: Guest) -> None:
+        rng, number, time = Random(guest.name), 0, asyncio.get_running_loop().time
+        while True:
+            number, began_at = number + 1, time()
+            key = f"{guest.name}/{number}"
+            try:
+                if await guest.write(key, b"x"):
+                    self.acknowledged.add(key)
+            except SvcmeshError:
+                pass
+            self.slowest_s = max(self.slowest_s, time() - began_at)
+            await asyncio.sleep(rng.uniform(0.01, 0.2))
+
+    async def _write_there(self) -> None:
+        """A program on the host of a Consul server knows nothing of the move."""
+        number = 0
+        while True:
+            number += 1
+            try:
+                if await self.consul.write(f"there/{number}", b"x"):
+                    self.acknowledged.add(f"there/{number}")
+            except SvcmeshError:
+                await asyncio.sleep(0.1)
+
+    async def _lock(self, guest: Guest | Native) -> None:
+        """Take the lock, hold it for a while, and let go of it."""
+        rng, me = Random(guest.name + "lock"), guest.name.encode()
+        while True:
+            await asyncio.sleep(rng.uniform(0.05, 0.5))
+            try:
+                has_it = await guest.write(LOCK, me, before=b"")
+            except SvcmeshError:
+                # Perhaps we have it: nobody else may then, and we may as well take it again.
+                has_it = False
+            if not has_it:
+                with_it = self.consul.keys.get(LOCK, (b"", 0))[0] == me
+                row = self.group.store.keys.get(LOCK)
+                if not with_it and (row is None or row.value != me):
+                    continue
+            else:
+                assert not self.holders, f"{guest.name} has the lock of {self.holders}"
+                self.holders.add(guest.name)
+                await asyncio.sleep(rng.uniform(0.05, 1.0))
+                self.holders.discard(guest.name)
+            while True:
+                try:
+                    await guest.write(LOCK, b"", before=me)
+                except SvcmeshError:
+                    await asyncio.sleep(0.1)
+                else:
+                    break
+
+    def lost(self) -> set[str]:
+        """Acknowledged writes that the store that counts does not have."""
+        if self.group.word().phase is Phase.SVCMESH:
+            return {key for key in self.acknowledged if self.group.store.keys.get(key) is None}
+        return self.acknowledged - self.consul.keys.keys()

@@ -1,0 +1,42 @@
+"""Whether servers are of one group, or may become so."""
+
+import pytest
+
+from svcmesh.cluster.lan.tags import StoreTag
+from svcmesh.raft.cluster_meta import NAMELESS, Charter, GroupId
+from svcmesh.store.server.cluster_mismatch import Kinship, kinship, state_told
+
+G, H = GroupId("g"), GroupId("h")
+NAMED, HEIR, OTHER = Charter(G, 1), Charter(H, 1, (G,)), Charter(GroupId("x"), 1)
+BEING_NAMED = Charter(G, 0)
+
+
+@pytest.mark.parametrize(
+    ("own", "state", "reads", "why"),
+    [
+        (NAMED, None, 1, None),
+        (NAMED, NAMED, 1, None),
+        (NAMED, None, 0, Kinship.OLDER_RELEASE),
+        (NAMED, NAMED, 0, Kinship.OLDER_RELEASE),
+        # To upgrade it would not help.
+        (NAMED, OTHER, 0, Kinship.STRANGER),
+        (NAMED, NAMELESS, 1, Kinship.NAMELESS),
+        (NAMED, OTHER, 1, Kinship.STRANGER),
+        (HEIR, NAMED, 1, Kinship.PREDECESSOR),
+        (NAMED, HEIR, 1, Kinship.SUCCESSOR),
+        (NAMELESS, NAMED, 1, Kinship.WE_ARE_NAMELESS),
+        # Without names nobody can tell: as it was before there were any.
+        (NAMELESS, NAMELESS, 0, None),
+        (BEING_NAMED, NAMELESS, 1, None),
+    ],
+)
+def test_why_a_server_is_apart_from_our_group(
+    own: Charter, state: Charter | None, reads: int, why: Kinship | None
+) -> None:
+    assert kinship(own, state, reads) is why
+
+
+def test_gossip_tells_the_same() -> None:
+    assert state_told(StoreTag(1)) is None
+    assert state_told(StoreTag(1, "-")) == NAMELESS
+    assert state_told(StoreTag(1, "h", ("g",))) == HEIR

@@ -1,0 +1,97 @@
+"""Servers of one data center that are not in one group are noticed, by both sides."""
+
+import logging
+import re
+
+import pytest
+
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.tags import StoreTag
+from svcmesh.raft.cluster_meta import Charter, GroupId
+from svcmesh.store.server.mismatch_monitor import GroupWatch, problems_of, unfounded
+
+G, H = StoreTag(1, "group-g"), StoreTag(1, "group-h")
+HEIR = StoreTag(1, "group-i", ("group-g",))
+BLANK, OLDER = StoreTag(1), StoreTag()
+OWN = Charter(GroupId("group-g"), 1)
+
+
+def server(name: str, store: StoreTag, presence: Presence = Presence.ALIVE) -> KnownServer:
+    return KnownServer(f"id-{name}", name, ("127.0.0.9", 8300), 0, presence, store=store)
+
+
+def test_it_is_said_when_it_lasts_once_with_the_names_and_what_to_do(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    caplog.set_level(logging.ERROR)
+    watch = GroupWatch()
+    servers = [server("a", G), server("x", H), server("y", H), server("z", H, Presence.FAILED)]
+    watch.look("id-a", OWN, servers, now=0.0)
+    assert watch.problems == []
+    for now in (3.0, 4.0):
+        watch.look("id-a", OWN, servers, now=now)
+    (problem,) = watch.problems
+    assert "x, y" in problem
+    assert "svcmesh leave" in problem
+    assert [record.levelname for record in caplog.records] == ["ERROR"]
+    watch.look("id-a", OWN, servers[:1], now=5.0)
+    assert watch.problems == []
+
+
+@pytest.mark.parametrize(
+    ("led", "said"), [((), "has gone on without it"), (("id-a",), "Now there are two stores")]
+)
+def test_only_who_has_no_leader_is_told_that_its_group_has_gone_on(
+    led: tuple[str, ...], said: str
+) -> None:
+    """It is to give up what it has, so a server that went on by mistake must not bring that up."""
+    watch = GroupWatch()
+    for now in (0.0, 3.0):
+        watch.look("id-a", OWN, [server("a", G), server("b", HEIR)], led=led, now=now)
+    (problem,) = watch.problems
+    assert said in problem
+
+
+def test_an_agent_that_is_no_server_says_whom_it_does_not_ask() -> None:
+    servers = [server("a", G), server("x", H)]
+    (problem,) = problems_of(servers[:1], servers)
+    assert problem.startswith("x")
+    assert problems_of([], []) == []
+    (problem,) = problems_of([], [server("a", G, Presence.FAILED), server("x", H)])
+    assert "force-leave" in problem
+
+
+def founder(name: str, expects: int, store: StoreTag = BLANK) -> KnownServer:
+    return KnownServer(f"id-{name}", name, ("127.0.0.9", 1), expects, Presence.ALIVE, store=store)
+
+
+@pytest.mark.parametrize(
+    ("servers", "said"),
+    [
+        ([founder("a", 3), founder("b", 3)], "takes 3 servers .* there are a, b"),
+        ([founder("a", 3), founder("b", 2), founder("c", 0)], "2 on b; 3 on a"),
+        ([founder("a", 0)], "none of the servers has bootstrap_expect"),
+    ],
+)
+def test_servers_that_cannot_found_a_group_say_what_they_wait_for(
+    servers: list[KnownServer], said: str
+) -> None:
+    problem = unfounded(servers)
+    assert problem is not None
+    assert re.search(said, problem)
+    assert problems_of([], servers) == [problem]
+
+
+@pytest.mark.parametrize(
+    "servers",
+    [
+        [],
+        [founder("a", 1)],
+        [founder("a", 3), founder("b", 0, G)],
+        [founder("a", 3), founder("b", 3, OLDER)],
+        [founder("a", 3), server("b", G, Presence.FAILED)],
+    ],
+    ids=["none", "enough", "a group", "an older release", "a group that failed"],
+)
+def test_where_there_is_a_group_or_will_be_nobody_is_waited_for(servers: list[KnownServer]) -> None:
+    assert unfounded(servers) is None

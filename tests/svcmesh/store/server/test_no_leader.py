@@ -1,0 +1,99 @@
+"""What is thought of a group without a leader, by all that is seen of its servers."""
+
+import json
+from pathlib import Path
+from types import SimpleNamespace
+from typing import cast
+
+import pytest
+
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.tags import StoreTag
+from svcmesh.net.rpc import RpcPool
+from svcmesh.raft.cluster_meta import Charter, GroupId
+from svcmesh.raft.types import Membership, ServerId
+from svcmesh.store.server.consensus import Consensus
+from svcmesh.store.server.no_leader import Fate, Sighting, further, outlook
+from svcmesh.store.server.peer_discovery import Lookout
+from svcmesh.store.server.status import Silence, Standing
+
+OWN = Charter(GroupId("g"), 1)
+TAG, BLANK_TAG = StoreTag(1, "g"), StoreTag(1)
+DROPPED = Silence("cannot reach 10.0.0.2:8300: no answer")
+CLOSED = Silence("cannot reach 10.0.0.2:8300: nothing listens there", listens=False)
+HUNG_UP = Silence("no connection to 10.0.0.2:8300: our certificate has expired", listens=True)
+WELL = Standing(True, OWN, (3, 10))
+ALIVE, FAILED, LEFT = Presence.ALIVE, Presence.FAILED, Presence.LEFT
+
+
+def seen(
+    name: str, presence: Presence, answer: Standing | Silence, tag: StoreTag = TAG
+) -> Sighting:
+    return Sighting(
+        KnownServer(f"id-{name}", name, ("10.0.0.2", 8300), 0, presence, store=tag), answer
+    )
+
+
+@pytest.mark.parametrize("hears_most", [False, True])
+@pytest.mark.parametrize(
+    ("presence", "answer", "tag", "fate"),
+    [
+        (ALIVE, DROPPED, TAG, Fate.CUT_OFF),
+        # Its port is closed by a firewall that says so.
+        (ALIVE, CLOSED, TAG, Fate.CUT_OFF),
+        # Gossip has not met it, and has no tag of it: it may have anything.
+        (FAILED, HUNG_UP, StoreTag(), Fate.CUT_OFF),
+        (FAILED, WELL, TAG, Fate.UNDECIDED),
+        (ALIVE, Standing(True, OWN, leader="id-c"), TAG, Fate.LED),
+        (FAILED, CLOSED, TAG, Fate.DOWN),
+        (LEFT, DROPPED, TAG, Fate.DOWN),
+        # It is back without its disk.
+        (ALIVE, Standing(False), BLANK_TAG, Fate.DOWN),
+        (ALIVE, DROPPED, BLANK_TAG, Fate.DOWN),
+    ],
+)
+def test_what_has_become_of_a_group_of_three_whose_third_server_is_gone(
+    presence: Presence, answer: Standing | Silence, tag: StoreTag, fate: Fate, *, hears_most: bool
+) -> None:
+    others = [seen("b", presence, answer, tag), seen("c", FAILED, CLOSED)]
+    found = outlook(ServerId("id-a"), OWN, 1, others, hears_most=hears_most)
+    assert found.fate is fate
+    assert ("raft recover" in found.text) is (fate is Fate.DOWN)
+
+
+@pytest.mark.parametrize(("hears_most", "fate"), [(False, Fate.UNCERTAIN), (True, Fate.DOWN)])
+def test_who_hears_nothing_from_two_silent_hosts_needs_others_to_tell_that_they_are_down(
+    fate: Fate, *, hears_most: bool
+) -> None:
+    others = [seen("b", FAILED, DROPPED), seen("c", FAILED, DROPPED)]
+    assert outlook(ServerId("id-a"), OWN, 1, others, hears_most=hears_most).fate is fate
+
+
+def test_the_cause_is_named_where_it_is_known() -> None:
+    found = outlook(ServerId("id-a"), OWN, 1, [seen("b", ALIVE, HUNG_UP)], hears_most=True)
+    assert found.cause == HUNG_UP.why
+    assert HUNG_UP.why in found.text
+
+
+def test_a_server_without_the_beginning_of_its_store_asks_for_it() -> None:
+    assert "raft/snapshot" in outlook(ServerId("id-a"), OWN, 1, [], hears_most=False).text
+
+
+def test_of_several_that_are_left_the_one_that_has_most_goes_on() -> None:
+    end = (3, 10)
+    assert further(end, [seen("b", ALIVE, WELL)]) is None
+    assert "b has more" in (further(end, [seen("b", ALIVE, Standing(True, OWN, (3, 11)))]) or "")
+    assert "may have more" in (further(end, [seen("b", ALIVE, DROPPED)]) or "")
+
+
+@pytest.mark.parametrize("voters", [["former"], ["former", "id-b"]])
+async def test_a_server_that_has_lost_its_node_id_says_which_it_was(
+    tmp_path: Path, voters: list[str]
+) -> None:
+    places = [{"id": id_, "name": id_[-1], "address": ["10.0.0.1", 8300]} for id_ in voters]
+    (tmp_path / "servers.json").write_text(json.dumps(places))
+    raft = SimpleNamespace(own_id="new", charter=OWN, members=Membership.of(set(voters)))
+    us = KnownServer("new", "r", ("10.0.0.1", 8300), 1, ALIVE)
+    consensus, nobody_asked = cast("Consensus", SimpleNamespace(raft=raft)), cast("RpcPool", None)
+    found = await Lookout(consensus, nobody_asked, lambda: [us], folder=tmp_path).look()
+    assert "its group knows it: former. Write that into the file node-id" in found.text

@@ -1,0 +1,98 @@
+"""The leader's care for tokens."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from types import SimpleNamespace
+
+import pytest
+
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.records import Token, encode_record
+from svcmesh.raft.cluster_meta import Charter, GroupId
+from svcmesh.store.server import token_manager
+from svcmesh.store.server.token_manager import TokenKeeper
+from svcmesh.store.state import AccessPart, CommandAnswer, CommandKind, StoreState, encode_command
+from svcmesh.store.state.cluster_version import LARGE_VALUES, LATEST
+from svcmesh.store.state.initial_tokens_component import MadePart
+from tests.patience import until
+
+
+@pytest.fixture(autouse=True)
+def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(token_manager, "REST_S", 0.01)
+
+
+class World:
+    """A state, and a leader that applies at once what is proposed."""
+
+    def __init__(self, secret: str = "", level: int = LATEST) -> None:
+        self.store, self.proposed = StoreState(), list[CommandKind]()
+        raft = SimpleNamespace(term=1, charter=Charter(GroupId("g"), level))
+        self.leader = SimpleNamespace(has_lease=True, raft=raft)
+        self.part = self.store.part(AccessPart)
+        self.keeper = TokenKeeper(self.leader, self.store, self.propose, management_secret=secret)
+
+    async def propose(self, kind: CommandKind, body: object) -> CommandAnswer:
+        self.proposed.append(kind)
+        return self.store.apply(self.store.index + 1, encode_command(kind, body, wall_ms=1))
+
+    def run_until(self, is_done: Callable[[], bool]) -> None:
+        async def main() -> None:
+            looking = asyncio.create_task(self.keeper.run())
+            await until(is_done)
+            looking.cancel()
+
+        asyncio.run(main())
+
+    def look(self) -> None:
+        """Let the keeper look, at least once."""
+        rests = iter(range(3))
+        self.run_until(lambda: next(rests, None) is None)
+
+    def delete_configured(self) -> None:
+        (made,) = (one for one in self.part.all(Token) if one.secret == "root")
+        deleted = encode_command(CommandKind.ACCESS_DELETE, ["token", [made.id]], wall_ms=1)
+        self.store.apply(self.store.index + 1, deleted)
+
+
+def test_the_configured_token_is_made_once_and_stays_deleted() -> None:
+    world = World("root")
+    world.run_until(lambda: world.store.part(MadePart).has("root"))
+    rights = world.part.rights_of("root", wall_ms=0)
+    assert rights is not None
+    assert rights.allows(Resource.ACL, Access.WRITE)
+    world.delete_configured()
+    # All servers start again, with what is on their disks.
+    again = World("root")
+    again.store.restore(again.store.load(world.store.freeze()))
+    again.look()
+    assert again.part.token("root", wall_ms=0) is None
+    assert again.proposed == []
+    other = World("rotated")
+    other.store.restore(other.store.load(world.store.freeze()))
+    other.run_until(lambda: other.part.token("rotated", wall_ms=0) is not None)
+
+
+def test_while_a_server_cannot_remember_it_the_token_is_made_once_in_each_leadership() -> None:
+    world = World("root", level=LARGE_VALUES)
+    world.run_until(lambda: world.part.is_bootstrapped)
+    world.delete_configured()
+    world.look()
+    world.leader.raft.term = 2
+    world.run_until(lambda: world.part.token("root", wall_ms=0) is not None)
+    assert world.proposed == [CommandKind.ACCESS_BOOTSTRAP, CommandKind.ACCESS_SET]
+
+
+def test_the_leader_ends_tokens_that_are_over() -> None:
+    world = World()
+    now_ns = time.time_ns()
+    for name, expires_ns in (("late", now_ns - 1), ("soon", now_ns + 10**9), ("never", 0)):
+        token = encode_record(Token(name, name, expires_ns_utc=expires_ns))
+        world.store.apply(
+            world.store.index + 1, encode_command(CommandKind.ACCESS_SET, [token, 0], wall_ms=1)
+        )
+    world.run_until(lambda: world.part.get(Token, "soon") is None)
+    assert world.part.get(Token, "late") is None
+    assert world.part.get(Token, "never") is not None
+    assert world.proposed == [CommandKind.ACCESS_DELETE] * 2

@@ -1,0 +1,169 @@
+"""Access control in the state: what a token comes to, what cannot be beside what, snapshots."""
+
+from typing import Any
+
+import pytest
+
+from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.records import (
+    ANONYMOUS_SECRET,
+    GLOBAL_MANAGEMENT,
+    AuthMethod,
+    BindingRule,
+    NodeIdentity,
+    Policy,
+    Record,
+    Role,
+    ServiceIdentity,
+    Token,
+    encode_record,
+)
+from svcmesh.store.state import ACCESS, AccessPart, CommandKind, StoreState, encode_command
+from svcmesh.store.state.acl_component import pack_access
+from svcmesh.store.state.cluster_version import ACCESS_KEY
+
+NOW_MS = 1_000_000
+READS_APP = Policy("p1", "app-read", text='key_prefix "app/" { policy = "read" }')
+
+
+class World:
+    """A state, and its log."""
+
+    def __init__(self) -> None:
+        self.store = StoreState()
+        self.part = self.store.part(AccessPart)
+        self.part.judge_as("dc1", Access.DENY)
+
+    def run(self, kind: CommandKind, *body: object) -> Any:
+        command = encode_command(kind, body, wall_ms=NOW_MS)
+        return self.store.apply(self.store.index + 1, command)
+
+    def put(self, record: Record, *, seen: int = 0) -> Any:
+        return self.run(CommandKind.ACCESS_SET, encode_record(record), seen)
+
+    def drop(self, kind: str, *ids: str) -> Any:
+        return self.run(CommandKind.ACCESS_DELETE, kind, ids)
+
+    def may(self, secret: str, resource: Resource, access: Access, name: str = "") -> bool | None:
+        rights = self.part.rights_of(secret, wall_ms=NOW_MS)
+        return None if rights is None else rights.allows(resource, access, name)
+
+
+@pytest.fixture
+def world() -> World:
+    return World()
+
+
+def test_a_token_may_what_its_policies_roles_and_identities_allow_here(world: World) -> None:
+    world.put(READS_APP)
+    world.put(Policy("p2", "far", text='key "x" { policy = "read" }', datacenters=("dc2",)))
+    world.put(Role("r1", "ops", policies=("p1", "p2"), nodes=(NodeIdentity("n1", "DC1"),)))
+    world.put(Token("t1", "s1", roles=("r1",), services=(ServiceIdentity("web"),)))
+    world.put(Token("t2", "s2", services=(ServiceIdentity("web", ("dc2",)),)))
+    assert world.may("s1", Resource.KEY, Access.READ, "app/x")
+    assert not world.may("s1", Resource.KEY, Access.READ, "x")
+    assert world.may("s1", Resource.NODE, Access.WRITE, "n1")
+    assert world.may("s1", Resource.SERVICE, Access.WRITE, "web-sidecar-proxy")
+    assert not world.may("s2", Resource.SERVICE, Access.READ, "web")
+
+
+def test_who_changes_a_policy_or_role_changes_what_tokens_may(world: World) -> None:
+    seen = world.put(READS_APP)[1]
+    world.put(Role("r1", "ops", policies=("p1",)))
+    world.put(Token("t1", "s1", roles=("r1",)))
+    assert world.may("s1", Resource.KEY, Access.READ, "app/x")
+    world.put(Policy("p1", "app-read", text='key "b" { policy = "write" }'), seen=seen)
+    assert not world.may("s1", Resource.KEY, Access.READ, "app/x")
+    assert world.may("s1", Resource.KEY, Access.WRITE, "b")
+    world.drop("role", "r1")
+    assert not world.may("s1", Resource.KEY, Access.WRITE, "b")
+
+
+def test_a_secret_is_known_until_its_token_is_deleted_replaced_or_over(world: World) -> None:
+    assert world.may("s1", Resource.KEY, Access.READ) is None
+    seen = world.put(Token("t1", "s1", policies=(GLOBAL_MANAGEMENT,)))[1]
+    assert world.may("s1", Resource.ACL, Access.WRITE)
+    world.put(Token("t1", "s2"), seen=seen)
+    assert world.may("s1", Resource.ACL, Access.WRITE) is None
+    assert world.may("s2", Resource.ACL, Access.WRITE) is False
+    assert world.drop("token", "t1", "t1") == ["ok", True]
+    assert world.may("s2", Resource.ACL, Access.WRITE) is None
+    world.put(Token("t3", "s3", expires_ns_utc=NOW_MS * 1_000_000))
+    assert world.may("s3", Resource.ACL, Access.WRITE) is None
+
+
+def test_nobody_writes_over_what_he_has_not_seen(world: World) -> None:
+    seen = world.put(READS_APP)[1]
+    assert world.put(READS_APP) == ["ok", 0]
+    world.drop("policy", "p1")
+    # Or a token that was revoked meanwhile would be back.
+    assert world.put(READS_APP, seen=seen) == ["ok", 0]
+
+
+def test_names_and_secrets_are_there_once(world: World) -> None:
+    world.put(READS_APP)
+    world.put(Token("t1", "s1"))
+    assert world.put(Policy("p2", "APP-read")) == [
+        "error",
+        'Invalid Policy: A Policy with Name "APP-read" already exists',
+    ]
+    assert world.put(Token("t2", "s1")) == ["error", "Invalid Token: SecretID is already in use"]
+
+
+def test_a_method_takes_its_rules_and_tokens_with_it(world: World) -> None:
+    assert world.put(BindingRule("b1", "people", "role", "ops"))[0] == "error"
+    world.put(AuthMethod("people", "jwt"))
+    world.put(BindingRule("b1", "people", "role", "ops"))
+    world.put(Token("t1", "s1", auth_method="people"))
+    assert world.drop("auth-method", "people") == ["ok", True]
+    assert world.part.all(BindingRule) == []
+    assert world.part.token("s1", wall_ms=NOW_MS) is None
+
+
+def test_the_first_token_is_made_once_and_again_by_its_index(world: World) -> None:
+    def first(accessor: str, reset_index: int) -> Any:
+        token = encode_record(Token(accessor, f"s-{accessor}"))
+        return world.run(CommandKind.ACCESS_BOOTSTRAP, token, reset_index)
+
+    made_at = first("t1", 0)[1]
+    assert world.part.bootstrap_index == made_at > 0
+    assert first("t2", 0) == ["ok", 0]
+    assert first("t2", made_at)[1] > made_at
+
+
+def test_a_snapshot_has_all_of_it(world: World) -> None:
+    world.put(READS_APP)
+    world.put(Token("t1", "s1", policies=("p1",)))
+    other = World()
+    woken: list[None] = []
+    other.store.watch([ACCESS], lambda: woken.append(None))
+    other.store.restore(other.store.load(world.store.freeze()))
+    assert other.part.index == world.part.index
+    assert other.may("s1", Resource.KEY, Access.READ, "app/x")
+    assert woken
+
+
+def test_a_state_without_access_control_says_nothing_of_it(world: World) -> None:
+    """Servers of older releases read it."""
+    head = next(iter(world.store.freeze()))
+    assert b"access" not in head
+    assert world.may(ANONYMOUS_SECRET, Resource.KEY, Access.READ) is False
+
+
+# A token as an array of one element more, which is nested too deeply to be passed over.
+NESTED = b"\x9f" + encode_record(Token("t1", "s1"))[1:] + b"\x91" * 100_000 + b"\xc0"
+
+
+@pytest.mark.parametrize("record", [b"", b"\x91\xa5token", b"\xc1", b"\x92\xa5token\x01", NESTED])
+def test_what_is_no_record_is_refused(world: World, record: bytes) -> None:
+    assert world.run(CommandKind.ACCESS_SET, record, 0)[0] == "error"
+
+
+def test_two_restored_tokens_with_one_secret_can_be_changed_and_deleted(world: World) -> None:
+    """Else no server would apply anything any more."""
+    tokens = Token("t1", "s"), Token("t2", "s"), Token("t3", "s")
+    world.part.take({ACCESS_KEY: pack_access(tokens, index=1, bootstrap_index=1)})
+    assert world.put(Token("t1", "new"))[0] == "ok"
+    assert world.drop("token", "t3", "t2") == ["ok", True]
+    assert world.may("s", Resource.KEY, Access.READ) is None
+    assert world.may("new", Resource.KEY, Access.READ) is False

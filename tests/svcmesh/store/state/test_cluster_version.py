@@ -1,0 +1,107 @@
+"""What not every server can read is refused, and those are named that are to be upgraded."""
+
+import pytest
+
+from svcmesh.acl.records import Token, encode_record
+from svcmesh.store.state import CommandKind, StoreState, encode_command
+from svcmesh.store.state.cluster_version import (
+    ACCESS,
+    IDENTITY,
+    LATEST,
+    MESH,
+    Novelty,
+    new_in,
+    refusal,
+)
+
+NOVELTIES = (
+    Novelty(2, "a transaction with get-or-empty", lambda kind, body: "get-or-empty" in str(body)),
+)
+LARGE = bytes(512 * 1024 + 1)
+PLAIN, NEW = [["get"]], [["get-or-empty"]]
+
+
+@pytest.mark.parametrize(
+    ("body", "level", "reads", "why"),
+    [
+        (PLAIN, 1, {"s1": 2, "s2": 1}, None),
+        (NEW, 2, {"s1": 2, "s2": 2}, None),
+        (
+            NEW,
+            1,
+            {"s1": 2, "s3": 0, "s2": 1},
+            "a transaction with get-or-empty: not every server can read that yet. Upgrade s2, s3",
+        ),
+        (
+            NEW,
+            1,
+            {"s1": 2, "s2": 2},
+            "a transaction with get-or-empty: the servers have just been upgraded, try again in a "
+            "moment",
+        ),
+    ],
+)
+def test_what_a_group_cannot_have_in_its_log(
+    body: object, level: int, reads: dict[str, int], why: str | None
+) -> None:
+    new = new_in(CommandKind.TRANSACTION, body, NOVELTIES)
+    assert refusal(new, level=level, reads=reads) == why
+
+
+@pytest.mark.parametrize(
+    ("kind", "body"),
+    [
+        (CommandKind.SET, ["k", LARGE, 0]),
+        (CommandKind.LOCK, ["k", LARGE, 0, "session"]),
+        (CommandKind.TRANSACTION, [["get", "j", b"", 0, 0, ""], ["set", "k", LARGE, 0, 0, ""]]),
+    ],
+)
+def test_large_values_wait_for_the_last_server_that_would_refuse_them(
+    kind: CommandKind, body: list[object]
+) -> None:
+    why = refusal(new_in(kind, body), level=ACCESS, reads={"s1": LATEST, "s2": ACCESS})
+    assert why == "a value of more than 512 KiB: not every server can read that yet. Upgrade s2"
+    assert new_in(CommandKind.SET, ["k", LARGE[1:], 0]) == []
+
+
+def test_a_snapshot_with_tokens_is_not_restored_where_a_server_cannot_read_them() -> None:
+    store = StoreState()
+
+    def why() -> str | None:
+        new = new_in(CommandKind.RESTORE_PART, ["id", b"".join(store.freeze())])
+        return refusal(new, level=IDENTITY, reads={"s1": IDENTITY})
+
+    store.apply(1, encode_command(CommandKind.SET, ["access", b"access", 0], wall_ms=0))
+    assert why() is None
+    token = [encode_record(Token("t1", "s1")), 0]
+    store.apply(2, encode_command(CommandKind.ACCESS_SET, token, wall_ms=0))
+    assert why() == "access control: not every server can read that yet. Upgrade s1"
+
+
+def test_a_key_that_is_no_utf_8_waits_for_the_last_server_that_could_not_read_it() -> None:
+    store = StoreState()
+
+    def why(kind: CommandKind, body: list[object]) -> str | None:
+        return refusal(new_in(kind, body), level=MESH, reads={"s1": LATEST, "s2": MESH})
+
+    refused = "a name that is no UTF-8: not every server can read that yet. Upgrade s2"
+    operation = ["get", "caf\udce9", b"", 0, 0, ""]
+    assert why(CommandKind.SET, ["caf\udce9", b"", 0]) == refused
+    assert why(CommandKind.TRANSACTION, [operation]) == refused
+    assert why(CommandKind.SET, ["café", b"\xe9", 0]) is None
+    for index, name in enumerate(("café", "caf\udce9"), start=1):
+        restored = ["id", b"".join(store.freeze())]
+        assert why(CommandKind.RESTORE_PART, restored) is None
+        store.apply(index, encode_command(CommandKind.SET, [name, b"", 0], wall_ms=0))
+    store.apply(3, encode_command(CommandKind.DELETE, ["caf\udce9"], wall_ms=0))
+    later = StoreState()
+    later.restore(later.load(store.freeze()))
+    # It is in the history still.
+    assert why(CommandKind.RESTORE_PART, ["id", b"".join(later.freeze())]) == refused
+
+
+@pytest.mark.parametrize("body", [[], ["id"], ["id", 7]])
+def test_a_part_of_a_snapshot_that_is_none_is_left_to_whoever_applies_it(
+    body: list[object],
+) -> None:
+    assert new_in(CommandKind.RESTORE_PART, body) == []

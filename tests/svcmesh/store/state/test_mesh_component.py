@@ -1,0 +1,63 @@
+"""The service mesh in the state."""
+
+import msgpack
+import pytest
+
+from svcmesh.mesh.records import Entry, Intention, pack_records
+from svcmesh.store.state import CommandKind, MeshPart, StoreState, encode_command
+from svcmesh.store.state.mesh_component import MESH_KEY
+
+
+class Log:
+    def __init__(self) -> None:
+        self.store, self.index = StoreState(), 0
+
+    def change(self, *written, gone=(), seen=()):
+        self.index += 1
+        body = [pack_records([*written]), [*gone], [*seen]]
+        command = encode_command(CommandKind.MESH_CHANGE, body, wall_ms=self.index)
+        return self.store.apply(self.index, command)
+
+    @property
+    def part(self) -> MeshPart:
+        return self.store.part(MeshPart)
+
+
+WEB = Intention("1", "web", "db", "allow")
+
+
+def test_a_record_that_somebody_else_has_changed_is_not_written_over():
+    log = Log()
+    assert log.change(WEB, seen=[["intention", "1", 0]]) == ["ok", 1]
+    assert log.change(WEB, seen=[["intention", "1", 0]]) == ["ok", 0]
+    assert log.change(WEB, seen=[["intention", "1", 1]]) == ["ok", 3]
+    (found,) = log.part.table.intentions()
+    assert (found.create_index, found.modify_index) == (1, 3)
+
+
+def test_two_services_have_one_intention():
+    log = Log()
+    log.change(WEB)
+    other = Intention("2", "web", "db", "deny")
+    status, why = log.change(other, Entry("service-defaults", "web"))
+    assert status == "error"
+    assert why.startswith("duplicate intention found: ALLOW default/web => default/db")
+    assert log.part.table.entries("service-defaults") == []
+    assert log.change(other, gone=[["intention", "1"]]) == ["ok", 3]
+
+
+def test_a_frozen_state_has_it_only_if_there_is_something():
+    log = Log()
+    assert log.part.head() == {}
+    log.change(WEB)
+    head, copy = log.part.head(), Log().part
+    copy.check_untrusted(head)
+    copy.take(head)
+    assert copy.table.edition == log.part.table.edition
+    assert copy.table.intentions() == log.part.table.intentions()
+
+
+@pytest.mark.parametrize("packed", [b"", b"x", 7, msgpack.packb([1, 2, b"x"])])
+def test_a_damaged_one_is_refused(packed):
+    with pytest.raises((ValueError, TypeError)):
+        MeshPart.check_untrusted({MESH_KEY: packed})

@@ -1,0 +1,42 @@
+"""Access control as it will be if a server goes on with all that is in its log."""
+
+import pytest
+
+from svcmesh.acl.records import Token, encode_record
+from svcmesh.store.state import AccessPart, CommandKind, StoreState, encode_command
+from svcmesh.store.state.uncommitted_acls import access_ahead
+
+
+def entry(index: int, kind: CommandKind, body: list[object]) -> tuple[int, bytes]:
+    return index, encode_command(kind, body, wall_ms=1)
+
+
+def made(index: int, name: str) -> tuple[int, bytes]:
+    return entry(index, CommandKind.ACCESS_SET, [encode_record(Token(name, name)), 0])
+
+
+def test_a_token_that_the_end_of_the_log_revokes_counts_no_more() -> None:
+    store = StoreState()
+    for index, command in (made(1, "kept"), made(2, "revoked")):
+        store.apply(index, command)
+    part = store.part(AccessPart)
+    ahead = access_ahead(
+        part,
+        [
+            entry(3, CommandKind.SET, ["access.key", b"value", 0]),
+            entry(4, CommandKind.ACCESS_DELETE, ["token", ["revoked"]]),
+            # Refused: there is one with this name.
+            made(5, "kept"),
+            made(6, "new"),
+        ],
+    )
+    assert ahead is not None
+    found = [ahead.token(name, wall_ms=0) is not None for name in ("kept", "revoked", "new")]
+    assert found == [True, False, True]
+    assert part.token("revoked", wall_ms=0) is not None
+
+
+@pytest.mark.parametrize("kind", [CommandKind.RESTORE_END, CommandKind.RESTORE_ABOVE])
+def test_behind_a_snapshot_that_is_being_restored_nothing_is_known(kind: CommandKind) -> None:
+    end = entry(1, kind, ["id"])
+    assert access_ahead(StoreState().part(AccessPart), [end]) is None

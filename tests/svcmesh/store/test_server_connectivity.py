@@ -1,0 +1,138 @@
+"""An agent that no server answers says so, and why."""
+
+import asyncio
+from random import Random
+from typing import Any
+
+import pytest
+
+from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.net.rpc import RpcRefusedError
+from svcmesh.store.server_connectivity import CLOSED, SILENT_AFTER, TOLD_AFTER, Contact
+from tests import virtual
+
+SERVERS = [KnownServer(name, name, (name, 8300), 1, Presence.ALIVE) for name in ("a", "b")]
+
+
+class Calls:
+    def __init__(self, **failures: RpcRefusedError) -> None:
+        self.failures = failures
+
+    async def call(self, to: tuple[str, int], *_: object, timeout_s: float) -> Any:  # as a server
+        if (failure := self.failures.get(to[0])) is not None:
+            raise failure
+        return {"has_state": True}
+
+
+def told(calls: Calls, looks: int, servers: list[KnownServer] = SERVERS) -> str:
+    said = [""]
+    contact = Contact(
+        calls,
+        lambda: list(servers),
+        announce=said.append,
+        agents=lambda: 2,
+        rng=Random(1),
+    )
+
+    async def look() -> None:
+        for _ in range(looks):
+            await contact.look()
+
+    asyncio.run(look())
+    return said[-1]
+
+
+class Lines(Calls):
+    """Servers that answer until `cut_at`, and then refuse or say nothing."""
+
+    def __init__(self, cut_at: float, *, why: RpcRefusedError | None) -> None:
+        super().__init__()
+        self.asked = 0
+        self._cut_at, self._why = cut_at, why
+
+    async def call(self, to: tuple[str, int], *_: object, timeout_s: float) -> Any:
+        self.asked += 1
+        if asyncio.get_running_loop().time() >= self._cut_at:
+            if self._why is None:
+                await asyncio.sleep(timeout_s)
+            raise self._why or RpcRefusedError("")
+        return {"has_state": True}
+
+    async def loss(self) -> None:
+        left_s = self._cut_at - asyncio.get_running_loop().time()
+        await (asyncio.Event().wait() if self._why is None else asyncio.sleep(left_s))
+
+
+def named_at(calls: Lines) -> float:
+    """When an agent says that it is cut off."""
+
+    async def follow() -> float:
+        named: asyncio.Future[float] = asyncio.get_running_loop().create_future()
+
+        def announce(why: str) -> None:
+            if why and not named.done():
+                named.set_result(asyncio.get_running_loop().time())
+
+        contact = Contact(
+            calls,
+            lambda: SERVERS[:1],
+            announce=announce,
+            agents=lambda: 2,
+            rng=Random(1),
+        )
+        looking = asyncio.create_task(contact.keep_told())
+        at = await named
+        looking.cancel()
+        return at
+
+    return virtual.run(follow())
+
+
+REFUSED = RpcRefusedError("", listens=True, reason="unknown-authority")
+DOWN = RpcRefusedError("", listens=False)
+
+
+def test_who_is_refused_says_why_also_if_another_server_is_silent() -> None:
+    assert told(Calls(a=DOWN, b=REFUSED), TOLD_AFTER - 1) == ""
+    assert told(Calls(a=DOWN, b=REFUSED), TOLD_AFTER) == "unknown-authority"
+
+
+def test_one_server_that_answers_is_enough_and_who_needs_none_misses_none() -> None:
+    assert told(Calls(a=REFUSED), TOLD_AFTER) == ""
+    assert told(Calls(a=REFUSED, b=REFUSED), TOLD_AFTER, []) == ""
+
+
+def test_a_server_that_starts_again_cuts_nobody_off() -> None:
+    assert told(Calls(a=DOWN, b=DOWN), SILENT_AFTER - 1) == ""
+    assert told(Calls(a=DOWN, b=DOWN), SILENT_AFTER) == CLOSED
+
+
+def test_it_is_over_with_the_first_answer() -> None:
+    calls = Calls(a=REFUSED, b=REFUSED)
+    said = [""]
+
+    async def look() -> None:
+        contact = Contact(
+            calls,
+            lambda: list(SERVERS),
+            announce=said.append,
+            agents=lambda: 2,
+            rng=Random(1),
+        )
+        for _ in range(TOLD_AFTER):
+            await contact.look()
+        calls.failures = {}
+        await contact.look()
+
+    asyncio.run(look())
+    assert said[-2:] == ["unknown-authority", ""]
+
+
+@pytest.mark.parametrize("cut_at", [600.5, 601.7, 603.1, 604.9])
+@pytest.mark.parametrize(("why", "within_s"), [(REFUSED, 2.5), (DOWN, 7.5), (None, 12.5)])
+def test_who_is_cut_off_says_so_soon_though_it_seldom_asks(
+    why: RpcRefusedError | None, within_s: float, cut_at: float
+) -> None:
+    calls = Lines(cut_at, why=why)
+    assert cut_at < named_at(calls) <= cut_at + within_s
+    assert calls.asked < cut_at / 4

@@ -1,0 +1,103 @@
+"""Nobody waits for who reads the log, and what is missing is said in it."""
+
+import logging
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from svcmesh.telemetry import log_sinks
+from svcmesh.telemetry.log_sinks import Outlet, StandardOutput
+
+
+class Reader:
+    """Takes lines when it may, and refuses some."""
+
+    def __init__(self) -> None:
+        self.lines: list[str] = []
+        self.reads, self.is_asked = threading.Event(), threading.Event()
+        self.refuses = False
+
+    def write(self, text: str) -> None:
+        self.is_asked.set()
+        assert self.reads.wait(60)
+        if self.refuses:
+            raise BrokenPipeError
+        self.lines += text.splitlines()
+
+    def close(self) -> None:
+        self.lines.append("closed")
+
+
+@pytest.fixture
+def reader() -> Reader:
+    return Reader()
+
+
+@pytest.fixture
+def outlet(reader: Reader) -> Iterator[Outlet]:
+    outlet = Outlet(reader)
+    yield outlet
+    reader.reads.set()
+    outlet.close()
+
+
+def test_lines_arrive_in_order_and_the_last_ones_before_the_end(
+    reader: Reader, outlet: Outlet
+) -> None:
+    reader.reads.set()
+    for number in range(1000):
+        outlet.say(str(number))
+    outlet.close()
+    assert reader.lines == [*map(str, range(1000)), "closed"]
+
+
+def test_who_writes_does_not_wait_for_a_reader_that_stops(
+    monkeypatch: pytest.MonkeyPatch, reader: Reader, outlet: Outlet
+) -> None:
+    monkeypatch.setattr(log_sinks, "WAITING_MAX", 30)
+    outlet.say("first")
+    assert reader.is_asked.wait(60)
+    for _ in range(10):
+        outlet.say("ten digits")
+    reader.reads.set()
+    outlet.flush()
+    outlet.say("later")
+    outlet.flush()
+    missing = "7 lines are missing here: they could not be written in time"
+    assert reader.lines == ["first", *["ten digits"] * 3, missing, "later"]
+
+
+def test_lines_that_are_refused_are_counted_where_they_are_missing(
+    reader: Reader, outlet: Outlet
+) -> None:
+    reader.reads.set()
+    reader.refuses = True
+    for _ in range(3):
+        outlet.say("lost")
+    outlet.flush()
+    reader.refuses = False
+    outlet.say("kept")
+    outlet.flush()
+    assert reader.lines == ["3 lines are missing here: they could not be written in time", "kept"]
+
+
+def test_a_process_ends_though_nobody_reads(
+    monkeypatch: pytest.MonkeyPatch, outlet: Outlet
+) -> None:
+    monkeypatch.setattr(log_sinks, "FLUSH_S", 0.01)
+    outlet.emit(logging.LogRecord("agent", logging.INFO, "", 0, "unheard", None, None))
+    outlet.flush()
+    outlet.close()
+
+
+def test_standard_output_gets_whole_lines_in_any_script(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    with (tmp_path / "out").open("w") as out:
+        monkeypatch.setattr("sys.stdout", out)
+        outlet = Outlet(StandardOutput())
+        outlet.say("gr\u00f6\u00dfe \udcff")
+        outlet.close()
+    assert (tmp_path / "out").read_text() == "gr\u00f6\u00dfe \\udcff\n"
