@@ -17,14 +17,14 @@ from typing import IO, Any, Final, TypeAlias
 from urllib.parse import urlencode
 
 from cli.errors import ApiError, CommandError
-from cli.flags import HTTP_OPTIONS, Flag, Made
+from cli.flags import HTTP_OPTIONS, Flag, FlagGroup
 from cli.response_schemas import Shape, fits, shape_of
 from svcmesh.lib.golang.formats import join_host_port, os_reason, parse_uint
 from svcmesh.lib.golang.urls import escaped_query
 from svcmesh.net.api_connection import (
     DEFAULT_ADDRESS,
     AccessError,
-    AgentAccess,
+    ApiConnection,
     TlsFiles,
     Variables,
     agent_access,
@@ -119,7 +119,9 @@ class Client:
     Every request has a connection of its own, but within `one_connection`.
     """
 
-    def __init__(self, access: AgentAccess, query: Parameters = (), *, namespace: str = "") -> None:
+    def __init__(
+        self, access: ApiConnection, query: Parameters = (), *, namespace: str = ""
+    ) -> None:
         """`namespace` is asked for where there are any."""
         self._access, self._query, self._namespace = access, query, namespace
         self._kept: http.client.HTTPConnection | None = None
@@ -360,7 +362,7 @@ class _UnixConnection(http.client.HTTPConnection):
 class _TlsConnection(http.client.HTTPSConnection):
     """HTTPS, to a certificate that may have another name than the address."""
 
-    def __init__(self, access: AgentAccess, context: ssl.SSLContext, timeout_s: float) -> None:
+    def __init__(self, access: ApiConnection, context: ssl.SSLContext, timeout_s: float) -> None:
         super().__init__(access.host, access.port, timeout=timeout_s, context=context)
         self._server_name = access.tls.server_name or access.host
         self._tls = context
@@ -435,7 +437,7 @@ def refuse_elsewhere(client: Client) -> None:
         raise CommandError(f"-datacenter={wanted}: ask an agent there, by -http-addr")
 
 
-def access_from_flags(flags: Mapping[str, object]) -> AgentAccess:
+def access_from_flags(flags: Mapping[str, object]) -> ApiConnection:
     """Give the agent that `HTTP_FLAGS` describe.
 
     Raises:
@@ -460,7 +462,7 @@ def access_from_flags(flags: Mapping[str, object]) -> AgentAccess:
         raise CommandError(f"Error connecting to Consul agent: {error}") from None
 
 
-def _plain_access(flags: Mapping[str, object]) -> AgentAccess:
+def _plain_access(flags: Mapping[str, object]) -> ApiConnection:
     """The same for those who ask by the library, which knows no namespaces."""
     if namespace := Variables(os.environ).text("NAMESPACE"):
         raise CommandError(f"CONSUL_NAMESPACE={namespace}: there are no namespaces")
@@ -517,9 +519,9 @@ READ_FLAGS: Final = (
     ),
 )
 
-CLIENT: Final[Any] = Made(HTTP_FLAGS, client_from_flags)
+CLIENT: Final[Any] = FlagGroup(HTTP_FLAGS, client_from_flags)
 """The default of a command's parameter that is to be a client."""
-READER: Final[Any] = Made(READ_FLAGS, client_from_flags)
+READER: Final[Any] = FlagGroup(READ_FLAGS, client_from_flags)
 """The same, where it can be said of whom to ask, and how."""
-ACCESS: Final[Any] = Made(HTTP_FLAGS, _plain_access)
+ACCESS: Final[Any] = FlagGroup(HTTP_FLAGS, _plain_access)
 """The default of a parameter that is to say how the agent is reached."""

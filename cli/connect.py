@@ -14,7 +14,7 @@ from cli.output import say
 from cli.tables import print_json
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.json_text import parse_json
-from svcmesh.net.api_connection import AgentAccess, Variables
+from svcmesh.net.api_connection import ApiConnection, Variables
 
 PATH: Final = "/v1/connect/ca/configuration"
 PROXY_KIND: Final = "connect-proxy"
@@ -33,7 +33,7 @@ connect: Final = LazyGroup(
 @connect.subcommand("Run Envoy as the sidecar of a service", arguments="[-- ENVOY_ARGUMENT...]")
 def envoy(
     args: tuple[str, ...],
-    access: AgentAccess = ACCESS,
+    access: ApiConnection = ACCESS,
     sidecar_for: str | None = flag(
         "The ID of the service whose sidecar to run. Default: CONNECT_SIDECAR_FOR.", "id"
     ),

@@ -133,7 +133,7 @@ def flag(
     return declare
 
 
-class Made(NamedTuple):
+class FlagGroup(NamedTuple):
     """The default of a parameter that is made from several flags, which many commands have."""
 
     flags: Sequence[Flag]
@@ -160,10 +160,10 @@ class GoCommand(click.Command):
         """`failure_status` is the least that a failure ends with: 2 where 1 is an answer."""
         self._failure_status = failure_status
         parameters = inspect.signature(callback).parameters
-        self._made: dict[str, Made] = {}
+        self._made: dict[str, FlagGroup] = {}
         flags = [*params]
         for parameter in parameters.values():
-            if isinstance(parameter.default, Made):
+            if isinstance(parameter.default, FlagGroup):
                 self._made[parameter.name] = parameter.default
                 flags += parameter.default.flags
             elif isinstance(parameter.default, Flag):

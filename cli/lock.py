@@ -19,7 +19,7 @@ from svcmesh.client.errors import ClientError, DeadlineExceededError, LockLostEr
 from svcmesh.client.lock_lease import LockConfig
 from svcmesh.client.locks import Lock
 from svcmesh.lib.loop.child_reaper import guard, release
-from svcmesh.net.api_connection import AgentAccess
+from svcmesh.net.api_connection import ApiConnection
 
 CHILD_FAILED_STATUS: Final = 2
 
@@ -42,7 +42,7 @@ class _Job:
 @command(arguments="prefix child...")
 def lock(
     args: tuple[str, ...],
-    access: AgentAccess = ACCESS,
+    access: ApiConnection = ACCESS,
     child_exit_code: bool = flag("Exit with 2 when the child has failed."),
     monitor_retry: int = flag(
         "How many more times to look at the lock, a second apart, when the agent fails to say "
@@ -99,7 +99,7 @@ def lock(
     return CHILD_FAILED_STATUS if has_failed and child_exit_code else 0
 
 
-async def _run(job: _Job, access: AgentAccess) -> bool:
+async def _run(job: _Job, access: ApiConnection) -> bool:
     """Whether the child has failed.
 
     Raises:

@@ -27,7 +27,7 @@ from svcmesh.client.registrations import Registration, ServiceRegistration
 from svcmesh.diagnostics.detectors.backups import SERVICE
 from svcmesh.lib.golang.formats import os_reason
 from svcmesh.lib.loop.children import running
-from svcmesh.net.api_connection import AgentAccess
+from svcmesh.net.api_connection import ApiConnection
 
 LOCK_KEY: Final = "svcmesh-snapshot/lock"
 RETRY_S: Final = 10.0
@@ -53,7 +53,7 @@ class Job(Struct, frozen=True):
 @command(arguments="[COMMAND...]")
 def agent(
     args: tuple[str, ...],
-    access: AgentAccess = ACCESS,
+    access: ApiConnection = ACCESS,
     interval: float = flag("How often to save a snapshot.", default="1h"),
     local_path: str | None = flag("Folder for the files. Default: the current one.", "folder"),
     lock_key: str = flag("Key of the lock.", "key", default=LOCK_KEY),
@@ -96,7 +96,7 @@ Tell = Callable[[str, bool], Awaitable[None]]
 """Says how it goes, and whether that is well."""
 
 
-async def _run(job: Job, key: str, service: str, access: AgentAccess) -> None:
+async def _run(job: Job, key: str, service: str, access: ApiConnection) -> None:
     main = asyncio.current_task()
     assert main is not None
     for number in ENDING_SIGNALS:

@@ -9,14 +9,14 @@ from cli.errors import CommandError, FlagError
 from cli.flags import command, flag
 from cli.subprocesses import ENDING_SIGNALS
 from svcmesh.errors import SvcmeshError
-from svcmesh.net.api_connection import AgentAccess
+from svcmesh.net.api_connection import ApiConnection
 
 INSTALL = "Templates need Jinja2: pip install Jinja2"
 
 
 @command()
 def template(
-    access: AgentAccess = ACCESS,
+    access: ApiConnection = ACCESS,
     template: tuple[str, ...] = flag(
         "Template to read, file to write, and command for the shell to run when the file has "
         "changed. Can be repeated.",
@@ -67,7 +67,7 @@ def template(
 
 
 async def _run(
-    access: AgentAccess,
+    access: ApiConnection,
     texts: tuple[str, ...],
     *,
     is_once: bool,
@@ -76,7 +76,7 @@ async def _run(
     haproxy: str | None,
 ) -> int | None:
     from svcmesh.client.transport import Transport
-    from svcmesh.integrations.templates.runner import Job, Keeper
+    from svcmesh.integrations.templates.runner import Job, TemplateRunner
 
     main = asyncio.current_task()
     assert main is not None
@@ -92,7 +92,7 @@ async def _run(
     transport = Transport(access)
     socket = None if haproxy is None else Path(haproxy)
     try:
-        keeper = Keeper(transport, jobs, wait_s=wait_s, check=check, haproxy_socket=socket)
+        keeper = TemplateRunner(transport, jobs, wait_s=wait_s, check=check, haproxy_socket=socket)
         if is_once:
             return 0 if await keeper.run_once() else 1
         await keeper.run()

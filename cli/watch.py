@@ -19,7 +19,7 @@ from cli.tables import compact_json, print_json
 from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import duration_string, parse_bool
 from svcmesh.lib.loop.child_reaper import guard, release
-from svcmesh.services.definitions.watches import Parameters, WatchQuestion, events_after, question
+from svcmesh.services.definitions.watches import Parameters, WatchRequest, events_after, question
 
 RETRY_S: Final = 5.0
 RETRY_S_MAX: Final = 180.0
@@ -87,7 +87,7 @@ def watch(
 
 def follow(
     client: Client,
-    asked: WatchQuestion,
+    asked: WatchRequest,
     handle: "Callable[[Json, int], bool]",
     *,
     kind: str,
@@ -128,7 +128,7 @@ def follow(
             sleep(POLL_S)
 
 
-def _ask(client: Client, asked: WatchQuestion, index: int) -> tuple[Json, int]:
+def _ask(client: Client, asked: WatchRequest, index: int) -> tuple[Json, int]:
     """Ask, blocking until there is something after `index`.
 
     Raises:

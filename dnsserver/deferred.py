@@ -8,7 +8,7 @@ from dnsserver.recursion import Recursors
 from dnsserver.responder import Forward, LookUp, Pending, Resolve, Responder
 
 
-class Finisher:
+class DeferredResolver:
     """Brings answers to an end for which others have to be asked, each in a task of its own."""
 
     def __init__(self) -> None:

@@ -29,7 +29,7 @@ from dnsserver.directory import (
 )
 from dnsserver.instances import NodeAnswer, Stamp
 from dnsserver.labels import encode_name, label_text, split_labels
-from dnsserver.message import DnsAnswer, Room
+from dnsserver.message import DnsAnswer, SizeLimit
 from dnsserver.names import (
     CONNECT,
     AddressName,
@@ -37,7 +37,7 @@ from dnsserver.names import (
     NodeName,
     QueryName,
     ServiceName,
-    UnbuiltName,
+    UnsupportedName,
     parse_name,
 )
 from dnsserver.node_records import meta_records, nameserver_records
@@ -62,13 +62,13 @@ _ALWAYS: Final = Stamp()
 """Of what is no matter of the directory."""
 
 
-class Asked(Struct):
+class LookupRequest(Struct):
     """A question that is looked up."""
 
     name: bytes
     """In lower case."""
     type: int
-    room: Room
+    room: SizeLimit
     serial: int
     """For the SOA."""
     client: str = ""
@@ -81,7 +81,7 @@ class Asked(Struct):
     """What was not at hand, and has been got for this question."""
 
 
-class Found(Struct):
+class LookupResult(Struct):
     """What a question is answered with: an answer, or many that are drawn from a row."""
 
     answer: DnsAnswer
@@ -97,7 +97,7 @@ class Found(Struct):
     """Of what they say; None: their own."""
 
 
-class NotOurs(Struct, frozen=True):
+class OutOfZone(Struct, frozen=True):
     """The question is for recursors."""
 
 
@@ -113,7 +113,7 @@ class _NobodyKnowsError(Exception):
     """There may be an answer, but not now."""
 
 
-class Answerer:
+class Lookup:
     """Answers questions about a directory. `rng` decides what comes first."""
 
     def __init__(self, directory: Directory, config: DnsConfig, rng: Random) -> None:
@@ -124,7 +124,7 @@ class Answerer:
         self._filling = directory if isinstance(directory, Filling) else None
         self._asking = directory if isinstance(directory, Asking) else None
 
-    def look_up(self, asked: Asked) -> Found | NotOurs:
+    def look_up(self, asked: LookupRequest) -> LookupResult | OutOfZone:
         """Look a question up.
 
         Raises:
@@ -143,12 +143,14 @@ class Answerer:
             if labels[-1:] == (b"arpa",):
                 return self._reverse(asked, labels)
         except _NobodyKnowsError:
-            return Found(DnsAnswer(records.SERVFAIL))
+            return LookupResult(DnsAnswer(records.SERVFAIL))
         if self._config.has_recursors:
-            return NotOurs()
-        return Found(DnsAnswer(records.REFUSED, is_authoritative=False, has_edns=False))
+            return OutOfZone()
+        return LookupResult(DnsAnswer(records.REFUSED, is_authoritative=False, has_edns=False))
 
-    async def fetch(self, asked: Asked, missing: NotAtHandError) -> Found | NotOurs:
+    async def fetch(
+        self, asked: LookupRequest, missing: NotAtHandError
+    ) -> LookupResult | OutOfZone:
         """Look a question up for which something was missing."""
         for _ in range(FETCHES_MAX):
             asked.fetched[missing.key] = await missing.fetch()
@@ -156,11 +158,11 @@ class Answerer:
                 return self.look_up(asked)
             except NotAtHandError as error:
                 missing = error
-        return Found(DnsAnswer(records.SERVFAIL))
+        return LookupResult(DnsAnswer(records.SERVFAIL))
 
-    def _look_up(self, asked: Asked, zone: Zone, labels: tuple[bytes, ...]) -> Found:
+    def _look_up(self, asked: LookupRequest, zone: Zone, labels: tuple[bytes, ...]) -> LookupResult:
         if asked.type == records.AXFR:
-            return Found(DnsAnswer(records.NOTIMP))
+            return LookupResult(DnsAnswer(records.NOTIMP))
         if asked.type in _AUTHORITY_TYPES:
             return self._authority(asked, zone)
         name = parse_name(labels[: -len(zone.labels)], asked.type)
@@ -174,10 +176,10 @@ class Answerer:
             case AddressName(packed):
                 ttl_s = self._config.node_ttl_s
                 found = [address_record(ASKED, packed, ttl_s)] if packed else []
-                return Found(DnsAnswer(answers=found), _ALWAYS)
+                return LookupResult(DnsAnswer(answers=found), _ALWAYS)
             case QueryName():
                 return self._query(asked, zone, name)
-            case UnbuiltName():
+            case UnsupportedName():
                 return self._absent(asked, zone)
             case InnerName(datacenter):
                 return self._inner(asked, zone, datacenter)
@@ -188,12 +190,12 @@ class Answerer:
 
     def _service(
         self,
-        asked: Asked,
+        asked: LookupRequest,
         zone: Zone,
         service: str,
         tag: str | None = None,
         datacenter: str | None = None,
-    ) -> Found:
+    ) -> LookupResult:
         datacenter = datacenter or self._directory.datacenter
         pool = self._pool(asked, datacenter, service, tag)
         # Nobody forwards this part of the domain alone, and Consul's SOA is always the domain's.
@@ -218,7 +220,7 @@ class Answerer:
             and self._dotted.has_tag_below(service, tag)
         )
 
-    def _inner(self, asked: Asked, zone: Zone, datacenter: str | None) -> Found:
+    def _inner(self, asked: LookupRequest, zone: Zone, datacenter: str | None) -> LookupResult:
         if datacenter in (None, self._directory.datacenter):
             return _negative(asked, zone, records.NOERROR, _ALWAYS)
         try:
@@ -230,7 +232,7 @@ class Answerer:
             return self._absent(asked, zone)
         return _negative(asked, zone, records.NOERROR, None)
 
-    def _query(self, asked: Asked, zone: Zone, name: QueryName) -> Found:
+    def _query(self, asked: LookupRequest, zone: Zone, name: QueryName) -> LookupResult:
         if name.datacenter in (None, self._directory.datacenter):
             self._require_ready(asked)
         key = "query", name.query, name.datacenter
@@ -255,9 +257,9 @@ class Answerer:
             answered.answer.is_for_subnet = True
         return answered
 
-    def _node(self, asked: Asked, zone: Zone, name: NodeName) -> Found:
+    def _node(self, asked: LookupRequest, zone: Zone, name: NodeName) -> LookupResult:
         if asked.type not in _ADDRESS_TYPES:
-            return Found(DnsAnswer(), _ALWAYS)
+            return LookupResult(DnsAnswer(), _ALWAYS)
         datacenter = name.datacenter or self._directory.datacenter
         if not self._is_known_here(datacenter):
             key = "node", datacenter, name.node
@@ -275,9 +277,11 @@ class Answerer:
             return self._absent(asked, zone, None, datacenter)
         return self._node_answer(asked, node, stamp)
 
-    def _node_answer(self, asked: Asked, node: NodeAnswer, stamp: Stamp | None) -> Found:
+    def _node_answer(
+        self, asked: LookupRequest, node: NodeAnswer, stamp: Stamp | None
+    ) -> LookupResult:
         type_, ttl_s = asked.type, self._config.node_ttl_s
-        answered = Found(DnsAnswer(), stamp)
+        answered = LookupResult(DnsAnswer(), stamp)
         if type_ != records.TXT:
             address = preferred_address(node.address, node.lan_ipv4, node.lan_ipv6, type_)
             packed = pack_address(address)
@@ -292,7 +296,7 @@ class Answerer:
             answered.answer.additional = meta_records(node, ASKED, ttl_s)
         return answered
 
-    def _authority(self, asked: Asked, zone: Zone) -> Found:
+    def _authority(self, asked: LookupRequest, zone: Zone) -> LookupResult:
         self._require_ready(asked)
         nameservers, glue = nameserver_records(
             self._directory.servers(),
@@ -302,11 +306,11 @@ class Answerer:
             self._rng,
         )
         if asked.type == records.NS:
-            return Found(DnsAnswer(answers=nameservers, additional=glue))
+            return LookupResult(DnsAnswer(answers=nameservers, additional=glue))
         soa = Record(zone.name, zone.soa_data(asked.serial, len(asked.name)))
-        return Found(DnsAnswer(answers=[soa], authority=nameservers, additional=glue))
+        return LookupResult(DnsAnswer(answers=[soa], authority=nameservers, additional=glue))
 
-    def _reverse(self, asked: Asked, labels: tuple[bytes, ...]) -> Found | NotOurs:
+    def _reverse(self, asked: LookupRequest, labels: tuple[bytes, ...]) -> LookupResult | OutOfZone:
         """Answer from an address to the first name that has it, in the primary zone."""
         zone, datacenter = self._zones.primary, self._directory.datacenter
         target, stamp, ttl_s = None, None, self._config.node_ttl_s
@@ -319,16 +323,18 @@ class Answerer:
                 ttl_s = self._ttls.ttl_s(owner.service.lower())
         if target is None:
             if self._config.has_recursors:
-                return NotOurs()
+                return OutOfZone()
             # There are no recursors to ask, and Consul says so in this way.
-            return Found(DnsAnswer(records.SERVFAIL, is_authoritative=False, has_recursion=True))
+            return LookupResult(
+                DnsAnswer(records.SERVFAIL, is_authoritative=False, has_recursion=True)
+            )
         answer = DnsAnswer(answers=[record(ASKED, records.PTR, ttl_s, b"", target)])
         if asked.type == records.SOA:
             answer.authority = [Record(zone.name, zone.soa_data(asked.serial))]
             stamp = None
-        return Found(answer, stamp)
+        return LookupResult(answer, stamp)
 
-    def _owner(self, asked: Asked, address: str) -> tuple[ReverseAnswer, Stamp | None]:
+    def _owner(self, asked: LookupRequest, address: str) -> tuple[ReverseAnswer, Stamp | None]:
         """Return whose an address is, and whether that still holds."""
         directory = self._directory
         if self._asking is not None and self._asking.asks_others:
@@ -342,18 +348,18 @@ class Answerer:
 
     def _instances(
         self,
-        asked: Asked,
+        asked: LookupRequest,
         zone: Zone,
         pool: ServicePool,
         datacenter: str,
         ttl_s: int,
         stamp: Stamp | None,
-    ) -> Found:
+    ) -> LookupResult:
         """Answer with a pool that is not empty."""
         if asked.room.answers_max == 0 and not self._config.enable_truncate:
             return _negative(asked, zone, records.NOERROR, stamp)
         type_ = asked.type
-        answered = Found(DnsAnswer(is_of_service=True), stamp, alias_ttl_s=ttl_s)
+        answered = LookupResult(DnsAnswer(is_of_service=True), stamp, alias_ttl_s=ttl_s)
         if type_ in _ADDRESS_TYPES:
             answered.addresses = _row(pool, address_encoding(type_, ttl_s))
             if len(answered.addresses):
@@ -380,14 +386,16 @@ class Answerer:
 
     # -- aliases ---------------------------------------------------------------------------------
 
-    def _alias(self, asked: Asked, answered: Found, host: bytes, ttl_s: int) -> None:
+    def _alias(self, asked: LookupRequest, answered: LookupResult, host: bytes, ttl_s: int) -> None:
         """Answer with an alias, and what is known of the name that it leads to."""
         alias = record(ASKED, records.CNAME, ttl_s, b"", host)
         answered.answer.answers = [alias, *self._follow(asked, answered, host)]
         # That has its own changes.
         answered.stamp = None
 
-    def _follow_targets(self, asked: Asked, answered: Found, targets: Row[Target]) -> None:
+    def _follow_targets(
+        self, asked: LookupRequest, answered: LookupResult, targets: Row[Target]
+    ) -> None:
         """Answer with targets of which some are host names, and what is known of these."""
         drawn = targets.draw(asked.room.targets_useful, self._rng)
         additional: list[Record] = []
@@ -402,7 +410,7 @@ class Answerer:
         answered.answer.additional = additional + [text for one in drawn for text in one.metadata]
         answered.stamp = answered.targets = None
 
-    def _follow(self, asked: Asked, answered: Found, host: bytes) -> list[Record]:
+    def _follow(self, asked: LookupRequest, answered: LookupResult, host: bytes) -> list[Record]:
         """Return what is known of a host name; one outside our zones is noted for recursors."""
         name = host.lower()
         labels = split_labels(name)
@@ -434,7 +442,7 @@ class Answerer:
     # -- what may not be at hand -----------------------------------------------------------------
 
     def _pool(
-        self, asked: Asked, datacenter: str, service: str, tag: str | None
+        self, asked: LookupRequest, datacenter: str, service: str, tag: str | None
     ) -> ServicePool | None:
         """Return the instances of a service; None: there is no such data center."""
         found: ServicePool | Lost | ToFetch[ServicePool]
@@ -452,7 +460,9 @@ class Answerer:
         is_ours = datacenter == self._directory.datacenter
         return is_ours and (self._asking is None or not self._asking.asks_others)
 
-    def _at_hand(self, asked: Asked, key: Hashable, found: T | Lost | ToFetch[T]) -> T | None:
+    def _at_hand(
+        self, asked: LookupRequest, key: Hashable, found: T | Lost | ToFetch[T]
+    ) -> T | None:
         """Return what was found or fetched; None: its data center does not exist."""
         if isinstance(found, ToFetch):
             if key not in asked.fetched:
@@ -463,7 +473,7 @@ class Answerer:
             raise _NobodyKnowsError
         return None if found is Lost.UNKNOWN else found
 
-    def _require_ready(self, asked: Asked) -> None:
+    def _require_ready(self, asked: LookupRequest) -> None:
         """See to it that the directory is not filling any more."""
         if self._filling is None or asked.is_ready:
             return
@@ -476,13 +486,13 @@ class Answerer:
 
     def _absent(
         self,
-        asked: Asked,
+        asked: LookupRequest,
         zone: Zone,
         stamp: Stamp | None = None,
         datacenter: str | None = None,
         *,
         is_whole: bool = False,
-    ) -> Found:
+    ) -> LookupResult:
         """Answer for a name that is not in the directory, which may still be filling.
 
         With `is_whole` the SOA is that of the domain.
@@ -494,7 +504,7 @@ class Answerer:
         if is_whole:
             above = len(asked.name) - len(zone.name)
             soa = _soa(zone, asked.serial, len(asked.name), above)
-            return Found(_NOTHING[records.NXDOMAIN], stamp, soa)
+            return LookupResult(_NOTHING[records.NXDOMAIN], stamp, soa)
         return _negative(asked, zone, records.NXDOMAIN, stamp)
 
 
@@ -505,9 +515,9 @@ def _row(pool: ServicePool, encoding: Encoding[T]) -> Row[T]:
     return pool.row(encoding)
 
 
-def _negative(asked: Asked, zone: Zone, rcode: int, stamp: Stamp | None) -> Found:
+def _negative(asked: LookupRequest, zone: Zone, rcode: int, stamp: Stamp | None) -> LookupResult:
     above = 0 if rcode == records.NOERROR else 1 + asked.name[0]
-    return Found(_NOTHING[rcode], stamp, _soa(zone, asked.serial, len(asked.name), above))
+    return LookupResult(_NOTHING[rcode], stamp, _soa(zone, asked.serial, len(asked.name), above))
 
 
 @lru_cache

@@ -67,7 +67,7 @@ class DnsAnswer(Struct):
     """Whether it is meant for the client's subnet, as far as the client has told it."""
 
 
-class Room(Struct, frozen=True):
+class SizeLimit(Struct, frozen=True):
     """How large a response may be."""
 
     bytes_max: int
@@ -90,14 +90,14 @@ class Room(Struct, frozen=True):
         return by_size if self.answers_max is None else min(self.answers_max + 1, by_size)
 
 
-def _room_for(edns: Edns | None, config: DnsConfig, *, is_tcp: bool) -> Room:
+def _room_for(edns: Edns | None, config: DnsConfig, *, is_tcp: bool) -> SizeLimit:
     """Return the room for the response to a client with this EDNS0."""
     if is_tcp:
-        return Room(TCP_BYTES_MAX, None)
+        return SizeLimit(TCP_BYTES_MAX, None)
     offered = UDP_BYTES_DEFAULT if edns is None else edns.udp_bytes
     if offered <= UDP_BYTES_DEFAULT:
-        return Room(UDP_BYTES_DEFAULT, config.small_answers_max)
-    return Room(min(offered, UDP_BYTES_MAX), None)
+        return SizeLimit(UDP_BYTES_DEFAULT, config.small_answers_max)
+    return SizeLimit(min(offered, UDP_BYTES_MAX), None)
 
 
 Response = tuple[bytes, bytes, bool]
@@ -105,7 +105,7 @@ Response = tuple[bytes, bytes, bool]
 them, what follows, and whether something was left out."""
 
 
-class Form:
+class ResponseTemplate:
     """How responses are made to all queries that differ only in id and name."""
 
     def __init__(self, query: Query, config: DnsConfig, *, is_tcp: bool) -> None:

@@ -52,7 +52,7 @@ class QueryName(Struct, frozen=True):
     datacenter: str | None
 
 
-class UnbuiltName(Struct, frozen=True):
+class UnsupportedName(Struct, frozen=True):
     """A name of a kind that would be looked up, and is never found."""
 
 
@@ -62,7 +62,7 @@ class InnerName(Struct, frozen=True):
     datacenter: str | None
 
 
-Name = ServiceName | NodeName | AddressName | QueryName | UnbuiltName | InnerName
+Name = ServiceName | NodeName | AddressName | QueryName | UnsupportedName | InnerName
 
 
 def parse_name(labels: Sequence[bytes], type_: int) -> Name | None:
@@ -98,7 +98,7 @@ def _parse_kind(kind: bytes, before: Sequence[bytes], after: Sequence[bytes]) ->
         return QueryName(".".join(parts), datacenter)
     if kind == b"connect":
         return ServiceName(CONNECT + ".".join(parts), None, datacenter)
-    return UnbuiltName()
+    return UnsupportedName()
 
 
 def _parse_inner(after: Sequence[bytes]) -> InnerName | None:

@@ -18,14 +18,14 @@ from dnsserver.directory import Directory
 from dnsserver.errors import QueryRejectedError
 from dnsserver.instances import Stamp
 from dnsserver.labels import is_name_untrusted
-from dnsserver.lookup import Answerer, Asked, Found, NotAtHandError, NotOurs
+from dnsserver.lookup import Lookup, LookupRequest, LookupResult, NotAtHandError, OutOfZone
 from dnsserver.message import (
     HELD_MAX,
     QUESTION_END_BYTES,
     DnsAnswer,
-    Form,
     Response,
-    Room,
+    ResponseTemplate,
+    SizeLimit,
     encode_rejection,
     encode_slip,
     in_turn,
@@ -49,15 +49,15 @@ class Forward(Struct, frozen=True):
     query: Query
     packet: bytes
     is_tcp: bool
-    room: Room
+    room: SizeLimit
 
 
 class Resolve(Struct, frozen=True):
     """A query whose answer has host names that recursors are to be asked for."""
 
     query: Query
-    form: Form
-    found: Found
+    form: ResponseTemplate
+    found: LookupResult
     targets: tuple[bytes, ...]
     """Host names in wire form."""
 
@@ -65,7 +65,7 @@ class Resolve(Struct, frozen=True):
 class Awaited(Struct, frozen=True):
     """A question that can be looked up only when others have answered."""
 
-    plan: Callable[[], Awaitable[Found | NotOurs]]
+    plan: Callable[[], Awaitable[LookupResult | OutOfZone]]
     """Look it up then. It does not raise."""
 
 
@@ -73,7 +73,7 @@ class LookUp(Struct, frozen=True):
     """A query whose answer others are to be asked for."""
 
     packet: bytes
-    form: Form
+    form: ResponseTemplate
     awaited: Awaited
 
 
@@ -95,10 +95,10 @@ class Reply(Struct, gc=False):
     expires_at_utc: float
 
 
-class Known(Struct):
+class CachedQuery(Struct):
     """What is known of queries that differ only in id and name."""
 
-    form: Form
+    form: ResponseTemplate
     replies: dict[bytes, Reply] = {}
     """By name, in lower case."""
 
@@ -110,10 +110,10 @@ class Responder:
         self, directory: Directory, config: DnsConfig, counters: DnsCounters, rng: Random
     ) -> None:
         self._config, self._counters, self._rng = config, counters, rng
-        self._answerer = Answerer(directory, config, rng)
-        self._by_udp: dict[bytes, Known] = {}
+        self._answerer = Lookup(directory, config, rng)
+        self._by_udp: dict[bytes, CachedQuery] = {}
         """By all of a packet but its id and name."""
-        self._by_tcp: dict[bytes, Known] = {}
+        self._by_tcp: dict[bytes, CachedQuery] = {}
         self._kept_bytes = 0
         """Of the replies in both, as large as they may become."""
 
@@ -145,9 +145,9 @@ class Responder:
         self._counters.slipped += 1
         return encode_slip(query)
 
-    def finish_look_up(self, pending: LookUp, plan: Found | NotOurs) -> bytes | Pending:
+    def finish_look_up(self, pending: LookUp, plan: LookupResult | OutOfZone) -> bytes | Pending:
         """Answer by what others have said."""
-        if isinstance(plan, NotOurs) or plan.unresolved:
+        if isinstance(plan, OutOfZone) or plan.unresolved:
             return _for_recursors(pending.packet, pending.form, plan)
         return self._finish(decode_query_untrusted(pending.packet), pending.form, plan)
 
@@ -167,13 +167,15 @@ class Responder:
             answer.answers = [*answer.answers, *records]
         return self._finish(pending.query, pending.form, pending.found)
 
-    def fail(self, query: Query, room: Room) -> bytes:
+    def fail(self, query: Query, room: SizeLimit) -> bytes:
         """Return the answer to a query that no recursor could answer."""
         answer = DnsAnswer(SERVFAIL, is_authoritative=False)
-        return self._finish(query, Form(query, self._config, is_tcp=False), Found(answer))
+        return self._finish(
+            query, ResponseTemplate(query, self._config, is_tcp=False), LookupResult(answer)
+        )
 
     def _respond(
-        self, packet: bytes, now_utc: float, client: str, by_form: dict[bytes, Known]
+        self, packet: bytes, now_utc: float, client: str, by_form: dict[bytes, CachedQuery]
     ) -> bytes | Pending | None:
         name_end = packet.find(0, HEADER_BYTES) + 1
         known = by_form.get(packet[2:HEADER_BYTES] + packet[name_end:])
@@ -197,13 +199,13 @@ class Responder:
             known = self._learn(packet, query, by_form)
             name = query.name.lower()
         form, serial = known.form, int(now_utc)
-        asked = Asked(name, form.type, form.room, serial, form.subnet or client)
+        asked = LookupRequest(name, form.type, form.room, serial, form.subnet or client)
         try:
             found = self._answerer.look_up(asked)
         except NotAtHandError as missing:
             awaited = Awaited(partial(self._answerer.fetch, asked, missing))
             return LookUp(packet, form, awaited)
-        if isinstance(found, NotOurs) or found.unresolved:
+        if isinstance(found, OutOfZone) or found.unresolved:
             return _for_recursors(packet, form, found)
         responses, held = _responses(form, name, found, self._rng)
         question = packet[HEADER_BYTES : HEADER_BYTES + len(name) + QUESTION_END_BYTES]
@@ -228,9 +230,9 @@ class Responder:
         self._counters.responses[rejection.rcode] += 1
         return encode_rejection(packet, rejection.rcode, rejection.question)
 
-    def _learn(self, packet: bytes, query: Query, by_form: dict[bytes, Known]) -> Known:
+    def _learn(self, packet: bytes, query: Query, by_form: dict[bytes, CachedQuery]) -> CachedQuery:
         """Return what is known of queries like this one, and recognize the next."""
-        known = Known(Form(query, self._config, is_tcp=by_form is self._by_tcp))
+        known = CachedQuery(ResponseTemplate(query, self._config, is_tcp=by_form is self._by_tcp))
         rest = packet[HEADER_BYTES + len(query.name) :]
         if len(rest) <= FORM_BYTES_MAX:
             if len(by_form) >= FORMS_MAX:
@@ -243,7 +245,7 @@ class Responder:
         self._by_tcp.clear()
         self._kept_bytes = 0
 
-    def _finish(self, query: Query, form: Form, found: Found) -> bytes:
+    def _finish(self, query: Query, form: ResponseTemplate, found: LookupResult) -> bytes:
         responses, _ = _responses(form, query.name.lower(), found, self._rng)
         return self._send(query.id, query.question, found.answer.rcode, responses)
 
@@ -257,15 +259,17 @@ class Responder:
         return b"".join((id_, head, question, rest))
 
 
-def _for_recursors(packet: bytes, form: Form, found: Found | NotOurs) -> Forward | Resolve:
+def _for_recursors(
+    packet: bytes, form: ResponseTemplate, found: LookupResult | OutOfZone
+) -> Forward | Resolve:
     query = decode_query_untrusted(packet)
-    if isinstance(found, NotOurs):
+    if isinstance(found, OutOfZone):
         return Forward(query, packet, form.is_tcp, form.room)
     return Resolve(query, form, found, found.unresolved)
 
 
 def _responses(
-    form: Form, name: bytes, found: Found, rng: Random
+    form: ResponseTemplate, name: bytes, found: LookupResult, rng: Random
 ) -> tuple[Response | Iterator[Response], int]:
     """Return the response with what was found for a name in lower case, or many, drawn by `rng`.
 

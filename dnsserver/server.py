@@ -11,7 +11,7 @@ from dnsserver.addresses import pack_address
 from dnsserver.binding import Address, bind_pair
 from dnsserver.config import DnsConfig, ServerLimits
 from dnsserver.counters import DnsCounters
-from dnsserver.deferred import Finisher
+from dnsserver.deferred import DeferredResolver
 from dnsserver.directory import Directory
 from dnsserver.ratelimit import RateLimiter
 from dnsserver.recursion import Failure, Recursors
@@ -38,7 +38,7 @@ class DnsServer:
         """`rng` decides the order of answers; it is used by nobody else afterwards."""
         self.counters = DnsCounters()
         self._directory, self._rng = directory, rng
-        self._finisher = Finisher()
+        self._finisher = DeferredResolver()
         self._udp: list[UdpListener] = []
         self._tcp: list[TcpListener] = []
         self._connections: set[TcpConnection] = set()

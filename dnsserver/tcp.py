@@ -14,7 +14,7 @@ from typing import Final, cast
 from dnsserver.addresses import client_host
 from dnsserver.config import ServerLimits
 from dnsserver.counters import DnsCounters
-from dnsserver.deferred import Finisher
+from dnsserver.deferred import DeferredResolver
 from dnsserver.query import QUERY_BYTES_MAX
 from dnsserver.responder import Pending, Responder
 
@@ -35,7 +35,7 @@ class TcpListener:
     def __init__(
         self,
         responder: Responder,
-        finisher: Finisher,
+        finisher: DeferredResolver,
         counters: DnsCounters,
         limits: ServerLimits,
         connections: "set[TcpConnection]",

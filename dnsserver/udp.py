@@ -19,7 +19,7 @@ from dnsserver.addresses import client_host
 from dnsserver.binding import Address
 from dnsserver.config import ServerLimits
 from dnsserver.counters import DnsCounters
-from dnsserver.deferred import Finisher
+from dnsserver.deferred import DeferredResolver
 from dnsserver.query import QUERY_BYTES_MAX
 from dnsserver.ratelimit import RateLimiter, Verdict
 from dnsserver.responder import Pending, Responder
@@ -43,7 +43,7 @@ class UdpListener:
         self,
         sock: socket.socket,
         responder: Responder,
-        finisher: Finisher,
+        finisher: DeferredResolver,
         counters: DnsCounters,
         limits: ServerLimits,
         limiter: RateLimiter | None,

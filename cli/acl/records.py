@@ -7,7 +7,7 @@ from typing import Any, Final
 from cli.acl.kinds import HOLDINGS, TOKEN, Lines, RecordKind
 from cli.client import READ_FLAGS, Json, client_from_flags, failing
 from cli.errors import ApiError, CommandError
-from cli.flags import Flag, Made
+from cli.flags import Flag, FlagGroup
 from cli.output import say
 from cli.tables import FORMAT, print_json
 
@@ -146,7 +146,7 @@ def _held_text(one: Json) -> str:
 
 
 _META: Final = Flag("meta", kind="bool", help="Show the hash and the indexes as well.")
-SHOWN: Final[Any] = Made((*READ_FLAGS, FORMAT, _META), Records)
+SHOWN: Final[Any] = FlagGroup((*READ_FLAGS, FORMAT, _META), Records)
 """The default of a command's parameter that is to be `Records` and to show some."""
-CHANGED: Final[Any] = Made(READ_FLAGS, Records)
+CHANGED: Final[Any] = FlagGroup(READ_FLAGS, Records)
 """The same for one that shows none."""

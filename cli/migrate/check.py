@@ -22,7 +22,7 @@ from cli.migrate.host_context import (
 from cli.output import say
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import tls_settings
-from svcmesh.config.validation import Examination, examine_files
+from svcmesh.config.validation import ValidationReport, examine_files
 from svcmesh.errors import ConfigError, StorageError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
@@ -116,7 +116,7 @@ def check(
     return 1 if to_do or found.problems else 0
 
 
-def _examine(paths: Sequence[Path], data_dir: object, flags: Iterable[str]) -> Examination:
+def _examine(paths: Sequence[Path], data_dir: object, flags: Iterable[str]) -> ValidationReport:
     """Examine Consul's files, with what its agent has besides; `flags` are in HCL.
 
     Raises:

@@ -3,7 +3,7 @@
 from cli.client import HTTP_FLAGS
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.migrate.host_context import Site, site_from_flags, unusable
+from cli.migrate.host_context import HostContext, site_from_flags, unusable
 from cli.migrate.migrate_host import (
     await_own,
     change_agents,
@@ -14,13 +14,13 @@ from cli.migrate.migrate_host import (
     warn_of_sandbox,
 )
 from cli.migrate.migrate_server import go_with_store
-from cli.migrate.process_control import ConsulProgram, Unit, consul_program
+from cli.migrate.process_control import ConsulProgram, SystemdUnit, consul_program
 from cli.migrate.rollback_host import go_back
 from cli.migrate.rollback_server import go_back_with_store
 from svcmesh.errors import StorageError
 from svcmesh.migration.host.ports import PortError
-from svcmesh.migration.host.raft_dir import RaftFolder
-from svcmesh.store.state.cutover_component import CONSULS, Phase
+from svcmesh.migration.host.raft_dir import RaftDir
+from svcmesh.store.state.cutover_component import CONSULS, CutoverPhase
 
 
 @command(flags=HTTP_FLAGS)
@@ -66,10 +66,10 @@ def host(
         raise CommandError(str(error)) from None
 
 
-def _go_over(site: Site, consul: ConsulProgram) -> int:
+def _go_over(site: HostContext, consul: ConsulProgram) -> int:
     if not site.handover.is_over:
         site.consul_on_disk()  # Without it our agent does not start, and only its log says why.
-        if isinstance(consul, Unit):
+        if isinstance(consul, SystemdUnit):
             warn_of_sandbox(site)
     await_own(site, consul)
     is_healthy = True
@@ -85,17 +85,17 @@ def _go_over(site: Site, consul: ConsulProgram) -> int:
         before = change_agents(site, consul)
         compare(site, consul, before if seen is None else before.within(seen), can_return=True)
     settle(site, consul)
-    if (raft := RaftFolder(site.consul_dir)).is_given:
+    if (raft := RaftDir(site.consul_dir)).is_given:
         # Of the last time when the store went back.
         raft.take_back()
     return 0 if is_healthy else 1
 
 
-def _go_back(site: Site, consul: ConsulProgram) -> int:
+def _go_back(site: HostContext, consul: ConsulProgram) -> int:
     if not site.handover.is_over:
         raise CommandError("This host has not gone over")
-    phase, raft = site.word().phase, RaftFolder(site.consul_dir)
-    if phase in (Phase.SVCMESH, Phase.RETURNING) and raft.is_there:
+    phase, raft = site.word().phase, RaftDir(site.consul_dir)
+    if phase in (CutoverPhase.SVCMESH, CutoverPhase.RETURNING) and raft.is_there:
         go_back_with_store(site, consul)
         return 0
     if phase not in CONSULS:
@@ -104,9 +104,9 @@ def _go_back(site: Site, consul: ConsulProgram) -> int:
             "first run `svcmesh migrate store -back`"
         )
     site.check_operator()
-    if phase is Phase.RETURNED and raft.is_given:
+    if phase is CutoverPhase.RETURNED and raft.is_given:
         raft.settle()
-    elif phase is Phase.RETURNED and raft.is_there:
+    elif phase is CutoverPhase.RETURNED and raft.is_there:
         # It has missed that, and would take itself for one of a majority.
         raft.leave_out()
     go_back(site, consul)

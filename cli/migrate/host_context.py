@@ -23,9 +23,9 @@ from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
 from svcmesh.migration.host.handover import Handover
 from svcmesh.migration.host.ports import are_free, needed_ports
 from svcmesh.migration.host.sidecars import called_by_sidecars
-from svcmesh.net.api_connection import AccessError, AgentAccess, TlsFiles, agent_access
+from svcmesh.net.api_connection import AccessError, ApiConnection, TlsFiles, agent_access
 from svcmesh.net.http.listeners import TcpAddress
-from svcmesh.store.cutover.cutover_state import COUNTS_FILE, COUNTS_TAG, NOTHING_SAID, Word
+from svcmesh.store.cutover.cutover_state import COUNTS_FILE, COUNTS_TAG, NOTHING_SAID, CutoverState
 
 DEFAULT_FILES: Final = ("/etc/svcmesh.d",)
 
@@ -41,10 +41,10 @@ _BADNESS: Final = {
 _WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 -- compared with, not bound
 
 
-class Site:
+class HostContext:
     """Everything that both ways over need to know of this host."""
 
-    def __init__(self, config: AgentConfig, access: AgentAccess) -> None:
+    def __init__(self, config: AgentConfig, access: ApiConnection) -> None:
         """`access` is to the agent of this host, of whichever kind, as the operator."""
         assert config.data_dir is not None
         assert config.consul.data_dir is not None
@@ -127,7 +127,7 @@ class Site:
         checks = agent.get("/v1/agent/checks")
         return RunningConsul(itself, services, checks, chains_of(agent, services))
 
-    def picture(self) -> "NodePicture | None":
+    def picture(self) -> "NodeState | None":
         """This node as its agent and the catalog have it; None: nobody can say now."""
         try:
             services = self.agent.read("/v1/agent/services", timeout_s=ANSWER_S).value
@@ -159,7 +159,7 @@ class Site:
             return None
         return frozenset((node or {}).get("Services") or ())
 
-    def word(self) -> Word:
+    def word(self) -> CutoverState:
         """Whose store counts, as far as our agent here knows, or knew last if it does not say.
 
         Raises:
@@ -167,14 +167,14 @@ class Site:
         """
         try:
             tags = self.agent.read("/v1/agent/self", timeout_s=ANSWER_S).value["Member"]["Tags"]
-            return Word.unpack(tags.get(COUNTS_TAG, ""))
+            return CutoverState.unpack(tags.get(COUNTS_TAG, ""))
         except (ApiError, ValueError):
             return self._last_word()
 
-    def _last_word(self) -> Word:
+    def _last_word(self) -> CutoverState:
         path = self.data_dir / COUNTS_FILE
         try:
-            return Word.unpack(read_limited(path, STATE_FILE).decode("ascii"))
+            return CutoverState.unpack(read_limited(path, STATE_FILE).decode("ascii"))
         except FileNotFoundError:
             return NOTHING_SAID
         except (OSError, ValueError) as error:
@@ -206,7 +206,7 @@ def unusable(error: StorageError) -> CommandError:
     return CommandError(f"{error}{': run it as root' if is_forbidden else ''}")
 
 
-class NodePicture(NamedTuple):
+class NodeState(NamedTuple):
     """What a node has."""
 
     services: frozenset[str]
@@ -217,7 +217,7 @@ class NodePicture(NamedTuple):
     unprobed: frozenset[str] = frozenset()
     """IDs of checks that svcmesh has not run yet. Their status is still the one from Consul."""
 
-    def with_results(self, results: Mapping[str, str | None]) -> "NodePicture":
+    def with_results(self, results: Mapping[str, str | None]) -> "NodeState":
         """Apply the latest probe results, which thresholds can keep out of the status."""
         checks = {
             name: max(status, HealthStatus(results.get(name) or status), key=_BADNESS.__getitem__)
@@ -226,7 +226,7 @@ class NodePicture(NamedTuple):
         unprobed = frozenset(name for name, result in results.items() if result is None)
         return self._replace(checks=checks, unprobed=unprobed)
 
-    def unconfirmed_in(self, later: "NodePicture") -> list[str]:
+    def unconfirmed_in(self, later: "NodeState") -> list[str]:
         """Return the checks that could still get worse, because `later` has no probe of them."""
         return [
             f'check "{name}"'
@@ -234,18 +234,18 @@ class NodePicture(NamedTuple):
             if name in later.unprobed and status is not HealthStatus.CRITICAL
         ]
 
-    def within(self, services: frozenset[str]) -> "NodePicture":
+    def within(self, services: frozenset[str]) -> "NodeState":
         """The same with no other services than these."""
         return self._replace(services=self.services & services)
 
-    def missing_in(self, later: "NodePicture") -> list[str]:
+    def missing_in(self, later: "NodeState") -> list[str]:
         """What a later picture has no more."""
         services = [f'service "{one}"' for one in sorted(self.services - later.services)]
         return services + [
             f'check "{one}"' for one in sorted(self.checks.keys() - later.checks.keys())
         ]
 
-    def worse_in(self, later: "NodePicture") -> list[str]:
+    def worse_in(self, later: "NodeState") -> list[str]:
         """Checks that have a worse state in a later picture."""
         return [
             f'check "{name}" is {later.checks[name]}, and was {status}'
@@ -254,7 +254,7 @@ class NodePicture(NamedTuple):
             if name in later.checks and _BADNESS[later.checks[name]] > _BADNESS[status]
         ]
 
-    def _new_output(self, later: "NodePicture", check_id: str) -> str:
+    def _new_output(self, later: "NodeState", check_id: str) -> str:
         output = later.outputs[check_id]
         return f": {' '.join(output.split())}" if output not in ("", self.outputs[check_id]) else ""
 
@@ -288,14 +288,14 @@ def refusal(address: str, tls: TlsFiles) -> Exception | None:
     return None
 
 
-def picture_of(services: Iterable[str], checks: Mapping[str, Json]) -> NodePicture:
+def picture_of(services: Iterable[str], checks: Mapping[str, Json]) -> NodeState:
     """What an agent says it has, by `/v1/agent/services` and `/v1/agent/checks`."""
     statuses = {name: HealthStatus(one["Status"]) for name, one in checks.items()}
     outputs = {name: one.get("Output", "") for name, one in checks.items()}
-    return NodePicture(frozenset(services), statuses, outputs)
+    return NodeState(frozenset(services), statuses, outputs)
 
 
-def site_from_flags(files: Sequence[str], http: Mapping[str, object]) -> Site:
+def site_from_flags(files: Sequence[str], http: Mapping[str, object]) -> HostContext:
     """Read our configuration for this host; `http` are the flags of `client_flags`.
 
     Raises:
@@ -313,7 +313,7 @@ def site_from_flags(files: Sequence[str], http: Mapping[str, object]) -> Site:
     access = access_from_flags(
         {**http, "http_addr": http.get("http_addr") or agent_address(config)}
     )
-    return Site(config, access)
+    return HostContext(config, access)
 
 
 def agent_address(config: AgentConfig) -> str:

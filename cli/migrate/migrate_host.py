@@ -5,8 +5,8 @@ from contextlib import suppress
 from typing import Final, NoReturn
 
 from cli.errors import ApiError, CommandError
-from cli.migrate.host_context import NodePicture, Site, picture_of
-from cli.migrate.process_control import SVCMESH_UNIT, ConsulProgram, Unit, undisturbed
+from cli.migrate.host_context import HostContext, NodeState, picture_of
+from cli.migrate.process_control import SVCMESH_UNIT, ConsulProgram, SystemdUnit, undisturbed
 from cli.migrate.rollback_host import go_back
 from cli.output import say
 from svcmesh.catalog.records import PROXY_KIND, HealthStatus
@@ -33,7 +33,7 @@ QUICK_LOOK_S: Final = 0.005
 """While nobody has the ports."""
 
 
-def await_own(site: Site, consul: ConsulProgram) -> None:
+def await_own(site: HostContext, consul: ConsulProgram) -> None:
     """Return when an agent of ours is ready on this host, or has it already.
 
     Raises:
@@ -44,8 +44,8 @@ def await_own(site: Site, consul: ConsulProgram) -> None:
     if had_agent:
         # Whoever runs this again has mended the configuration, perhaps.
         site.renew_agent()
-    elif isinstance(consul, Unit):
-        Unit(SVCMESH_UNIT).start()
+    elif isinstance(consul, SystemdUnit):
+        SystemdUnit(SVCMESH_UNIT).start()
     began_at = time.monotonic()
     while not site.has_agent() or not (site.handover.is_over or site.is_agent_ready()):
         waited_s = time.monotonic() - began_at
@@ -59,7 +59,7 @@ def await_own(site: Site, consul: ConsulProgram) -> None:
         time.sleep(LOOK_S)
 
 
-def judge(site: Site) -> RunningConsul:
+def judge(site: HostContext) -> RunningConsul:
     """See to it that nothing would be lost. Nothing is ended yet.
 
     Raises:
@@ -80,7 +80,7 @@ def judge(site: Site) -> RunningConsul:
     return running
 
 
-def _check_certificates(site: Site) -> None:
+def _check_certificates(site: HostContext) -> None:
     try:
         expired = expired_certificates(TlsMaterial(tls_settings(site.config)).certificates)
     except ConfigError as error:
@@ -89,15 +89,15 @@ def _check_certificates(site: Site) -> None:
         raise CommandError(f"This host stays with Consul: {'; '.join(expired)}")
 
 
-def warn_of_sandbox(site: Site) -> None:
+def warn_of_sandbox(site: HostContext) -> None:
     """Print what may stop working if systemd runs the agent in the unmodified sandbox."""
-    if Unit(SVCMESH_UNIT).is_sandboxed():
+    if SystemdUnit(SVCMESH_UNIT).is_sandboxed():
         for risk in sandbox_risks(site.config, site.consul_on_disk().checks):
             say(f"Warning: svcmesh runs in a systemd sandbox. {risk}", err=True)
 
 
 @undisturbed()
-def change_agents(site: Site, consul: ConsulProgram) -> NodePicture:
+def change_agents(site: HostContext, consul: ConsulProgram) -> NodeState:
     """End Consul's agent, and return when ours has this host; what Consul's had in the end.
 
     Raises:
@@ -129,7 +129,7 @@ def change_agents(site: Site, consul: ConsulProgram) -> NodePicture:
     return picture_of(running.services, running.checks)
 
 
-def _runs_on(site: Site) -> bool:
+def _runs_on(site: HostContext) -> bool:
     """Whether Consul's agent still answers here."""
     try:
         site.running_consul()
@@ -138,7 +138,7 @@ def _runs_on(site: Site) -> bool:
     return True
 
 
-def take_vacant(site: Site) -> None:
+def take_vacant(site: HostContext) -> None:
     """Have our agent go on where Consul's does not run, with what that has left.
 
     Raises:
@@ -149,7 +149,7 @@ def take_vacant(site: Site) -> None:
         raise CommandError("svcmesh's agent does not go on: its log says why")
 
 
-def _goes_on(site: Site) -> bool:
+def _goes_on(site: HostContext) -> bool:
     """Give our agent what it needs now that it may have the ports; whether it has this host.
 
     Raises:
@@ -168,7 +168,9 @@ def _goes_on(site: Site) -> bool:
 
 
 @undisturbed()
-def compare(site: Site, consul: ConsulProgram, before: NodePicture, *, can_return: bool) -> bool:
+def compare(
+    site: HostContext, consul: ConsulProgram, before: NodeState, *, can_return: bool
+) -> bool:
     """Wait until the node has all its services and checks, and svcmesh has run every check.
 
     Return False if a check got worse and the host cannot be rolled back.
@@ -201,18 +203,18 @@ def compare(site: Site, consul: ConsulProgram, before: NodePicture, *, can_retur
     return False
 
 
-def settle(site: Site, consul: ConsulProgram) -> None:
+def settle(site: HostContext, consul: ConsulProgram) -> None:
     """Have this host stay with our agent, also when it is started anew."""
     consul.keep_away(site.handover.over_file)
-    if isinstance(consul, Unit):
-        Unit(SVCMESH_UNIT).enable()
+    if isinstance(consul, SystemdUnit):
+        SystemdUnit(SVCMESH_UNIT).enable()
     say(f"{site.config.node_name} is svcmesh's now")
     with suppress(ApiError):
         for line in to_start_anew(site.agent.get("/v1/agent/services").values()):
             say(line)
 
 
-def _return(site: Site, consul: ConsulProgram, why: str) -> NoReturn:
+def _return(site: HostContext, consul: ConsulProgram, why: str) -> NoReturn:
     say(f"{why}: going back", err=True)
     go_back(site, consul)
     raise CommandError(f"This host has stayed with Consul: {why}")

@@ -6,23 +6,23 @@ from collections.abc import Iterator
 from typing import Final
 
 from cli.errors import ApiError, CommandError
-from cli.migrate.host_context import Site
+from cli.migrate.host_context import HostContext
 from cli.migrate.migrate_host import change_agents, compare
-from cli.migrate.process_control import ConsulProgram, Unit
+from cli.migrate.process_control import ConsulProgram, SystemdUnit
 from cli.migrate.rollback_host import go_back
 from cli.output import say
 from svcmesh.errors import DecodeError
 from svcmesh.migration.host.events import (
     HOST_EVENT,
     STORE_EVENT,
-    HostSays,
-    HostWord,
-    StoreSays,
-    StoreWord,
+    HostEvent,
+    HostEventType,
+    StoreEvent,
+    StoreEventType,
     pack,
     unpack_untrusted,
 )
-from svcmesh.store.state.cutover_component import HELD, Phase
+from svcmesh.store.state.cutover_component import HELD, CutoverPhase
 
 WAIT_S: Final = 60
 """Of one question for events; it is answered at once when there is one."""
@@ -32,7 +32,7 @@ OUTCOME_S: Final = 120.0
 """An attempt to move the store ends within a fraction of this."""
 
 
-def go_with_store(site: Site, consul: ConsulProgram) -> bool:
+def go_with_store(site: HostContext, consul: ConsulProgram) -> bool:
     """Wait for the store cutover, and migrate this host with it. Return False if a check got worse.
 
     Raises:
@@ -43,22 +43,24 @@ def go_with_store(site: Site, consul: ConsulProgram) -> bool:
     say(f"{node} has a Consul server, and goes over with `svcmesh migrate store`: waiting for that")
     word = next(word for word in store_words(site) if _ends_us(site, word))
     before = change_agents(site, consul)
-    if word.say is StoreWord.MOVED or _has_moved(site, word.attempt):
+    if word.say is StoreEventType.MOVED or _has_moved(site, word.attempt):
         return compare(site, consul, before, can_return=False)
     go_back(site, consul)
-    first = "" if isinstance(consul, Unit) else "start svcmesh's agent, and "
+    first = "" if isinstance(consul, SystemdUnit) else "start svcmesh's agent, and "
     raise CommandError(f"The store has not moved. For another attempt {first}run this again")
 
 
-def _ends_us(site: Site, word: StoreSays) -> bool:
+def _ends_us(site: HostContext, word: StoreEvent) -> bool:
     """Answer if somebody asks; whether Consul's server on this host has to end now."""
     node = site.config.node_name
-    if word.say is StoreWord.WHO:
-        _answer(site, HostSays(HostWord.WAITS, node))
-    return word.say is StoreWord.MOVED or (word.say is StoreWord.END and word.leader != node)
+    if word.say is StoreEventType.WHO:
+        _answer(site, HostEvent(HostEventType.WAITS, node))
+    return word.say is StoreEventType.MOVED or (
+        word.say is StoreEventType.END and word.leader != node
+    )
 
 
-def store_words(site: Site) -> Iterator[StoreSays]:
+def store_words(site: HostContext) -> Iterator[StoreEvent]:
     """What is said from now on, by way of Consul's agent.
 
     Raises:
@@ -81,19 +83,19 @@ def store_words(site: Site) -> Iterator[StoreSays]:
         for event in answer.value if is_news else ():
             if event["ID"] not in before:
                 try:
-                    yield unpack_untrusted(base64.b64decode(event["Payload"] or ""), StoreSays)
+                    yield unpack_untrusted(base64.b64decode(event["Payload"] or ""), StoreEvent)
                 except DecodeError as error:
                     say(f"an event {STORE_EVENT} is not understood: {error}", err=True)
 
 
-def _answer(site: Site, word: HostSays) -> None:
+def _answer(site: HostContext, word: HostEvent) -> None:
     try:
         site.agent.send("PUT", f"/v1/event/fire/{HOST_EVENT}", body=pack(word))
     except ApiError as error:
         say(f"cannot say that this host waits: {error}", err=True)
 
 
-def _has_moved(site: Site, attempt: int) -> bool:
+def _has_moved(site: HostContext, attempt: int) -> bool:
     """What came of the attempt for which Consul's server was ended.
 
     Our agent may know at first only how an earlier one has ended.
@@ -109,4 +111,4 @@ def _has_moved(site: Site, attempt: int) -> bool:
                 "missing. Consul's server on this host stays ended until then"
             )
         time.sleep(LOOK_S)
-    return word.phase is Phase.SVCMESH
+    return word.phase is CutoverPhase.SVCMESH

@@ -70,7 +70,7 @@ class ConsulProgram(Protocol):
         """
 
 
-class ByCommand:
+class CommandController:
     """Ended and started by lines of shell that the operator gives."""
 
     def __init__(self, stop: str, start: str) -> None:
@@ -91,7 +91,7 @@ class ByCommand:
         _shell(self._start, "-start")
 
 
-class Unit:
+class SystemdUnit:
     """A unit of systemd.
 
     systemd reads all its files anew whenever one has changed, which takes a second on a large host.
@@ -188,10 +188,10 @@ def consul_program(stop: str | None, start: str | None, unit: str | None) -> Con
     if stop and start:
         if unit:
             raise CommandError("Give either -unit, or -stop and -start")
-        return ByCommand(stop, start)
+        return CommandController(stop, start)
     if not RUNTIME_UNITS.is_dir():
         raise CommandError("This host has no systemd: give -stop=COMMAND and -start=COMMAND")
-    return Unit((unit or "consul").removesuffix(SERVICE) + SERVICE)
+    return SystemdUnit((unit or "consul").removesuffix(SERVICE) + SERVICE)
 
 
 @contextmanager
@@ -203,7 +203,7 @@ def svcmesh_ended(data_dir: Path) -> Iterator[None]:
     Raises:
         CommandError: It runs on.
     """
-    pid, unit = lock_holder(data_dir), Unit(SVCMESH_UNIT)
+    pid, unit = lock_holder(data_dir), SystemdUnit(SVCMESH_UNIT)
     if pid is None:
         yield
     elif RUNTIME_UNITS.is_dir() and unit.main_pid() == pid:

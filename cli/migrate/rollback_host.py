@@ -5,13 +5,13 @@ from typing import Final
 
 from cli.client import Client, ForbiddenError, RefusedError
 from cli.errors import ApiError, CommandError
-from cli.migrate.host_context import Site
+from cli.migrate.host_context import HostContext
 from cli.migrate.process_control import ConsulProgram, svcmesh_ended, undisturbed
 from cli.output import say
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.migration.host.handover import as_owner_of
-from svcmesh.migration.host.rollback import Told, changes_since
+from svcmesh.migration.host.rollback import ReplayRequest, changes_since
 from svcmesh.services.persistence import REGISTRATIONS, KeptState, load_kept
 
 STARTED_S: Final = 60.0
@@ -21,7 +21,7 @@ SERVERS_S: Final = 15.0
 
 
 @undisturbed()
-def go_back(site: Site, consul: ConsulProgram) -> None:
+def go_back(site: HostContext, consul: ConsulProgram) -> None:
     """Give the host back to Consul's agent.
 
     Raises:
@@ -52,7 +52,7 @@ def go_back(site: Site, consul: ConsulProgram) -> None:
     say(f"{site.config.node_name} is Consul's again")
 
 
-def _tell_changes(site: Site, kept: KeptState) -> None:
+def _tell_changes(site: HostContext, kept: KeptState) -> None:
     """Tell Consul's agent what it has missed.
 
     Raises:
@@ -70,7 +70,7 @@ def _tell_changes(site: Site, kept: KeptState) -> None:
         )
 
 
-def _refusal(agent: Client, one: Told, *, ends_at: float) -> ApiError | None:
+def _refusal(agent: Client, one: ReplayRequest, *, ends_at: float) -> ApiError | None:
     """Why Consul's agent does not take something; None: it has.
 
     Before it has found a server it knows nobody's token, and refuses everything.
@@ -87,7 +87,7 @@ def _refusal(agent: Client, one: Told, *, ends_at: float) -> ApiError | None:
             return None
 
 
-def _kept(site: Site) -> KeptState:
+def _kept(site: HostContext) -> KeptState:
     """What was registered with our agent, which has ended.
 
     Raises:
@@ -101,7 +101,7 @@ def _kept(site: Site) -> KeptState:
             data_dir.close()
 
 
-def _await_consul(site: Site) -> None:
+def _await_consul(site: HostContext) -> None:
     started_by = time.monotonic() + STARTED_S
     while True:
         try:

@@ -6,14 +6,14 @@ from io import BytesIO
 from typing import Final
 
 from cli.errors import ApiError, CommandError
-from cli.migrate.host_context import Site
+from cli.migrate.host_context import HostContext
 from cli.migrate.process_control import ConsulProgram
 from cli.migrate.rollback_host import go_back
 from cli.output import say
 from svcmesh.cluster.lan.tags import SERVER_ROLE
-from svcmesh.migration.host.raft_dir import RaftFolder, RaftState
-from svcmesh.store.cutover.cutover_state import Word
-from svcmesh.store.state.cutover_component import CONSULS, Phase
+from svcmesh.migration.host.raft_dir import RaftDir, RaftState
+from svcmesh.store.cutover.cutover_state import CutoverState
+from svcmesh.store.state.cutover_component import CONSULS, CutoverPhase
 
 PATH: Final = "/v1/agent/store-return"
 ANSWER_S: Final = 10.0
@@ -26,20 +26,20 @@ ALIVE: Final = 1
 """As the API has the status of a member."""
 
 
-def go_back_with_store(site: Site, consul: ConsulProgram) -> None:
+def go_back_with_store(site: HostContext, consul: ConsulProgram) -> None:
     """Wait until Consul's store counts again, and give this host back, with a server that has all.
 
     Raises:
         CommandError: It cannot; or our agent here has ended.
     """
-    raft = RaftFolder(site.consul_dir)
+    raft = RaftDir(site.consul_dir)
     if (refusal := raft.refusal) is not None:
         raise CommandError(refusal)
     say(
         f"{site.config.node_name} had a Consul server, which starts again with `svcmesh migrate "
         "store -back`: waiting for that"
     )
-    if site.word().phase is Phase.SVCMESH:
+    if site.word().phase is CutoverPhase.SVCMESH:
         # An earlier attempt may have left something.
         raft.take_back()
     has, complaint = 0, ""
@@ -49,7 +49,7 @@ def go_back_with_store(site: Site, consul: ConsulProgram) -> None:
         word = site.word()
         if word.phase in CONSULS and word.edition > has > 0:
             break
-        if word.phase is Phase.SVCMESH and word.edition > has > 0:
+        if word.phase is CutoverPhase.SVCMESH and word.edition > has > 0:
             raft.take_back()
             has = 0
             say("The store stays with svcmesh for now: waiting for another attempt")
@@ -65,12 +65,12 @@ def go_back_with_store(site: Site, consul: ConsulProgram) -> None:
     go_back(site, consul)
 
 
-def _take_offer(site: Site, raft: RaftFolder, has: int) -> int:
+def _take_offer(site: HostContext, raft: RaftDir, has: int) -> int:
     """Put what there is onto the disk of Consul's server; the edition of what is there now."""
     query = [("node", site.config.node_name), ("has", str(has))]
     offer = site.agent.read(f"{PATH}/offer", query, timeout_s=ANSWER_S).value
     edition: int = offer["Edition"]
-    wanted = Phase.RETURNING if offer["Voters"] else Phase.SVCMESH
+    wanted = CutoverPhase.RETURNING if offer["Voters"] else CutoverPhase.SVCMESH
     if edition in (0, has) or offer["After"] not in (0, has) or site.word().phase is not wanted:
         return has
     pieces = _pieces(site, edition, offer["Bytes"])
@@ -82,7 +82,7 @@ def _take_offer(site: Site, raft: RaftFolder, has: int) -> int:
     return edition
 
 
-def _pieces(site: Site, edition: int, size_bytes: int) -> Iterator[bytes]:
+def _pieces(site: HostContext, edition: int, size_bytes: int) -> Iterator[bytes]:
     offset = 0
     while offset < size_bytes:
         piece = BytesIO()
@@ -93,7 +93,7 @@ def _pieces(site: Site, edition: int, size_bytes: int) -> Iterator[bytes]:
         offset += piece.tell()
 
 
-def _await_others(site: Site, word: Word) -> None:
+def _await_others(site: HostContext, word: CutoverState) -> None:
     """Return when all others have heard it, or it takes too long.
 
     They have to be guests before a server of Consul's is there, which would make our servers its
@@ -108,7 +108,8 @@ def _await_others(site: Site, word: Word) -> None:
         tags = [one["Tags"] for one in members if one["Status"] == ALIVE]
         ours = [one for one in tags if "svcmesh" in one]
         if all(
-            Word.of(one).edition >= word.edition and one.get("role") != SERVER_ROLE for one in ours
+            CutoverState.of(one).edition >= word.edition and one.get("role") != SERVER_ROLE
+            for one in ours
         ):
             return
         time.sleep(LOOK_S)

@@ -23,13 +23,13 @@ from svcmesh.migration.cutover.preflight import (
 from svcmesh.migration.host.events import (
     HOST_EVENT,
     STORE_EVENT,
-    StoreSays,
-    StoreWord,
+    StoreEvent,
+    StoreEventType,
     pack,
     speaker_untrusted,
 )
-from svcmesh.store.cutover.cutover_state import COUNTS_TAG, Word
-from svcmesh.store.state.cutover_component import CONSULS, HELD, Phase
+from svcmesh.store.cutover.cutover_state import COUNTS_TAG, CutoverState
+from svcmesh.store.state.cutover_component import CONSULS, HELD, CutoverPhase
 
 ANSWER_S: Final = 3.0
 LOOK_S: Final = 0.1
@@ -38,13 +38,13 @@ SAFE_SERVERS: Final = 3
 
 _STATUSES: Final = (*MemberStatus,)
 _WHOSE: Final = {
-    Phase.UNSAID: "Consul's store counts.",
-    Phase.CONSUL: "Consul's store counts. It was to move, and that was given up.",
-    Phase.MOVING: "The store moves in this moment: nobody's counts, and requests wait.",
-    Phase.SVCMESH: "svcmesh's store counts.",
-    Phase.RETURNING: "The store goes back in this moment: nobody's counts, and requests wait.",
-    Phase.RETURNED: "Consul's store counts again.",
-    Phase.FORCED: "Consul's store counts, as somebody has said with `migrate store -back -force`.",
+    CutoverPhase.UNSAID: "Consul's store counts.",
+    CutoverPhase.CONSUL: "Consul's store counts. It was to move, and that was given up.",
+    CutoverPhase.MOVING: "The store moves in this moment: nobody's counts, and requests wait.",
+    CutoverPhase.SVCMESH: "svcmesh's store counts.",
+    CutoverPhase.RETURNING: "The store goes back in this moment: nobody's counts, and requests wait.",
+    CutoverPhase.RETURNED: "Consul's store counts again.",
+    CutoverPhase.FORCED: "Consul's store counts, as somebody has said with `migrate store -back -force`.",
 }
 
 
@@ -58,9 +58,9 @@ def status(client: Client = CLIENT) -> None:
         found = [_member(one) for one in client.get("/v1/agent/members")]
     members = [one for one in found if one.status in PRESENT]
     if any(not _is_ours(one) or COUNTS_TAG in one.tags for one in members):
-        phase = max(Word.of(one.tags) for one in members).phase
+        phase = max(CutoverState.of(one.tags) for one in members).phase
     else:
-        phase = Phase.SVCMESH  # nobody is of Consul's or its guest
+        phase = CutoverPhase.SVCMESH  # nobody is of Consul's or its guest
     consuls = consul_servers(members)
     waiting = _who_waits(client, consuls)
     say(f"{_WHOSE[phase]}\n")
@@ -75,7 +75,7 @@ def status(client: Client = CLIENT) -> None:
         say(f"\n{lost}")
     elif missing := [*_missing(members, phase, consuls, waiting)]:
         say("\nMissing:" + "".join(f"\n  {one}" for one in missing))
-    elif phase is not Phase.SVCMESH:
+    elif phase is not CutoverPhase.SVCMESH:
         say("\nNothing is missing on the hosts: `svcmesh migrate store -dry-run` tries the rest.")
 
 
@@ -99,19 +99,19 @@ def _agent(member: Member) -> str:
     return f"{kind}, server" if is_server(member.tags) else kind
 
 
-def _next_step(member: Member, phase: Phase, waiting: Collection[str]) -> str:
+def _next_step(member: Member, phase: CutoverPhase, waiting: Collection[str]) -> str:
     if _is_ours(member):
         return "-"
     if member.name in waiting:
         return "waits for the store"
-    is_late = phase is Phase.SVCMESH or not is_consul_server(member.tags)
+    is_late = phase is CutoverPhase.SVCMESH or not is_consul_server(member.tags)
     return "svcmesh migrate host" if is_late else "svcmesh migrate host, which waits for the store"
 
 
 def _missing(
-    members: Sequence[Member], phase: Phase, consuls: Sequence[str], waiting: Collection[str]
+    members: Sequence[Member], phase: CutoverPhase, consuls: Sequence[str], waiting: Collection[str]
 ) -> Iterator[str]:
-    if phase is not Phase.SVCMESH:
+    if phase is not CutoverPhase.SVCMESH:
         yield from missing_hosts(members, ())
         yield from missing_servers(consuls, consuls, waiting)
     servers = sum(_is_ours(one) and is_server(one.tags) for one in members)
@@ -123,14 +123,14 @@ def _missing(
         yield f"{few}, unless the hosts of Consul's become servers, too" if consuls else few
 
 
-def _lost_servers(members: Sequence[Member], phase: Phase) -> str | None:
+def _lost_servers(members: Sequence[Member], phase: CutoverPhase) -> str | None:
     """What to do if keys cannot be used, for want of servers; None: they can, or for a moment."""
     if phase in HELD:
         return _lost_ours(members, phase)
     return _lost_consuls(members, phase) if phase in CONSULS else None
 
 
-def _lost_ours(members: Sequence[Member], phase: Phase) -> str | None:
+def _lost_ours(members: Sequence[Member], phase: CutoverPhase) -> str | None:
     """The store was moving, and svcmesh's servers cannot say any more whose counts."""
     servers = [one for one in members if _is_ours(one) and is_server(one.tags)]
     left, down = _left_and_down(servers)
@@ -142,7 +142,7 @@ def _lost_ours(members: Sequence[Member], phase: Phase) -> str | None:
     )
     if left:
         return f"{start} Are they lost for good? `svcmesh operator raft recover` on {left[0]}"
-    if phase is Phase.RETURNING:
+    if phase is CutoverPhase.RETURNING:
         return start
     return (
         f"{start} Are they lost for good? `svcmesh migrate store -back -force` has Consul's store "
@@ -150,7 +150,7 @@ def _lost_ours(members: Sequence[Member], phase: Phase) -> str | None:
     )
 
 
-def _lost_consuls(members: Sequence[Member], phase: Phase) -> str | None:
+def _lost_consuls(members: Sequence[Member], phase: CutoverPhase) -> str | None:
     left, down = _left_and_down([one for one in members if is_consul_server(one.tags)])
     if len(left) > len(down):
         return None
@@ -158,7 +158,7 @@ def _lost_consuls(members: Sequence[Member], phase: Phase) -> str | None:
         "Requests for keys fail, as Consul's servers have no majority. Start Consul on "
         f"{', '.join(down) or 'their hosts'}: the log there says why it does not run"
     )
-    if phase is Phase.RETURNED:
+    if phase is CutoverPhase.RETURNED:
         return (
             f"{start}. Can it not? `svcmesh migrate store -force` has svcmesh's store count again"
         )
@@ -176,7 +176,7 @@ def _who_waits(client: Client, consuls: Sequence[str]) -> set[str]:
     try:
         before = {event["ID"] for event in _host_events(client)} if consuls else set()
         if consuls:
-            body = pack(StoreSays(StoreWord.WHO))
+            body = pack(StoreEvent(StoreEventType.WHO))
             client.send("PUT", f"/v1/event/fire/{STORE_EVENT}", body=body)
         ends_at = time.monotonic() + ANSWER_S
         while not waiting.issuperset(consuls) and time.monotonic() < ends_at:

@@ -42,7 +42,7 @@ class Diagnosis(Struct, frozen=True):
     """Why TCP did not work, empty where it did."""
 
 
-class Diagnostician:
+class ReachabilityTester:
     """Pings members for a diagnosis. `take_ack` is shown every ack, and says which are its own."""
 
     def __init__(

@@ -17,7 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from gossip.config import GossipConfig
-from gossip.driver.diagnosis import Diagnosis, Diagnostician
+from gossip.driver.diagnosis import Diagnosis, ReachabilityTester
 from gossip.driver.drops import DropLog, logger
 from gossip.driver.joins import JoinResult, Joins
 from gossip.driver.keys import KeyManager, KeyReport, SaveKeys
@@ -54,7 +54,7 @@ from gossip.swim.effects import (
     SendPacket,
     StallNoticed,
 )
-from gossip.swim.history import Accusation
+from gossip.swim.history import StateChange
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
 from gossip.wire import (
     ENCRYPTION_OVERHEAD_BYTES,
@@ -136,7 +136,7 @@ class Gossip:
             counters=self._counters,
             drops=self._drops,
         )
-        self._diagnostician = Diagnostician(
+        self._diagnostician = ReachabilityTester(
             self._packets,
             self._streams,
             self._codec,
@@ -322,7 +322,7 @@ class Gossip:
         """
         return self._machine.coordinate_news(after)
 
-    def accusations(self, name: MemberName) -> list[tuple[float, Accusation]]:
+    def accusations(self, name: MemberName) -> list[tuple[float, StateChange]]:
         """What is remembered of a member's standing, oldest first.
 
         Each with the wall clock of its instant, as far as the clock has not been set since.
@@ -339,7 +339,7 @@ class Gossip:
         """The members whose standing has changed last, the latest first."""
         return self._machine.history.latest(most)
 
-    def recall(self, name: MemberName, steps: Sequence[tuple[float, Accusation]]) -> None:
+    def recall(self, name: MemberName, steps: Sequence[tuple[float, StateChange]]) -> None:
         """Take in what `accusations` gave in an earlier run of this member."""
         offset_s = time.time() - self._now()
         earlier = [replace(step, at=at_utc - offset_s) for at_utc, step in steps]

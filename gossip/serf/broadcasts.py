@@ -7,7 +7,7 @@ from gossip.swim.broadcasts import Backlog, BroadcastQueue, retransmit_limit
 from gossip.types import Address
 
 
-class SerfRumors:
+class SerfBroadcasts:
     """Intents before queries before events, each with its own bounded queue.
 
     Only what `fits` may be queued: a rumor that no packet carries would stay for ever.

@@ -15,7 +15,7 @@ EVENTS_BYTES_MAX = 4 * 1024 * 1024
 """All remembered events together; push/pulls carry them."""
 
 
-class Seen(Struct, frozen=True):
+class DedupResult(Struct, frozen=True):
     """What a ring says of a message: new, or why not."""
 
     is_new: bool
@@ -23,8 +23,8 @@ class Seen(Struct, frozen=True):
     """None also for duplicates, which are ordinary."""
 
 
-_NEW = Seen(True)
-_DUPLICATE = Seen(False)
+_NEW = DedupResult(True)
+_DUPLICATE = DedupResult(False)
 
 
 def _is_too_old(ltime: LamportTime, clock: LamportTime, slots: int) -> bool:
@@ -37,7 +37,7 @@ class _EventSlot(Struct):
     entries_bytes: int = 0
 
 
-class EventRing:
+class EventBuffer:
     """The user events of the last `slots` Lamport times.
 
     Invariants: at most `slots` slots of at most 256 events, `EVENTS_BYTES_MAX` bytes in all. Slots
@@ -56,14 +56,14 @@ class EventRing:
         """Refuse everything older than `ltime` from now on."""
         self._ltime_min = max(self._ltime_min, ltime)
 
-    def see(self, event: UserEvent, *, clock: LamportTime) -> Seen:
+    def see(self, event: UserEvent, *, clock: LamportTime) -> DedupResult:
         """Judge and remember an event; `clock` has witnessed it."""
         if event.ltime < self._ltime_min or _is_too_old(event.ltime, clock, self._slots):
-            return Seen(False, drops.EVENT_TOO_OLD)
+            return DedupResult(False, drops.EVENT_TOO_OLD)
         entry = UserEventEntry(event.name, event.payload)
         entry_bytes = len(event.name.encode(errors="surrogateescape")) + len(event.payload)
         if entry_bytes > EVENT_BYTES_MAX:
-            return Seen(False, drops.EVENT_TOO_LARGE)
+            return DedupResult(False, drops.EVENT_TOO_LARGE)
         place = event.ltime % self._slots
         slot = self._ring.get(place)
         if slot is None or slot.ltime != event.ltime:
@@ -72,7 +72,7 @@ class EventRing:
         elif entry in slot.entries:
             return _DUPLICATE
         elif len(slot.entries) >= EVENTS_PER_SLOT_MAX:
-            return Seen(False, drops.EVENT_SLOT_FULL)
+            return DedupResult(False, drops.EVENT_SLOT_FULL)
         self._as_slots = None
         slot.entries.append(entry)
         slot.entries_bytes += entry_bytes
@@ -107,7 +107,7 @@ class _QuerySlot(Struct):
     ids: set[int] = field(default_factory=set)
 
 
-class QueryRing:
+class QueryBuffer:
     """The ids of the queries of the last `slots` Lamport times, at most 256 for each time."""
 
     def __init__(self, slots: int) -> None:
@@ -119,10 +119,10 @@ class QueryRing:
         """Refuse everything older than `ltime` from now on."""
         self._ltime_min = max(self._ltime_min, ltime)
 
-    def see(self, query: Query, *, clock: LamportTime) -> Seen:
+    def see(self, query: Query, *, clock: LamportTime) -> DedupResult:
         """Judge and remember a query; `clock` has witnessed it."""
         if query.ltime < self._ltime_min or _is_too_old(query.ltime, clock, self._slots):
-            return Seen(False, drops.QUERY_TOO_OLD)
+            return DedupResult(False, drops.QUERY_TOO_OLD)
         place = query.ltime % self._slots
         slot = self._ring.get(place)
         if slot is None or slot.ltime != query.ltime:
@@ -130,6 +130,6 @@ class QueryRing:
         elif query.id in slot.ids:
             return _DUPLICATE
         elif len(slot.ids) >= EVENTS_PER_SLOT_MAX:
-            return Seen(False, drops.QUERY_SLOT_FULL)
+            return DedupResult(False, drops.QUERY_SLOT_FULL)
         slot.ids.add(query.id)
         return _NEW

@@ -39,7 +39,7 @@ def eagerness(lost_s: float) -> float:
     return max(1.0, EAGERNESS_MAX if lost_s <= 0 else min(EAGERNESS_MAX, EAGER_S / lost_s))
 
 
-class LostPeer(Struct, frozen=True):
+class FailedPeer(Struct, frozen=True):
     """A peer that did not leave, and since when it is missed (monotonic seconds)."""
 
     name: MemberName
@@ -47,7 +47,7 @@ class LostPeer(Struct, frozen=True):
     lost_at: float
 
 
-class LostPeers:
+class FailedPeers:
     """The lost peers of one member.
 
     Invariants: one entry for a name and for an address; at most `size_max`, the longest lost give
@@ -57,9 +57,9 @@ class LostPeers:
     def __init__(self, *, size_max: int) -> None:
         assert size_max >= 1
         self._size_max = size_max
-        self._peers: dict[MemberName, LostPeer] = {}
+        self._peers: dict[MemberName, FailedPeer] = {}
         self._names: dict[Address, MemberName] = {}
-        self._returned: LostPeer | None = None
+        self._returned: FailedPeer | None = None
         self._sweep_at = inf
         self._to_try: list[MemberName] = []
 
@@ -70,13 +70,13 @@ class LostPeers:
         for peer in self._peers.values():
             yield Peer(peer.name, peer.address)
 
-    def get(self, name: MemberName) -> LostPeer | None:
+    def get(self, name: MemberName) -> FailedPeer | None:
         return self._peers.get(name)
 
     def lose(self, name: MemberName, address: Address, *, now: float) -> None:
         """A member failed, or a peer of an earlier run is still to be found."""
         self._drop(name, address)
-        self._peers[name] = LostPeer(name, address, now)
+        self._peers[name] = FailedPeer(name, address, now)
         self._names[address] = name
         if len(self._peers) > self._size_max:
             self.forget(next(iter(self._peers)))
@@ -108,7 +108,7 @@ class LostPeers:
 
     def plan(
         self, *, present: int, interval_s: float, rng: Random, now: float
-    ) -> tuple[LostPeer | None, float]:
+    ) -> tuple[FailedPeer | None, float]:
         """Whom to dial now, and when to plan again, in seconds.
 
         Every one of the `present` members plans for itself, so that together they are as eager as
@@ -126,7 +126,7 @@ class LostPeers:
             return None, pause_s
         return rng.choices(peers, weights)[0], pause_s
 
-    def _next_of_company(self, *, now: float) -> LostPeer | None:
+    def _next_of_company(self, *, now: float) -> FailedPeer | None:
         """The next peer to dial of those that were lost with one that is back."""
         if self._returned is not None and now >= self._sweep_at:
             lost_at = self._returned.lost_at

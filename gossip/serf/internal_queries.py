@@ -21,7 +21,7 @@ from gossip.serf.events import (
     NameVoteFinished,
 )
 from gossip.serf.members import Members
-from gossip.serf.queries import Answerer
+from gossip.serf.queries import QueryResponder
 from gossip.swim.effects import MessageDropped
 from gossip.types import Address, MemberName
 from gossip.wire.messages import ConflictResponse, KeyRequest
@@ -49,7 +49,7 @@ class InternalQueries:
         own_name: MemberName,
         *,
         members: Members,
-        answerer: Answerer,
+        answerer: QueryResponder,
         emit: Callable[[Effect], None],
     ) -> None:
         self._name, self._members = own_name, members

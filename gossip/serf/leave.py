@@ -21,7 +21,7 @@ class LeaveStep(IntEnum):
     FINISHED = auto()
 
 
-class Departure:
+class GracefulLeave:
     """Times one leave. What each step sends is decided by the machine.
 
     Invariant: `deadline_at` is None exactly when the leave has finished.

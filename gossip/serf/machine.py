@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from gossip.config import GossipConfig
 from gossip.errors import ConfigError, DecodeError, StateError
-from gossip.serf.broadcasts import SerfRumors
+from gossip.serf.broadcasts import SerfBroadcasts
 from gossip.serf.coordinates import Coordinates
 from gossip.serf.events import (
     Effect,
@@ -29,16 +29,16 @@ from gossip.serf.events import (
 )
 from gossip.serf.keys import encode_answer
 from gossip.serf.lamport import LamportTimes
-from gossip.serf.leave import Departure, LeaveStep
+from gossip.serf.leave import GracefulLeave, LeaveStep
 from gossip.serf.members import MemberRecord, Members, as_member
-from gossip.serf.message_handler import Intake
-from gossip.serf.outgoing_queries import Questions
-from gossip.serf.queries import INTERNAL_PREFIX, Answerer, Asker, QueryOptions
-from gossip.serf.reconnect import Redials
+from gossip.serf.message_handler import MessageHandler
+from gossip.serf.outgoing_queries import OutgoingQueries
+from gossip.serf.queries import INTERNAL_PREFIX, QueryOptions, QueryResponder, QueryTracker
+from gossip.serf.reconnect import Reconnector
 from gossip.serf.restart_grace import away_s
 from gossip.swim import Swim, packet_room_bytes, user_rumor_bytes_max
 from gossip.swim.broadcasts import RumorNo
-from gossip.swim.context import U32_MAX, Shared
+from gossip.swim.context import U32_MAX, SwimContext
 from gossip.swim.delegate import Admit, Delegate
 from gossip.swim.effects import (
     MessageDropped,
@@ -57,7 +57,7 @@ from gossip.swim.events import (
     UserMessageReceived,
     UserStateReceived,
 )
-from gossip.swim.history import Accusation, History
+from gossip.swim.history import History, StateChange
 from gossip.swim.push_pull import Expects
 from gossip.swim.versions import own_vsn
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
@@ -140,9 +140,9 @@ class Serf:
         self._own_joins: dict[int, bool] = {}
         """Whether earlier events are wanted, by stream."""
         self._replays = local.clocks is not None
-        self._departure: Departure | None = None
+        self._departure: GracefulLeave | None = None
         self._intent_rumor: RumorNo | None = None
-        shared = Shared(config, self._first_claim(local), rng=rng, now=now)
+        shared = SwimContext(config, self._first_claim(local), rng=rng, now=now)
         self._deadlines, self._backlog = shared.deadlines, shared.backlog
         self._history = shared.history
         self._members = Members(
@@ -156,17 +156,17 @@ class Serf:
                 self._members.lost.lose(peer.name, peer.address, now=now)
         self._coordinates = Coordinates(rng=Random(rng.getrandbits(64)), emit=self._emit)
         room_bytes = packet_room_bytes(config, keyring_overhead_bytes=keyring_overhead_bytes)
-        self._rumors = SerfRumors(
+        self._rumors = SerfBroadcasts(
             shared.backlog,
             rumor_bytes_max=user_rumor_bytes_max(room_bytes),
             depth_max=config.serf.queue_depth_max,
             retransmit_mult=config.swim.retransmit_mult,
             member_count=self._members.__len__,
         )
-        self._asker = Asker(
+        self._asker = QueryTracker(
             deadlines=shared.deadlines, members_max=config.swim.members_max, emit=self._emit
         )
-        self._answerer = Answerer(
+        self._answerer = QueryResponder(
             shared,
             members=self._members,
             asker=self._asker,
@@ -174,7 +174,7 @@ class Serf:
             emit=self._emit,
             now=now,
         )
-        self._intake = Intake(
+        self._intake = MessageHandler(
             shared,
             members=self._members,
             rumors=self._rumors,
@@ -184,8 +184,8 @@ class Serf:
         )
         if local.clocks is not None:
             self._intake.resume(local.clocks)
-        self._redials = Redials(shared, self._members, dial=self._dial_lost, emit=self._emit)
-        self._questions = Questions(
+        self._redials = Reconnector(shared, self._members, dial=self._dial_lost, emit=self._emit)
+        self._questions = OutgoingQueries(
             shared,
             members=self._members,
             intake=self._intake,
@@ -259,7 +259,7 @@ class Serf:
         """Whose cached coordinate may be another than after so many answers; how many there are."""
         return self._coordinates.news(after)
 
-    def accusations(self, name: MemberName) -> tuple[Accusation, ...]:
+    def accusations(self, name: MemberName) -> tuple[StateChange, ...]:
         """What is remembered of a member's standing, oldest first."""
         return self._history.of(name)
 
@@ -337,7 +337,7 @@ class Serf:
         The machine goes on being driven until then: it answers, and hands on that we leave.
         """
         if self._departure is None:
-            self._departure = Departure(self._config.serf, now=now)
+            self._departure = GracefulLeave(self._config.serf, now=now)
             others = self._swim.others_present > 0
             self._intent_rumor = self._intake.leave(spread=others, now=now)
             self._arm_departure()
@@ -549,7 +549,7 @@ class Serf:
         self._deadlines.call_at(now + self._config.serf.reap_interval_s, self._reap)
 
     def _dial_lost(self, to: Address, expects: Expects, now: float) -> int | None:
-        """Exchange state with a lost peer, as `Redials` asks for."""
+        """Exchange state with a lost peer, as `Reconnector` asks for."""
         if self._departure is not None:
             return None
         # Who knows nobody joins with this; the others only find somebody again.
@@ -565,7 +565,7 @@ class Serf:
             # Every input looks whether the step is over; this one comes at the latest.
             self._deadlines.call_at(self._departure.deadline_at, lambda _now: None)
 
-    def _advance_departure(self, departure: Departure, *, now: float) -> None:
+    def _advance_departure(self, departure: GracefulLeave, *, now: float) -> None:
         while departure.advance(now=now, is_spread=self._is_spread(departure.step)):
             if departure.step == LeaveStep.SPREADING_LEAVE:
                 self._swim.leave(now=now)

@@ -32,7 +32,7 @@ from gossip.serf.events import (
     MemberStatus,
     MemberUpdated,
 )
-from gossip.serf.failed_peers import LostPeers
+from gossip.serf.failed_peers import FailedPeers
 from gossip.serf.intents import RecentIntents
 from gossip.swim.effects import MessageDropped
 from gossip.swim.history import History, Reason, Step
@@ -78,7 +78,7 @@ class Members:
     ) -> None:
         self._config, self._members_max = config, members_max
         self._history, self._emit = history, emit
-        self.lost = LostPeers(size_max=config.lost_peers_max)
+        self.lost = FailedPeers(size_max=config.lost_peers_max)
         self.revision = 0
         """Raised with whatever a push/pull says of the members: who there is, of what status time,
         and who left."""

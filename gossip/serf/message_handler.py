@@ -8,16 +8,16 @@ from collections.abc import Callable, Iterable
 
 from gossip.errors import DecodeError, TooLargeError
 from gossip.serf import drops
-from gossip.serf.broadcasts import SerfRumors
+from gossip.serf.broadcasts import SerfBroadcasts
 from gossip.serf.coalescing import EventCoalescer
-from gossip.serf.dedup import EventRing, QueryRing, Seen
+from gossip.serf.dedup import DedupResult, EventBuffer, QueryBuffer
 from gossip.serf.events import Effect, UserEventReceived, UserPayloadReceived
 from gossip.serf.internal_queries import InternalQueries
 from gossip.serf.lamport import LamportClock, LamportTimes
 from gossip.serf.members import Members
-from gossip.serf.queries import NO_REBROADCAST, Answerer, Asker
+from gossip.serf.queries import NO_REBROADCAST, QueryResponder, QueryTracker
 from gossip.swim.broadcasts import BroadcastQueue, RumorNo
-from gossip.swim.context import Shared
+from gossip.swim.context import SwimContext
 from gossip.swim.effects import MessageDropped, SendPacket
 from gossip.types import Address, LamportTime, MemberName
 from gossip.wire.codec import encode_message
@@ -37,7 +37,7 @@ DIRECT_PAYLOAD_MIN = 0x80
 """User messages whose first byte is at least this are the user's own, not Serf's."""
 
 
-class Intake:
+class MessageHandler:
     """Owns the clocks and what was seen.
 
     Invariant: whatever is handed on was news here, so no rumor goes round twice.
@@ -45,12 +45,12 @@ class Intake:
 
     def __init__(
         self,
-        shared: Shared,
+        shared: SwimContext,
         *,
         members: Members,
-        rumors: SerfRumors,
-        asker: Asker,
-        answerer: Answerer,
+        rumors: SerfBroadcasts,
+        asker: QueryTracker,
+        answerer: QueryResponder,
         emit: Callable[[Effect], None],
     ) -> None:
         self.member_clock = LamportClock()
@@ -67,7 +67,7 @@ class Intake:
         self._members, self._rumors, self._emit = members, rumors, emit
         self._asker, self._answerer = asker, answerer
         self._internal = InternalQueries(shared.name, members=members, answerer=answerer, emit=emit)
-        self._events = EventRing(config.event_buffer)
+        self._events = EventBuffer(config.event_buffer)
         self._coalescer: EventCoalescer | None = None
         if config.coalesce_period_s:
             self._coalescer = EventCoalescer(
@@ -76,7 +76,7 @@ class Intake:
                 deadlines=shared.deadlines,
                 emit=emit,
             )
-        self._queries = QueryRing(config.query_buffer)
+        self._queries = QueryBuffer(config.query_buffer)
 
     @property
     def clocks(self) -> LamportTimes:
@@ -321,7 +321,7 @@ class Intake:
         clock.witness(ltime)
         return True
 
-    def _is_new(self, seen: Seen, name: str) -> bool:
+    def _is_new(self, seen: DedupResult, name: str) -> bool:
         if seen.drop_reason is not None:
             self._drop(seen.drop_reason, name)
         return seen.is_new

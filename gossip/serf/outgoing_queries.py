@@ -12,22 +12,22 @@ from gossip.serf import drops
 from gossip.serf.events import Effect, QueryId
 from gossip.serf.internal_queries import CONFLICT, NameVote
 from gossip.serf.members import Members
-from gossip.serf.message_handler import Intake
-from gossip.serf.queries import Asker, QueryOptions, new_query
-from gossip.swim.context import Shared
+from gossip.serf.message_handler import MessageHandler
+from gossip.serf.queries import QueryOptions, QueryTracker, new_query
+from gossip.swim.context import SwimContext
 from gossip.swim.effects import MessageDropped
 
 
-class Questions:
+class OutgoingQueries:
     """Asks. At most one vote on our name is held at a time."""
 
     def __init__(
         self,
-        shared: Shared,
+        shared: SwimContext,
         *,
         members: Members,
-        intake: Intake,
-        asker: Asker,
+        intake: MessageHandler,
+        asker: QueryTracker,
         rng: Random,
         emit: Callable[[Effect], None],
     ) -> None:

@@ -1,6 +1,6 @@
 """Queries: asking the members something, and answering (10.11, 10.12).
 
-`Asker` has ours until their time is over, `Answerer` those of others. What a query is handed on
+`QueryTracker` has ours until their time is over, `QueryResponder` those of others. What a query is handed on
 for, and whether it was seen before, is decided in `message_handler.py`.
 """
 
@@ -22,7 +22,7 @@ from gossip.serf.events import (
     QueryReceived,
 )
 from gossip.serf.members import Members
-from gossip.swim.context import Shared
+from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline, Deadlines
 from gossip.swim.effects import MessageDropped, SendPacket
 from gossip.swim.ratelimit import TokenBucket
@@ -98,7 +98,7 @@ class _Asked:
     answered: set[MemberName] = field(default_factory=set)
 
 
-class Asker:
+class QueryTracker:
     """Our queries under way. Each member counts once, whatever detours its answer takes."""
 
     def __init__(
@@ -198,7 +198,7 @@ def new_query(
     )
 
 
-class Answerer:
+class QueryResponder:
     """Queries that reached us.
 
     Invariant: `_unanswered` has exactly those that were delivered and may still be answered.
@@ -206,10 +206,10 @@ class Answerer:
 
     def __init__(
         self,
-        shared: Shared,
+        shared: SwimContext,
         *,
         members: Members,
-        asker: Asker,
+        asker: QueryTracker,
         rng: Random,
         emit: Callable[[Effect], None],
         now: float,

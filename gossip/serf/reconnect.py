@@ -6,9 +6,9 @@ Who is missed since when, and whose turn it is, is kept in `failed_peers.py`.
 from collections.abc import Callable, Sequence
 
 from gossip.serf.events import Effect, PeerFound
-from gossip.serf.failed_peers import SWEEP_AFTER_S, LostPeer
+from gossip.serf.failed_peers import SWEEP_AFTER_S, FailedPeer
 from gossip.serf.members import Members
-from gossip.swim.context import Shared
+from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline
 from gossip.swim.effects import PushPullFinished
 from gossip.swim.push_pull import ANOTHER_POOL, Expects
@@ -20,17 +20,17 @@ Dial = Callable[[Address, Expects, float], int | None]
 the stream's id. None: we are leaving, and nobody is dialled."""
 
 
-class Redials:
+class Reconnector:
     """Looks for lost peers from `start` on, and tells of those that it has found."""
 
     def __init__(
-        self, shared: Shared, members: Members, *, dial: Dial, emit: Callable[[Effect], None]
+        self, shared: SwimContext, members: Members, *, dial: Dial, emit: Callable[[Effect], None]
     ) -> None:
         self._interval_s = shared.config.serf.reconnect_interval_s
         self._rng, self._deadlines = shared.rng, shared.deadlines
         self._members, self._dial, self._emit = members, dial, emit
         self._next = Deadline()
-        self._dialled: dict[int, LostPeer] = {}
+        self._dialled: dict[int, FailedPeer] = {}
         """Whose answer is awaited, by stream."""
 
     def start(self, *, now: float) -> None:

@@ -21,7 +21,7 @@ from gossip.wire.messages import Alive
 U32_MAX: Final = (1 << 32) - 1
 
 
-class Shared:
+class SwimContext:
     """One member's memory.
 
     `rng` chooses partners and phases, and nothing else; nothing is drawn from it here.
@@ -31,7 +31,7 @@ class Shared:
         swim = config.swim
         self.config: Final = config
         self.local = local
-        """What we claim of ourselves. Only `Claims` changes it; the incarnation only rises."""
+        """What we claim of ourselves. Only `StateMerger` changes it; the incarnation only rises."""
         self.name: Final = local.node
         self.address: Final = Address.from_packed(local.addr, local.port)
         self.rng: Final = rng
@@ -45,7 +45,7 @@ class Shared:
         self.history: Final = History()
         self.heeds_refusals = swim.crash_evidence
         """Whether refused connections shorten a suspicion."""
-        self.hearing: Final = Hearing(swim.probe_interval_s, now=now)
+        self.hearing: Final = LastContact(swim.probe_interval_s, now=now)
         # Plain SWIM takes itself for healthy, whatever happens.
         self.awareness: Final = Awareness(swim.awareness_max if swim.lifeguard else 1)
         self.backlog: Final = Backlog()
@@ -108,7 +108,7 @@ SILENCE_INTERVALS: Final = 3
 us and one of our pings is answered in about two."""
 
 
-class Hearing:
+class LastContact:
     """Remembers when a message last came. `now` is monotonic seconds."""
 
     __slots__ = ("_heard_at", "_silence_s_min")

@@ -6,8 +6,8 @@ out of a long split, then never hears that it has to refute (hashicorp/memberlis
 
 from typing import Final
 
-from gossip.swim.context import Shared
-from gossip.swim.piggyback import Carrier
+from gossip.swim.context import SwimContext
+from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.ratelimit import TokenBucket
 from gossip.swim.table import MemberEntry
 from gossip.types import Address, MemberState
@@ -22,7 +22,7 @@ members, when a split has ended."""
 class Corrections:
     """Sends newer claims, so many a second."""
 
-    def __init__(self, shared: Shared, carrier: Carrier, *, now: float) -> None:
+    def __init__(self, shared: SwimContext, carrier: PacketBuilder, *, now: float) -> None:
         self._shared, self._carrier = shared, carrier
         self._allowed = TokenBucket(rate_per_s=CORRECTIONS_PER_S, burst=CORRECTIONS_BURST, now=now)
 

@@ -37,7 +37,7 @@ def choose_witnesses(
     return nsmallest(WITNESSES_ASKED, candidates, key=rank)
 
 
-class Refusals:
+class CrashEvidence:
     """Who was refused by one suspect member. Every suspicion has a new object.
 
     Invariant: `due_at` is known from the moment on at which our own refusal and somebody else's

@@ -48,7 +48,7 @@ class Reason(StrEnum):
     """It said so itself, or an operator did for it (force-leave)."""
 
 
-class Accusation(Struct, frozen=True):
+class StateChange(Struct, frozen=True):
     """One step in the history of a member's standing."""
 
     at: float
@@ -67,7 +67,7 @@ class History:
     """
 
     def __init__(self) -> None:
-        self._steps: OrderedDict[MemberName, deque[Accusation]] = OrderedDict()
+        self._steps: OrderedDict[MemberName, deque[StateChange]] = OrderedDict()
         self.noted = 0
         """How many steps there have been."""
 
@@ -93,10 +93,10 @@ class History:
                 self._steps.popitem(last=False)
         else:
             self._steps.move_to_end(about)
-        steps.append(Accusation(now, step, by, reason, incarnation))
+        steps.append(StateChange(now, step, by, reason, incarnation))
         self.noted += 1
 
-    def recall(self, name: MemberName, steps: Iterable[Accusation]) -> None:
+    def recall(self, name: MemberName, steps: Iterable[StateChange]) -> None:
         """Take in what an earlier run has noted of a member: it was before all that we know."""
         known = self._steps.get(name, ())
         self._steps[name] = deque((*steps, *known), maxlen=STEPS_MAX)
@@ -105,6 +105,6 @@ class History:
         """So many members, the one that something was said of last first."""
         return list(islice(reversed(self._steps), members))
 
-    def of(self, name: MemberName) -> tuple[Accusation, ...]:
+    def of(self, name: MemberName) -> tuple[StateChange, ...]:
         """The steps of one member, oldest first; empty if nobody ever doubted it."""
         return tuple(self._steps.get(name, ()))

@@ -10,17 +10,17 @@ from typing import assert_never
 from gossip.swim import drops
 from gossip.swim.awareness import stall_delta
 from gossip.swim.broadcasts import RumorNo
-from gossip.swim.context import Shared
+from gossip.swim.context import SwimContext
 from gossip.swim.delegate import Delegate
 from gossip.swim.effects import MessageDropped, StallNoticed
 from gossip.swim.events import Emit, UserMessageReceived
-from gossip.swim.piggyback import Carrier, packet_room_bytes
+from gossip.swim.piggyback import PacketBuilder, packet_room_bytes
 from gossip.swim.prober import Prober
-from gossip.swim.push_pull import Exchanges, Expects
+from gossip.swim.push_pull import Expects, PushPullSync
 from gossip.swim.ratelimit import TokenBucket
-from gossip.swim.state_merge import Claims
+from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
-from gossip.swim.tcp_ping import Dialer
+from gossip.swim.tcp_ping import TcpPinger
 from gossip.types import Address, Incarnation, MemberName, MemberState
 from gossip.wire.messages import (
     Ack,
@@ -50,7 +50,7 @@ class Swim:
 
     def __init__(
         self,
-        shared: Shared,
+        shared: SwimContext,
         delegate: Delegate,
         *,
         keyring_overhead_bytes: int,
@@ -73,14 +73,14 @@ class Swim:
         self._leave_rumor: RumorNo | None = None
         self._stalled_until = now
         room_bytes = packet_room_bytes(shared.config, keyring_overhead_bytes=keyring_overhead_bytes)
-        carrier = Carrier(shared, delegate.rumors, room_bytes=room_bytes, emit=emit)
-        dialer = Dialer(shared, emit)
-        claims = Claims(shared, delegate, carrier=carrier, dialer=dialer, emit=emit, now=now)
+        carrier = PacketBuilder(shared, delegate.rumors, room_bytes=room_bytes, emit=emit)
+        dialer = TcpPinger(shared, emit)
+        claims = StateMerger(shared, delegate, carrier=carrier, dialer=dialer, emit=emit, now=now)
         self._carrier, self._dialer, self._claims = carrier, dialer, claims
         self._prober = Prober(
             shared, delegate, claims=claims, carrier=carrier, dialer=dialer, emit=emit
         )
-        self._exchanges = Exchanges(shared, delegate, claims=claims, emit=emit)
+        self._exchanges = PushPullSync(shared, delegate, claims=claims, emit=emit)
 
     @property
     def health_score(self) -> int:

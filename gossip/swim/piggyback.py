@@ -7,7 +7,7 @@ from typing import Final
 
 from gossip.config import GossipConfig
 from gossip.swim.broadcasts import retransmit_limit
-from gossip.swim.context import Shared
+from gossip.swim.context import SwimContext
 from gossip.swim.delegate import UserRumors
 from gossip.swim.effects import SendPacket
 from gossip.swim.events import Emit
@@ -54,11 +54,11 @@ def user_rumor_bytes_max(room_bytes: int) -> int:
     return room_bytes - _USER_PART_BYTES
 
 
-class Carrier:
+class PacketBuilder:
     """Fills packets and emits them."""
 
     def __init__(
-        self, shared: Shared, user_rumors: UserRumors, *, room_bytes: int, emit: Emit
+        self, shared: SwimContext, user_rumors: UserRumors, *, room_bytes: int, emit: Emit
     ) -> None:
         self._room_bytes = room_bytes
         self.rumor_bytes_max: Final = room_bytes - _PART_BYTES

@@ -8,16 +8,16 @@ from typing import Final
 from msgspec import Struct
 
 from gossip.swim import drops
-from gossip.swim.context import Shared
+from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline
 from gossip.swim.delegate import Delegate
 from gossip.swim.effects import MessageDropped, OpenTcpPing
 from gossip.swim.events import Emit
-from gossip.swim.piggyback import Carrier
+from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.probe import ProbeRound, ProbeStep
-from gossip.swim.state_merge import Claims
+from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
-from gossip.swim.tcp_ping import REFUSED, Dialer
+from gossip.swim.tcp_ping import REFUSED, TcpPinger
 from gossip.swim.versions import PMAX_NACK, PMAX_TCP_PING, pmax
 from gossip.types import Address, MemberName, MemberState, SeqNo
 from gossip.wire.messages import Ack, IndirectPing, Nack, Ping, Suspect, make
@@ -50,12 +50,12 @@ class Prober:
 
     def __init__(
         self,
-        shared: Shared,
+        shared: SwimContext,
         delegate: Delegate,
         *,
-        claims: Claims,
-        carrier: Carrier,
-        dialer: Dialer,
+        claims: StateMerger,
+        carrier: PacketBuilder,
+        dialer: TcpPinger,
         emit: Emit,
     ) -> None:
         self._shared, self._config = shared, shared.config.swim

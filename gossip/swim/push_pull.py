@@ -12,11 +12,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossip.swim import drops
-from gossip.swim.context import Shared
+from gossip.swim.context import SwimContext
 from gossip.swim.delegate import Delegate
 from gossip.swim.effects import MessageDropped, OpenPushPull, PushPullFinished
 from gossip.swim.events import Emit, UserStateReceived
-from gossip.swim.state_merge import Claims
+from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
 from gossip.swim.versions import merge_obstacle
 from gossip.types import Address, MemberState
@@ -57,10 +57,12 @@ class _Merge(Struct, frozen=True):
     """Where its sender listens, if we know."""
 
 
-class Exchanges:
+class PushPullSync:
     """Starts, answers and merges push/pulls. The shell reports each one that it was asked for."""
 
-    def __init__(self, shared: Shared, delegate: Delegate, *, claims: Claims, emit: Emit) -> None:
+    def __init__(
+        self, shared: SwimContext, delegate: Delegate, *, claims: StateMerger, emit: Emit
+    ) -> None:
         self._shared, self._config = shared, shared.config.swim
         self._table, self._deadlines = shared.table, shared.deadlines
         self._delegate, self._admit = delegate, delegate.admit

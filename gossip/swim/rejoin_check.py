@@ -11,11 +11,11 @@ from typing import Final
 from msgspec import Struct
 
 from gossip.swim import drops
-from gossip.swim.context import Shared
+from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline
 from gossip.swim.effects import MessageDropped, OpenTcpPing
 from gossip.swim.events import Emit
-from gossip.swim.piggyback import Carrier
+from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.versions import PMAX_TCP_PING, pmax
 from gossip.types import Address, MemberName, SeqNo
 from gossip.wire.messages import Ack, Alive, Ping
@@ -35,14 +35,14 @@ class _Return(Struct, eq=False):
     """Of the ping by TCP, where no datagram was answered."""
 
 
-class Returns:
+class RejoinCheck:
     """Asks members. `accept(alive, now)` is told of those that have answered."""
 
     def __init__(
         self,
-        shared: Shared,
+        shared: SwimContext,
         *,
-        carrier: Carrier,
+        carrier: PacketBuilder,
         emit: Emit,
         accept: Callable[[Alive, float], None],
     ) -> None:

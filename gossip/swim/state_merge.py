@@ -26,17 +26,17 @@ from msgspec.structs import replace
 
 from gossip.swim import drops, versions
 from gossip.swim.broadcasts import RumorNo
-from gossip.swim.context import U32_MAX, Shared
+from gossip.swim.context import U32_MAX, SwimContext
 from gossip.swim.corrections import Corrections
 from gossip.swim.delegate import Delegate
 from gossip.swim.effects import MessageDropped, NameConflict
 from gossip.swim.events import Emit, NodeGone, NodeJoined, NodeUpdated
 from gossip.swim.history import Reason, Step
-from gossip.swim.piggyback import Carrier
-from gossip.swim.rejoin_check import Returns
-from gossip.swim.suspicion_tracker import Suspicions
+from gossip.swim.piggyback import PacketBuilder
+from gossip.swim.rejoin_check import RejoinCheck
+from gossip.swim.suspicion_tracker import SuspicionTracker
 from gossip.swim.table import GONE, MemberEntry
-from gossip.swim.tcp_ping import Dialer
+from gossip.swim.tcp_ping import TcpPinger
 from gossip.types import Address, Incarnation, MemberName, MemberState
 from gossip.wire.codec import encode_message
 from gossip.wire.limits import INCARNATION_MARGIN, META_BYTES_MAX, NAME_BYTES_MAX
@@ -53,16 +53,16 @@ in the layers above."""
 _state_of = attrgetter("state")
 
 
-class Claims:
+class StateMerger:
     """Applies claims to the member table, for ourselves with our own incarnation."""
 
     def __init__(
         self,
-        shared: Shared,
+        shared: SwimContext,
         delegate: Delegate,
         *,
-        carrier: Carrier,
-        dialer: Dialer,
+        carrier: PacketBuilder,
+        dialer: TcpPinger,
         emit: Emit,
         now: float,
     ) -> None:
@@ -74,9 +74,9 @@ class Claims:
         self._moved: dict[MemberName, tuple[Alive, float]] = {}
         """Members that are said to be elsewhere, and when, while their former place counts."""
         self._corrections = Corrections(shared, carrier, now=now)
-        self.returns = Returns(shared, carrier=carrier, emit=emit, accept=self._handle_proven)
+        self.returns = RejoinCheck(shared, carrier=carrier, emit=emit, accept=self._handle_proven)
         self._away_s = delegate.away_s
-        self._suspicions = Suspicions(
+        self._suspicions = SuspicionTracker(
             shared, carrier=carrier, dialer=dialer, handler=self, away_s=self._away_s
         )
 

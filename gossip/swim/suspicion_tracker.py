@@ -16,14 +16,14 @@ from typing import Protocol
 
 from msgspec import Struct
 
-from gossip.swim.context import Shared
-from gossip.swim.crash_evidence import Refusals, choose_witnesses
+from gossip.swim.context import SwimContext
+from gossip.swim.crash_evidence import CrashEvidence, choose_witnesses
 from gossip.swim.deadlines import Deadline
 from gossip.swim.history import Step
-from gossip.swim.piggyback import Carrier
+from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.suspicion import Suspicion, confirmations_wanted, suspicion_s_min
 from gossip.swim.table import MemberEntry
-from gossip.swim.tcp_ping import Dialer
+from gossip.swim.tcp_ping import TcpPinger
 from gossip.types import MemberName, MemberState
 from gossip.wire.messages import Dead, Suspect
 
@@ -31,7 +31,7 @@ from gossip.wire.messages import Dead, Suspect
 class _Case(Struct, eq=False):
     entry: MemberEntry
     suspicion: Suspicion
-    refusals: Refusals
+    refusals: CrashEvidence
     timeout: Deadline | None = None
     verdict: Deadline | None = None
     """Armed once the evidence is complete."""
@@ -40,7 +40,7 @@ class _Case(Struct, eq=False):
 
 
 class SuspicionHandler(Protocol):
-    """Who applies what a suspicion comes to: `Claims`."""
+    """Who applies what a suspicion comes to: `StateMerger`."""
 
     def handle_suspect(self, suspect: Suspect, *, now: float) -> None:
         """A connection of ours to a member was refused."""
@@ -49,7 +49,7 @@ class SuspicionHandler(Protocol):
         """A suspicion has ended without a refutation."""
 
 
-class Suspicions:
+class SuspicionTracker:
     """Every suspicion under way.
 
     Invariant: a suspicion runs exactly while its member is suspect.
@@ -57,10 +57,10 @@ class Suspicions:
 
     def __init__(
         self,
-        shared: Shared,
+        shared: SwimContext,
         *,
-        carrier: Carrier,
-        dialer: Dialer,
+        carrier: PacketBuilder,
+        dialer: TcpPinger,
         handler: SuspicionHandler,
         away_s: Callable[[bytes], float],
     ) -> None:
@@ -79,7 +79,7 @@ class Suspicions:
     def begin(self, entry: MemberEntry, suspect: Suspect, *, now: float) -> None:
         """Suspect a member on this accusation."""
         suspicion = self._new_suspicion(entry, suspect.from_node, now=now)
-        refusals = Refusals(self._own_name, floor_s=self._config.crash_floor_s)
+        refusals = CrashEvidence(self._own_name, floor_s=self._config.crash_floor_s)
         self._cases[entry.name] = case = _Case(entry, suspicion, refusals)
         self._arm_timeout(case, suspicion.deadline_at)
         self._hear_refusal(case, suspect, now=now)

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec import Struct
 
 from gossip.swim import drops
-from gossip.swim.context import Shared
+from gossip.swim.context import SwimContext
 from gossip.swim.effects import MessageDropped, OpenTcpPing
 from gossip.swim.events import Emit
 from gossip.swim.table import MemberEntry
@@ -39,10 +39,10 @@ class _Dial(Struct, frozen=True):
     then: Then
 
 
-class Dialer:
+class TcpPinger:
     """Dials members. Invariant: at most `DIALS_MAX` dials are under way."""
 
-    def __init__(self, shared: Shared, emit: Emit) -> None:
+    def __init__(self, shared: SwimContext, emit: Emit) -> None:
         self._shared, self._emit = shared, emit
         self._config = shared.config.swim
         self._open: dict[int, _Dial] = {}

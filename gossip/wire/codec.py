@@ -33,11 +33,11 @@ from gossip.wire.messages import (
     UserMessage,
     make,
 )
-from gossip.wire.schemas import Form
+from gossip.wire.schemas import MessageSchema
 
 _ACCUSATION: Final = {"Incarnation": u32, "Node": member_name, "From": member_name, "Refused": flag}
-_FORMS: Final[tuple[Form[IndirectPing | Suspect | Alive | Dead | Nack], ...]] = (
-    Form(
+_FORMS: Final[tuple[MessageSchema[IndirectPing | Suspect | Alive | Dead | Nack], ...]] = (
+    MessageSchema(
         message_types.INDIRECT_PING,
         IndirectPing,
         omits=("SourceAddr", "SourcePort", "SourceNode"),
@@ -50,8 +50,8 @@ _FORMS: Final[tuple[Form[IndirectPing | Suspect | Alive | Dead | Nack], ...]] = 
         SourcePort=u16,
         SourceNode=member_name,
     ),
-    Form(message_types.SUSPECT, Suspect, omits=("Refused",), **_ACCUSATION),
-    Form(
+    MessageSchema(message_types.SUSPECT, Suspect, omits=("Refused",), **_ACCUSATION),
+    MessageSchema(
         message_types.ALIVE,
         Alive,
         Incarnation=u32,
@@ -61,8 +61,8 @@ _FORMS: Final[tuple[Form[IndirectPing | Suspect | Alive | Dead | Nack], ...]] = 
         Meta=wire_meta,
         Vsn=full_vsn,
     ),
-    Form(message_types.DEAD, Dead, omits=("Refused",), **_ACCUSATION),
-    Form(message_types.NACK, Nack, SeqNo=u32),
+    MessageSchema(message_types.DEAD, Dead, omits=("Refused",), **_ACCUSATION),
+    MessageSchema(message_types.NACK, Nack, SeqNo=u32),
 )
 _BY_KIND: Final = {form.kind: form for form in _FORMS}
 _BY_NUMBER: Final = {form.number: form for form in _FORMS}

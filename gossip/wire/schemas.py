@@ -13,7 +13,7 @@ M_co = TypeVar("M_co", bound=Struct, covariant=True)
 _NIL_IF_EMPTY: Final = {"Filters", "Keys", "Payload"}
 
 
-class Form(Generic[M_co]):
+class MessageSchema(Generic[M_co]):
     """How messages of one kind are written and read."""
 
     def __init__(

@@ -38,7 +38,7 @@ from gossip.wire.messages import (
     SerfState,
     UserEvent,
 )
-from gossip.wire.schemas import Form
+from gossip.wire.schemas import MessageSchema
 from gossip.wire.serf_state import decode_state_untrusted, encode_state
 from gossip.wire.serf_values import tags_from_map
 
@@ -51,11 +51,13 @@ def _texts(value: object) -> tuple[str, ...]:
     return tuple(map(text, items(value)))
 
 
-_FORMS: Final[tuple[Form[SerfMessage], ...]] = (
-    Form(message_types.SERF_LEAVE, LeaveIntent, LTime=u64, Node=member_name, Prune=flag),
-    Form(message_types.SERF_JOIN, JoinIntent, LTime=u64, Node=member_name),
-    Form(message_types.SERF_USER_EVENT, UserEvent, LTime=u64, Name=text, Payload=blob, CC=flag),
-    Form(
+_FORMS: Final[tuple[MessageSchema[SerfMessage], ...]] = (
+    MessageSchema(message_types.SERF_LEAVE, LeaveIntent, LTime=u64, Node=member_name, Prune=flag),
+    MessageSchema(message_types.SERF_JOIN, JoinIntent, LTime=u64, Node=member_name),
+    MessageSchema(
+        message_types.SERF_USER_EVENT, UserEvent, LTime=u64, Name=text, Payload=blob, CC=flag
+    ),
+    MessageSchema(
         message_types.SERF_QUERY,
         Query,
         LTime=u64,
@@ -70,7 +72,7 @@ _FORMS: Final[tuple[Form[SerfMessage], ...]] = (
         Name=text,
         Payload=blob,
     ),
-    Form(
+    MessageSchema(
         message_types.SERF_QUERY_RESPONSE,
         QueryResponse,
         LTime=u64,
@@ -79,8 +81,8 @@ _FORMS: Final[tuple[Form[SerfMessage], ...]] = (
         Flags=u32,
         Payload=blob,
     ),
-    Form(message_types.SERF_KEY_REQUEST, KeyRequest, Key=blob),
-    Form(
+    MessageSchema(message_types.SERF_KEY_REQUEST, KeyRequest, Key=blob),
+    MessageSchema(
         message_types.SERF_KEY_RESPONSE,
         KeyResponse,
         Result=flag,

@@ -42,7 +42,7 @@ class TokenReplacedError(SvcmeshError):
     """What was under way by one of the agent's tokens has to be done by another one."""
 
 
-class OwnTokens:
+class AgentTokenStore:
     """An agent's own tokens. What was set while it runs counts until the configured one changes."""
 
     def __init__(self, config: AclConfig, disk: GroupCommitter) -> None:

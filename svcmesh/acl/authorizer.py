@@ -34,7 +34,7 @@ WHOLE: Final = frozenset({Resource.ACL, Resource.KEYRING, Resource.OPERATOR})
 """There is one of each: their rules have no name."""
 
 
-class Access(IntEnum):
+class AccessLevel(IntEnum):
     """How much is allowed; each includes those before it."""
 
     DENY = 0
@@ -51,20 +51,20 @@ class Rule(NamedTuple):
     name: str
     """Empty for a resource of `WHOLE`."""
     is_prefix: bool
-    access: Access
+    access: AccessLevel
     policy: str = ""
     """Whose it is, for whoever asks why."""
 
 
-class Need(NamedTuple):
+class RequiredAccess(NamedTuple):
     """What a request takes."""
 
     resource: Resource
-    access: Access
+    access: AccessLevel
     name: str = ""
 
 
-class TreeNeed(Need):
+class RequiredPrefixAccess(RequiredAccess):
     """What it takes of all names that begin with `name`."""
 
     __slots__ = ()
@@ -77,11 +77,15 @@ Two are equal exactly when they allow the same, so answers can be kept by them.
 """
 
 
-class Rights:
+class Authorizer:
     """Answers whether something is allowed. Never changes."""
 
     def __init__(
-        self, rules: Iterable[Rule], *, default: Access = Access.DENY, manages: bool = False
+        self,
+        rules: Iterable[Rule],
+        *,
+        default: AccessLevel = AccessLevel.DENY,
+        manages: bool = False,
     ) -> None:
         """`default` is for names without a rule; `manages`: also for access control itself."""
         self._default, self._manages = default, manages
@@ -96,14 +100,14 @@ class Rights:
         self._readable: dict[Resource, Readable] = {}
         self._readable_together: dict[tuple[Resource, ...], tuple[Readable, ...]] = {}
 
-    def allows(self, resource: Resource, access: Access, name: str = "") -> bool:
+    def allows(self, resource: Resource, access: AccessLevel, name: str = "") -> bool:
         """Whether this much of `name` is allowed."""
         rule = self.deciding(resource, name)
         return (self._unruled(resource) if rule is None else rule.access) >= access
 
-    def missing(self, need: Need) -> Need | None:
+    def missing(self, need: RequiredAccess) -> RequiredAccess | None:
         """The need, if it is not allowed."""
-        allows = self.allows_tree if isinstance(need, TreeNeed) else self.allows
+        allows = self.allows_tree if isinstance(need, RequiredPrefixAccess) else self.allows
         return None if allows(*need) else need
 
     def deciding(self, resource: Resource, name: str = "") -> Rule | None:
@@ -116,15 +120,15 @@ class Rights:
             return None if rule is None else _of_intentions(rule)
         return None
 
-    def allows_tree(self, resource: Resource, access: Access, prefix: str) -> bool:
+    def allows_tree(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
         """Whether this much is allowed of every name that begins with `prefix`."""
         return all(allowed >= access for allowed in self._in_tree(resource, prefix))
 
-    def allows_some(self, resource: Resource, access: Access, prefix: str) -> bool:
+    def allows_some(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
         """Whether this much may be allowed of any name that begins with `prefix`."""
         return any(allowed >= access for allowed in self._in_tree(resource, prefix))
 
-    def _in_tree(self, resource: Resource, prefix: str) -> Iterator[Access]:
+    def _in_tree(self, resource: Resource, prefix: str) -> Iterator[AccessLevel]:
         """What is allowed of names that begin with `prefix`, by the rule above it and their own."""
         table = self._tables.get(resource)
         above = None if table is None else table.longest_prefix(prefix)
@@ -132,9 +136,9 @@ class Rights:
         if table is not None:
             yield from (rule.access for rule in table.rules() if rule.name.startswith(prefix))
 
-    def with_more(self, rules: Iterable[Rule]) -> "Rights":
+    def with_more(self, rules: Iterable[Rule]) -> "Authorizer":
         """These rights, and what other rules allow; what one of both denies is denied."""
-        return Rights((*self.rules(), *rules), default=self._default, manages=self._manages)
+        return Authorizer((*self.rules(), *rules), default=self._default, manages=self._manages)
 
     def rules(self) -> list[Rule]:
         """The rules that count: of several for one name the strictest."""
@@ -158,21 +162,21 @@ class Rights:
         """Whether every name may be read, so that there is nothing to leave out."""
         return self.readable(resource) == ALL_READABLE
 
-    def _unruled(self, resource: Resource) -> Access:
+    def _unruled(self, resource: Resource) -> AccessLevel:
         # As in Consul, "allow" by default does not open access control itself.
-        return Access.DENY if resource is Resource.ACL and not self._manages else self._default
+        return AccessLevel.DENY if resource is Resource.ACL and not self._manages else self._default
 
     def _reduce(self, resource: Resource) -> Readable:
         """Leave out each rule that says what the next shorter prefix says anyway."""
-        kept: dict[str, bool] = {"": self._unruled(resource) >= Access.READ}
+        kept: dict[str, bool] = {"": self._unruled(resource) >= AccessLevel.READ}
         table = self._tables.get(resource, _Table())
         for rule in sorted(table.prefixes.values(), key=lambda one: len(one.name)):
-            may_read = rule.access >= Access.READ
+            may_read = rule.access >= AccessLevel.READ
             if not rule.name or _nearest(kept, rule.name) != may_read:
                 kept[rule.name] = may_read
         reduced = {(name, True, may_read) for name, may_read in kept.items()}
         for rule in table.exact.values():
-            may_read = rule.access >= Access.READ
+            may_read = rule.access >= AccessLevel.READ
             if _nearest(kept, rule.name) != may_read:
                 reduced.add((rule.name, False, may_read))
         # The same object for most tokens: it is found by in less time than an equal one.
@@ -181,14 +185,14 @@ class Rights:
 
 ALL_READABLE: Final[Readable] = frozenset({("", True, True)})
 
-EVERYTHING: Final = Rights((), default=Access.WRITE, manages=True)
+EVERYTHING: Final = Authorizer((), default=AccessLevel.WRITE, manages=True)
 """For everybody while access control is off."""
 
-_STRICTEST: Final[Mapping[Access, int]] = {
-    Access.READ: 0,
-    Access.LIST: 1,
-    Access.WRITE: 2,
-    Access.DENY: 3,
+_STRICTEST: Final[Mapping[AccessLevel, int]] = {
+    AccessLevel.READ: 0,
+    AccessLevel.LIST: 1,
+    AccessLevel.WRITE: 2,
+    AccessLevel.DENY: 3,
 }
 
 
@@ -229,7 +233,7 @@ class _Table:
 
 def _of_intentions(rule: Rule) -> Rule:
     """What a rule for services says of their intentions, if it says nothing else."""
-    access = min(rule.access, Access.READ)
+    access = min(rule.access, AccessLevel.READ)
     return rule._replace(resource=Resource.INTENTION, access=access)
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.view.rows import NodeRow
 from svcmesh.catalog.view.view import CatalogView
@@ -16,12 +16,12 @@ from svcmesh.services.definitions.external import Deregistration, Registration
 from svcmesh.services.external_txn import Operation, node_name
 
 
-def first_missing(rights: Rights, needs: Iterator[Need]) -> Need | None:
+def first_missing(rights: Authorizer, needs: Iterator[RequiredAccess]) -> RequiredAccess | None:
     """The first need that is not allowed."""
     return next((need for need in needs if not rights.allows(*need)), None)
 
 
-def of_registration(registration: Registration, view: CatalogView) -> Iterator[Need]:
+def of_registration(registration: Registration, view: CatalogView) -> Iterator[RequiredAccess]:
     """As in Consul, a node that stays as it is needs no right."""
     node = _node(registration.node, view)
     record = None if node is None else node.record
@@ -34,7 +34,7 @@ def of_registration(registration: Registration, view: CatalogView) -> Iterator[N
         yield from _node_write(registration.node, node)
         for former in view.external_nodes_with(wanted.id) if wanted.id else ():
             if (there := view.external_node(former)) is not None:
-                yield Need(Resource.NODE, Access.WRITE, _name_of(there))
+                yield RequiredAccess(Resource.NODE, AccessLevel.WRITE, _name_of(there))
     service = registration.service
     if service is not None:
         yield from _service_write(service, service.id, node)
@@ -42,10 +42,14 @@ def of_registration(registration: Registration, view: CatalogView) -> Iterator[N
         yield from _check_write(registration.node, check.id, check, node, service)
 
 
-def of_deregistration(deregistration: Deregistration, rights: Rights, view: CatalogView) -> Need:
+def of_deregistration(
+    deregistration: Deregistration, rights: Authorizer, view: CatalogView
+) -> RequiredAccess:
     """As in Consul, who may write a node may take away all that is on it."""
     node = _node(deregistration.node, view)
-    of_node = Need(Resource.NODE, Access.WRITE, deregistration.node if node is None else node.name)
+    of_node = RequiredAccess(
+        Resource.NODE, AccessLevel.WRITE, deregistration.node if node is None else node.name
+    )
     if node is None or rights.allows(*of_node):
         return of_node
     name = ""
@@ -55,10 +59,10 @@ def of_deregistration(deregistration: Deregistration, rights: Rights, view: Cata
     elif deregistration.check_id:
         check = node.checks.get(deregistration.check_id)
         name = "" if check is None else check.record.service_name
-    return Need(Resource.SERVICE, Access.WRITE, name) if name else of_node
+    return RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, name) if name else of_node
 
 
-def of_operation(operation: Operation, view: CatalogView) -> Iterator[Need]:
+def of_operation(operation: Operation, view: CatalogView) -> Iterator[RequiredAccess]:
     """What an operation of a transaction takes, if it writes."""
     name = node_name(operation, view)
     node = _node(name, view)
@@ -80,9 +84,9 @@ def _node(name: str, view: CatalogView) -> NodeRow | None:
     return view.external_node(name) or view.node(name)
 
 
-def _node_write(name: str, there: NodeRow | None) -> Iterator[Need]:
+def _node_write(name: str, there: NodeRow | None) -> Iterator[RequiredAccess]:
     for one in dict.fromkeys((name, name if there is None else _name_of(there))):
-        yield Need(Resource.NODE, Access.WRITE, one)
+        yield RequiredAccess(Resource.NODE, AccessLevel.WRITE, one)
 
 
 def _name_of(node: NodeRow) -> str:
@@ -92,11 +96,11 @@ def _name_of(node: NodeRow) -> str:
 
 def _service_write(
     service: ServiceRecord | None, service_id: str, node: NodeRow | None
-) -> Iterator[Need]:
+) -> Iterator[RequiredAccess]:
     there = None if node is None else node.services.get(service_id)
     records = (service, None if there is None else there.record)
     for name in dict.fromkeys(one.name for one in records if one is not None):
-        yield Need(Resource.SERVICE, Access.WRITE, name)
+        yield RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, name)
 
 
 def _check_write(
@@ -105,7 +109,7 @@ def _check_write(
     check: CheckRecord | None,
     node: NodeRow | None,
     beside: ServiceRecord | None,
-) -> Iterator[Need]:
+) -> Iterator[RequiredAccess]:
     """A check belongs to its service, or else to the node; `beside` is written with it."""
     there = None if node is None else node.checks.get(check_id)
     for one in (check, None if there is None else there.record):
@@ -114,10 +118,10 @@ def _check_write(
         if not one.service_id:
             yield from _node_write(node_name, node)
         elif beside is not None and beside.id == one.service_id:
-            yield Need(Resource.SERVICE, Access.WRITE, beside.name)
+            yield RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, beside.name)
         else:
             row = None if node is None else node.services.get(one.service_id)
             name = one.service_name if row is None else row.record.name
-            yield Need(Resource.SERVICE, Access.WRITE, name)
+            yield RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, name)
     if check is None and there is None:
         yield from _node_write(node_name, node)

@@ -32,7 +32,7 @@ async def decided(begin: Callable[[], Awaitable[T] | T]) -> T:
     """Do something that asks for rights first, and changes nothing before it has them.
 
     Raises:
-        NotKnownNowError: Nobody can decide.
+        AclUnavailableError: Nobody can decide.
     """
     token = IS_DECIDING.set(True)
     try:

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from svcmesh.acl.authorizer import Need
+from svcmesh.acl.authorizer import RequiredAccess
 from svcmesh.acl.denials import Denials
 
 logger = logging.getLogger("acl")
@@ -25,7 +25,7 @@ WHY_CHARS_MAX: Final = 400
 """Of a reason, in the log: names can be long."""
 
 
-class Refusals:
+class DenialLog:
     """What one agent refuses. `clock` gives monotonic seconds."""
 
     def __init__(self, denials: Denials, clock: Callable[[], float]) -> None:
@@ -37,12 +37,12 @@ class Refusals:
         """What was logged in this period, by whom it was about."""
         self._lines = self._unsaid = 0
 
-    def note(self, accessor: str, need: Need, what: str, why: str) -> None:
+    def note(self, accessor: str, need: RequiredAccess, what: str, why: str) -> None:
         """The bearer of a token lacks something. `what` he was denied, and where he is."""
         self._denials.note(accessor, need)
         self.log(accessor, need, what, why)
 
-    def log(self, accessor: str, need: Need, what: str, why: str) -> None:
+    def log(self, accessor: str, need: RequiredAccess, what: str, why: str) -> None:
         """The same for what is among the denials already, or does not belong there."""
         self.counted[f"refused.{need.resource.value}:{need.access.name.lower()}"] += 1
         self._say(accessor, what, why)

@@ -10,10 +10,19 @@ from typing import Any, Final, Literal
 
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import WHOLE, Access, Need, Readable, Resource, Rights, Rule, TreeNeed
+from svcmesh.acl.authorizer import (
+    WHOLE,
+    AccessLevel,
+    Authorizer,
+    Readable,
+    RequiredAccess,
+    RequiredPrefixAccess,
+    Resource,
+    Rule,
+)
 from svcmesh.errors import DecodeError
 from svcmesh.lib.golang.strings import quote
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.rpc.bodies import read_untrusted
 
 NAMES_MAX: Final = 20
@@ -26,7 +35,7 @@ DENIALS_MAX: Final = 10_000
 UTC_END: Final = 2**33
 """Later times are none that anybody has seen."""
 
-Key = tuple[str, Resource, Access]
+Key = tuple[str, Resource, AccessLevel]
 """The accessor, and what it lacks."""
 
 _Access = Literal["DENY", "READ", "LIST", "WRITE"]
@@ -35,7 +44,7 @@ _Packed = tuple[str, Resource, _Access, float, float, int, list[tuple[str, bool]
 prefix."""
 
 
-class Lack(Struct):
+class DenialStats(Struct):
     """How often a rule was missing, and when."""
 
     is_prefix: bool
@@ -44,7 +53,7 @@ class Lack(Struct):
     last_utc: float
     count: int = 0
 
-    def add(self, other: "Lack") -> None:
+    def add(self, other: "DenialStats") -> None:
         """Take in another one, which this one includes."""
         self.since_utc = min(self.since_utc, other.since_utc)
         self.last_utc = max(self.last_utc, other.last_utc)
@@ -54,9 +63,9 @@ class Lack(Struct):
 class Denial(Struct):
     """One kind of thing that a token lacks."""
 
-    names: dict[str, Lack] = {}
+    names: dict[str, DenialStats] = {}
 
-    def find(self, name: str, *, is_prefix: bool = False) -> Lack | None:
+    def find(self, name: str, *, is_prefix: bool = False) -> DenialStats | None:
         """The missing rule that a name, or all that begin with it, would need."""
         found = self.names.get(name)
         if found is not None and (found.is_prefix or not is_prefix):
@@ -66,7 +75,7 @@ class Denial(Struct):
                 return lack
         return None
 
-    def add(self, name: str, lack: Lack) -> None:
+    def add(self, name: str, lack: DenialStats) -> None:
         """Take in that a rule was missing."""
         if len(name) > NAME_CHARS_MAX:
             name, lack.is_prefix = name[:NAME_CHARS_MAX], True
@@ -85,9 +94,9 @@ class Denial(Struct):
             # Letter by letter: names are no paths.
             self._sum_up(os.path.commonprefix(most if len(most) > 1 else [*self.names]))  # noqa: RUF071  # no paths
 
-    def _sum_up(self, prefix: str, lack: Lack | None = None) -> None:
+    def _sum_up(self, prefix: str, lack: DenialStats | None = None) -> None:
         alike = [self.names.pop(one) for one in [*self.names] if one.startswith(prefix)]
-        whole = lack or Lack(True, alike[0].since_utc, alike[0].last_utc)
+        whole = lack or DenialStats(True, alike[0].since_utc, alike[0].last_utc)
         for one in alike:
             whole.add(one)
         self.names[prefix] = whole
@@ -98,20 +107,20 @@ class Denials:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._denials: Latest[Key, Denial] = Latest(DENIALS_MAX)
+        self._denials: BoundedDict[Key, Denial] = BoundedDict(DENIALS_MAX)
         self.noted = 0
         """How often something was missing."""
         self.version = 0
         """Rises when another rule is missing."""
 
-    def note(self, accessor: str, need: Need) -> None:
+    def note(self, accessor: str, need: RequiredAccess) -> None:
         """Note that a token lacks a right."""
-        now_utc, is_tree = self._clock(), isinstance(need, TreeNeed)
+        now_utc, is_tree = self._clock(), isinstance(need, RequiredPrefixAccess)
         denial = self._touch((accessor, need.resource, need.access))
         self.noted += 1
         if (found := denial.find(need.name, is_prefix=is_tree)) is None:
             self.version += 1
-            denial.add(need.name, Lack(is_tree, now_utc, now_utc, 1))
+            denial.add(need.name, DenialStats(is_tree, now_utc, now_utc, 1))
         else:
             found.last_utc = now_utc
             found.count += 1
@@ -139,30 +148,32 @@ class Denials:
         for accessor, resource, access, since, last, count, names in rows:
             if not 0 <= since <= last < UTC_END:
                 raise DecodeError("denials", "a time out of range")
-            denial = self._touch((accessor, resource, Access[access]))
+            denial = self._touch((accessor, resource, AccessLevel[access]))
             # Earlier releases have all names of a kind in one row.
             for number, (name, is_prefix) in enumerate(names):
-                denial.add(name, Lack(is_prefix, since, last, 0 if number else count))
+                denial.add(name, DenialStats(is_prefix, since, last, 0 if number else count))
 
-    def by_token(self) -> Mapping[str, list[tuple[Resource, Access, Denial]]]:
+    def by_token(self) -> Mapping[str, list[tuple[Resource, AccessLevel, Denial]]]:
         """By accessor, the one that was met last at the end."""
-        found: dict[str, list[tuple[Resource, Access, Denial]]] = {}
+        found: dict[str, list[tuple[Resource, AccessLevel, Denial]]] = {}
         for (accessor, resource, access), one in self._denials.items():
             found.setdefault(accessor, []).append((resource, access, one))
         return found
 
 
 def missing_rules(
-    denials: Iterable[tuple[Resource, Access, Denial]], rights: Rights | None = None
-) -> list[tuple[str, Lack]]:
+    denials: Iterable[tuple[Resource, AccessLevel, Denial]], rights: Authorizer | None = None
+) -> list[tuple[str, DenialStats]]:
     """The smallest rules that would have allowed it, as they are written in a policy.
 
     Without those that `rights` have by now.
     """
-    wanted: dict[tuple[Resource, str, bool], tuple[Access, Lack]] = {}
+    wanted: dict[tuple[Resource, str, bool], tuple[AccessLevel, DenialStats]] = {}
     for resource, access, name, lack in _lacking(denials, rights):
         key = (resource, name, lack.is_prefix)
-        most, whole = wanted.get(key, (access, Lack(lack.is_prefix, lack.since_utc, lack.last_utc)))
+        most, whole = wanted.get(
+            key, (access, DenialStats(lack.is_prefix, lack.since_utc, lack.last_utc))
+        )
         whole.add(lack)
         wanted[key] = max(access, most), whole
     return [
@@ -174,8 +185,8 @@ def missing_rules(
 
 
 def _lacking(
-    denials: Iterable[tuple[Resource, Access, Denial]], rights: Rights | None
-) -> Iterator[tuple[Resource, Access, str, Lack]]:
+    denials: Iterable[tuple[Resource, AccessLevel, Denial]], rights: Authorizer | None
+) -> Iterator[tuple[Resource, AccessLevel, str, DenialStats]]:
     for resource, access, denial in denials:
         for name, lack in denial.names.items():
             if rights is not None:
@@ -194,14 +205,14 @@ def rule_text(rule: Rule) -> str:
     return f'{kind} {quote(rule.name)} {{ policy = "{policy}" }}'
 
 
-class LenientRights(Rights):
+class PermissiveAuthorizer(Authorizer):
     """Allows everything but access control itself, and notes what `rights` would not have.
 
     Who could change that now, or read its secrets, would be let in when it is enforced.
     """
 
     def __init__(
-        self, rights: Rights, accessor: str, denials: Denials, *, edition: int = 0
+        self, rights: Authorizer, accessor: str, denials: Denials, *, edition: int = 0
     ) -> None:
         """With another `edition` kept answers are made anew, and what is left out noted again."""
         super().__init__(())
@@ -210,17 +221,17 @@ class LenientRights(Rights):
         """What would count if it were enforced."""
         self._accessor, self._denials = accessor, denials
 
-    def allows(self, resource: Resource, access: Access, name: str = "") -> bool:
+    def allows(self, resource: Resource, access: AccessLevel, name: str = "") -> bool:
         """Whether it is allowed as long as nothing is enforced."""
         if self.strict.allows(resource, access, name):
             return True
-        self._denials.note(self._accessor, Need(resource, access, name))
+        self._denials.note(self._accessor, RequiredAccess(resource, access, name))
         return resource is not Resource.ACL
 
-    def allows_tree(self, resource: Resource, access: Access, prefix: str) -> bool:
+    def allows_tree(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
         """Always: reads are not refused as long as nothing is enforced."""
         if not self.strict.allows_tree(resource, access, prefix):
-            self._denials.note(self._accessor, TreeNeed(resource, access, prefix))
+            self._denials.note(self._accessor, RequiredPrefixAccess(resource, access, prefix))
         return True
 
     def deciding(self, resource: Resource, name: str = "") -> Rule | None:
@@ -243,6 +254,6 @@ class LenientRights(Rights):
         return self.strict.reads_all(resource)
 
 
-def strict(rights: Rights) -> Rights:
+def strict(rights: Authorizer) -> Authorizer:
     """The rights themselves, where everything is allowed for now."""
-    return rights.strict if isinstance(rights, LenientRights) else rights
+    return rights.strict if isinstance(rights, PermissiveAuthorizer) else rights

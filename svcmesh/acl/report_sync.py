@@ -10,10 +10,10 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from svcmesh.acl.rpc_methods import Missing, Offer, Offers, takes_node
-from svcmesh.acl.server_sync import OurServers
+from svcmesh.acl.rpc_methods import Missing, Offers, RpcMethod, takes_node
+from svcmesh.acl.server_sync import ServerSync
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.lib.disk.write_behind import KeptFile
+from svcmesh.lib.disk.write_behind import WriteBehindFile
 from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted
@@ -40,7 +40,7 @@ class AgentReports:
 
     def __init__(
         self,
-        servers: OurServers,
+        servers: ServerSync,
         disk: GroupCommitter,
         *,
         method: str,
@@ -48,7 +48,7 @@ class AgentReports:
         file: str,
     ) -> None:
         """`method` tells a server: [node, words...], which are of `form`; `file` is on the disk."""
-        self._servers, self._file = servers, KeptFile(disk, file)
+        self._servers, self._file = servers, WriteBehindFile(disk, file)
         self._method, self._form = method, form
         self._reports: dict[str, _Report] = {}
         self._size_bytes = 0
@@ -56,7 +56,7 @@ class AgentReports:
 
     def methods(self, takes: Missing = takes_node) -> Offers:
         """What other agents may tell a server."""
-        return {self._method: Offer(self._handle, takes)}
+        return {self._method: RpcMethod(self._handle, takes)}
 
     def others(self) -> Mapping[str, list[Body]]:
         """The latest words of each other agent, by node; those that are too old are left out."""

@@ -7,11 +7,11 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import Need, Rights
+from svcmesh.acl.authorizer import Authorizer, RequiredAccess
 from svcmesh.acl.denials import Denials, strict
 from svcmesh.acl.report_sync import AgentReports
 from svcmesh.acl.rpc_methods import Offers, takes_node
-from svcmesh.acl.server_sync import OurServers
+from svcmesh.acl.server_sync import ServerSync
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import Body
 
@@ -29,7 +29,7 @@ class Report(Struct, frozen=True):
     packed: Body
 
 
-def missing_to_report(rights: Rights, body: Body) -> Need | None:
+def missing_to_report(rights: Authorizer, body: Body) -> RequiredAccess | None:
     # While nobody is refused, agents without a token report too: none is missing for that.
     return takes_node(rights, body) if rights is strict(rights) else None
 
@@ -40,7 +40,7 @@ class DenialReports:
     def __init__(
         self,
         denials: Denials,
-        servers: OurServers,
+        servers: ServerSync,
         disk: GroupCommitter,
         *,
         is_lenient: Callable[[], bool],

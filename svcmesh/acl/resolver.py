@@ -14,12 +14,12 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
-from svcmesh.acl.agent_tokens import OwnTokens, TokenKind
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights, Rule
-from svcmesh.acl.denial_log import Refusals
-from svcmesh.acl.denials import Denials, LenientRights, strict
+from svcmesh.acl.agent_tokens import AgentTokenStore, TokenKind
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource, Rule
+from svcmesh.acl.denial_log import DenialLog
+from svcmesh.acl.denials import Denials, PermissiveAuthorizer, strict
 from svcmesh.acl.records import ANONYMOUS as ANONYMOUS_ACCESSOR
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
@@ -29,12 +29,12 @@ LOOKS_TO_NOTE: Final = 1200
 """Every ten minutes what is missing is noted again, also where answers are kept."""
 
 
-class Bearer(Struct, frozen=True):
+class ResolvedToken(Struct, frozen=True):
     """Who has a token."""
 
     accessor: str
     """Names the token, and lets nobody in."""
-    rights: Rights
+    rights: Authorizer
 
 
 class UnknownTokenError(SvcmeshError):
@@ -46,7 +46,7 @@ class UnknownTokenError(SvcmeshError):
         super().__init__(NOT_FOUND)
 
 
-class NotKnownNowError(SvcmeshError):
+class AclUnavailableError(SvcmeshError):
     """No server can be asked about a token: this is neither yes nor no."""
 
     http_status = 500
@@ -55,9 +55,9 @@ class NotKnownNowError(SvcmeshError):
         super().__init__("No server can be asked about this token now")
 
 
-UNKNOWN: Final = Bearer("unknown token", Rights(()))
+UNKNOWN: Final = ResolvedToken("unknown token", Authorizer(()))
 """Who shows a token that nobody knows, while nobody is refused."""
-NOT_FOUND_YET: Final = Bearer(ANONYMOUS_ACCESSOR, Rights(()))
+NOT_FOUND_YET: Final = ResolvedToken(ANONYMOUS_ACCESSOR, Authorizer(()))
 """Who shows no token, while nobody is refused and no server says what that allows."""
 LENIENT_MAX: Final = 10_000
 DENIED: Final = "Permission denied"
@@ -66,7 +66,7 @@ REFUSALS: Final = (DENIED, NOT_FOUND)
 """How the texts of refusals begin, whoever refuses; Consul's clients look for these words."""
 
 
-def denial(accessor: str, need: Need) -> str:
+def denial(accessor: str, need: RequiredAccess) -> str:
     """Why somebody is refused, in the words of later releases of Consul."""
     who = f"token with AccessorID '{accessor}'"
     if accessor == ANONYMOUS_ACCESSOR:
@@ -79,21 +79,21 @@ def denial(accessor: str, need: Need) -> str:
 class TokenSource(Protocol):
     """Who has which token."""
 
-    def known(self, secret: str) -> Bearer | None:
+    def known(self, secret: str) -> ResolvedToken | None:
         """Who it is, as far as that is known here at this moment."""
 
-    async def find(self, secret: str) -> Bearer | None:
+    async def find(self, secret: str) -> ResolvedToken | None:
         """Who it is, after asking if need be; None: there is no such token.
 
         Raises:
-            NotKnownNowError: Nobody can be asked.
+            AclUnavailableError: Nobody can be asked.
         """
 
-    async def find_accessor(self, accessor: str) -> Bearer | None:
+    async def find_accessor(self, accessor: str) -> ResolvedToken | None:
         """Who has a token that is known by its accessor.
 
         Raises:
-            NotKnownNowError: As `find`.
+            AclUnavailableError: As `find`.
         """
 
     def secret_of(self, accessor: str) -> str | None:
@@ -109,14 +109,14 @@ class TokenSource(Protocol):
 class OwnBearer:
     """What one of the agent's own tokens may do, kept up to date by `look`."""
 
-    def __init__(self, find: Callable[[], Awaitable[Bearer]]) -> None:
+    def __init__(self, find: Callable[[], Awaitable[ResolvedToken]]) -> None:
         self._find = find
-        self.bearer: Bearer | None = None
+        self.bearer: ResolvedToken | None = None
         """None: nobody can say now. `UNKNOWN`: the token has ended."""
         self._listeners: list[Callable[[], None]] = []
 
     @property
-    def rights(self) -> Rights | None:
+    def rights(self) -> Authorizer | None:
         """What it may do; None: nobody can say now."""
         return None if self.bearer is None else self.bearer.rights
 
@@ -131,7 +131,7 @@ class OwnBearer:
             self.bearer = await self._find()
         except UnknownTokenError:
             self.bearer = UNKNOWN
-        except NotKnownNowError:
+        except AclUnavailableError:
             self.bearer = None
         if self.rights is not before:
             self.tell()
@@ -148,17 +148,17 @@ class OwnBearer:
             on_change()
 
 
-class Judge:
+class AclResolver:
     """Says of a secret who has it."""
 
     def __init__(
         self,
-        tokens: OwnTokens,
+        tokens: AgentTokenStore,
         source: TokenSource,
         *,
         node_name: str,
         is_lenient: Callable[[], bool] = lambda: False,
-        recall: Callable[[str], Bearer | None] = lambda _: None,
+        recall: Callable[[str], ResolvedToken | None] = lambda _: None,
         asks_others: Callable[[], bool] = lambda: False,
     ) -> None:
         """Begin.
@@ -173,17 +173,17 @@ class Judge:
         """
         self.denials = Denials(time.time)
         """What tokens lack."""
-        self.refusals = Refusals(self.denials, time.monotonic)
+        self.refusals = DenialLog(self.denials, time.monotonic)
         self.recall = recall
         self._is_lenient, self._asks_others = is_lenient, asks_others
-        self._lenient: dict[str, Bearer] = {}
+        self._lenient: dict[str, ResolvedToken] = {}
         """While nothing is refused: who was asked about, by accessor."""
         self._edition = 0
         """Rises when they are forgotten."""
         self._has_hidden = False
         """Whether something was hidden from who cannot have a token, since then."""
         self.tokens, self._source = tokens, source
-        self._recovery = Bearer("agent-master-token", _recovery_rights(node_name))
+        self._recovery = ResolvedToken("agent-master-token", _recovery_rights(node_name))
         self._both = self._recovery, self._recovery
         """A token that has the same secret, and what both together may do."""
         self.default = OwnBearer(lambda: self.find(tokens.default))
@@ -197,11 +197,11 @@ class Judge:
         return self._asks_others()
 
     @property
-    def by_default(self) -> Rights | None:
+    def by_default(self) -> Authorizer | None:
         """What requests may do that cannot have a token, as those of DNS; None: not known now."""
         return self.default.rights
 
-    def known(self, secret: str, *, of_agent: bool = False) -> Bearer | None:
+    def known(self, secret: str, *, of_agent: bool = False) -> ResolvedToken | None:
         """Who has a secret, if that is known at once; `find` will know more.
 
         `of_agent`: asked about this agent itself, which `acl.tokens.agent_master` is for.
@@ -214,35 +214,37 @@ class Judge:
                 bearer = self._recovery
         return self._leniently(bearer) if bearer is not None and self._is_lenient() else bearer
 
-    async def find(self, secret: str, *, of_agent: bool = False) -> Bearer:
+    async def find(self, secret: str, *, of_agent: bool = False) -> ResolvedToken:
         """Who has a secret; without one, who is anonymous.
 
         Raises:
             UnknownTokenError: Nobody.
-            NotKnownNowError: Nobody can be asked.
+            AclUnavailableError: Nobody can be asked.
         """
         if (known := self.known(secret, of_agent=of_agent)) is not None:
             return known
         secret = secret or ANONYMOUS
         if of_agent and self._is_recovery(secret):
             bearer = None
-            with suppress(NotKnownNowError):
+            with suppress(AclUnavailableError):
                 bearer = await self._source.find(secret)
             found = self._recovery if bearer is None else self._with_recovery(bearer)
             return self._leniently(found) if self._is_lenient() else found
         return await self._found(self._source.find(secret), is_anonymous=secret == ANONYMOUS)
 
-    def _leniently(self, bearer: Bearer) -> Bearer:
+    def _leniently(self, bearer: ResolvedToken) -> ResolvedToken:
         known = self._lenient.get(bearer.accessor)
         if known is not None and strict(known.rights) is bearer.rights:
             return known
-        rights = LenientRights(bearer.rights, bearer.accessor, self.denials, edition=self._edition)
+        rights = PermissiveAuthorizer(
+            bearer.rights, bearer.accessor, self.denials, edition=self._edition
+        )
         if len(self._lenient) >= LENIENT_MAX:
             self._lenient.clear()
-        found = self._lenient[bearer.accessor] = Bearer(bearer.accessor, rights)
+        found = self._lenient[bearer.accessor] = ResolvedToken(bearer.accessor, rights)
         return found
 
-    async def find_accessor(self, accessor: str) -> Bearer:
+    async def find_accessor(self, accessor: str) -> ResolvedToken:
         """Who has the token with this accessor.
 
         Raises:
@@ -251,11 +253,11 @@ class Judge:
         return await self._found(self._source.find_accessor(accessor))
 
     async def _found(
-        self, finding: Awaitable[Bearer | None], *, is_anonymous: bool = False
-    ) -> Bearer:
+        self, finding: Awaitable[ResolvedToken | None], *, is_anonymous: bool = False
+    ) -> ResolvedToken:
         try:
             bearer = await finding
-        except NotKnownNowError:
+        except AclUnavailableError:
             if not self._is_lenient():
                 raise
             bearer = None
@@ -265,45 +267,45 @@ class Judge:
             raise UnknownTokenError
         return bearer
 
-    def refuse(self, bearer: Bearer, need: Need, what: str) -> str:
+    def refuse(self, bearer: ResolvedToken, need: RequiredAccess, what: str) -> str:
         """Leave a trace of a refusal, and say why; `what` is refused, and where that comes from."""
         why = denial(bearer.accessor, need)
         # What is let in elsewhere is noted there, and the agent's own token cannot be given rules.
-        is_noted = isinstance(bearer.rights, LenientRights) or bearer is self._recovery
+        is_noted = isinstance(bearer.rights, PermissiveAuthorizer) or bearer is self._recovery
         trace = self.refusals.log if is_noted else self.refusals.note
         trace(bearer.accessor, need, f"refused {what}", why)
         return why
 
-    def hide(self, bearer: Bearer, need: Need, what: str) -> None:
+    def hide(self, bearer: ResolvedToken, need: RequiredAccess, what: str) -> None:
         """Leave a trace of a question that is answered as if there were nothing."""
-        if not isinstance(bearer.rights, LenientRights):
+        if not isinstance(bearer.rights, PermissiveAuthorizer):
             why = denial(bearer.accessor, need)
             self.refusals.note(bearer.accessor, need, f"found nothing for {what}", why)
 
-    def hide_by_default(self, need: Need, what: str) -> None:
+    def hide_by_default(self, need: RequiredAccess, what: str) -> None:
         """Leave a trace, as `hide`, for a client that cannot have a token."""
         self._has_hidden = True
         if self.default.bearer is not None:
             self.hide(self.default.bearer, need, what)
 
-    async def hide_from_token(self, secret: str, need: Need, what: str) -> None:
+    async def hide_from_token(self, secret: str, need: RequiredAccess, what: str) -> None:
         """Like `hide`, for a client that is known by its token's secret."""
         try:
             self.hide(await self.find(secret), need, what)
         except UnknownTokenError as error:
             self.refusals.note_unknown(what, f"found nothing for {what}", str(error))
-        except NotKnownNowError:
+        except AclUnavailableError:
             pass  # It is not known which token to attribute this to.
 
-    async def callers_sight(self) -> Sight:
+    async def callers_sight(self) -> ResultFilter:
         """What of the catalog is seen by whoever has made the call that is being worked on.
 
         Also by a server of another data center: that has no part in our tokens.
         """
         try:
-            return Sight((await self.find(TOKEN.get() or "")).rights)
-        except (UnknownTokenError, NotKnownNowError):
-            return Sight(Rights(()))
+            return ResultFilter((await self.find(TOKEN.get() or "")).rights)
+        except (UnknownTokenError, AclUnavailableError):
+            return ResultFilter(Authorizer(()))
 
     def secret_of(self, accessor: str) -> str | None:
         """The secret of a token, where it is known: on servers."""
@@ -336,7 +338,7 @@ class Judge:
                 continue
             try:
                 bearer = await self._source.find(secret)
-            except NotKnownNowError:
+            except AclUnavailableError:
                 continue
             left_s = None if bearer is None else self._source.left_s(secret)
             # One for replication may be known only where it replicates from.
@@ -370,12 +372,12 @@ class Judge:
         await self.default.look()
         await self.agent.look()
 
-    def _with_recovery(self, bearer: Bearer) -> Bearer:
+    def _with_recovery(self, bearer: ResolvedToken) -> ResolvedToken:
         """Who has a token whose secret is that for this agent, too."""
         known, found = self._both
         if known is not bearer:
             rules = self._recovery.rights.rules()
-            found = Bearer(bearer.accessor, bearer.rights.with_more(rules))
+            found = ResolvedToken(bearer.accessor, bearer.rights.with_more(rules))
             self._both = bearer, found
         return found
 
@@ -385,10 +387,10 @@ class Judge:
         return bool(own) and compare_digest(own.encode(), given)
 
 
-def _recovery_rights(node_name: str) -> Rights:
-    return Rights(
+def _recovery_rights(node_name: str) -> Authorizer:
+    return Authorizer(
         (
-            Rule(Resource.AGENT, node_name, False, Access.WRITE),
-            Rule(Resource.NODE, "", True, Access.READ),
+            Rule(Resource.AGENT, node_name, False, AccessLevel.WRITE),
+            Rule(Resource.NODE, "", True, AccessLevel.READ),
         )
     )

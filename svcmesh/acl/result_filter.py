@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.catalog.view.change_log import Change
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
@@ -17,13 +17,13 @@ T = TypeVar("T")
 _SAMPLE_ROWS: Final = 1000
 
 
-class Sight:
+class ResultFilter:
     """The tests for one answer; it knows afterwards whether something was left out.
 
     A test is None where there is nothing to leave out.
     """
 
-    def __init__(self, rights: Rights) -> None:
+    def __init__(self, rights: Authorizer) -> None:
         self._rights = rights
         self._sees_nodes = rights.reads_all(Resource.NODE)
         self._sees_services = rights.reads_all(Resource.SERVICE)
@@ -51,7 +51,7 @@ class Sight:
     @property
     def queries(self) -> Callable[[QueryRow], bool] | None:
         """Whether a prepared query is seen; the id of one without a name is a secret."""
-        if self._rights.allows(Resource.ACL, Access.WRITE):
+        if self._rights.allows(Resource.ACL, AccessLevel.WRITE):
             return None
         return lambda row: (
             row.name_key is not None and self.may_read(Resource.QUERY, row.record.name)
@@ -83,13 +83,13 @@ class Sight:
         """Whether a service of this name is seen; a check of a node has none."""
         return self._sees_services or not name or self.may_read(Resource.SERVICE, name)
 
-    def missing_for(self, row: ServiceRow) -> Need:
+    def missing_for(self, row: ServiceRow) -> RequiredAccess:
         """What it takes to see an instance that is not seen."""
         if not self.service(row.record.name):
-            return Need(Resource.SERVICE, Access.READ, row.record.name)
-        return Need(Resource.NODE, Access.READ, row.node.name)
+            return RequiredAccess(Resource.SERVICE, AccessLevel.READ, row.record.name)
+        return RequiredAccess(Resource.NODE, AccessLevel.READ, row.node.name)
 
-    def missing_for_all(self, rows: Iterable[ServiceRow]) -> Need | None:
+    def missing_for_all(self, rows: Iterable[ServiceRow]) -> RequiredAccess | None:
         """Return a missing permission if ACLs hide all of these instances, else None.
 
         The result is only used for diagnostics, so a sample of the rows is enough.
@@ -105,7 +105,7 @@ class Sight:
 
     def may_read(self, resource: Resource, name: str = "") -> bool:
         """Whether anything else is; what is not counts as left out."""
-        if self._rights.allows(resource, Access.READ, name):
+        if self._rights.allows(resource, AccessLevel.READ, name):
             return True
         self.has_hidden = True
         return False

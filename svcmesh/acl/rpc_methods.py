@@ -10,16 +10,16 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.net.rpc import Body
 from svcmesh.net.rpc.serving import Reply
 
 Handler = Callable[[Body, float], Awaitable[Body]]
-Missing = Callable[[Rights, Body], Need | None]
+Missing = Callable[[Authorizer, Body], RequiredAccess | None]
 """What is not allowed of a call. The body may be of any form: the method refuses a wrong one."""
 
 
-class Callers(Enum):
+class AllowedCallers(Enum):
     """Who may call a method, if no right is needed."""
 
     ALL = auto()
@@ -31,63 +31,63 @@ class Callers(Enum):
 class Caller(Protocol):
     """For whom a call is made."""
 
-    async def rights(self) -> Rights:
+    async def rights(self) -> Authorizer:
         """What that may do now.
 
         Raises:
             RpcError: Nobody knows the token.
         """
 
-    def check(self, need: Need | None) -> None:
+    def check(self, need: RequiredAccess | None) -> None:
         """Go on if nothing is missing.
 
         Raises:
             RpcError: It is refused.
         """
 
-    def refusal(self, need: Need) -> str:
+    def refusal(self, need: RequiredAccess) -> str:
         """What a refusal says; it leaves a trace."""
 
 
-class Judged(Struct, frozen=True):
+class SelfAuthorizing(Struct, frozen=True):
     """A method that looks itself at what its caller may do and see."""
 
     handler: Callable[[Caller, Body, float], Awaitable[Body]]
-    """What answers, in place of `Offer.handler`."""
+    """What answers, in place of `RpcMethod.handler`."""
 
 
-class Offer(Struct, frozen=True):
+class RpcMethod(Struct, frozen=True):
     """A method: it gets the body and the seconds left, and returns the answer."""
 
     handler: Handler
-    takes: Callers | Missing | Judged
+    takes: AllowedCallers | Missing | SelfAuthorizing
     direct: Callable[[Body, Reply], bool] | None = None
     """Answers without a task, if it can (`rpc.Methods`)."""
 
 
-class Note(Struct, frozen=True):
+class RpcNotification(Struct, frozen=True):
     """A method without an answer."""
 
     handler: Callable[[Body], None]
-    takes: Callers
+    takes: AllowedCallers
 
 
-Offers = Mapping[str, Offer | Note]
+Offers = Mapping[str, RpcMethod | RpcNotification]
 """By name."""
 
 
-def takes(resource: Resource, access: Access) -> Missing:
+def takes(resource: Resource, access: AccessLevel) -> Missing:
     """Let in whoever has a right."""
-    need = Need(resource, access)
+    need = RequiredAccess(resource, access)
     return lambda rights, _: rights.missing(need)
 
 
 def takes_named(resource: Resource) -> Missing:
     """Let in whoever may write what the first word of the body names."""
 
-    def missing(rights: Rights, body: Body) -> Need | None:
+    def missing(rights: Authorizer, body: Body) -> RequiredAccess | None:
         name = body[0] if isinstance(body, list) and body and isinstance(body[0], str) else ""
-        return rights.missing(Need(resource, Access.WRITE, name))
+        return rights.missing(RequiredAccess(resource, AccessLevel.WRITE, name))
 
     return missing
 

@@ -10,14 +10,14 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import WHOLE, Access, Resource, Rule
+from svcmesh.acl.authorizer import WHOLE, AccessLevel, Resource, Rule
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.json_fields import with_marks
 from svcmesh.lib.json_text import common_mistake
 
 NOT_PARSED: Final = "Failed to parse ACL rules"
 
-_ACCESS: Final = {access.name.lower(): access for access in Access}
+_ACCESS: Final = {access.name.lower(): access for access in AccessLevel}
 _WITHOUT_PREFIX: Final = WHOLE | {Resource.INTENTION}
 _HEADS: Final[Mapping[str, tuple[Resource, bool]]] = {
     **{one.value: (one, False) for one in Resource if one is not Resource.INTENTION},
@@ -106,10 +106,10 @@ def service_rules(name: str) -> tuple[Rule, ...]:
     """What the identity of a service may do: publish it, and find all others."""
     identity = f"service identity {name}"
     return (
-        Rule(Resource.SERVICE, name, False, Access.WRITE, identity),
-        Rule(Resource.SERVICE, f"{name}-sidecar-proxy", False, Access.WRITE, identity),
-        Rule(Resource.SERVICE, "", True, Access.READ, identity),
-        Rule(Resource.NODE, "", True, Access.READ, identity),
+        Rule(Resource.SERVICE, name, False, AccessLevel.WRITE, identity),
+        Rule(Resource.SERVICE, f"{name}-sidecar-proxy", False, AccessLevel.WRITE, identity),
+        Rule(Resource.SERVICE, "", True, AccessLevel.READ, identity),
+        Rule(Resource.NODE, "", True, AccessLevel.READ, identity),
     )
 
 
@@ -117,8 +117,8 @@ def node_rules(name: str) -> tuple[Rule, ...]:
     """What the identity of a node may do: publish it, and see all services."""
     identity = f"node identity {name}"
     return (
-        Rule(Resource.NODE, name, False, Access.WRITE, identity),
-        Rule(Resource.SERVICE, "", True, Access.READ, identity),
+        Rule(Resource.NODE, name, False, AccessLevel.WRITE, identity),
+        Rule(Resource.SERVICE, "", True, AccessLevel.READ, identity),
     )
 
 
@@ -185,10 +185,10 @@ def _field(body: Mapping[str, object], name: str) -> object:
     return next((body[key] for key in reversed([*body]) if key.lower() == name), None)
 
 
-def _access(value: object, head: str, name: str | None = None) -> Access:
+def _access(value: object, head: str, name: str | None = None) -> AccessLevel:
     takes_list = head.startswith(Resource.KEY.value) and not head.startswith(Resource.KEYRING.value)
     access = _ACCESS.get(value.lower()) if isinstance(value, str) else None
-    if access is None or (access is Access.LIST and not takes_list):
+    if access is None or (access is AccessLevel.LIST and not takes_list):
         words = "deny, read, list or write" if takes_list else "deny, read or write"
         given = "nothing" if value is None else json.dumps(value)
         rule = "" if name is None else f" for {json.dumps(name)}"

@@ -12,11 +12,11 @@ from contextlib import suppress
 from random import Random
 from typing import Final, Protocol
 
-from svcmesh.acl.agent_tokens import OwnTokens, TokenReplacedError
+from svcmesh.acl.agent_tokens import AgentTokenStore, TokenReplacedError
 from svcmesh.acl.token_sync import Edition
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
-from svcmesh.lib.loop.bounded_dict import Lately
+from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.net.rpc import Address, Body, RpcError, RpcPool
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
@@ -34,7 +34,7 @@ UNTOLD_S: Final = 300.0
 REPEAT_LOG_S: Final = 3600.0
 
 
-class Copied(Protocol):
+class Replicated(Protocol):
     """A copy of something that servers decide."""
 
     @property
@@ -52,14 +52,14 @@ class Copied(Protocol):
         """Nobody answers; or this agent may not have it, or not any more."""
 
 
-class OurServers:
+class ServerSync:
     """The way to them."""
 
     def __init__(
         self,
         calls: RpcPool,
         alive: Callable[[], Sequence[Address]],
-        tokens: OwnTokens,
+        tokens: AgentTokenStore,
         *,
         node_name: str,
         rng: Random,
@@ -72,7 +72,7 @@ class OurServers:
         self.node_name, self._tokens = node_name, tokens
         self._untold_since: dict[str, dict[Address, float]] = {}
         """By method, the servers that could not be told the last time, and since when."""
-        self._complaints = Lately(REPEAT_LOG_S)
+        self._complaints = RepeatSuppressor(REPEAT_LOG_S)
 
     async def tell(self, method: str, *words: Body) -> None:
         """Tell every one something about this node; a server that has no token is trusted."""
@@ -94,7 +94,7 @@ class OurServers:
         self._untold_since[method] = untold
 
     async def follow(
-        self, method: str, copy: Copied, *, wait_s: float, interval_s: float = 0.0
+        self, method: str, copy: Replicated, *, wait_s: float, interval_s: float = 0.0
     ) -> None:
         """Keep a copy up to date, until cancelled.
 
@@ -123,7 +123,9 @@ class OurServers:
                     rest_s = max(0.0, asked_at + pause_s - clock())
                     await asyncio.sleep(rest_s + self.rng.uniform(0.0, SPREAD_S))
 
-    async def _ask(self, server: Address | None, method: str, copy: Copied, wait_s: float) -> Body:
+    async def _ask(
+        self, server: Address | None, method: str, copy: Replicated, wait_s: float
+    ) -> Body:
         if server is None:
             raise SvcmeshError("no server is alive")
         TOKEN.set(self._tokens.agent or ANONYMOUS)

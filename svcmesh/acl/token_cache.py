@@ -13,10 +13,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import Access, Resource, Rights, Rule
-from svcmesh.acl.resolver import Bearer, NotKnownNowError
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource, Rule
+from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
 from svcmesh.errors import DecodeError, SvcmeshError
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import SharedTasks
 from svcmesh.net.rpc import Address, Body, RpcPool
 from svcmesh.net.rpc.packing import pack, reader_of
@@ -47,7 +47,7 @@ _Key = tuple[str, str]
 
 
 class _Kept(Struct):
-    bearer: Bearer | None = None
+    bearer: ResolvedToken | None = None
     rules: bytes = b""
     """What the bearer was made from."""
     ends_at: float = inf
@@ -60,7 +60,7 @@ def boot_time() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-class AskedTokens:
+class TokenCache:
     """Asks servers and keeps what they say."""
 
     def __init__(
@@ -68,7 +68,7 @@ class AskedTokens:
         calls: RpcPool,
         servers: Callable[[], Sequence[Address]],
         *,
-        default: Access,
+        default: AccessLevel,
         joined: Callable[[], Awaitable[object]],
     ) -> None:
         """Prepare.
@@ -82,29 +82,29 @@ class AskedTokens:
         self._calls, self._servers, self._default = calls, servers, default
         self._joined = joined
         self._loop = asyncio.get_running_loop()
-        self._kept: Latest[_Key, _Kept] = Latest(KEPT_MAX)
-        self._asking = SharedTasks[_Key, Bearer | None]()
+        self._kept: BoundedDict[_Key, _Kept] = BoundedDict(KEPT_MAX)
+        self._asking = SharedTasks[_Key, ResolvedToken | None]()
 
-    def known(self, secret: str) -> Bearer | None:
+    def known(self, secret: str) -> ResolvedToken | None:
         """Who it is, if a server has said so just now."""
         kept = self._kept.get((SECRET, secret))
         if kept is None or kept.fresh_until <= self._loop.time():
             return None
         return kept.bearer
 
-    async def find(self, secret: str) -> Bearer | None:
+    async def find(self, secret: str) -> ResolvedToken | None:
         """Ask; with all servers away, who it was.
 
         Raises:
-            NotKnownNowError: No server answers, and none has before.
+            AclUnavailableError: No server answers, and none has before.
         """
         return await self._find((SECRET, secret))
 
-    async def find_accessor(self, accessor: str) -> Bearer | None:
+    async def find_accessor(self, accessor: str) -> ResolvedToken | None:
         """Ask who has a token that is known by its accessor.
 
         Raises:
-            NotKnownNowError: As `find`.
+            AclUnavailableError: As `find`.
         """
         return await self._find((ACCESSOR, accessor))
 
@@ -130,13 +130,13 @@ class AskedTokens:
         kept = self._kept.get((SECRET, secret))
         return None if kept is None or kept.ends_at == inf else kept.ends_at - boot_time()
 
-    async def _find(self, key: _Key) -> Bearer | None:
+    async def _find(self, key: _Key) -> ResolvedToken | None:
         kept = self._kept.get(key)
         if kept is not None and kept.fresh_until > self._loop.time():
             return kept.bearer
         return await asyncio.shield(self._asking.begin(key, lambda: self._ask(key)))
 
-    async def _ask(self, key: _Key) -> Bearer | None:
+    async def _ask(self, key: _Key) -> ResolvedToken | None:
         if not self._servers():
             await self._joined()
         for server in self._servers()[:ASKED_MAX]:
@@ -148,11 +148,11 @@ class AskedTokens:
                 continue
         kept = self._kept.get(key)
         if kept is None or kept.bearer is None or boot_time() >= kept.ends_at:
-            raise NotKnownNowError
+            raise AclUnavailableError
         kept.fresh_until = self._loop.time() + AWAY_S
         return kept.bearer
 
-    def _keep_untrusted(self, key: _Key, answer: Body) -> Bearer | None:
+    def _keep_untrusted(self, key: _Key, answer: Body) -> ResolvedToken | None:
         kept = self._kept.get(key) or _Kept()
         match answer:
             case None:
@@ -160,8 +160,8 @@ class AskedTokens:
             case [str() as accessor, bytes() as rules, int() as left_ms]:
                 # The same object for the same rights: whoever depends on them sees no change.
                 if kept.bearer is None or (kept.bearer.accessor, kept.rules) != (accessor, rules):
-                    rights = Rights(unpack_rules_untrusted(rules), default=self._default)
-                    kept.bearer, kept.rules = Bearer(accessor, rights), rules
+                    rights = Authorizer(unpack_rules_untrusted(rules), default=self._default)
+                    kept.bearer, kept.rules = ResolvedToken(accessor, rights), rules
                 kept.ends_at = boot_time() + left_ms / 1000 if left_ms else inf
             case _:
                 raise DecodeError("acl-bearer", "expected [accessor, rules, milliseconds left]")

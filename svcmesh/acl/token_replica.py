@@ -17,15 +17,15 @@ from zlib import crc32
 import msgspec
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import Access, Rights
-from svcmesh.acl.resolver import Bearer
-from svcmesh.acl.server_sync import OurServers
-from svcmesh.acl.token_cache import AskedTokens, boot_time, unpack_rules_untrusted
-from svcmesh.acl.token_sync import METHOD, NOTHING, WAIT_S, News, Told, hash_of
+from svcmesh.acl.authorizer import AccessLevel, Authorizer
+from svcmesh.acl.resolver import ResolvedToken
+from svcmesh.acl.server_sync import ServerSync
+from svcmesh.acl.token_cache import TokenCache, boot_time, unpack_rules_untrusted
+from svcmesh.acl.token_sync import METHOD, NOTHING, WAIT_S, TokenUpdate, Told, hash_of
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.lib.disk.write_behind import KeptFile
-from svcmesh.lib.loop.time_slicing import Slices
+from svcmesh.lib.disk.write_behind import WriteBehindFile
+from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.net.rpc import Body
 
 logger = logging.getLogger("acl")
@@ -45,7 +45,7 @@ REFUSED: Final = (
 )
 
 
-class BookClock:
+class ReplicaClock:
     """Seconds that go on while the machine sleeps, and never back, whoever sets its clock."""
 
     def __init__(self, latest: float = 0.0) -> None:
@@ -62,7 +62,7 @@ class _Entry(Struct):
     rules: bytes
     ends_at: float
     """0: never."""
-    bearer: Bearer | None = None
+    bearer: ResolvedToken | None = None
     """Made when somebody asks."""
 
 
@@ -73,7 +73,7 @@ class _Kept(Struct, frozen=True, array_like=True):
     """When it was written; what tokens have left is counted from then."""
     datacenter: str
     """In another one other rules count."""
-    news: News
+    news: TokenUpdate
 
     def pack(self) -> bytes:
         packed = msgspec.msgpack.encode(self)
@@ -91,17 +91,17 @@ class _Kept(Struct, frozen=True, array_like=True):
         return msgspec.msgpack.decode(raw[4:], type=cls)
 
 
-class Book:
+class TokenReplica:
     """The tokens that are known here; a `judge.TokenSource`."""
 
     def __init__(
         self,
-        asked: AskedTokens,
-        servers: OurServers,
+        asked: TokenCache,
+        servers: ServerSync,
         disk: GroupCommitter,
         *,
         datacenter: str,
-        default: Access,
+        default: AccessLevel,
     ) -> None:
         """Begin with what earlier runs have kept.
 
@@ -112,7 +112,7 @@ class Book:
             datacenter: Ours.
             default: What is allowed that no rule is about.
         """
-        self._asked, self._servers, self._file = asked, servers, KeptFile(disk, FILE)
+        self._asked, self._servers, self._file = asked, servers, WriteBehindFile(disk, FILE)
         self._datacenter, self._default = datacenter, default
         self._loop = asyncio.get_running_loop()
         self.edition = NOTHING
@@ -121,20 +121,20 @@ class Book:
         self._accessors: dict[str, bytes] = {}
         self._found: dict[str, _Entry] = {}
         """By secret: those that were asked for since the last change."""
-        self._clock = BookClock()
+        self._clock = ReplicaClock()
         self._is_saved, self._saved_at = True, 0.0
         self._is_refused = False
         """Whether servers do not give it to us."""
         kept = disk.data_dir.load(FILE, _Kept.unpack)
         if kept is not None and kept.datacenter == datacenter:
-            self._clock = BookClock(kept.latest)
+            self._clock = ReplicaClock(kept.latest)
             self.edition = kept.news.edition
             self._entries = dict(self._read(kept.news, now=kept.latest))
             self._accessors = {one.accessor: digest for digest, one in self._entries.items()}
 
     # -- looking up -----------------------------------------------------------------------------
 
-    def known(self, secret: str) -> Bearer | None:
+    def known(self, secret: str) -> ResolvedToken | None:
         """Who it is, as far as that is known here."""
         entry = self._found.get(secret)
         if entry is None:
@@ -144,19 +144,19 @@ class Book:
             self._found[secret] = entry
         return self._bearer(entry)
 
-    async def find(self, secret: str) -> Bearer | None:
+    async def find(self, secret: str) -> ResolvedToken | None:
         """Who it is, after asking if need be.
 
         Raises:
-            NotKnownNowError: Nobody can be asked.
+            AclUnavailableError: Nobody can be asked.
         """
         return self.known(secret) or await self._asked.find(secret)
 
-    async def find_accessor(self, accessor: str) -> Bearer | None:
+    async def find_accessor(self, accessor: str) -> ResolvedToken | None:
         """Who has a token that is known by its accessor.
 
         Raises:
-            NotKnownNowError: As `find`.
+            AclUnavailableError: As `find`.
         """
         digest = self._accessors.get(accessor)
         bearer = None if digest is None else self._bearer(self._entries[digest])
@@ -177,7 +177,7 @@ class Book:
             return self._asked.left_s(secret)
         return entry.ends_at - self._clock() if entry.ends_at else None
 
-    def _bearer(self, entry: _Entry) -> Bearer | None:
+    def _bearer(self, entry: _Entry) -> ResolvedToken | None:
         if entry.ends_at and self._clock() >= entry.ends_at:
             return None
         if entry.bearer is None:
@@ -186,7 +186,7 @@ class Book:
             except DecodeError:
                 # Of a later release.
                 return None
-            entry.bearer = Bearer(entry.accessor, Rights(rules, default=self._default))
+            entry.bearer = ResolvedToken(entry.accessor, Authorizer(rules, default=self._default))
         return entry.bearer
 
     # -- keeping up -----------------------------------------------------------------------------
@@ -212,8 +212,8 @@ class Book:
         Raises:
             DecodeError: It is something else. Nothing has changed.
         """
-        news = News.unpack_untrusted(answer)
-        found, slices = dict[bytes, _Entry](), Slices()
+        news = TokenUpdate.unpack_untrusted(answer)
+        found, slices = dict[bytes, _Entry](), TimeSlicer()
         for digest, entry in self._read(news, now=self._clock()):
             found[digest] = entry
             if slices.is_over:
@@ -233,7 +233,7 @@ class Book:
         self.edition, self._is_refused = news.edition, False
         self._is_saved = self._is_saved and not told
 
-    def _read(self, news: News, *, now: float) -> Iterator[tuple[bytes, _Entry]]:
+    def _read(self, news: TokenUpdate, *, now: float) -> Iterator[tuple[bytes, _Entry]]:
         for digest, accessor, which, left_ms in news.tokens:
             ends_at = now + left_ms / 1000 if left_ms else 0.0
             entry = _Entry(accessor, news.rules[which], ends_at)
@@ -268,11 +268,11 @@ class Book:
         self._is_saved, self._saved_at = True, self._loop.time()
         now, edition = self._clock(), self.edition
         rules: dict[bytes, int] = {}
-        tokens, slices = list[Told](), Slices()
+        tokens, slices = list[Told](), TimeSlicer()
         for digest, one in [*self._entries.items()]:
             left_ms = max(1, int(1000 * (one.ends_at - now))) if one.ends_at else 0
             tokens.append((digest, one.accessor, rules.setdefault(one.rules, len(rules)), left_ms))
             if slices.is_over:
                 await slices.pause()
-        kept = _Kept(now, self._datacenter, News(edition, True, [*rules], tokens, []))
+        kept = _Kept(now, self._datacenter, TokenUpdate(edition, True, [*rules], tokens, []))
         await self._file.keep(kept.pack() if tokens else None)

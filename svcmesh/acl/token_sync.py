@@ -15,7 +15,7 @@ from svcmesh.net.rpc import Body
 from svcmesh.net.rpc.bodies import decoded_untrusted
 
 METHOD: Final = "acl.book"
-"""Asks a server for what is new: [node, *edition]; answers packed `News`."""
+"""Asks a server for what is new: [node, *edition]; answers packed `TokenUpdate`."""
 WAIT_S: Final = 60.0
 """After which a server answers that nothing is."""
 
@@ -44,7 +44,7 @@ Told = tuple[bytes, str, int, int]
 """Of a token: the hash of its secret, accessor, which of the rules, milliseconds left or 0."""
 
 
-class News(Struct, frozen=True, array_like=True):
+class TokenUpdate(Struct, frozen=True, array_like=True):
     """What has changed since an earlier edition, or all there is."""
 
     edition: Edition
@@ -61,7 +61,7 @@ class News(Struct, frozen=True, array_like=True):
         return msgspec.msgpack.encode(self)
 
     @classmethod
-    def unpack_untrusted(cls, packed: Body) -> "News":
+    def unpack_untrusted(cls, packed: Body) -> "TokenUpdate":
         """Read it.
 
         Raises:
@@ -73,7 +73,7 @@ class News(Struct, frozen=True, array_like=True):
         return news
 
 
-_DECODER: Final = msgspec.msgpack.Decoder(News)
+_DECODER: Final = msgspec.msgpack.Decoder(TokenUpdate)
 
 
 def hash_of(secret: str) -> bytes:

@@ -9,19 +9,19 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.reports import DenialReports
-from svcmesh.acl.resolver import Judge, TokenSource
+from svcmesh.acl.resolver import AclResolver, TokenSource
 from svcmesh.acl.rpc_methods import Offers
-from svcmesh.acl.server_sync import OurServers
-from svcmesh.acl.token_cache import AskedTokens
-from svcmesh.acl.token_replica import Book
-from svcmesh.agent.acl_replication import AccessCopier, failing_copy
+from svcmesh.acl.server_sync import ServerSync
+from svcmesh.acl.token_cache import TokenCache
+from svcmesh.acl.token_replica import TokenReplica
+from svcmesh.agent.acl_replication import AclReplicator, failing_copy
 from svcmesh.agent.settings import default_access
 from svcmesh.api.components import CopyStatus
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.cluster.lan.servers import Servers
-from svcmesh.cluster.wan.rpc import RemoteCalls
+from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.config import AgentConfig
 from svcmesh.diagnostics.detectors.acl import CopyFacts
 from svcmesh.lib.disk.group_commit import GroupCommitter
@@ -30,7 +30,7 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.store.store import ConsistentStore
 
 if TYPE_CHECKING:
-    from svcmesh.migration.coexistence.coexistence import Guest
+    from svcmesh.migration.coexistence.coexistence import Coexistence
 
 JOINING_S: Final = 10.0
 """So long a token that only servers know waits for an agent that has just started to find them."""
@@ -46,10 +46,10 @@ class AccessControl:
         store: ConsistentStore,
         servers: Servers,
         calls: RpcPool,
-        remote: RemoteCalls,
-        tokens: OwnTokens,
+        remote: DatacenterRpc,
+        tokens: AgentTokenStore,
         readiness: Readiness,
-        guest: "Guest | None",
+        guest: "Coexistence | None",
     ) -> None:
         """`config` gives what is in force; `tokens` are the agent's own.
 
@@ -61,11 +61,11 @@ class AccessControl:
         self._has_moved = asyncio.Event()
         self._is_moved = not self.asks_consul
         self._store, self._config = store, config
-        self.judge: Judge | None = None
+        self.judge: AclResolver | None = None
         self.denied: DenialReports | None = None
-        self._book: Book | None = None
-        self._copier: AccessCopier | None = None
-        self.to_servers = OurServers(
+        self._book: TokenReplica | None = None
+        self._copier: AclReplicator | None = None
+        self.to_servers = ServerSync(
             calls, servers.addresses, tokens, node_name=at_start.node_name, rng=Random()
         )
         if not at_start.acl.enabled:
@@ -78,8 +78,8 @@ class AccessControl:
         source: TokenSource | None = store.tokens
         if source is None:
             default = default_access(at_start)
-            source = self._book = Book(
-                AskedTokens(
+            source = self._book = TokenReplica(
+                TokenCache(
                     calls,
                     servers.addresses,
                     default=default,
@@ -93,7 +93,7 @@ class AccessControl:
         if guest is not None:
             source = guest.token_source(source, at_start.acl)
         recall = (lambda _: None) if store.tokens is None else store.tokens.recall
-        self.judge = judge = Judge(
+        self.judge = judge = AclResolver(
             self.tokens,
             source,
             node_name=name,
@@ -106,7 +106,7 @@ class AccessControl:
         self.denied = DenialReports(judge.denials, to_servers, disk, is_lenient=is_lenient)
         if at_start.server and at_start.copies_access:
             primary = at_start.primary_datacenter
-            self._copier = AccessCopier(store, remote, judge, primary=primary)
+            self._copier = AclReplicator(store, remote, judge, primary=primary)
 
     @property
     def copied(self) -> CopyStatus | None:
@@ -128,7 +128,7 @@ class AccessControl:
             self.judge.forget_own()
             self._has_moved.set()
 
-    async def _judge_anew(self, judge: Judge) -> None:
+    async def _judge_anew(self, judge: AclResolver) -> None:
         while True:
             await self._has_moved.wait()
             self._has_moved.clear()

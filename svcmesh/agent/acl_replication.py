@@ -15,7 +15,7 @@ from msgspec import Meta
 from msgspec.structs import replace
 
 from svcmesh.acl.agent_tokens import TokenKind, TokenReplacedError
-from svcmesh.acl.authorizer import Access, Need, Resource
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.records import (
     KINDS,
     Policy,
@@ -27,18 +27,18 @@ from svcmesh.acl.records import (
     is_global,
     kind_of,
 )
-from svcmesh.acl.resolver import Judge, NotKnownNowError, UnknownTokenError
-from svcmesh.acl.rpc_methods import Callers, Offer, Offers
+from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
+from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod
 from svcmesh.api.components import CopyStatus
-from svcmesh.cluster.wan.rpc import RemoteCalls
+from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.time_slicing import in_turns
 from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
 from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
-from svcmesh.store.forwarding.acl import AccessStore
+from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.forwarding.forwarder import for_rpc
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import AccessPart, CommandKind
+from svcmesh.store.state import AclComponent, CommandKind
 from svcmesh.store.state.steps import Steps
 from svcmesh.store.store import ConsistentStore
 
@@ -64,7 +64,7 @@ RECORDS_MAX: Final = 500
 _Keys = Annotated[list[tuple[str, str]], Meta(max_length=RECORDS_MAX)]
 """In one answer."""
 DIGESTS_PER_STEP: Final = 100
-MANAGES: Final = Need(Resource.ACL, Access.WRITE)
+MANAGES: Final = RequiredAccess(Resource.ACL, AccessLevel.WRITE)
 """What it takes to be told secrets."""
 TO_COPY: Final = "another data center to copy policies and tokens"
 """Whom we refuse what, for the log."""
@@ -73,10 +73,10 @@ Key = tuple[str, str]
 """Kind and id."""
 
 
-class AccessOffer:
+class AclReplicationEndpoint:
     """What a server of the primary data center answers to others."""
 
-    def __init__(self, access: AccessStore, judge: Judge) -> None:
+    def __init__(self, access: AclStore, judge: AclResolver) -> None:
         self._access, self._judge = access, judge
 
     @property
@@ -113,7 +113,7 @@ class AccessOffer:
         await check_secret(self._judge, secret, MANAGES, TO_COPY)
 
 
-async def check_secret(judge: Judge, secret: str, need: Need, what: str) -> None:
+async def check_secret(judge: AclResolver, secret: str, need: RequiredAccess, what: str) -> None:
     """Go on if a token that another data center shows allows it `what`.
 
     Raises:
@@ -124,17 +124,17 @@ async def check_secret(judge: Judge, secret: str, need: Need, what: str) -> None
     except UnknownTokenError as error:
         judge.refusals.note_unknown("another data center", f"refused {what}", str(error))
         raise RpcError("refused", str(error)) from error
-    except NotKnownNowError as error:
+    except AclUnavailableError as error:
         raise RpcError("refused", str(error)) from error
     if not bearer.rights.allows(*need):
         raise RpcError("refused", judge.refuse(bearer, need, what))
 
 
-class AccessCopier:
+class AclReplicator:
     """Copies them to our data center, on the server that leads, from `run` on."""
 
     def __init__(
-        self, store: ConsistentStore, remote: RemoteCalls, judge: Judge, *, primary: str
+        self, store: ConsistentStore, remote: DatacenterRpc, judge: AclResolver, *, primary: str
     ) -> None:
         """`primary` is the data center that is copied."""
         self._store, self._remote, self._judge, self._primary = store, remote, judge, primary
@@ -146,7 +146,7 @@ class AccessCopier:
     @property
     def methods(self) -> Offers:
         """What other agents of our data center may call."""
-        return {COPIED: Offer(self._tell, Callers.ALL)}
+        return {COPIED: RpcMethod(self._tell, AllowedCallers.ALL)}
 
     async def run(self) -> None:
         """Copy, until cancelled; while another server does, see whether we could."""
@@ -240,7 +240,7 @@ class AccessCopier:
             await self._write(part, found)
         return index
 
-    async def _write(self, part: AccessPart, found: Body) -> None:
+    async def _write(self, part: AclComponent, found: Body) -> None:
         now_ms = time.time_ns() // 1_000_000
         for packed in read_untrusted(found, list[bytes], "access-copy"):
             record = decode_record_untrusted(packed)
@@ -252,7 +252,7 @@ class AccessCopier:
             seen = 0 if before is None else before.modify_index
             await self._store.service.write(CommandKind.ACCESS_SET, [packed, seen])
 
-    async def _free_name(self, part: AccessPart, record: Policy | Role) -> None:
+    async def _free_name(self, part: AclComponent, record: Policy | Role) -> None:
         """Rename who has a record's name here. There it has another one, and gets that soon."""
         holder: Policy | Role | None
         if isinstance(record, Policy):
@@ -278,7 +278,7 @@ async def failing_copy(store: ConsistentStore) -> tuple[str, float]:
     return failure, since_ns_utc / 1e9
 
 
-def _digests(part: AccessPart) -> Steps[dict[Key, bytes]]:
+def _digests(part: AclComponent) -> Steps[dict[Key, bytes]]:
     """Digests of all records that count everywhere."""
     found: dict[Key, bytes] = {}
     for number, record in enumerate(part.every()):

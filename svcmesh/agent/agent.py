@@ -15,25 +15,25 @@ from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
 
 from svcmesh import __version__
-from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import EVERYTHING
-from svcmesh.acl.result_filter import Sight
-from svcmesh.acl.rpc_methods import Callers, Offer, Offers
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod
 from svcmesh.agent.acl import AccessControl
-from svcmesh.agent.acl_replication import AccessOffer
+from svcmesh.agent.acl_replication import AclReplicationEndpoint
 from svcmesh.agent.address_change import moved
 from svcmesh.agent.api_extensions import convert_consul_snapshot, cutover_routes
 from svcmesh.agent.auto_reload import reload_on_change
 from svcmesh.agent.backups import DeniedBackups
-from svcmesh.agent.diagnostics import FactFinder, hardening_facts, pool_facts
+from svcmesh.agent.diagnostics import DiagnosticsCollector, hardening_facts, pool_facts
 from svcmesh.agent.integrations import integrations
 from svcmesh.agent.joining import Joining
 from svcmesh.agent.mesh import mesh_facts, mesh_of, primary_methods, shared_records
 from svcmesh.agent.notify import host_ends, is_managed, keep_told
 from svcmesh.agent.persistent_state import OwnState
-from svcmesh.agent.reload_handlers import Appliers
+from svcmesh.agent.reload_handlers import ReloadHandlers
 from svcmesh.agent.reloading import CurrentConfig, Reloading
-from svcmesh.agent.rpc import AgentCalls
+from svcmesh.agent.rpc import AgentRpc
 from svcmesh.agent.settings import (
     local_node,
     local_settings,
@@ -52,18 +52,18 @@ from svcmesh.cluster.lan.lan import LanPool, gossip_config
 from svcmesh.cluster.lan.servers import FailedServers, Servers
 from svcmesh.cluster.lan.tags import CUT_OFF_TAG
 from svcmesh.cluster.remote_commands.delivery import Delivery
-from svcmesh.cluster.remote_commands.executor import Carrier
-from svcmesh.cluster.remote_commands.poller import Fetcher
-from svcmesh.cluster.wan.health import Standings
-from svcmesh.cluster.wan.rpc import RemoteCalls
+from svcmesh.cluster.remote_commands.executor import CommandExecutor
+from svcmesh.cluster.remote_commands.poller import CommandPoller
+from svcmesh.cluster.wan.health import DcHealthTable
+from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.cluster.wan.serving import RemoteServing
 from svcmesh.cluster.wan.wan import WanPool
-from svcmesh.cluster.wan.wan_client import WanByAsking, WanTurnedOff
+from svcmesh.cluster.wan.wan_client import WanDisabled, WanViaServers
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import http_listeners, tls_settings
 from svcmesh.diagnostics.consistency import CatalogConsistency
-from svcmesh.diagnostics.history.recorder import HistoryKeeper
-from svcmesh.dns.remote_methods import OfferedNames
+from svcmesh.diagnostics.history.recorder import HistoryRecorder
+from svcmesh.dns.remote_methods import RemoteDnsEndpoint
 from svcmesh.dns.server import DnsRuntime
 from svcmesh.errors import JoinError
 from svcmesh.lib.disk.data_dir import DataDir
@@ -79,11 +79,11 @@ from svcmesh.queries.failover import QueryFailover
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.remote_methods import QueryMethods
 from svcmesh.queries.session_bound import BoundQueries
-from svcmesh.queries.token_accessors import TokenNames
+from svcmesh.queries.token_accessors import TokenAccessorRewriter
 from svcmesh.services.local import LocalState
 from svcmesh.services.persistence import load_kept
 from svcmesh.store.forwarding.rate import CallRate
-from svcmesh.store.server_connectivity import Contact
+from svcmesh.store.server_connectivity import ConnectivityMonitor
 from svcmesh.store.store import ConsistentStore
 from svcmesh.telemetry.log_streams import LogStreams
 from svcmesh.telemetry.logs import log_failures
@@ -91,12 +91,12 @@ from svcmesh.telemetry.metrics import Metrics, MetricsRuntime
 from svcmesh.ui import Page
 
 if TYPE_CHECKING:
-    from svcmesh.agent.cutover import StoreMove
+    from svcmesh.agent.cutover import Cutover
     from svcmesh.api.extensions import Upstream
     from svcmesh.diagnostics.doctor import Doctor
     from svcmesh.diagnostics.findings import Findings
     from svcmesh.diagnostics.instances import Explainer
-    from svcmesh.migration.coexistence.coexistence import Guest
+    from svcmesh.migration.coexistence.coexistence import Coexistence
 
 logger = logging.getLogger("agent")
 
@@ -158,7 +158,7 @@ class Agent:
         )
 
         # Calls to other agents, and the pool of all data centers.
-        self._calls = AgentCalls(
+        self._calls = AgentRpc(
             self._in_force, tls, lan.pool, known_servers=lambda: self.store.known_servers()
         )
         calls = self._calls.pool
@@ -176,7 +176,7 @@ class Agent:
         if not config.server:
             rate = CallRate(lambda: self.config.limits, now=time.monotonic())
         self.store = store = ConsistentStore(own.node_id, catalog, servers, calls, settings, rate)
-        self.remote = remote = RemoteCalls(
+        self.remote = remote = DatacenterRpc(
             calls,
             datacenter=datacenter,
             node_name=name,
@@ -185,8 +185,8 @@ class Agent:
         )
 
         # Who may do what, and who answers in our place in a cluster of Consul's.
-        tokens = OwnTokens(config.acl, disk)
-        self.guest: Guest | None = None
+        tokens = AgentTokenStore(config.acl, disk)
+        self.guest: Coexistence | None = None
         self.upstream: Upstream | None = None
         if config.consul.is_guest or config.consul.datacenters:
             # Imported here, like all that only guests need.
@@ -207,11 +207,11 @@ class Agent:
             self.guest,
         )
         self.judge, self.denied, self.copied_access = access.judge, access.denied, access.copied
-        self.store_move: StoreMove | None = None
+        self.store_move: Cutover | None = None
         if self.guest is not None and config.consul.is_guest:
             from svcmesh.agent import cutover as store_move
 
-            self.store_move = store_move.StoreMove(
+            self.store_move = store_move.Cutover(
                 lambda: self.config,
                 self.guest.counting,
                 data_dir,
@@ -226,11 +226,11 @@ class Agent:
         self.mesh = mesh_of(config, store, access.to_servers, disk, tls, self.guest)
 
         # What others are asked to do for us, and we for them.
-        carrier = Carrier(local, self.judge, node_name=name)
+        carrier = CommandExecutor(local, self.judge, node_name=name)
         self.errands = Delivery(
             carrier, calls, servers.alive, self.judge, node_name=name, is_server=config.server
         )
-        self._fetcher = Fetcher(
+        self._fetcher = CommandPoller(
             carrier, calls, servers.addresses, access.act_as_agent, Random(), node_name=name
         )
 
@@ -260,13 +260,13 @@ class Agent:
 
         # What an operator sees.
         self.changes = catalog.change_log
-        self._history = HistoryKeeper(
+        self._history = HistoryRecorder(
             self.changes, view, self.readiness, node=name, folder=data_dir.root
         )
         self.consistency = CatalogConsistency(catalog.replica, view, clock=time.monotonic)
         asked = None if config.server else servers.addresses
-        standings = Standings(wan, calls, datacenter=datacenter, asked=asked)
-        self._facts = FactFinder(
+        standings = DcHealthTable(wan, calls, datacenter=datacenter, asked=asked)
+        self._facts = DiagnosticsCollector(
             node=name,
             data_dir=data_dir.root,
             bind_addr=config.bind_addr,
@@ -288,7 +288,7 @@ class Agent:
             services=local.running.service_records,
         )
         self._denied_backups = DeniedBackups(lan.pool.set_tag)
-        self._contact = Contact(
+        self._contact = ConnectivityMonitor(
             calls,
             store.missed_servers,
             announce=lambda why: lan.pool.set_tag(CUT_OFF_TAG, why),
@@ -303,13 +303,17 @@ class Agent:
         self.convert_snapshot = convert_consul_snapshot
         cutover = cutover_routes(None if self.store_move is None else self.store_move.calls)
         self._http = HttpApi(self, tls=tls.https, page=page, extra_routes=[cutover])
-        names = OfferedNames(
+        names = RemoteDnsEndpoint(
             view, is_ready=lambda: catalog.is_ready, rng=Random(), judge=self.judge
         )
         for_others = {
             forwarding.METHOD: self._http.serve_datacenter,
             leader.PRIMARY: self._http.serve_secondary,
-            **({} if self.judge is None else AccessOffer(store.access, self.judge).methods),
+            **(
+                {}
+                if self.judge is None
+                else AclReplicationEndpoint(store.access, self.judge).methods
+            ),
             **primary_methods(store, self.mesh, self.judge),
             **QueryMethods(queries, lambda: catalog.is_ready).methods,
             **names.methods,
@@ -320,7 +324,7 @@ class Agent:
             **wan.methods,
             **standings.methods,
             **self._serving.methods,
-            leader.METHOD: Offer(self._http.serve_agent, Callers.ALL),
+            leader.METHOD: RpcMethod(self._http.serve_agent, AllowedCallers.ALL),
             **access.methods,
             **({} if self.store_move is None else self.store_move.methods),
             **self.errands.methods,
@@ -329,7 +333,7 @@ class Agent:
         self._calls.offer(self.offers, self.judge)
         self.calls = CallInsight(tls, self._calls.server.callers)
 
-        appliers = Appliers(
+        appliers = ReloadHandlers(
             self,
             self._joining,
             access.tokens,
@@ -371,7 +375,7 @@ class Agent:
             self._tasks.spawn(bound.run())
             if self.judge is not None:
                 consensus = self.store.server.consensus
-                names = TokenNames(catalog, self.judge, lambda: consensus.is_leader)
+                names = TokenAccessorRewriter(catalog, self.judge, lambda: consensus.is_leader)
                 self._tasks.spawn(names.run())
         shared = shared_records(config, self.store, self.remote, self.judge)
         for work in chain(self._access.work(), self.mesh.work(), shared):
@@ -380,7 +384,7 @@ class Agent:
             from svcmesh.diagnostics.detectors.acl import access_problems
             from svcmesh.diagnostics.problems import sentence
 
-            for problem in access_problems(of_access, Sight(EVERYTHING), config.node_name):
+            for problem in access_problems(of_access, ResultFilter(EVERYTHING), config.node_name):
                 logger.warning("%s", sentence(problem))
         self._tasks.spawn(self.remote.run())
         if not config.server:
@@ -595,10 +599,10 @@ def _wan(
     lan: LanPool,
     catalog: Catalog,
     calls: RpcPool,
-) -> WanPool | WanTurnedOff | WanByAsking:
+) -> WanPool | WanDisabled | WanViaServers:
     """What we know of other data centers: servers are in their pool, and others ask a server."""
     if not config.server:
-        return WanByAsking(config.datacenter, lan, calls)
+        return WanViaServers(config.datacenter, lan, calls)
     if config.ports.serf_wan < 0:
-        return WanTurnedOff(config.datacenter, lan, catalog.view)
+        return WanDisabled(config.datacenter, lan, catalog.view)
     return WanPool(config, disk, lan, catalog, own.wan)

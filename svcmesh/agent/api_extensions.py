@@ -7,11 +7,11 @@ from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.routes import LazyRoutes
 
 if TYPE_CHECKING:
-    from svcmesh.migration.cutover.rpc import MoveCalls
+    from svcmesh.migration.cutover.rpc import CutoverRpc
     from svcmesh.store.forwarding.archive import SnapshotArchive
 
 
-def cutover_routes(calls: "MoveCalls | None") -> LazyRoutes:
+def cutover_routes(calls: "CutoverRpc | None") -> LazyRoutes:
     """Return the endpoints for the store cutover. If `calls` is None, they respond with 400."""
 
     def add_routes(endpoints: Endpoints) -> None:

@@ -3,34 +3,34 @@
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
-from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.agent.settings import node_record
 from svcmesh.api.common.rows import definition_json, own_check_json
 from svcmesh.api.coordinates import coordinate_json
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.lan import LanPool
-from svcmesh.cluster.wan.rpc import RemoteCalls
+from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.cluster.wan.topology import DcPlace, all_places
 from svcmesh.config import AgentConfig
-from svcmesh.migration.coexistence.active_store import Counting, Counts
+from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
 from svcmesh.migration.coexistence.catalog_sync import Agent
-from svcmesh.migration.coexistence.coexistence import Guest
+from svcmesh.migration.coexistence.coexistence import Coexistence
 from svcmesh.migration.coexistence.queries import query_methods
 from svcmesh.migration.coexistence.reads import GuestCalls
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.queries.failover import QueryFailover
-from svcmesh.services.active import Running
+from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import CatalogNodes
 
 
 def guest_of(
     config: Callable[[], AgentConfig],
-    tokens: OwnTokens,
+    tokens: AgentTokenStore,
     tls: TlsMaterial,
     lan: LanPool,
     catalog: Catalog,
-    running: Running,
-) -> Guest:
+    running: ActiveServices,
+) -> Coexistence:
     """This agent's part in a cluster of Consul's."""
     at_start = config()
 
@@ -58,12 +58,14 @@ def guest_of(
         members=lan.pool.present_count,
         expect_nobody=partial(catalog.expect_nobody, any_more=True),
     )
-    counting = Counting(Counts.CONSUL if at_start.consul.is_guest else Counts.SVCMESH)
-    return Guest(at_start, counting, agent, tls.consul_rules, lan)
+    counting = ActiveStoreTracker(
+        ActiveStore.CONSUL if at_start.consul.is_guest else ActiveStore.SVCMESH
+    )
+    return Coexistence(at_start, counting, agent, tls.consul_rules, lan)
 
 
 def failover_of(
-    remote: RemoteCalls, places: Callable[[], Awaitable[Sequence[DcPlace]]], guest: Guest
+    remote: DatacenterRpc, places: Callable[[], Awaitable[Sequence[DcPlace]]], guest: Coexistence
 ) -> QueryFailover:
     """Make the way of prepared queries to other data centers, of which some are Consul's."""
     calls = GuestCalls(remote, guest.reads, query_methods(guest.reads))

@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from svcmesh.acl.authorizer import Access, Resource
-from svcmesh.acl.rpc_methods import Callers, Offer, Offers, takes
+from svcmesh.acl.authorizer import AccessLevel, Resource
+from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod, takes
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool
@@ -18,30 +18,30 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.coalesced import Coalesced
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.threads import in_thread
-from svcmesh.migration.coexistence.active_store import Counting
-from svcmesh.migration.cutover.coordinator import Mover
+from svcmesh.migration.coexistence.active_store import ActiveStoreTracker
+from svcmesh.migration.cutover.coordinator import CutoverCoordinator
 from svcmesh.migration.cutover.preflight import missing_store
-from svcmesh.migration.cutover.request import Surroundings
-from svcmesh.migration.cutover.rpc import BACK_METHOD, METHOD, MoveCalls
+from svcmesh.migration.cutover.request import CutoverContext
+from svcmesh.migration.cutover.rpc import BACK_METHOD, METHOD, CutoverRpc
 from svcmesh.migration.cutover.survey import AgentReport, SurveyResponder, survey
 from svcmesh.migration.host.preflight import expired_certificates
 from svcmesh.migration.host.protections import protections
 from svcmesh.net.http.messages import Response
 from svcmesh.net.tls.contexts import TlsMaterial
-from svcmesh.store.cutover.cutover_state import COUNTS_FILE, COUNTS_TAG, NOTHING_SAID, Word
+from svcmesh.store.cutover.cutover_state import COUNTS_FILE, COUNTS_TAG, NOTHING_SAID, CutoverState
 from svcmesh.store.store import ConsistentStore
 
 LOOK_S: Final = 0.1
 """After members have changed: a pool that comes together changes many times."""
 
 
-class StoreMove:
+class Cutover:
     """Follows whose store counts, and as a server can move Consul's; from `start` to `close`."""
 
     def __init__(
         self,
         config: Callable[[], AgentConfig],
-        counting: Counting,
+        counting: ActiveStoreTracker,
         data_dir: DataDir,
         disk: GroupCommitter,
         lan: LanPool,
@@ -64,8 +64,8 @@ class StoreMove:
         counting.begin(data_dir.load(COUNTS_FILE, _read_word) or NOTHING_SAID)
         self._mover = None
         if store.server is not None:
-            self._mover = Mover(
-                Surroundings(
+            self._mover = CutoverCoordinator(
+                CutoverContext(
                     config,
                     store.server,
                     store.attendance,
@@ -78,7 +78,7 @@ class StoreMove:
                     lambda nodes: survey(lan.pool.gossip, nodes),
                 )
             )
-        self.calls = MoveCalls(store.forwarder, self._mover, counting.force, self._missing)
+        self.calls = CutoverRpc(store.forwarder, self._mover, counting.force, self._missing)
 
     @property
     def methods(self) -> Offers:
@@ -87,8 +87,8 @@ class StoreMove:
             return {}
         return {
             # Consul's servers judge the token that comes along.
-            METHOD: Offer(self.calls.handle, Callers.ALL),
-            BACK_METHOD: Offer(self.calls.handle_back, takes(Resource.ACL, Access.WRITE)),
+            METHOD: RpcMethod(self.calls.handle, AllowedCallers.ALL),
+            BACK_METHOD: RpcMethod(self.calls.handle_back, takes(Resource.ACL, AccessLevel.WRITE)),
         }
 
     def start(self) -> None:
@@ -129,22 +129,22 @@ class StoreMove:
             faults.append(f"cannot reach svcmesh's servers ({why}): run `svcmesh doctor` there")
         return AgentReport(config.server, protections(config), tuple(faults))
 
-    async def _ask(self, known: Word, is_held: bool) -> Word:
+    async def _ask(self, known: CutoverState, is_held: bool) -> CutoverState:
         return await self._store.attendance.ask(self._name, known, is_held=is_held)
 
-    async def _save(self, word: Word) -> bool:
+    async def _save(self, word: CutoverState) -> bool:
         try:
             await self._disk.commit({COUNTS_FILE: word.pack().encode()})
         except StorageError:
             return False
         return True
 
-    def _tell(self, word: Word) -> None:
+    def _tell(self, word: CutoverState) -> None:
         self._lan.pool.set_tag(COUNTS_TAG, word.pack())
 
     def _look(self) -> None:
-        self._counting.hear({Word.of(one.tags) for one in self._lan.members()})
+        self._counting.hear({CutoverState.of(one.tags) for one in self._lan.members()})
 
 
-def _read_word(raw: bytes) -> Word:
-    return Word.unpack(raw.decode("ascii"))
+def _read_word(raw: bytes) -> CutoverState:
+    return CutoverState.unpack(raw.decode("ascii"))

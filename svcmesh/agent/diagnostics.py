@@ -21,12 +21,12 @@ from svcmesh.agent.rpc import older_servers
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.cluster.lan.lan import LanPool
-from svcmesh.cluster.wan.health import DcStanding
+from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.config import AgentConfig
 from svcmesh.config.security import gossip_gaps, server_tls_gaps
 from svcmesh.diagnostics.consistency import CatalogConsistency
-from svcmesh.diagnostics.detectors.acl import AccessFacts
+from svcmesh.diagnostics.detectors.acl import AclFacts
 from svcmesh.diagnostics.detectors.agent import AgentFacts, Minutes
 from svcmesh.diagnostics.detectors.backups import is_unregistered
 from svcmesh.diagnostics.detectors.certificates import CertificateFacts
@@ -35,9 +35,9 @@ from svcmesh.diagnostics.detectors.dns import DnsFacts
 from svcmesh.diagnostics.detectors.hardening import HardeningFacts
 from svcmesh.diagnostics.detectors.host import DiskFacts, HostFacts, measure
 from svcmesh.diagnostics.detectors.mesh import MeshFacts
-from svcmesh.diagnostics.detectors.pool import JoinFacts, Namesakes, PoolFacts
+from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts
 from svcmesh.diagnostics.detectors.store import StoreFacts
-from svcmesh.diagnostics.member_summary import Census, take_census
+from svcmesh.diagnostics.member_summary import MemberSummary, take_census
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.sandbox import sandbox_drop_in
 from svcmesh.lib.loop.threads import in_thread
@@ -51,13 +51,13 @@ from svcmesh.store.store import ConsistentStore
 
 if TYPE_CHECKING:
     from svcmesh.diagnostics.findings import Facts
-    from svcmesh.migration.coexistence.coexistence import Guest
+    from svcmesh.migration.coexistence.coexistence import Coexistence
 
 logger = logging.getLogger("agent")
 
 T = TypeVar("T")
 
-ALONE: Final = Census()
+ALONE: Final = MemberSummary()
 """As long as nobody has gone through the member table."""
 UNSEEN: Final = "cannot look for problems of %s"
 HEALTH_S: Final = 2.0
@@ -69,7 +69,7 @@ DISK_S_MAX: Final = 5.0
 """A disk that takes longer for a few bytes stands still."""
 
 
-async def store_facts(store: ConsistentStore, guest: "Guest | None") -> StoreFacts:
+async def store_facts(store: ConsistentStore, guest: "Coexistence | None") -> StoreFacts:
     """What is known of the servers; this asks all of them, and the leader."""
     found = StoreFacts(store.known_servers())
     if guest is not None:
@@ -119,7 +119,7 @@ def pool_facts(lan: LanPool, wan: WanPool | None, catalog: Catalog) -> PoolFacts
             if one.failure is not None
         ],
         namesakes=[
-            Namesakes(one.name, str(one.holder), str(one.claimant), one.since_utc)
+            DuplicateName(one.name, str(one.holder), str(one.claimant), one.since_utc)
             for one in lan.name_claims()
         ],
         name_is_at=lan.namesake(holder) if lost is not None and lost.what == "name" else "",
@@ -139,7 +139,7 @@ def hardening_facts(config: AgentConfig, lan: LanPool, checks: CheckTable) -> Ha
 
 
 @dataclass(kw_only=True)
-class FactFinder:
+class DiagnosticsCollector:
     """Gathers the facts from the parts that have them."""
 
     node: str
@@ -150,7 +150,7 @@ class FactFinder:
     tls: TlsMaterial
     store: ConsistentStore
     access: AccessControl
-    guest: "Guest | None"
+    guest: "Coexistence | None"
     consistency: CatalogConsistency
     reloading: Callable[[], ConfigFacts]
     hardening: Callable[[], HardeningFacts]
@@ -165,7 +165,7 @@ class FactFinder:
     """How our DNS server does; None: there is none."""
     mesh: Callable[[], MeshFacts]
     """Certificates of services, and who decides about calls."""
-    datacenters: Callable[[], Awaitable[Sequence[DcStanding]]]
+    datacenters: Callable[[], Awaitable[Sequence[DcHealth]]]
     """How each data center does, ours first."""
     services: Callable[[], Sequence[ServiceRecord]]
     """The services that are registered with this agent."""
@@ -206,13 +206,13 @@ class FactFinder:
             is_snapshot_agent_unregistered=is_unregistered(self.services()),
         )
 
-    def access_at_once(self, census: Census = ALONE) -> AccessFacts | None:
+    def access_at_once(self, census: MemberSummary = ALONE) -> AclFacts | None:
         """What is known of access control without asking anybody; None while it is off."""
         if self.access.judge is None:
             return None
         tokens = self.store.tokens
         others = (one for one in self.store.known_servers() if one.name != self.node)
-        return AccessFacts(
+        return AclFacts(
             census=census,
             older_servers=older_servers(others),
             guessable_tokens=() if tokens is None else tokens.guessable(),
@@ -223,7 +223,7 @@ class FactFinder:
             lacks=self.access.problems,
         )
 
-    async def _access(self, census: Census) -> AccessFacts | None:
+    async def _access(self, census: MemberSummary) -> AclFacts | None:
         facts, judge = self.access_at_once(census), self.access.judge
         if facts is None or judge is None:
             return None

@@ -8,13 +8,13 @@ import ssl
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Protocol
 
-from svcmesh.api.components import AgentParts
+from svcmesh.api.components import AgentComponents
 from svcmesh.config import AgentConfig
 from svcmesh.net.http.limits import ConnectionBounds
 
 if TYPE_CHECKING:
     from svcmesh.dns.remote import RemoteNames
-    from svcmesh.migration.coexistence.coexistence import Guest
+    from svcmesh.migration.coexistence.coexistence import Coexistence
 
 
 class Integration(Protocol):
@@ -39,10 +39,10 @@ class Integration(Protocol):
 
 
 def integrations(
-    agent: AgentParts,
+    agent: AgentComponents,
     others: "RemoteNames | None",
     tls: ssl.SSLContext | None,
-    guest: "Guest | None",
+    guest: "Coexistence | None",
 ) -> Iterator[Integration]:
     """Those that the agent's configuration turns on.
 

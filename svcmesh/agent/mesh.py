@@ -4,10 +4,10 @@ import time
 from collections.abc import Coroutine, Iterator
 from typing import TYPE_CHECKING, Final
 
-from svcmesh.acl.resolver import Judge
-from svcmesh.acl.server_sync import OurServers
-from svcmesh.agent.mesh_replication import MeshCopier, Methods, PrimaryMesh
-from svcmesh.cluster.wan.rpc import RemoteCalls
+from svcmesh.acl.resolver import AclResolver
+from svcmesh.acl.server_sync import ServerSync
+from svcmesh.agent.mesh_replication import MeshReplicator, Methods, PrimaryMesh
+from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.config import AgentConfig
 from svcmesh.diagnostics.detectors.mesh import OVERDUE_S, MeshFacts
 from svcmesh.lib.disk.group_commit import GroupCommitter
@@ -19,7 +19,7 @@ from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.store.store import ConsistentStore
 
 if TYPE_CHECKING:
-    from svcmesh.migration.coexistence.coexistence import Guest
+    from svcmesh.migration.coexistence.coexistence import Coexistence
 
 LOOK_S: Final = 60.0
 """Of one wait for an authority."""
@@ -28,10 +28,10 @@ LOOK_S: Final = 60.0
 def mesh_of(
     config: AgentConfig,
     store: ConsistentStore,
-    servers: OurServers,
+    servers: ServerSync,
     disk: GroupCommitter,
     tls: TlsMaterial,
-    guest: "Guest | None",
+    guest: "Coexistence | None",
 ) -> Mesh:
     """This agent's part in the service mesh."""
     names = (one.strip(".") for one in (config.domain, config.alt_domain))
@@ -54,7 +54,7 @@ def mesh_of(
     )
 
 
-def primary_methods(store: ConsistentStore, mesh: Mesh, judge: Judge | None) -> Methods:
+def primary_methods(store: ConsistentStore, mesh: Mesh, judge: AclResolver | None) -> Methods:
     """What servers of data centers that follow ours may call."""
     if store.mesh is None or mesh.offer is None:
         return {}
@@ -62,7 +62,7 @@ def primary_methods(store: ConsistentStore, mesh: Mesh, judge: Judge | None) -> 
 
 
 def shared_records(
-    config: AgentConfig, store: ConsistentStore, remote: RemoteCalls, judge: Judge | None
+    config: AgentConfig, store: ConsistentStore, remote: DatacenterRpc, judge: AclResolver | None
 ) -> Iterator[Coroutine[None, None, None]]:
     """What a server does for records that all have: they come from the primary data center."""
     if store.mesh is None:
@@ -71,11 +71,11 @@ def shared_records(
     if not primary:
         yield write_missing(store.mesh, config.entries)
     else:
-        copier = MeshCopier(store.mesh, remote, judge, primary=primary, datacenter=datacenter)
+        copier = MeshReplicator(store.mesh, remote, judge, primary=primary, datacenter=datacenter)
         yield _copy(copier, store.mesh, is_enabled=config.connect.enabled)
 
 
-async def _copy(copier: MeshCopier, store: MeshStore, *, is_enabled: bool) -> None:
+async def _copy(copier: MeshReplicator, store: MeshStore, *, is_enabled: bool) -> None:
     while not (is_enabled or store.table.authority is not None):
         await wait_for(store, lambda table: table.authority is not None, wait_s=LOOK_S)
     await copier.run()

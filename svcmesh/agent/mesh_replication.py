@@ -14,15 +14,22 @@ from typing import Final
 from msgspec.structs import replace
 
 from svcmesh.acl.agent_tokens import TokenKind
-from svcmesh.acl.authorizer import Access, Need, Resource
-from svcmesh.acl.resolver import Judge
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
+from svcmesh.acl.resolver import AclResolver
 from svcmesh.acl.token_sync import NOTHING, Edition
 from svcmesh.agent.acl_replication import check_secret
-from svcmesh.cluster.wan.rpc import RemoteCalls
+from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.errors import SvcmeshError
-from svcmesh.mesh.records import AUTHORITY, Authority, Key, Record, key_of, unpack_records_untrusted
+from svcmesh.mesh.records import (
+    AUTHORITY,
+    CertificateAuthority,
+    Key,
+    Record,
+    key_of,
+    unpack_records_untrusted,
+)
 from svcmesh.mesh.replica import WAIT_S, unpack_news_untrusted
-from svcmesh.mesh.serving import MeshOffer, MeshStore, packed_news
+from svcmesh.mesh.serving import MeshEndpoint, MeshStore, packed_news
 from svcmesh.mesh.state import wait_for
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.rpc import Body, RpcError
@@ -37,7 +44,7 @@ CERTIFY: Final = "mesh.certify"
 TIMEOUT_S: Final = 10.0
 RETRY_S: Final = 5.0
 PAUSE_S: Final = 0.5
-NEEDS: Final = Need(Resource.OPERATOR, Access.WRITE)
+NEEDS: Final = RequiredAccess(Resource.OPERATOR, AccessLevel.WRITE)
 TO_COPY: Final = "another data center to copy the service mesh"
 """Whom we refuse what, for the log."""
 
@@ -47,7 +54,7 @@ Methods = Mapping[str, Callable[[Body, float], Awaitable[Body]]]
 class PrimaryMesh:
     """What a server of the primary data center answers to others."""
 
-    def __init__(self, store: MeshStore, offer: MeshOffer, judge: Judge | None) -> None:
+    def __init__(self, store: MeshStore, offer: MeshEndpoint, judge: AclResolver | None) -> None:
         self._store, self._offer, self._judge = store, offer, judge
 
     @property
@@ -82,14 +89,14 @@ class PrimaryMesh:
             await check_secret(self._judge, secret, NEEDS, TO_COPY)
 
 
-class MeshCopier:
+class MeshReplicator:
     """Has the same here, on the server that leads, from `run` on."""
 
     def __init__(
         self,
         store: MeshStore,
-        remote: RemoteCalls,
-        judge: Judge | None,
+        remote: DatacenterRpc,
+        judge: AclResolver | None,
         *,
         primary: str,
         datacenter: str,
@@ -136,7 +143,7 @@ class MeshCopier:
             known = map(key_of, ours.every())
             gone = [key for key in known if key not in theirs and key != AUTHORITY]
         authority = theirs.get(AUTHORITY)
-        if isinstance(authority, Authority):
+        if isinstance(authority, CertificateAuthority):
             changed = await self._own(ours.authority, authority)
             if _differs(ours, changed):
                 written.append(changed)
@@ -144,7 +151,9 @@ class MeshCopier:
             await self._store.change(written, gone)
         return found.edition
 
-    async def _own(self, ours: Authority | None, theirs: Authority) -> Authority:
+    async def _own(
+        self, ours: CertificateAuthority | None, theirs: CertificateAuthority
+    ) -> CertificateAuthority:
         """Our authority below the present root of the primary data center."""
         from svcmesh.mesh.certificates import make_key, public_key
 

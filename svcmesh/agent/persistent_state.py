@@ -19,7 +19,7 @@ from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir, Plan
 from svcmesh.lib.disk.durable import is_for_want_of_room
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.lib.loop.bounded_dict import Lately
+from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.ticks import next_tick_at
 
@@ -47,7 +47,7 @@ REPEAT_LOG_S: Final = 60.0
 """A disk that goes on refusing is a line in the log once in this time."""
 
 
-class StateKeeper:
+class StatePersister:
     """Writes what differs from what is on disk.
 
     Invariant: `_kept` has the content of every file whose last write succeeded.
@@ -56,7 +56,7 @@ class StateKeeper:
     def __init__(self, committer: GroupCommitter) -> None:
         self._committer = committer
         self._kept: dict[str, bytes | None] = {}
-        self._complaints = Lately(REPEAT_LOG_S)
+        self._complaints = RepeatSuppressor(REPEAT_LOG_S)
 
     async def keep(self, wanted: Mapping[str, bytes | None]) -> bool:
         """Make `wanted` durable; False when the disk refuses, and the next call tries again."""
@@ -113,7 +113,7 @@ class OwnState:
         )
         self.has_left = False
         """Whether this run ended by leaving; the next one then looks for nobody."""
-        self._keeper = StateKeeper(committer)
+        self._keeper = StatePersister(committer)
         self._index_reserved = self.index_start + INDEX_BLOCK
         self._kept: object = None
         """What `_counted` gave when all was last on disk; None when it is not."""

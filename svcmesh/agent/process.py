@@ -26,7 +26,7 @@ from svcmesh.lib.loop.gc_tuning import CollectorWatch
 from svcmesh.net.tls.buffers import use_small_buffers
 from svcmesh.revision import revision
 from svcmesh.services.persistence import REGISTRATIONS
-from svcmesh.telemetry.log_sinks import Outlet, StandardOutput
+from svcmesh.telemetry.log_sinks import AsyncLogSink, StandardOutput
 from svcmesh.telemetry.logs import set_up_logging
 
 logger = logging.getLogger("agent")
@@ -44,7 +44,7 @@ def run(config: AgentConfig) -> int:
     0 after a graceful leave, 1 when it ended without one or could not start (as Consul's agent), or
     what `refusal_status` says.
     """
-    console = Outlet(StandardOutput())
+    console = AsyncLogSink(StandardOutput())
     console.say("==> Starting svcmesh agent...")
     try:
         set_up_logging(config, console)
@@ -74,7 +74,7 @@ def _refuse(why: str) -> None:
 class _Process:
     """One run: signals arrive as attributes of it."""
 
-    def __init__(self, config: AgentConfig, console: Outlet) -> None:
+    def __init__(self, config: AgentConfig, console: AsyncLogSink) -> None:
         self._config, self._console = config, console
         self._signals: asyncio.Queue[signal.Signals] = asyncio.Queue()
 
@@ -131,12 +131,12 @@ class _Process:
             SvcmeshError: It is not possible, or our own configuration is wrong.
         """
         # Imported here: few agents ever need it.
-        from svcmesh.migration.host.standby import Successor, takes_over
+        from svcmesh.migration.host.standby import StandbyAgent, takes_over
 
         if not takes_over(self._config):
             return True
         self._catch_signals()
-        successor = Successor(self._config, data_dir)
+        successor = StandbyAgent(self._config, data_dir)
         # What is wrong is to be told now, and what has to be imported or found out is done. What
         # the log says of an agent that never starts would mislead.
         logging.disable(logging.WARNING)

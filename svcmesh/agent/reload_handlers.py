@@ -5,14 +5,14 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.agent_tokens import OwnTokens, TokenKind
+from svcmesh.acl.agent_tokens import AgentTokenStore, TokenKind
 from svcmesh.agent.integrations import Integration
 from svcmesh.agent.joining import Joining
 from svcmesh.agent.reloading import Apply, applied_with_files, read_at_use
-from svcmesh.agent.rpc import AgentCalls
+from svcmesh.agent.rpc import AgentRpc
 from svcmesh.agent.settings import node_record
 from svcmesh.agent.watches import Watches
-from svcmesh.api.components import AgentParts
+from svcmesh.api.components import AgentComponents
 from svcmesh.config import AgentConfig
 from svcmesh.config.setting import settings_of
 from svcmesh.config.settings.agent import SETTINGS
@@ -50,14 +50,14 @@ READ_AT_USE: Final = (
 """Settings that are looked up whenever they are needed."""
 
 
-class Appliers(Struct, frozen=True):
+class ReloadHandlers(Struct, frozen=True):
     """The parts of an agent that do something about it."""
 
-    agent: AgentParts
+    agent: AgentComponents
     joining: Joining
-    tokens: OwnTokens
+    tokens: AgentTokenStore
     watches: Watches
-    calls: AgentCalls
+    calls: AgentRpc
     dns: DnsRuntime | None
     integrations: Sequence[Integration]
 

@@ -13,7 +13,7 @@ from svcmesh.config.settings.agent import SETTINGS
 from svcmesh.diagnostics.detectors.config import ConfigFacts
 from svcmesh.errors import ConfigError
 from svcmesh.lib.loop.threads import in_thread
-from svcmesh.lib.loop.time_slicing import Slices
+from svcmesh.lib.loop.time_slicing import TimeSlicer
 
 logger = logging.getLogger("agent")
 
@@ -92,7 +92,7 @@ class Reloading:
         self._reloads += 1
         self._refusal = ""
         self._needs_restart = tuple(one.setting.path for one in found.needs_restart)
-        slices = Slices()
+        slices = TimeSlicer()
         # There may be thousands.
         for level, line in _lines(found):
             logger.log(level, "reload: %s", line)

@@ -8,28 +8,28 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from svcmesh.acl.resolver import Judge
+from svcmesh.acl.resolver import AclResolver
 from svcmesh.acl.rpc_methods import Offers
 from svcmesh.agent.reloading import CurrentConfig
 from svcmesh.agent.rpc_authorization import served
 from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import tls_settings
 from svcmesh.errors import ConfigError
 from svcmesh.lib.loop.threads import in_thread
-from svcmesh.net.rpc import AcceptRules, DialRules, RpcPool, RpcServer
+from svcmesh.net.rpc import IncomingTlsPolicy, OutgoingTlsPolicy, RpcPool, RpcServer
 from svcmesh.net.tls.contexts import Contexts, TlsMaterial
 from svcmesh.store.state.cluster_version import ACCESS
 
 
 def older_servers(servers: Iterable[KnownServer]) -> list[str]:
     """Alive servers whose release has no access control: they cannot show what they are."""
-    alive = (one for one in servers if one.presence is Presence.ALIVE)
+    alive = (one for one in servers if one.presence is ServerLiveness.ALIVE)
     return sorted(one.name for one in alive if one.store.reads < ACCESS)
 
 
-class AgentCalls:
+class AgentRpc:
     """The way to others, and from `offer` on theirs to us."""
 
     server: RpcServer
@@ -42,13 +42,13 @@ class AgentCalls:
         known_servers: Callable[[], Iterable[KnownServer]],
     ) -> None:
         self._in_force, self._tls, self._known_servers = in_force, tls, known_servers
-        self._proofs = ServerProofs(
+        self._proofs = ServerAuthenticator(
             lambda: () if pool.keys is None else pool.keys.keys,
             can_all_prove=lambda: not self._older_servers(),
         )
         self.pool = RpcPool(rules=self._dial_rules())
 
-    def offer(self, offers: Offers, judge: Judge | None) -> None:
+    def offer(self, offers: Offers, judge: AclResolver | None) -> None:
         """Say what others may call."""
         self.server = RpcServer(served(offers, judge), rules=self._accept_rules())
 
@@ -78,11 +78,11 @@ class AgentCalls:
         own = self._in_force.config.node_name
         return older_servers(one for one in self._known_servers() if one.name != own)
 
-    def _dial_rules(self) -> DialRules:
+    def _dial_rules(self) -> OutgoingTlsPolicy:
         rules, is_server = self._tls.dial_rules(), self._in_force.config.server
         return replace(rules, prove=self._proofs.answer) if is_server else rules
 
-    def _accept_rules(self) -> AcceptRules:
+    def _accept_rules(self) -> IncomingTlsPolicy:
         rules, has_tokens = self._tls.accept_rules(), self._in_force.config.acl.enabled
         return replace(rules, proofs=self._proofs.expected) if has_tokens else rules
 
@@ -95,7 +95,7 @@ class AgentCalls:
 _PURPOSE: Final = b"svcmesh server: "
 
 
-class ServerProofs:
+class ServerAuthenticator:
     """Makes and expects answers; `keys` gives those of the gossip pool, the primary one first."""
 
     def __init__(

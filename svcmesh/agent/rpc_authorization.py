@@ -2,17 +2,25 @@
 
 from functools import partial
 
-from svcmesh.acl.authorizer import Need, Rights
+from svcmesh.acl.authorizer import Authorizer, RequiredAccess
 from svcmesh.acl.deferred_authorizer import decided
 from svcmesh.acl.resolver import (
     NOT_FOUND,
-    Bearer,
-    Judge,
-    NotKnownNowError,
+    AclResolver,
+    AclUnavailableError,
+    ResolvedToken,
     UnknownTokenError,
     denial,
 )
-from svcmesh.acl.rpc_methods import Callers, Handler, Judged, Missing, Note, Offer, Offers
+from svcmesh.acl.rpc_methods import (
+    AllowedCallers,
+    Handler,
+    Missing,
+    Offers,
+    RpcMethod,
+    RpcNotification,
+    SelfAuthorizing,
+)
 from svcmesh.net.rpc import Body, Methods, RpcError
 from svcmesh.net.rpc.serving import Reply
 from svcmesh.net.rpc.token_context import CALLER, TOKEN
@@ -20,13 +28,13 @@ from svcmesh.store.forwarding.batches import NO_LEADER
 from svcmesh.store.forwarding.forwarder import REFUSED
 
 
-def served(offers: Offers, judge: Judge | None) -> Methods:
+def served(offers: Offers, judge: AclResolver | None) -> Methods:
     """What others may call. Without access control that is all but what is for servers."""
-    calls = {name: one for name, one in offers.items() if isinstance(one, Offer)}
+    calls = {name: one for name, one in offers.items() if isinstance(one, RpcMethod)}
     return Methods(
         {name: _guarded(judge, one) for name, one in calls.items()},
-        {name: one.handler for name, one in offers.items() if isinstance(one, Note)},
-        frozenset(name for name, one in offers.items() if one.takes is Callers.SERVERS),
+        {name: one.handler for name, one in offers.items() if isinstance(one, RpcNotification)},
+        frozenset(name for name, one in offers.items() if one.takes is AllowedCallers.SERVERS),
         {
             name: one.direct if judge is None else partial(_begin, judge, one)
             for name, one in calls.items()
@@ -38,34 +46,34 @@ def served(offers: Offers, judge: Judge | None) -> Methods:
 class _Caller:
     """Who has a token, as `Caller` says."""
 
-    def __init__(self, judge: Judge, token: str) -> None:
+    def __init__(self, judge: AclResolver, token: str) -> None:
         self._judge, self._token = judge, token
-        self._bearer: Bearer | None = None
+        self._bearer: ResolvedToken | None = None
 
-    async def rights(self) -> Rights:
+    async def rights(self) -> Authorizer:
         try:
             self._bearer = await self._judge.find(self._token)
         except UnknownTokenError as error:
             refused = f"refused a call of the agent at {CALLER.get()}"
             self._judge.refusals.note_unknown(CALLER.get(), refused, str(error))
             raise RpcError(REFUSED, str(error)) from error
-        except NotKnownNowError as error:
+        except AclUnavailableError as error:
             # Another server may know.
             raise RpcError(NO_LEADER, str(error)) from error
         return self._bearer.rights
 
-    def check(self, need: Need | None) -> None:
+    def check(self, need: RequiredAccess | None) -> None:
         if need is not None:
             raise RpcError(REFUSED, self.refusal(need))
 
-    def refusal(self, need: Need) -> str:
+    def refusal(self, need: RequiredAccess) -> str:
         assert self._bearer is not None
         return self._judge.refuse(self._bearer, need, f"a call of the agent at {CALLER.get()}")
 
 
-def _guarded(judge: Judge | None, offer: Offer) -> Handler:
+def _guarded(judge: AclResolver | None, offer: RpcMethod) -> Handler:
     handler, takes = offer.handler, offer.takes
-    if judge is None or isinstance(takes, Callers):
+    if judge is None or isinstance(takes, AllowedCallers):
         return handler
 
     async def guarded(body: Body, timeout_s: float) -> Body:
@@ -76,12 +84,12 @@ def _guarded(judge: Judge | None, offer: Offer) -> Handler:
             return await judged(token, body, timeout_s)
         try:
             return await decided(lambda: judged(token, body, timeout_s))
-        except NotKnownNowError as error:
+        except AclUnavailableError as error:
             raise RpcError(NO_LEADER, str(error)) from error
 
     async def judged(token: str, body: Body, timeout_s: float) -> Body:
         caller = _Caller(judge, token)
-        if isinstance(takes, Judged):
+        if isinstance(takes, SelfAuthorizing):
             return await takes.handler(caller, body, timeout_s)
         caller.check(takes(await caller.rights(), body))
         return await handler(body, timeout_s)
@@ -89,13 +97,13 @@ def _guarded(judge: Judge | None, offer: Offer) -> Handler:
     return guarded
 
 
-def _begin(judge: Judge, offer: Offer, body: Body, reply: Reply) -> bool:
+def _begin(judge: AclResolver, offer: RpcMethod, body: Body, reply: Reply) -> bool:
     """Answer without a task, which takes a token that is known at once."""
     token, takes, begin = TOKEN.get(), offer.takes, offer.direct
     assert begin is not None
-    if token is None or isinstance(takes, Callers):
+    if token is None or isinstance(takes, AllowedCallers):
         return begin(body, reply)
-    if judge.asks_others or isinstance(takes, Judged):
+    if judge.asks_others or isinstance(takes, SelfAuthorizing):
         return False
     if _refusal(judge, token, takes, body) is not None:
         return False
@@ -103,7 +111,7 @@ def _begin(judge: Judge, offer: Offer, body: Body, reply: Reply) -> bool:
     return begin(body, lambda answer: reply(_refusal(judge, token, takes, body) or answer))
 
 
-def _refusal(judge: Judge, token: str, missing: Missing, body: Body) -> RpcError | None:
+def _refusal(judge: AclResolver, token: str, missing: Missing, body: Body) -> RpcError | None:
     bearer = judge.known(token)
     if bearer is None:
         return RpcError(REFUSED, NOT_FOUND)

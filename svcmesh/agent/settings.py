@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from svcmesh import __version__
-from svcmesh.acl.authorizer import Access
+from svcmesh.acl.authorizer import AccessLevel
 from svcmesh.agent.joining import Joining
 from svcmesh.agent.persistent_state import OwnState
 from svcmesh.catalog.catalog import LocalNode
@@ -111,6 +111,6 @@ def server_settings(
     )
 
 
-def default_access(config: AgentConfig) -> Access:
+def default_access(config: AgentConfig) -> AccessLevel:
     """What a token may do of which none of its rules speaks."""
-    return Access.WRITE if config.acl.default_policy == "allow" else Access.DENY
+    return AccessLevel.WRITE if config.acl.default_policy == "allow" else AccessLevel.DENY

@@ -27,7 +27,7 @@ from svcmesh.lib.loop.sandbox import with_sandbox_hint
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.lib.redaction import redact_text
-from svcmesh.net.api_connection import AgentAccess, TlsFiles, parse_address
+from svcmesh.net.api_connection import ApiConnection, TlsFiles, parse_address
 from svcmesh.net.http.listeners import UnixAddress
 from svcmesh.services.definitions.watches import (
     HttpHandler,
@@ -76,7 +76,7 @@ async def follow(
         await transport.close()
 
 
-def own_access(config: AgentConfig) -> AgentAccess | None:
+def own_access(config: AgentConfig) -> ApiConnection | None:
     """How this host reaches the agent's HTTP API; None when it has none."""
     # Others may own a Unix socket.
     places = sorted(http_listeners(config), key=lambda one: isinstance(one, UnixAddress))
@@ -86,7 +86,7 @@ def own_access(config: AgentConfig) -> AgentAccess | None:
         return parse_address(str(first))
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(first.host, first.host)  # noqa: S104 -- not bound
     files = config.tls.https
-    return AgentAccess(
+    return ApiConnection(
         scheme="https" if first.is_tls else "http",
         host=host,
         port=first.port,

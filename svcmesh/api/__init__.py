@@ -1,9 +1,9 @@
 """The Consul-compatible HTTP API. One module per area; `parts` is what they work with."""
 
-from svcmesh.api.components import AgentParts
+from svcmesh.api.components import AgentComponents
 from svcmesh.api.routes import HttpApi
 
 __all__ = [
-    "AgentParts",
+    "AgentComponents",
     "HttpApi",
 ]

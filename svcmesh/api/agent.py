@@ -11,11 +11,11 @@ from typing import Final
 from gossip.serf.events import Member, MemberStatus
 from svcmesh.acl.authorizer import Resource
 from svcmesh.api.common.authorization import sight_of
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import waiting
 from svcmesh.api.common.parameters import all_of, row_filter
 from svcmesh.api.common.permissions import AGENT_READ, AGENT_WRITE, asks
-from svcmesh.api.components import AgentParts, Call
+from svcmesh.api.components import AgentComponents, Call
 from svcmesh.api.coordinates import coordinate_json
 from svcmesh.api.debug_config import debug_config
 from svcmesh.api.status import leader_address
@@ -60,11 +60,11 @@ Groups = dict[str, dict[str, str]]
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
     shown = waiting(endpoints.reads, members)
-    endpoints.add("GET", "/v1/agent/self", self_, AGENT_READ, Dc.OURS)
-    endpoints.add("GET", "/v1/agent/members", shown, asks(Resource.NODE), Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/join/", join, AGENT_WRITE, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/leave", leave, AGENT_WRITE, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/reload", reload, AGENT_WRITE, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/self", self_, AGENT_READ, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/members", shown, asks(Resource.NODE), DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/join/", join, AGENT_WRITE, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/leave", leave, AGENT_WRITE, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/reload", reload, AGENT_WRITE, DcForwarding.OURS)
 
 
 async def self_(call: Call) -> Response:
@@ -158,7 +158,7 @@ def member_json(member: Member) -> dict[str, object]:
     }
 
 
-def stats(parts: AgentParts) -> Groups:
+def stats(parts: AgentComponents) -> Groups:
     """The groups of `info`; every value is text."""
     table = parts.lan.members()
     view, leader = parts.view, leader_address(parts.store)
@@ -224,7 +224,7 @@ def _counts(table: Sequence[Member]) -> dict[str, int]:
     }
 
 
-def _callers(parts: AgentParts) -> dict[str, object]:
+def _callers(parts: AgentComponents) -> dict[str, object]:
     """Who calls this agent, and who of them does so in plain: to see how far a change-over is."""
     callers, expires = parts.calls.callers(), parts.calls.certificate_expires_utc
     hosts = Counter(callers.plain_hosts).most_common(HOSTS_MAX)

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from svcmesh.api.common import selectors
 from svcmesh.api.common.agent_permissions import demand_check, with_token
 from svcmesh.api.common.authorization import sight_of
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import all_of, row_filter
 from svcmesh.api.common.permissions import AGENT_READ, CATALOG
 from svcmesh.api.common.rows import own_check_json
@@ -34,15 +34,15 @@ class _Row(NamedTuple):
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
-    endpoints.add("GET", "/v1/agent/checks", checks, CATALOG, Dc.OURS)
-    endpoints.add("GET", "/v1/agent/check-results", check_results, AGENT_READ, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/check/register", register, CATALOG, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/check/deregister/", deregister, CATALOG, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/check/update/", update, CATALOG, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/checks", checks, CATALOG, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/check-results", check_results, AGENT_READ, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/check/register", register, CATALOG, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/check/deregister/", deregister, CATALOG, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/check/update/", update, CATALOG, DcForwarding.OURS)
     passing, warning, critical = map(_reporter, HealthStatus)
-    endpoints.add("PUT", "/v1/agent/check/pass/", passing, CATALOG, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/check/warn/", warning, CATALOG, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/check/fail/", critical, CATALOG, Dc.OURS)
+    endpoints.add("PUT", "/v1/agent/check/pass/", passing, CATALOG, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/check/warn/", warning, CATALOG, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/check/fail/", critical, CATALOG, DcForwarding.OURS)
 
 
 async def checks(call: Call) -> Response:

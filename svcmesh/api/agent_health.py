@@ -6,12 +6,12 @@ The status code says it all: 200 passing, 429 warning, 503 critical or in mainte
 from collections.abc import Iterator
 from typing import Final
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import demand
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.permissions import CATALOG, SERVICE_READ
 from svcmesh.api.common.rows import Json, definition_json, own_check_json
-from svcmesh.api.components import AgentParts, Call
+from svcmesh.api.components import AgentComponents, Call
 from svcmesh.catalog.records import NODE_MAINTENANCE, CheckRecord, HealthStatus
 from svcmesh.net.http.encoding import BASE_HEADERS
 from svcmesh.net.http.messages import ApiError, Response
@@ -35,8 +35,8 @@ _WORSE: Final = list(_CODES)
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
-    endpoints.add("GET", "/v1/agent/health/service/id/", by_id, CATALOG, Dc.OURS)
-    endpoints.add("GET", "/v1/agent/health/service/name/", by_name, SERVICE_READ, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/health/service/id/", by_id, CATALOG, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/health/service/name/", by_name, SERVICE_READ, DcForwarding.OURS)
 
 
 async def by_id(call: Call) -> Response:
@@ -49,7 +49,7 @@ async def by_id(call: Call) -> Response:
         nothing = {"AggregatedStatus": "critical", "Service": None, "Checks": None}
         # As in Consul: the text for an unknown id is JSON.
         return await _json(call, reason if _wants_text(call) else nothing, 404, reason)
-    demand(call, Resource.SERVICE, Access.READ, definition.name)
+    demand(call, Resource.SERVICE, AccessLevel.READ, definition.name)
     status, value = _health(call.parts, definition)
     return await _answer(call, value, _CODES[status], status)
 
@@ -69,7 +69,7 @@ async def by_name(call: Call) -> Response:
     return await _answer(call, [value for _, value in found], _CODES[worst], worst)
 
 
-def _health(parts: AgentParts, definition: ServiceDefinition) -> tuple[str, Json]:
+def _health(parts: AgentComponents, definition: ServiceDefinition) -> tuple[str, Json]:
     checks = list(_checks(parts, definition.id))
     ids = {check.id for check in checks}
     if NODE_MAINTENANCE in ids or maintenance_id(definition.id) in ids:
@@ -84,13 +84,13 @@ def _health(parts: AgentParts, definition: ServiceDefinition) -> tuple[str, Json
     }
 
 
-def _checks(parts: AgentParts, service_id: str) -> Iterator[CheckRecord]:
+def _checks(parts: AgentComponents, service_id: str) -> Iterator[CheckRecord]:
     for owner in (service_id, ""):
         for check_id in parts.local.running.check_ids(owner):
             yield parts.local.running.check_record(check_id)
 
 
-def _check_json(parts: AgentParts, check: CheckRecord) -> Json:
+def _check_json(parts: AgentComponents, check: CheckRecord) -> Json:
     """As Consul has it here: without the type, and with an empty definition in full."""
     return {
         **own_check_json(parts.config.node_name, check),

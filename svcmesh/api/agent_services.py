@@ -7,12 +7,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common import selectors
 from svcmesh.api.common.agent_permissions import demand_service, with_token
 from svcmesh.api.common.authorization import demand, judge_again, sight_of
 from svcmesh.api.common.blocking import ReadService
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import all_of, begins_maintenance, row_filter, wait_options
 from svcmesh.api.common.permissions import CATALOG, own_node, takes
 from svcmesh.api.common.rows import definition_json
@@ -35,14 +35,20 @@ HASH_BYTES: Final = 8
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
-    own_node_write = takes(Resource.NODE, Access.WRITE, own_node)
+    own_node_write = takes(Resource.NODE, AccessLevel.WRITE, own_node)
 
-    endpoints.add("GET", "/v1/agent/services", ServiceList().answer, CATALOG, Dc.OURS)
-    endpoints.add("GET", "/v1/agent/service/", partial(service, endpoints.reads), CATALOG, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/service/register", register, CATALOG, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/service/deregister/", deregister, CATALOG, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/service/maintenance/", service_maintenance, CATALOG, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/maintenance", node_maintenance, own_node_write, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/services", ServiceList().answer, CATALOG, DcForwarding.OURS)
+    endpoints.add(
+        "GET", "/v1/agent/service/", partial(service, endpoints.reads), CATALOG, DcForwarding.OURS
+    )
+    endpoints.add("PUT", "/v1/agent/service/register", register, CATALOG, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/service/deregister/", deregister, CATALOG, DcForwarding.OURS)
+    endpoints.add(
+        "PUT", "/v1/agent/service/maintenance/", service_maintenance, CATALOG, DcForwarding.OURS
+    )
+    endpoints.add(
+        "PUT", "/v1/agent/maintenance", node_maintenance, own_node_write, DcForwarding.OURS
+    )
 
 
 class ServiceList:
@@ -106,7 +112,7 @@ def _definition(call: Call) -> tuple[dict[str, object], str]:
     definition = call.parts.local.running.services.get(call.rest)
     if definition is None:
         raise ApiError(404, f"unknown service ID: {call.rest}")
-    demand(call, Resource.SERVICE, Access.READ, definition.name)
+    demand(call, Resource.SERVICE, AccessLevel.READ, definition.name)
     value = definition_json(definition)
     return value, hashlib.blake2b(json_bytes(value), digest_size=HASH_BYTES).hexdigest()
 

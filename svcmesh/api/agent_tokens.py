@@ -3,10 +3,10 @@
 from typing import Final
 
 from svcmesh.acl.agent_tokens import TokenKind
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.denials import strict
 from svcmesh.api.common.authorization import Permission, denied, rights_of
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.permissions import own_node
 from svcmesh.api.components import Call
 from svcmesh.net.http.bodies import read_fields
@@ -26,13 +26,13 @@ _KINDS: Final = {
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
-    endpoints.add("PUT", "/v1/agent/token/", put, Permission(_check), Dc.OURS)
+    endpoints.add("PUT", "/v1/agent/token/", put, Permission(_check), DcForwarding.OURS)
 
 
 def _check(call: Call) -> None:
     """Also while nobody is refused: who sets a token now would be let in by it later."""
-    if not strict(rights_of(call)).allows(Resource.AGENT, Access.WRITE, own_node(call)):
-        raise denied(call, Resource.AGENT, Access.WRITE, own_node(call))
+    if not strict(rights_of(call)).allows(Resource.AGENT, AccessLevel.WRITE, own_node(call)):
+        raise denied(call, Resource.AGENT, AccessLevel.WRITE, own_node(call))
 
 
 async def put(call: Call) -> Response:

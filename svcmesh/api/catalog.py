@@ -13,7 +13,7 @@ from svcmesh.acl.authorizer import Resource
 from svcmesh.api.common import selectors
 from svcmesh.api.common.authorization import demand_all, rights_of, sight_of
 from svcmesh.api.common.blocking import CACHED, Read
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import publish, withdraw
 from svcmesh.api.common.forwarding import elsewhere, forward_write
 from svcmesh.api.common.instances import instances
@@ -42,7 +42,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.summaries.listing import GlobalService
 from svcmesh.cluster.wan.topology import all_places
 from svcmesh.net.http.bodies import read_json
-from svcmesh.net.http.lists import Lengthy, Rows, RowTest
+from svcmesh.net.http.lists import IncrementalJson, Rows, RowTest
 from svcmesh.net.http.messages import Answer, ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.services.definitions.external import (
@@ -61,16 +61,16 @@ def add_routes(endpoints: Endpoints) -> None:
         return global_services(call) if "global" in call.params else reads.answer(call, services)
 
     endpoints.add_read("/v1/catalog/nodes", nodes, list_of(Resource.NODE))
-    endpoints.add("GET", "/v1/catalog/services", all_services, some_service, Dc.CATALOG)
+    endpoints.add("GET", "/v1/catalog/services", all_services, some_service, DcForwarding.CATALOG)
     endpoints.add_read("/v1/catalog/service/", service, ONE_SERVICE, "service name")
     endpoints.add_read("/v1/catalog/connect/", connect, ONE_SERVICE, "service name")
     gateway = "/v1/catalog/gateway-services/"
     endpoints.add_read(gateway, gateway_services, SERVICE_READ, "gateway name")
     endpoints.add_read("/v1/catalog/node/", node, ONE_NODE, "node name")
     endpoints.add_read("/v1/catalog/node-services/", node_services, ONE_NODE, "node name")
-    endpoints.add("GET", "/v1/catalog/datacenters", datacenters, OPEN, Dc.OURS)
-    endpoints.add("PUT", "/v1/catalog/register", register, CATALOG, Dc.IN_BODY)
-    endpoints.add("PUT", "/v1/catalog/deregister", deregister, CATALOG, Dc.IN_BODY)
+    endpoints.add("GET", "/v1/catalog/datacenters", datacenters, OPEN, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/catalog/register", register, CATALOG, DcForwarding.IN_BODY)
+    endpoints.add("PUT", "/v1/catalog/deregister", deregister, CATALOG, DcForwarding.IN_BODY)
 
 
 def nodes(call: Call) -> Read:
@@ -88,7 +88,7 @@ def services(call: Call) -> Read:
         return Read((SERVICES,), lambda: sight.by_service(view.service_tags()))
     topics = (SERVICES, NODES) if matches is None else (INSTANCES,)
     keep = all_of(sight.instances, matches)
-    return Read(topics, lambda: Lengthy(lambda: _tags_on(view.nodes(), has_meta, keep)))
+    return Read(topics, lambda: IncrementalJson(lambda: _tags_on(view.nodes(), has_meta, keep)))
 
 
 def _tags_on(

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Protocol
 from msgspec import Struct
 
 from svcmesh.acl.reports import DenialReports
-from svcmesh.acl.resolver import Judge
+from svcmesh.acl.resolver import AclResolver
 from svcmesh.api.extensions import SnapshotConverter, Upstream
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.readiness import Readiness
@@ -16,9 +16,9 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.remote_commands.delivery import Delivery
-from svcmesh.cluster.wan.rpc import RemoteCalls
+from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.cluster.wan.wan import WanPool
-from svcmesh.cluster.wan.wan_client import WanByAsking, WanTurnedOff
+from svcmesh.cluster.wan.wan_client import WanDisabled, WanViaServers
 from svcmesh.config import AgentConfig
 from svcmesh.config.reloading import Reload
 from svcmesh.diagnostics.consistency import CatalogConsistency
@@ -63,7 +63,7 @@ class CopyStatus(Struct):
     failing_since_ns_utc: int = 0
 
 
-class AgentParts(Protocol):
+class AgentComponents(Protocol):
     """One running agent: its parts, and what takes several of them."""
 
     version: str
@@ -77,9 +77,9 @@ class AgentParts(Protocol):
     coordinates: NodeCoordinates
     store: ConsistentStore
     queries: PreparedQueries
-    remote: RemoteCalls
+    remote: DatacenterRpc
     events: UserEvents
-    wan: WanPool | WanByAsking | WanTurnedOff
+    wan: WanPool | WanViaServers | WanDisabled
     local: LocalState
     logs: LogStreams
     changes: ChangeLog
@@ -113,7 +113,7 @@ class AgentParts(Protocol):
 
     copied_access: CopyStatus | None
     """On a server outside of the primary data center: how far that was copied."""
-    judge: Judge | None
+    judge: AclResolver | None
     """Who knows what tokens may do; None: there is no access control."""
 
     @property
@@ -130,5 +130,5 @@ class AgentParts(Protocol):
         """Leave the cluster gracefully. Returns when that is done; the agent stops soon after."""
 
 
-Call = routing.Call[AgentParts]
-Handler = routing.Handler[AgentParts]
+Call = routing.RequestContext[AgentComponents]
+Handler = routing.Handler[AgentComponents]

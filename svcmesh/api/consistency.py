@@ -6,7 +6,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from svcmesh.api.common.authorization import sight_of
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import INDEX, index_of, waiting
 from svcmesh.api.common.permissions import AGENT_READ
 from svcmesh.api.components import Call
@@ -20,7 +20,7 @@ from svcmesh.net.http.responses import json_response
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
     answer = waiting(endpoints.reads, consistency)
-    endpoints.add("GET", "/v1/agent/consistency", answer, AGENT_READ, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/consistency", answer, AGENT_READ, DcForwarding.OURS)
 
 
 async def consistency(call: Call) -> Response:

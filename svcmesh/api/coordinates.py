@@ -4,10 +4,10 @@ from msgspec.structs import replace
 
 from gossip.serf import is_believable
 from gossip.wire.messages import Coordinate
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import demand, sight_of
 from svcmesh.api.common.blocking import Read
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import publish
 from svcmesh.api.common.forwarding import elsewhere, forward_write
 from svcmesh.api.common.permissions import CATALOG, NODE_READ, OPEN
@@ -25,8 +25,8 @@ def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
     endpoints.add_read("/v1/coordinate/nodes", nodes, CATALOG)
     endpoints.add_read("/v1/coordinate/node/", node, NODE_READ)
-    endpoints.add("GET", "/v1/coordinate/datacenters", datacenters, OPEN, Dc.OURS)
-    endpoints.add("PUT", "/v1/coordinate/update", update, CATALOG, Dc.IN_BODY)
+    endpoints.add("GET", "/v1/coordinate/datacenters", datacenters, OPEN, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/coordinate/update", update, CATALOG, DcForwarding.IN_BODY)
 
 
 def nodes(call: Call) -> Read:
@@ -88,7 +88,7 @@ async def update(call: Call) -> Response:
     await whole_catalog(call)
     view = call.parts.view
     row = view.node(name)
-    demand(call, Resource.NODE, Access.WRITE, name if row is None else row.name)
+    demand(call, Resource.NODE, AccessLevel.WRITE, name if row is None else row.name)
     if row is None:
         # As in Consul: whoever measures need not know what is registered.
         return empty_response()

@@ -5,10 +5,10 @@ import base64
 from collections.abc import Sequence
 from functools import partial
 
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.api.common.authorization import judge_again, sight_of
 from svcmesh.api.common.blocking import ReadService
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import read_options
 from svcmesh.api.common.permissions import asks, in_path, takes
 from svcmesh.api.components import Call
@@ -20,18 +20,18 @@ from svcmesh.net.http.responses import json_response
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
-    fires = takes(Resource.EVENT, Access.WRITE, in_path)
+    fires = takes(Resource.EVENT, AccessLevel.WRITE, in_path)
     sees = asks(Resource.EVENT, unseen=_unseen)
-    endpoints.add("PUT", "/v1/event/fire/", fire, fires, Dc.ANY, argument="name")
-    endpoints.add("GET", "/v1/event/list", partial(list_, endpoints.reads), sees, Dc.OURS)
+    endpoints.add("PUT", "/v1/event/fire/", fire, fires, DcForwarding.ANY, argument="name")
+    endpoints.add("GET", "/v1/event/list", partial(list_, endpoints.reads), sees, DcForwarding.OURS)
 
 
-def _unseen(call: Call, rights: Rights) -> Need | None:
+def _unseen(call: Call, rights: Authorizer) -> RequiredAccess | None:
     """The events of a name, for who may not see them: a watch would wait for ever."""
     name = call.param("name")
-    if not name or rights.allows(Resource.EVENT, Access.READ, name):
+    if not name or rights.allows(Resource.EVENT, AccessLevel.READ, name):
         return None
-    return Need(Resource.EVENT, Access.READ, name)
+    return RequiredAccess(Resource.EVENT, AccessLevel.READ, name)
 
 
 async def fire(call: Call) -> Response:

@@ -6,18 +6,18 @@ from msgspec import to_builtins
 
 from svcmesh.acl.authorizer import Resource
 from svcmesh.api.common.authorization import rights_of, sight_of
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import limit
 from svcmesh.api.common.permissions import asks
 from svcmesh.api.components import Call
 from svcmesh.diagnostics.search.actions import maintenance_of, without_deed
 from svcmesh.diagnostics.search.catalog import CatalogSearch, Found, Match
 from svcmesh.lib.loop.time_slicing import in_turns
-from svcmesh.lib.ranking import SHOWN, SHOWN_MAX, Best
-from svcmesh.lib.search_terms import Wanted, read_wanted
+from svcmesh.lib.ranking import SHOWN, SHOWN_MAX, TopMatches
+from svcmesh.lib.search_terms import SearchQuery, read_wanted
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.forwarding.search import Asked
+from svcmesh.store.forwarding.search import SearchRequest
 from svcmesh.store.results import NoLeaderError, StoreError
 
 PLACES: Final = ("catalog", "store", "values")
@@ -35,7 +35,7 @@ def add_routes(endpoints: Endpoints) -> None:
         Resource.SESSION,
         Resource.ACL,
     )
-    endpoints.add("GET", "/v1/agent/find", find, about, Dc.ANY)
+    endpoints.add("GET", "/v1/agent/find", find, about, DcForwarding.ANY)
 
 
 async def find(call: Call) -> Response:
@@ -54,7 +54,9 @@ async def find(call: Call) -> Response:
         if (thing := without_deed(wanted)) is not None:
             found += await _actions(call, thing)
     if "store" in places or "values" in places:
-        asked = Asked(wanted.texts, most, "values" in places, config.acl.enable_key_list_policy)
+        asked = SearchRequest(
+            wanted.texts, most, "values" in places, config.acl.enable_key_list_policy
+        )
         try:
             in_store = await call.parts.store.search.find(asked, rights_of(call))
         except (NoLeaderError, StoreError) as error:
@@ -87,16 +89,16 @@ def _why(error: Exception) -> str:
 
 
 async def _in_catalog(
-    call: Call, wanted: Wanted, most: int, totals: dict[str, int]
+    call: Call, wanted: SearchQuery, most: int, totals: dict[str, int]
 ) -> list[tuple[int, Match]]:
-    best: Best[Found] = Best(most)
+    best: TopMatches[Found] = TopMatches(most)
     await in_turns(CatalogSearch(call.parts.view, wanted, sight_of(call)).find(best))
     totals |= best.totals
     made = ((rank, make()) for _, rank, make in best.ranked())
     return [(rank, match) for rank, match in made if match is not None]
 
 
-async def _actions(call: Call, thing: Wanted) -> list[tuple[int, Match]]:
+async def _actions(call: Call, thing: SearchQuery) -> list[tuple[int, Match]]:
     found = await _in_catalog(call, thing, ACTIONS_SHOWN, {})
     made = ((rank, maintenance_of(match, call.parts.view)) for rank, match in found)
     return [(rank, match) for rank, match in made if match is not None][:ACTIONS_SHOWN]

@@ -7,25 +7,25 @@ from functools import partial
 from operator import itemgetter
 from typing import Any, Final
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import judge_again, rights_of, sight_of
 from svcmesh.api.common.blocking import ReadService
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import limit, wait_options
 from svcmesh.api.common.permissions import asks
 from svcmesh.api.components import Call
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.catalog.view.topics import CHECKS, INSTANCES, NODES
-from svcmesh.diagnostics.history.difference import Out, Versions, compare
-from svcmesh.diagnostics.history.grouping import TOGETHER_S, Line, Subject, tell
+from svcmesh.diagnostics.history.difference import Downtime, Versions, compare
+from svcmesh.diagnostics.history.grouping import TOGETHER_S, ChangeGroup, Subject, tell
 from svcmesh.diagnostics.history.keys import KeyGroup, in_groups
 from svcmesh.lib.golang.formats import instant_string, parse_duration, parse_instant_ns, parse_uint
 from svcmesh.lib.loop.tasks import end_all
 from svcmesh.lib.loop.time_slicing import collect, in_turns
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.results import NoLeaderError, ReadMode, StoreError
-from svcmesh.store.state.recent_keys import KeyNews
+from svcmesh.store.results import ConsistencyMode, NoLeaderError, StoreError
+from svcmesh.store.state.recent_keys import RecentKeys
 
 KEYS: Final = "keys"
 SUBJECTS: Final = (*(one.value for one in Subject), KEYS)
@@ -44,7 +44,9 @@ INDEX: Final = "X-Consul-Index"
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
     about = asks(Resource.NODE, Resource.SERVICE, Resource.KEY)
-    endpoints.add("GET", "/v1/agent/history", partial(history, endpoints.reads), about, Dc.ANY)
+    endpoints.add(
+        "GET", "/v1/agent/history", partial(history, endpoints.reads), about, DcForwarding.ANY
+    )
 
 
 async def history(reads: ReadService, call: Call) -> Response:
@@ -84,7 +86,7 @@ async def history(reads: ReadService, call: Call) -> Response:
         )
     )
     told = await in_turns(tell(seen))
-    lines: list[Line | KeyGroup] = [line for line in told if line.subject in wanted]
+    lines: list[ChangeGroup | KeyGroup] = [line for line in told if line.subject in wanted]
     if KEYS in wanted:
         lines += await in_turns(in_groups(news, window_ms=TOGETHER_S * 1000))
         lines.sort(key=_at_utc, reverse=True)
@@ -102,7 +104,7 @@ async def history(reads: ReadService, call: Call) -> Response:
             "Keys": await collect(map(_keys_json, keys)),
         },
         "Changes": await collect(
-            _line_json(one) if isinstance(one, Line) else _key_line_json(one)
+            _line_json(one) if isinstance(one, ChangeGroup) else _key_line_json(one)
             for one in lines[:most]
         ),
         "ChangeCount": len(lines),
@@ -159,14 +161,16 @@ async def _keys_index(call: Call, seen: int = 0) -> int:
     query = call.parts.store.service.query
     try:
         return (
-            await query("kv.news", NEVER_MS, mode=ReadMode.STALE, index=seen, wait_s=KEYS_WAIT_S)
+            await query(
+                "kv.news", NEVER_MS, mode=ConsistencyMode.STALE, index=seen, wait_s=KEYS_WAIT_S
+            )
         ).index
     except (NoLeaderError, StoreError):
         return 0
 
 
-def _at_utc(one: Line | KeyGroup) -> float:
-    return one.at_utc if isinstance(one, Line) else one.changed_ms / 1000
+def _at_utc(one: ChangeGroup | KeyGroup) -> float:
+    return one.at_utc if isinstance(one, ChangeGroup) else one.changed_ms / 1000
 
 
 def _time(call: Call, name: str, default: str, now_utc: float) -> float:
@@ -193,21 +197,23 @@ def _subjects(call: Call) -> frozenset[str]:
 
 async def _key_news(
     call: Call, since_utc: float, until_utc: float
-) -> tuple[list[KeyNews], int, str]:
+) -> tuple[list[RecentKeys], int, str]:
     """The keys that have changed, the index of the last change, and why they are not known."""
     try:
         answer = await call.parts.store.service.query(
-            "kv.news", int(since_utc * 1000), mode=ReadMode.STALE
+            "kv.news", int(since_utc * 1000), mode=ConsistencyMode.STALE
         )
     except NoLeaderError:
         return [], 0, "keys: no server answers"
     except StoreError as error:
         return [], 0, f"keys: {error}"
     rows: list[Any] = answer.value
-    found = await collect(KeyNews(*row) for row in rows if row[2] <= until_utc * 1000)
+    found = await collect(RecentKeys(*row) for row in rows if row[2] <= until_utc * 1000)
     if call.parts.config.acl.enable_key_list_policy:
         rights = rights_of(call)
-        found = await collect(found, lambda one: rights.allows(Resource.KEY, Access.LIST, one.key))
+        found = await collect(
+            found, lambda one: rights.allows(Resource.KEY, AccessLevel.LIST, one.key)
+        )
     elif (sees := sight_of(call).named(Resource.KEY, itemgetter(0))) is not None:
         found = await collect(found, sees)
     return found, answer.index, ""
@@ -221,7 +227,7 @@ def _versions_json(one: Versions) -> dict[str, object]:
     return {"Service": one.service, "Then": one.then, "Now": one.now}
 
 
-def _out_json(one: Out) -> dict[str, object]:
+def _out_json(one: Downtime) -> dict[str, object]:
     return {
         "Name": one.name,
         "IsNode": one.is_node,
@@ -231,7 +237,7 @@ def _out_json(one: Out) -> dict[str, object]:
     }
 
 
-def _line_json(one: Line) -> dict[str, object]:
+def _line_json(one: ChangeGroup) -> dict[str, object]:
     return {
         "At": instant_string(one.at_utc),
         "Began": instant_string(one.began_utc),

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.permissions import OPERATOR_READ
 from svcmesh.api.components import Call
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
@@ -38,7 +38,7 @@ Json = dict[str, object]
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
-    endpoints.add("GET", "/v1/agent/host", host, OPERATOR_READ, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/host", host, OPERATOR_READ, DcForwarding.OURS)
 
 
 async def host(call: Call) -> Response:

@@ -8,7 +8,7 @@ from typing import Final
 
 import orjson
 
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common import selectors
 from svcmesh.api.common.authorization import sight_of
 from svcmesh.api.common.blocking import Read
@@ -35,9 +35,9 @@ from svcmesh.catalog.view.topics import (
     service_checks_topic,
     service_topic,
 )
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.http.encoding import json_bytes
-from svcmesh.net.http.lists import Lengthy, Render, Rows, RowTest
+from svcmesh.net.http.lists import IncrementalJson, Render, Rows, RowTest
 from svcmesh.net.http.messages import ApiError
 
 SUMMARIES_MAX: Final = 20_000
@@ -45,14 +45,14 @@ SUMMARIES_MAX: Final = 20_000
 EXTERNAL_SOURCE: Final = "external-source"
 """In the metadata of an instance: what has registered it, such as `nomad`."""
 
-Summaries = Latest[str, tuple[int, orjson.Fragment]]
+Summaries = BoundedDict[str, tuple[int, orjson.Fragment]]
 """The JSON of services by name, and the index of their last change when it was made."""
 
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
     endpoints.add_read(
-        "/v1/internal/ui/services", partial(services, Latest(SUMMARIES_MAX)), CATALOG
+        "/v1/internal/ui/services", partial(services, BoundedDict(SUMMARIES_MAX)), CATALOG
     )
     endpoints.add_read("/v1/internal/ui/nodes", nodes, CATALOG)
     endpoints.add_read("/v1/internal/ui/node/", node, ONE_NODE, "node name")
@@ -86,7 +86,7 @@ def services(summaries: Summaries, call: Call) -> Read:
                 found.append(summary)
         return Rows(found, lambda summary: summary)
 
-    return Read((SERVICES, NODES, CHECKS), lambda: Lengthy(make), is_kept=matches is None)
+    return Read((SERVICES, NODES, CHECKS), lambda: IncrementalJson(make), is_kept=matches is None)
 
 
 def nodes(call: Call) -> Read:
@@ -104,7 +104,7 @@ def nodes(call: Call) -> Read:
         return Rows(found, lambda shown: shown)
 
     # Not kept: there is no topic for the instances of all services.
-    return Read((NODES, SERVICES, CHECKS), lambda: Lengthy(make), is_kept=False)
+    return Read((NODES, SERVICES, CHECKS), lambda: IncrementalJson(make), is_kept=False)
 
 
 def node(call: Call) -> Read:
@@ -115,7 +115,7 @@ def node(call: Call) -> Read:
         found = view.node(name)
         if found is None or not sight.node(found.name):
             raise ApiError(404, "")
-        return Lengthy(partial(_node_steps, found, sight))
+        return IncrementalJson(partial(_node_steps, found, sight))
 
     return Read((node_topic(name), node_checks_topic(name)), build)
 
@@ -156,7 +156,7 @@ def _summary(
     }
 
 
-def _node_steps(row: NodeRow, sight: Sight) -> Generator[None, None, orjson.Fragment]:
+def _node_steps(row: NodeRow, sight: ResultFilter) -> Generator[None, None, orjson.Fragment]:
     """The JSON of a node with what it has, which may be thousands of services."""
     shown = node_json(row)
     value: Json = {

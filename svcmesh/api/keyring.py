@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from gossip import KeyOperation, KeyReport, StateError, TooLargeError
-from svcmesh.acl.authorizer import Access, Resource
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.acl.authorizer import AccessLevel, Resource
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.permissions import OPERATOR_WRITE, takes
 from svcmesh.api.components import Call, Handler
 from svcmesh.cluster.lan.tags import wan_name
@@ -22,12 +22,14 @@ _LAN, _WAN = "LAN", "WAN"
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
-    path, changes = "/v1/operator/keyring", takes(Resource.KEYRING, Access.WRITE)
-    endpoints.add("GET", path, list_keys, takes(Resource.KEYRING, Access.READ), Dc.OURS)
-    endpoints.add("POST", path, _change(KeyOperation.INSTALL), changes, Dc.OURS)
-    endpoints.add("PUT", path, _change(KeyOperation.USE), changes, Dc.OURS)
-    endpoints.add("DELETE", path, _change(KeyOperation.REMOVE), changes, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/force-leave/", force_leave, OPERATOR_WRITE, Dc.OURS)
+    path, changes = "/v1/operator/keyring", takes(Resource.KEYRING, AccessLevel.WRITE)
+    endpoints.add(
+        "GET", path, list_keys, takes(Resource.KEYRING, AccessLevel.READ), DcForwarding.OURS
+    )
+    endpoints.add("POST", path, _change(KeyOperation.INSTALL), changes, DcForwarding.OURS)
+    endpoints.add("PUT", path, _change(KeyOperation.USE), changes, DcForwarding.OURS)
+    endpoints.add("DELETE", path, _change(KeyOperation.REMOVE), changes, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/force-leave/", force_leave, OPERATOR_WRITE, DcForwarding.OURS)
 
 
 async def list_keys(call: Call) -> Response:

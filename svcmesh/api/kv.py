@@ -8,7 +8,7 @@ from operator import attrgetter, itemgetter
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.denials import strict
 from svcmesh.api.common.authorization import rights_of, sight_of
 from svcmesh.api.common.consistent import (
@@ -18,8 +18,8 @@ from svcmesh.api.common.consistent import (
     number,
     session_problem,
 )
-from svcmesh.api.common.endpoints import Dc, Endpoints
-from svcmesh.api.common.kv_cache import KeptKeys
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
+from svcmesh.api.common.kv_cache import KvResponseCache
 from svcmesh.api.common.parameters import read_options, wait_options
 from svcmesh.api.components import Call
 from svcmesh.api.kv_folder import changed_json, folder
@@ -30,7 +30,7 @@ from svcmesh.net.http.encoding import BASE_HEADERS, COMPRESS_BYTES_MIN, JSON_HEA
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import Answer, ApiError, Pending, Response
 from svcmesh.net.http.responses import dress, json_response
-from svcmesh.net.http.singleflight import SharedWork
+from svcmesh.net.http.singleflight import SingleFlight
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandAnswer, CommandKind, KvEntry, folded
 
@@ -56,20 +56,20 @@ NAMES_PER_STEP: Final = 500
 
 T = TypeVar("T")
 
-Bodies = SharedWork[tuple[bytes, dict[str, str]]]
+Bodies = SingleFlight[tuple[bytes, dict[str, str]]]
 """With the headers that belong to each."""
 
 
-def add_routes(endpoints: Endpoints, kept: KeptKeys) -> None:
+def add_routes(endpoints: Endpoints, kept: KvResponseCache) -> None:
     """Add this area's endpoints. `kept` has the answers to plain reads of a key."""
     answer, set_ = partial(get, kept, Bodies()), partial(put, Response(b"true", JSON_HEADERS))
-    endpoints.add("GET", "/v1/kv/", answer, KEY_READ, Dc.ANY)
+    endpoints.add("GET", "/v1/kv/", answer, KEY_READ, DcForwarding.ANY)
     value_max = attrgetter("config.limits.kv_max_value_size")
-    endpoints.add("PUT", "/v1/kv/", set_, KEY_WRITE, Dc.ANY, body_max=value_max)
-    endpoints.add("DELETE", "/v1/kv/", delete, KEY_DELETE, Dc.ANY)
+    endpoints.add("PUT", "/v1/kv/", set_, KEY_WRITE, DcForwarding.ANY, body_max=value_max)
+    endpoints.add("DELETE", "/v1/kv/", delete, KEY_DELETE, DcForwarding.ANY)
 
 
-def get(kept: KeptKeys, bodies: Bodies, call: Call) -> Answer | Awaitable[Answer]:
+def get(kept: KvResponseCache, bodies: Bodies, call: Call) -> Answer | Awaitable[Answer]:
     """One entry, or with `recurse` all below a prefix, or with `keys` their keys.
 
     With `locks` those below a prefix that are locked, without values; with `folder` what is in one.
@@ -87,7 +87,7 @@ def get(kept: KeptKeys, bodies: Bodies, call: Call) -> Answer | Awaitable[Answer
 
 
 async def _get_when(
-    kept: KeptKeys, bodies: Bodies, fresh: "asyncio.Future[None]", call: Call
+    kept: KvResponseCache, bodies: Bodies, fresh: "asyncio.Future[None]", call: Call
 ) -> Answer:
     try:
         await asyncio.shield(fresh)
@@ -96,7 +96,7 @@ async def _get_when(
     return _entry(kept, call) or await _get(bodies, call)
 
 
-def _entry(kept: KeptKeys, call: Call) -> Response | None:
+def _entry(kept: KvResponseCache, call: Call) -> Response | None:
     """An entry of the store here, or that there is none; None: it takes the ordinary way."""
     keys = call.parts.store.service.keys
     if keys is None:
@@ -130,7 +130,7 @@ async def _get(bodies: Bodies, call: Call) -> Response:
 async def _names(bodies: Bodies, call: Call) -> Response:
     key, separator = call.rest, call.param("separator") or ""
     # Folders are seen by what is in them: whoever may not read all of it gets them from there.
-    sees_all = strict(rights_of(call)).allows_tree(Resource.KEY, Access.READ, key)
+    sees_all = strict(rights_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, key)
     answer, headers = await ask(call, "kv.keys", key, separator if sees_all else "")
     names = await _seen(call, answer.value, str)
     if separator and not sees_all:

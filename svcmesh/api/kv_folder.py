@@ -6,7 +6,7 @@ from itertools import starmap
 from operator import attrgetter
 from typing import Any, Final
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.denials import strict
 from svcmesh.api.common.authorization import rights_of, sight_of
 from svcmesh.api.common.consistent import ask
@@ -27,7 +27,7 @@ async def folder(call: Call) -> Response:
     """Keys with the beginnings of their values, folders with how many keys are in them."""
     prefix = call.rest
     # Folders tell of what is in them: whoever may not read all of it gets them from the rest.
-    sees_all = strict(rights_of(call)).allows_tree(Resource.KEY, Access.READ, prefix)
+    sees_all = strict(rights_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, prefix)
     try:
         answer, headers = await ask(call, "kv.listed", prefix, sees_all)
         found = await collect(starmap(Listed, answer.value))

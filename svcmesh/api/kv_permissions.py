@@ -2,7 +2,13 @@
 
 from typing import Final
 
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights, TreeNeed
+from svcmesh.acl.authorizer import (
+    AccessLevel,
+    Authorizer,
+    RequiredAccess,
+    RequiredPrefixAccess,
+    Resource,
+)
 from svcmesh.api.common.authorization import Permission, demand, refuse, rights_of
 from svcmesh.api.common.permissions import asks
 from svcmesh.api.components import Call
@@ -15,18 +21,18 @@ _OF_TREES: Final = frozenset({"recurse", "keys", "locks", "folder"})
 def _check_read(call: Call) -> None:
     """One key takes `read`; a tree is filtered, and takes `list` where that is asked for."""
     if not _OF_TREES & call.params.keys():
-        demand(call, Resource.KEY, Access.READ, call.rest)
+        demand(call, Resource.KEY, AccessLevel.READ, call.rest)
     elif call.parts.config.acl.enable_key_list_policy:
-        demand(call, Resource.KEY, Access.LIST, call.rest)
+        demand(call, Resource.KEY, AccessLevel.LIST, call.rest)
 
 
-def _unseen(call: Call, rights: Rights) -> Need | None:
+def _unseen(call: Call, rights: Authorizer) -> RequiredAccess | None:
     """The keys below a path, if none of them can be read."""
     if not _OF_TREES & call.params.keys() or rights.allows_some(
-        Resource.KEY, Access.READ, call.rest
+        Resource.KEY, AccessLevel.READ, call.rest
     ):
         return None
-    return TreeNeed(Resource.KEY, Access.READ, call.rest)
+    return RequiredPrefixAccess(Resource.KEY, AccessLevel.READ, call.rest)
 
 
 def _changing(tree_parameter: str) -> Permission:
@@ -34,9 +40,11 @@ def _changing(tree_parameter: str) -> Permission:
 
     def check(call: Call) -> None:
         if tree_parameter not in call.params:
-            demand(call, Resource.KEY, Access.WRITE, call.rest)
-        elif not rights_of(call).allows_tree(Resource.KEY, Access.WRITE, call.rest):
-            raise ApiError(403, refuse(call, TreeNeed(Resource.KEY, Access.WRITE, call.rest)))
+            demand(call, Resource.KEY, AccessLevel.WRITE, call.rest)
+        elif not rights_of(call).allows_tree(Resource.KEY, AccessLevel.WRITE, call.rest):
+            raise ApiError(
+                403, refuse(call, RequiredPrefixAccess(Resource.KEY, AccessLevel.WRITE, call.rest))
+            )
 
     return Permission(check)
 

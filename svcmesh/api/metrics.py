@@ -8,9 +8,9 @@ from resource import getpagesize
 from typing import Final
 
 from gossip.serf.events import MemberStatus
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.permissions import AGENT_READ
-from svcmesh.api.components import AgentParts, Call
+from svcmesh.api.components import AgentComponents, Call
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
 from svcmesh.lib.loop.threads import imported
@@ -29,7 +29,7 @@ _MEMORY: Final = "/proc/self/statm"
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
-    endpoints.add("GET", "/v1/agent/metrics", metrics, AGENT_READ, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/metrics", metrics, AGENT_READ, DcForwarding.OURS)
 
 
 async def metrics(call: Call) -> Response:
@@ -58,7 +58,7 @@ async def metrics(call: Call) -> Response:
     )
 
 
-async def _problems(parts: AgentParts) -> dict[Series, float]:
+async def _problems(parts: AgentComponents) -> dict[Series, float]:
     """How many there are of each kind, whoever may see them, and how full the disk is."""
     found = Counter(
         (("severity", one.severity.value), ("subject", one.subject.value))
@@ -72,7 +72,7 @@ async def _problems(parts: AgentParts) -> dict[Series, float]:
     return shown
 
 
-def gauges(parts: AgentParts) -> dict[Series, float]:
+def gauges(parts: AgentComponents) -> dict[Series, float]:
     """What is the case at this moment."""
     view, gossip = parts.view, parts.lan.pool.gossip.stats()
     nodes = view.nodes()

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncGenerator
 
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import flag
 from svcmesh.api.common.permissions import AGENT_READ
 from svcmesh.api.components import Call
@@ -13,7 +13,7 @@ from svcmesh.telemetry.log_streams import LogStream
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
-    endpoints.add("GET", "/v1/agent/monitor", monitor, AGENT_READ, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/monitor", monitor, AGENT_READ, DcForwarding.OURS)
 
 
 async def monitor(call: Call) -> Stream:

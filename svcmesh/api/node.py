@@ -7,9 +7,9 @@ import asyncio
 import time
 from typing import Final
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import demand
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import withdraw
 from svcmesh.api.common.parameters import begins_maintenance
 from svcmesh.api.common.permissions import CATALOG
@@ -17,7 +17,12 @@ from svcmesh.api.common.readiness import whole_catalog
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
-from svcmesh.cluster.remote_commands.command import UNREACHED, Action, Errand, ErrandError
+from svcmesh.cluster.remote_commands.command import (
+    UNREACHED,
+    Action,
+    RemoteCommand,
+    RemoteCommandError,
+)
 from svcmesh.lib.golang.formats import parse_duration
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response
@@ -30,8 +35,8 @@ LASTS_S_MAX: Final = 366 * 86_400.0
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
-    endpoints.add("PUT", "/v1/node/maintenance/", maintain, CATALOG, Dc.ANY)
-    endpoints.add("PUT", "/v1/node/deregister/", deregister, CATALOG, Dc.ANY)
+    endpoints.add("PUT", "/v1/node/maintenance/", maintain, CATALOG, DcForwarding.ANY)
+    endpoints.add("PUT", "/v1/node/deregister/", deregister, CATALOG, DcForwarding.ANY)
 
 
 async def maintain(call: Call) -> Response:
@@ -44,7 +49,7 @@ async def maintain(call: Call) -> Response:
     if not node.is_own:
         raise ApiError(400, f"{node.name} has no agent: only that could put it into maintenance")
     action = Action.BEGIN_MAINTENANCE if begins else Action.END_MAINTENANCE
-    return await _send(call, node, Errand(node.name, action, service_id, reason, ends_utc))
+    return await _send(call, node, RemoteCommand(node.name, action, service_id, reason, ends_utc))
 
 
 async def deregister(call: Call) -> Response:
@@ -53,7 +58,7 @@ async def deregister(call: Call) -> Response:
     if not service_id:
         raise ApiError(400, "Missing service: the id of what is to be deregistered")
     if node.is_own:
-        return await _send(call, node, Errand(node.name, Action.DEREGISTER, service_id))
+        return await _send(call, node, RemoteCommand(node.name, Action.DEREGISTER, service_id))
     view = call.parts.view
     keys = plan_deregistration(Deregistration(node.name, service_id=service_id), view)
     with view.one_step():
@@ -75,9 +80,9 @@ async def _target(call: Call) -> tuple[NodeRow, str]:
     node = call.parts.view.node(call.rest)
     service = None if node is None else node.services.get(service_id)
     if service is not None:
-        demand(call, Resource.SERVICE, Access.WRITE, service.record.name)
+        demand(call, Resource.SERVICE, AccessLevel.WRITE, service.record.name)
     else:
-        demand(call, Resource.NODE, Access.WRITE, call.rest if node is None else node.name)
+        demand(call, Resource.NODE, AccessLevel.WRITE, call.rest if node is None else node.name)
     if node is None:
         raise ApiError(404, f'No node with name "{call.rest}"')
     if service_id and service is None:
@@ -90,11 +95,11 @@ def _has_failed(node: NodeRow) -> bool:
     return check is not None and check.record.status == HealthStatus.CRITICAL
 
 
-async def _send(call: Call, node: NodeRow, errand: Errand) -> Response:
+async def _send(call: Call, node: NodeRow, errand: RemoteCommand) -> Response:
     try:
         # It goes on when the client hangs up.
         await asyncio.shield(call.parts.errands.send(errand))
-    except ErrandError as error:
+    except RemoteCommandError as error:
         if error.code != UNREACHED or not _has_failed(node):
             raise
         text = (

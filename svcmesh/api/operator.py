@@ -3,12 +3,12 @@
 from typing import Any, Final
 
 from svcmesh.api.common.consistent import ask, read_mode
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import check_datacenter, read_options
 from svcmesh.api.common.permissions import OPERATOR_READ, OPERATOR_WRITE
 from svcmesh.api.components import Call
 from svcmesh.lib.golang.formats import duration_string, format_duration, parse_duration, parse_uint
-from svcmesh.lib.golang.json_fields import Form, JsonFields
+from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response, json_response
@@ -40,15 +40,21 @@ DURATIONS: Final = ("last_contact_threshold", "server_stabilization_time")
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
     read, write = OPERATOR_READ, OPERATOR_WRITE
-    endpoints.add("GET", "/v1/operator/raft/configuration", configuration, read, Dc.ANY)
-    endpoints.add("DELETE", "/v1/operator/raft/peer", remove_peer, write, Dc.ANY)
+    endpoints.add("GET", "/v1/operator/raft/configuration", configuration, read, DcForwarding.ANY)
+    endpoints.add("DELETE", "/v1/operator/raft/peer", remove_peer, write, DcForwarding.ANY)
     for method in "PUT", "POST":
-        endpoints.add(method, "/v1/operator/raft/transfer-leader", transfer_leader, write, Dc.ANY)
-        endpoints.add(method, "/v1/operator/raft/recover", recover, write, Dc.OURS)
-    endpoints.add("GET", "/v1/operator/autopilot/configuration", get_autopilot, read, Dc.ANY)
-    endpoints.add("PUT", "/v1/operator/autopilot/configuration", set_autopilot, write, Dc.ANY)
-    endpoints.add("GET", "/v1/operator/autopilot/health", health, read, Dc.ANY)
-    endpoints.add("GET", "/v1/operator/autopilot/state", state, read, Dc.ANY)
+        endpoints.add(
+            method, "/v1/operator/raft/transfer-leader", transfer_leader, write, DcForwarding.ANY
+        )
+        endpoints.add(method, "/v1/operator/raft/recover", recover, write, DcForwarding.OURS)
+    endpoints.add(
+        "GET", "/v1/operator/autopilot/configuration", get_autopilot, read, DcForwarding.ANY
+    )
+    endpoints.add(
+        "PUT", "/v1/operator/autopilot/configuration", set_autopilot, write, DcForwarding.ANY
+    )
+    endpoints.add("GET", "/v1/operator/autopilot/health", health, read, DcForwarding.ANY)
+    endpoints.add("GET", "/v1/operator/autopilot/state", state, read, DcForwarding.ANY)
 
 
 async def configuration(call: Call) -> Response:
@@ -193,7 +199,7 @@ def _settings(body: object) -> dict[str, Any]:
         ApiError: 400: the body is none.
     """
     found: dict[str, Any] = {}
-    fields = JsonFields(body, Form(failed=NO_CONFIG))
+    fields = JsonFields(body, DecodeOptions(failed=NO_CONFIG))
     for key, (name, kind) in SETTINGS.items():
         if key in DURATIONS:
             found[key] = format_duration(fields.duration_s(name))

@@ -9,15 +9,15 @@ from typing import Final
 import orjson
 
 from svcmesh.acl.authorizer import Resource
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import sight_of
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import waiting
 from svcmesh.api.common.permissions import CATALOG, OPEN, asks
 from svcmesh.api.components import Call
 from svcmesh.catalog.view.change_log import Change, ChangeKind
-from svcmesh.cluster.lan.servers import Presence
-from svcmesh.cluster.wan.health import DcStanding
+from svcmesh.cluster.lan.servers import ServerLiveness
+from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.cluster_summary import count_services, last_backup_utc
 from svcmesh.diagnostics.detectors.backups import SERVICE as BACKUPS
 from svcmesh.diagnostics.detectors.store import StoreFacts
@@ -27,10 +27,10 @@ from svcmesh.diagnostics.root_cause import headline
 from svcmesh.lib.golang.formats import instant_string
 from svcmesh.lib.loop.time_slicing import in_turns
 from svcmesh.net.http.encoding import json_bytes
-from svcmesh.net.http.lists import Lengthy
+from svcmesh.net.http.lists import IncrementalJson
 from svcmesh.net.http.messages import Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.net.http.singleflight import SharedWork
+from svcmesh.net.http.singleflight import SingleFlight
 
 AGE_S_MAX: Final = 0.5
 CHANGES_SHOWN: Final = 100
@@ -46,24 +46,24 @@ OWN: Final = ("consul", BACKUPS)
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
     whole = asks(Resource.NODE, Resource.SERVICE, Resource.OPERATOR, Resource.AGENT, Resource.ACL)
-    shown = waiting(endpoints.reads, partial(overview, SharedWork()))
-    endpoints.add("GET", "/v1/agent/overview", shown, whole, Dc.ANY)
+    shown = waiting(endpoints.reads, partial(overview, SingleFlight()))
+    endpoints.add("GET", "/v1/agent/overview", shown, whole, DcForwarding.ANY)
     shown = waiting(endpoints.reads, changes)
-    endpoints.add("GET", "/v1/agent/changes", shown, CATALOG, Dc.ANY)
-    endpoints.add("GET", "/v1/agent/datacenters", datacenters, OPEN, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/changes", shown, CATALOG, DcForwarding.ANY)
+    endpoints.add("GET", "/v1/agent/datacenters", datacenters, OPEN, DcForwarding.OURS)
 
 
 async def datacenters(call: Call) -> Response:
     """How each data center does, ours first; what is not known of one is 0 or null."""
     known = (await call.parts.findings.recent_facts()).datacenters
     # A server of an earlier release does not say more than their names.
-    found = known or [DcStanding(name, 0, 0) for name in call.parts.wan.datacenters()]
+    found = known or [DcHealth(name, 0, 0) for name in call.parts.wan.datacenters()]
     return await json_response(
         call, [{**_standing_json(one), "RttMs": one.rtt_ms} for one in found]
     )
 
 
-async def overview(made: SharedWork[Response], call: Call) -> Response:
+async def overview(made: SingleFlight[Response], call: Call) -> Response:
     """Problems, the worst first, and the latest changes, as far as the caller may see them.
 
     Made once for all who may see the same: a page that is open fifty times asks as often.
@@ -113,11 +113,11 @@ async def _overview(call: Call) -> Response:
     return await json_response(call, shown)
 
 
-def _store_json(store: StoreFacts | None, sight: Sight) -> dict[str, object] | None:
+def _store_json(store: StoreFacts | None, sight: ResultFilter) -> dict[str, object] | None:
     if store is None or not (store.servers and store.counts):
         return None
-    alive = sum(one.presence is Presence.ALIVE for one in store.servers)
-    known = sum(one.presence is not Presence.LEFT for one in store.servers)
+    alive = sum(one.presence is ServerLiveness.ALIVE for one in store.servers)
+    known = sum(one.presence is not ServerLiveness.LEFT for one in store.servers)
     leader = store.leader if sight.node(store.leader) else ""
     return {
         "Servers": known,
@@ -129,7 +129,7 @@ def _store_json(store: StoreFacts | None, sight: Sight) -> dict[str, object] | N
     }
 
 
-def _standing_json(one: DcStanding) -> dict[str, object]:
+def _standing_json(one: DcHealth) -> dict[str, object]:
     """How a data center does; not how far it is, which is another number each time."""
     return {
         "Name": one.name,
@@ -139,7 +139,7 @@ def _standing_json(one: DcStanding) -> dict[str, object]:
     }
 
 
-def _first_end(facts: Facts, sight: Sight) -> str | None:
+def _first_end(facts: Facts, sight: ResultFilter) -> str | None:
     """When the first certificate ends that this agent knows of."""
     if not (sight.may_read(Resource.OPERATOR) or sight.may_read(Resource.AGENT, facts.node)):
         return None
@@ -173,7 +173,7 @@ async def changes(call: Call) -> Response:
             yield
         return found
 
-    return await json_response(call, Lengthy(steps))
+    return await json_response(call, IncrementalJson(steps))
 
 
 def problem_json(one: Problem) -> dict[str, object]:

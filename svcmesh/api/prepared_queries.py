@@ -8,12 +8,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from svcmesh.acl.authorizer import Access, Need, Resource
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.denials import strict
-from svcmesh.acl.resolver import NotKnownNowError, UnknownTokenError
+from svcmesh.acl.resolver import AclUnavailableError, UnknownTokenError
 from svcmesh.api.common.authorization import demand, hide, rights_of, sight_of
 from svcmesh.api.common.blocking import Read, read_headers
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import ReadOptions, agent_name, read_options
 from svcmesh.api.common.permissions import asks
 from svcmesh.api.common.readiness import contact, contact_json, whole_catalog
@@ -35,7 +35,7 @@ from svcmesh.queries.definition import (
     query_json,
     uuid_problem,
 )
-from svcmesh.queries.execution import Asker, QueryNotFoundError
+from svcmesh.queries.execution import QueryNotFoundError, QuerySource
 from svcmesh.queries.failover import QueryResult
 from svcmesh.queries.prepared import BY_ACCESSOR, secret_inside, with_named_token
 from svcmesh.queries.selection import NEAR_AGENT
@@ -63,11 +63,11 @@ def add_routes(endpoints: Endpoints) -> None:
         return await awaited(reads.answer(call, partial(one, await _secrets(call))))
 
     all_asked, asked = asks(Resource.QUERY), asks(Resource.QUERY, Resource.NODE, Resource.SERVICE)
-    endpoints.add("GET", "/v1/query", list_, all_asked, Dc.CATALOG)
-    endpoints.add("POST", "/v1/query", create, all_asked, Dc.CATALOG)
-    endpoints.add("GET", "/v1/query/", get, asked, Dc.CATALOG)
-    endpoints.add("PUT", "/v1/query/", update, asked, Dc.CATALOG)
-    endpoints.add("DELETE", "/v1/query/", delete, asked, Dc.CATALOG)
+    endpoints.add("GET", "/v1/query", list_, all_asked, DcForwarding.CATALOG)
+    endpoints.add("POST", "/v1/query", create, all_asked, DcForwarding.CATALOG)
+    endpoints.add("GET", "/v1/query/", get, asked, DcForwarding.CATALOG)
+    endpoints.add("PUT", "/v1/query/", update, asked, DcForwarding.CATALOG)
+    endpoints.add("DELETE", "/v1/query/", delete, asked, DcForwarding.CATALOG)
     endpoints.router.refuse_others("/v1/query/", _refusal)
 
 
@@ -91,7 +91,7 @@ def one(secrets: Mapping[str, str], call: Call) -> Read:
         row = call.parts.view.queries.get(query_id)
         if row is None:
             raise QueryNotFoundError
-        _demand(call, row.record, Access.READ)
+        _demand(call, row.record, AccessLevel.READ)
         return [_row_json(call, row, secrets)]
 
     return Read((QUERIES,), build, is_kept=call.asker is None)
@@ -138,18 +138,18 @@ async def execute(call: Call) -> Response:
     outcome = await call.parts.queries.execute(
         name, _asker(call), limit=limit, is_connect=is_connect
     )
-    need = Need(Resource.SERVICE, Access.READ, outcome.service)
+    need = RequiredAccess(Resource.SERVICE, AccessLevel.READ, outcome.service)
     if not (outcome.rows or outcome.query.token or strict(rights_of(call)).allows(*need)):
         hide(call, need)
     return await _executed(call, options, outcome)
 
 
-def _asker(call: Call) -> Asker:
+def _asker(call: Call) -> QuerySource:
     near = call.param("near") or ""
     # In another data center `_agent` is still the one that was asked first.
     near = agent_name(call) if near == NEAR_AGENT else near
     rights = None if call.asker is None else rights_of(call)
-    return Asker(near=near, address=_client_address(call), rights=rights)
+    return QuerySource(near=near, address=_client_address(call), rights=rights)
 
 
 async def _executed(call: Call, options: ReadOptions, outcome: QueryResult) -> Response:
@@ -175,7 +175,7 @@ async def explain(call: Call) -> Response:
     options = read_options(call)
     _limit(call)
     record, row = call.parts.queries.resolve(call.rest.removesuffix(_EXPLAIN))
-    _demand(call, row.record, Access.READ)
+    _demand(call, row.record, AccessLevel.READ)
     record = replace(record, token=_shown_token(call, record, await _secrets(call)))
     shown = query_json(record, create_index=row.create_index, modify_index=row.modify_index)
     return await _answer(call, options, {"Query": shown, **_query_meta(call, options)})
@@ -191,19 +191,19 @@ def _is_named(record: QueryRecord) -> bool:
 
 
 def _manages(call: Call) -> bool:
-    return rights_of(call).allows(Resource.ACL, Access.WRITE)
+    return rights_of(call).allows(Resource.ACL, AccessLevel.WRITE)
 
 
-def _demand(call: Call, record: QueryRecord, access: Access) -> None:
+def _demand(call: Call, record: QueryRecord, access: AccessLevel) -> None:
     """Go on if this much of a query is allowed; of one without a name to who knows its id."""
-    if _is_named(record) and not (access is Access.READ and _manages(call)):
+    if _is_named(record) and not (access is AccessLevel.READ and _manages(call)):
         demand(call, Resource.QUERY, access, record.name)
 
 
 def _demand_stored(call: Call) -> None:
     row = call.parts.view.queries.get(call.rest)
     if row is not None:
-        _demand(call, row.record, Access.WRITE)
+        _demand(call, row.record, AccessLevel.WRITE)
 
 
 async def _admit(call: Call, record: QueryRecord) -> QueryRecord:
@@ -212,7 +212,7 @@ async def _admit(call: Call, record: QueryRecord) -> QueryRecord:
     Raises:
         ApiError: 403: the query may not be written, or there is no such token.
     """
-    _demand(call, record, Access.WRITE)
+    _demand(call, record, AccessLevel.WRITE)
     return await _with_named_token(call, record)
 
 
@@ -227,11 +227,11 @@ async def _with_named_token(call: Call, record: QueryRecord) -> QueryRecord:
         return record
     if token.startswith(BY_ACCESSOR):
         # So it is shown to who manages tokens, and may come back.
-        demand(call, Resource.ACL, Access.WRITE)
+        demand(call, Resource.ACL, AccessLevel.WRITE)
         return record
     try:
         return await with_named_token(record, judge)
-    except (UnknownTokenError, NotKnownNowError) as error:
+    except (UnknownTokenError, AclUnavailableError) as error:
         raise ApiError(error.http_status, f"Token: {error}") from error
 
 

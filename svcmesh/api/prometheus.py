@@ -15,7 +15,7 @@ from prometheus_client.core import (
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
 from prometheus_client.registry import Collector, CollectorRegistry
 
-from svcmesh.api.components import AgentParts
+from svcmesh.api.components import AgentComponents
 from svcmesh.api.metrics import PREFIX
 from svcmesh.net.http.encoding import BASE_HEADERS
 from svcmesh.net.http.messages import Response
@@ -28,14 +28,14 @@ _NOT_IN_A_NAME: Final = re.compile(r"[^a-zA-Z0-9_]")
 
 
 class _Everything(Collector):
-    def __init__(self, parts: AgentParts, gauges: Mapping[Series, float]) -> None:
+    def __init__(self, parts: AgentComponents, gauges: Mapping[Series, float]) -> None:
         self._parts, self._gauges = parts, gauges
 
     def collect(self) -> Iterator[Metric]:
         return _families(self._parts, self._gauges)
 
 
-def text_of(parts: AgentParts, gauges: Mapping[Series, float]) -> Response:
+def text_of(parts: AgentComponents, gauges: Mapping[Series, float]) -> Response:
     """Everything since the start, and what is the case at this moment."""
     registry = CollectorRegistry()
     registry.register(_Everything(parts, gauges))
@@ -43,7 +43,7 @@ def text_of(parts: AgentParts, gauges: Mapping[Series, float]) -> Response:
     return Response(generate_latest(registry), headers)
 
 
-def _families(parts: AgentParts, gauges: Mapping[Series, float]) -> Iterator[Metric]:
+def _families(parts: AgentComponents, gauges: Mapping[Series, float]) -> Iterator[Metric]:
     metrics = parts.metrics
     measured = {series: (value,) for series, value in gauges.items()}
     counted = {series: (count,) for series, count in metrics.counted.items()}

@@ -31,17 +31,17 @@ from svcmesh.api.common import forwarding
 from svcmesh.api.common.acl_middleware import question
 from svcmesh.api.common.authorization import TOKEN_HEADER, secret_in
 from svcmesh.api.common.blocking import ReadService
-from svcmesh.api.common.endpoints import Dc, Endpoint, Endpoints
-from svcmesh.api.common.kv_cache import KeptKeys
+from svcmesh.api.common.endpoints import DcForwarding, Endpoint, Endpoints
+from svcmesh.api.common.kv_cache import KvResponseCache
 from svcmesh.api.common.leader import METHOD
 from svcmesh.api.common.parameters import HEADERS_OF_OTHERS
 from svcmesh.api.common.permissions import OPEN
 from svcmesh.api.common.readiness import NotReadyError
-from svcmesh.api.components import AgentParts, Call, Handler
+from svcmesh.api.components import AgentComponents, Call, Handler
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.config.net_settings import guard_settings, unix_socket_settings
 from svcmesh.errors import SvcmeshError
-from svcmesh.net.http.cache import KeptAnswers
+from svcmesh.net.http.cache import ResponseCache
 from svcmesh.net.http.dispatch import Dispatcher
 from svcmesh.net.http.encoding import TEXT_HEADERS, error_response
 from svcmesh.net.http.guard import RequestGuard, names_of_host
@@ -105,7 +105,7 @@ class HttpApi:
 
     def __init__(
         self,
-        parts: AgentParts,
+        parts: AgentComponents,
         *,
         bounds: ConnectionBounds | None = None,
         tls: ssl.SSLContext | None = None,
@@ -115,8 +115,8 @@ class HttpApi:
         """`tls` is for addresses that have it; `page` answers below `/ui/`."""
         config = parts.config
         self._parts = parts
-        self._kept = KeptAnswers(parts.view)
-        self._kept_keys = KeptKeys(parts.store.service)
+        self._kept = ResponseCache(parts.view)
+        self._kept_keys = KvResponseCache(parts.store.service)
         self._reads = ReadService(parts.view, self._kept, Random())
         self._run = secrets.token_hex(6)
         """Whose the indexes are that other data centers get from us."""
@@ -236,7 +236,7 @@ class HttpApi:
             if not is_offered(endpoint):
                 raise RpcError("refused", f"{route.path} is not for other agents")
             request.body_bytes_max = route.body_max(self._parts)
-            if forwarded.run != self._run and endpoint.dc is Dc.CATALOG:
+            if forwarded.run != self._run and endpoint.dc is DcForwarding.CATALOG:
                 # Another server's index: it is answered at once.
                 params.pop("index", None)
             call = Call(self._parts, request, route, rest, params, origin=forwarded.origin)
@@ -285,8 +285,8 @@ class HttpApi:
 
     def _endpoints(self, page: Handler, extra_routes: Sequence[LazyRoutes]) -> Endpoints:
         endpoints = Endpoints(self._reads, self._parts.judge)
-        endpoints.add("GET", "/ui/", page, OPEN, Dc.OURS)
-        endpoints.add("HEAD", "/ui/", page, OPEN, Dc.OURS)
+        endpoints.add("GET", "/ui/", page, OPEN, DcForwarding.OURS)
+        endpoints.add("HEAD", "/ui/", page, OPEN, DcForwarding.OURS)
         for area in AREAS:
             area.add_routes(endpoints)
         kv.add_routes(endpoints, self._kept_keys)
@@ -312,7 +312,7 @@ def _load(routes: LazyRoutes, endpoints: Endpoints) -> None:
 
 
 def _is_of_datacenter(endpoint: Endpoint) -> bool:
-    return endpoint.dc is not Dc.OURS
+    return endpoint.dc is not DcForwarding.OURS
 
 
 def _is_led(endpoint: Endpoint) -> bool:

@@ -5,10 +5,10 @@ import time
 from typing import Any, Final
 from uuid import UUID
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import demand, sight_of
 from svcmesh.api.common.consistent import ask, uuid_problem
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import agent_name, read_options
 from svcmesh.api.common.permissions import asks
 from svcmesh.api.common.readiness import whole_catalog
@@ -35,12 +35,16 @@ BEHAVIORS: Final = ("release", "delete")
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
     asked = asks(Resource.SESSION)
-    endpoints.add("PUT", "/v1/session/create", create, asked, Dc.ANY)
-    endpoints.add("PUT", "/v1/session/destroy/", destroy, asked, Dc.ANY, argument="session")
-    endpoints.add("PUT", "/v1/session/renew/", renew, asked, Dc.ANY, argument="session")
-    endpoints.add("GET", "/v1/session/info/", info, asked, Dc.INDEXED, argument="session")
-    endpoints.add("GET", "/v1/session/node/", node, asked, Dc.INDEXED, argument="node name")
-    endpoints.add("GET", "/v1/session/list", list_, asked, Dc.INDEXED)
+    endpoints.add("PUT", "/v1/session/create", create, asked, DcForwarding.ANY)
+    endpoints.add(
+        "PUT", "/v1/session/destroy/", destroy, asked, DcForwarding.ANY, argument="session"
+    )
+    endpoints.add("PUT", "/v1/session/renew/", renew, asked, DcForwarding.ANY, argument="session")
+    endpoints.add("GET", "/v1/session/info/", info, asked, DcForwarding.INDEXED, argument="session")
+    endpoints.add(
+        "GET", "/v1/session/node/", node, asked, DcForwarding.INDEXED, argument="node name"
+    )
+    endpoints.add("GET", "/v1/session/list", list_, asked, DcForwarding.INDEXED)
 
 
 async def create(call: Call) -> Response:
@@ -121,7 +125,7 @@ async def _demand_write(call: Call, session_id: str) -> None:
         return
     answer = await call.parts.store.service.query("session.get", session_id)
     if answer.value:
-        demand(call, Resource.SESSION, Access.WRITE, Session.unpack(answer.value).node)
+        demand(call, Resource.SESSION, AccessLevel.WRITE, Session.unpack(answer.value).node)
 
 
 async def _answer(call: Call, packed: list[Any], headers: dict[str, str]) -> Response:
@@ -170,7 +174,7 @@ async def _session(call: Call, fields: JsonFields) -> Session:
         await whole_catalog(call)
         found = call.parts.view.node(session.node)
     node = session.node if found is None else found.name
-    demand(call, Resource.SESSION, Access.WRITE, node)
+    demand(call, Resource.SESSION, AccessLevel.WRITE, node)
     _check_wellness(found, session)
     return session
 

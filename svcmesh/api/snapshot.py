@@ -6,7 +6,7 @@ from functools import partial
 from typing import IO, Final
 
 from svcmesh.api.common.consistent import read_mode
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import check_datacenter, read_options
 from svcmesh.api.common.permissions import ACL_WRITE
 from svcmesh.api.common.readiness import contact_headers
@@ -26,8 +26,8 @@ WRITTEN_BYTES: Final = 1024 * 1024
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
     # It has all secrets in it.
-    endpoints.add("GET", "/v1/snapshot", save, ACL_WRITE, Dc.OURS)
-    endpoints.add("PUT", "/v1/snapshot", restore, ACL_WRITE, Dc.OURS)
+    endpoints.add("GET", "/v1/snapshot", save, ACL_WRITE, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/snapshot", restore, ACL_WRITE, DcForwarding.OURS)
 
 
 async def save(call: Call) -> Stream:

@@ -1,10 +1,10 @@
 """`/v1/status/...`: who leads and who votes."""
 
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import read_options
 from svcmesh.api.common.permissions import OPEN
 from svcmesh.api.components import Call
-from svcmesh.cluster.lan.servers import Presence, server_address
+from svcmesh.cluster.lan.servers import ServerLiveness, server_address
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.net.http.messages import Response
 from svcmesh.net.http.responses import json_response
@@ -13,8 +13,8 @@ from svcmesh.store.store import ConsistentStore
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
-    endpoints.add("GET", "/v1/status/leader", leader, OPEN, Dc.ANY)
-    endpoints.add("GET", "/v1/status/peers", peers, OPEN, Dc.ANY)
+    endpoints.add("GET", "/v1/status/leader", leader, OPEN, DcForwarding.ANY)
+    endpoints.add("GET", "/v1/status/peers", peers, OPEN, DcForwarding.ANY)
 
 
 async def leader(call: Call) -> Response:
@@ -48,5 +48,5 @@ def leader_address(store: ConsistentStore) -> str:
 
 def _alive_servers(store: ConsistentStore) -> dict[str, str]:
     """Where they take calls, by id."""
-    alive = (one for one in store.known_servers() if one.presence is Presence.ALIVE)
+    alive = (one for one in store.known_servers() if one.presence is ServerLiveness.ALIVE)
     return dict(sorted((one.id, join_host_port(*one.address)) for one in alive))

@@ -16,7 +16,7 @@ from msgspec.structs import astuple
 from svcmesh.acl.authorizer import Resource
 from svcmesh.acl.resolver import DENIED
 from svcmesh.api.common.consistent import session_problem
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import publish, withdraw
 from svcmesh.api.common.key_txn import (
     GET_OR_EMPTY,
@@ -30,12 +30,12 @@ from svcmesh.api.common.permissions import asks
 from svcmesh.api.common.readiness import contact, contact_headers, contact_json, whole_catalog
 from svcmesh.api.common.rows import check_json, node_json, node_service_json
 from svcmesh.api.common.txn_permissions import judge_operations, result_test
-from svcmesh.api.components import AgentParts, Call
+from svcmesh.api.components import AgentComponents, Call
 from svcmesh.api.kv import entry_json
 from svcmesh.catalog.records import Kind
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.golang.formats import decode_base64
-from svcmesh.lib.golang.json_fields import FieldError, Form, JsonFields, json_kind
+from svcmesh.lib.golang.json_fields import DecodeOptions, FieldError, JsonFields, json_kind
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
@@ -55,7 +55,7 @@ OPERATIONS_MAX: Final = 128
 NO_KEY: Final = "Must provide key"
 FOREIGN: Final = ("session", "intention")
 PARSE_FAILED: Final = "Failed to parse body"
-_FORM: Final = Form(failed=PARSE_FAILED)
+_FORM: Final = DecodeOptions(failed=PARSE_FAILED)
 
 _Unsigned = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
@@ -79,10 +79,10 @@ class _OnKeys(Struct, forbid_unknown_fields=True):
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
     asked = asks(Resource.KEY, Resource.NODE, Resource.SERVICE)
-    endpoints.add("PUT", "/v1/txn", run, asked, Dc.ANY, body_max=_body_bytes_max)
+    endpoints.add("PUT", "/v1/txn", run, asked, DcForwarding.ANY, body_max=_body_bytes_max)
 
 
-def _body_bytes_max(parts: AgentParts) -> int:
+def _body_bytes_max(parts: AgentComponents) -> int:
     limits = parts.config.limits
     return max(limits.txn_max_req_len, limits.kv_max_value_size)
 

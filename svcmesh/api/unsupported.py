@@ -6,7 +6,7 @@ another service.
 
 from typing import Final
 
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.permissions import OPEN
 from svcmesh.api.components import Call, Handler
 from svcmesh.net.http.messages import ApiError, Response
@@ -22,7 +22,7 @@ def add_routes(endpoints: Endpoints) -> None:
     """Refuse what is not built."""
     for path, (methods, why) in UNBUILT.items():
         for method in methods.split():
-            endpoints.add(method, path, _refusal(why), OPEN, Dc.OURS)
+            endpoints.add(method, path, _refusal(why), OPEN, DcForwarding.OURS)
 
 
 def _refusal(text: str) -> Handler:

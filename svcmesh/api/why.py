@@ -12,10 +12,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from gossip.serf.events import MemberStatus
-from gossip.swim.history import Accusation
-from svcmesh.acl.result_filter import Sight
+from gossip.swim.history import StateChange
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import is_in_need, sight_of
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import waiting
 from svcmesh.api.common.permissions import AGENT_READ, NODE_READ, ONE_SERVICE
 from svcmesh.api.components import Call
@@ -23,7 +23,7 @@ from svcmesh.api.overview import PROBLEMS_SHOWN, problem_json
 from svcmesh.catalog.view.change_log import Change
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.cluster.lan import suspicion_text
-from svcmesh.diagnostics.doctor import MemberReport, Standing
+from svcmesh.diagnostics.doctor import MemberReport, MemberStatusReport
 from svcmesh.diagnostics.instances import ExplainedCheck, ExplainedInstance
 from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, sentence
 from svcmesh.diagnostics.redaction import node_called
@@ -44,9 +44,9 @@ def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
     member, service = (waiting(endpoints.reads, one) for one in (why_member, why_service))
     in_need = replace(AGENT_READ, helps_in_need=True)
-    endpoints.add("GET", "/v1/agent/why/", member, NODE_READ, Dc.OURS)
-    endpoints.add("GET", "/v1/agent/why/service/", service, ONE_SERVICE, Dc.OURS)
-    endpoints.add("GET", "/v1/agent/doctor", doctor, in_need, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/why/", member, NODE_READ, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/why/service/", service, ONE_SERVICE, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/doctor", doctor, in_need, DcForwarding.OURS)
 
 
 async def why_member(call: Call) -> Response:
@@ -121,7 +121,9 @@ def _ms(duration_s: float) -> float:
     return round(duration_s * 1000, 2)
 
 
-def standing_json(name: str, standing: Standing, sight: Sight) -> dict[str, object]:
+def standing_json(
+    name: str, standing: MemberStatusReport, sight: ResultFilter
+) -> dict[str, object]:
     """A member's standing as the API shows it to who sees so much."""
     member = standing.member
     status = MemberStatus(member.status).name.lower() if member is not None else _FORGOTTEN
@@ -134,7 +136,7 @@ def standing_json(name: str, standing: Standing, sight: Sight) -> dict[str, obje
     }
 
 
-def _step_json(at_utc: float, step: Accusation, sight: Sight) -> dict[str, object]:
+def _step_json(at_utc: float, step: StateChange, sight: ResultFilter) -> dict[str, object]:
     return {
         "At": instant_string(at_utc),
         "Step": step.step.value,
@@ -199,7 +201,7 @@ def _instance_json(
     }
 
 
-def _check_json(check: ExplainedCheck, sight: Sight) -> dict[str, object]:
+def _check_json(check: ExplainedCheck, sight: ResultFilter) -> dict[str, object]:
     return {
         "Kind": check.kind.value,
         "CheckID": check.id,

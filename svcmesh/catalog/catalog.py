@@ -43,7 +43,7 @@ from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.errors import NameReservedError
 from svcmesh.lib.loop.gc_tuning import HeldBack, paused
-from svcmesh.lib.loop.timer import Alarm
+from svcmesh.lib.loop.timer import DeadlineTimer
 
 logger = logging.getLogger("agent.catalog")
 
@@ -161,7 +161,7 @@ class Catalog:
         self._outbox = Outbox(send)
         self.lost_identity: IdentityContested | None = None
         """Our name or id, when another agent holds it."""
-        self._alarm = Alarm(self._on_timer)
+        self._alarm = DeadlineTimer(self._on_timer)
         self._former = FormerNode(node.name, NodeId(node.id), self.view)
 
     def start(self) -> None:

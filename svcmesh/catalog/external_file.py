@@ -17,7 +17,7 @@ from svcmesh.catalog.replica.replica import Replica
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.group_commit import answer
 from svcmesh.lib.disk.journal import Journal
-from svcmesh.lib.loop.bounded_dict import Lately
+from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.threads import in_thread
 
@@ -48,7 +48,7 @@ class ExternalFile:
         self._is_closing = False
         self._task: asyncio.Task[None] | None = None
         self._waiting: list[asyncio.Future[None]] = []
-        self._complaints = Lately(REPEAT_LOG_S)
+        self._complaints = RepeatSuppressor(REPEAT_LOG_S)
 
     def load(self) -> tuple[list[tuple[Origin, Entry]], list[SavedVersion]]:
         """What earlier runs have saved: records, and up to which version they are complete.

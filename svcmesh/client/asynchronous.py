@@ -22,7 +22,7 @@ from svcmesh.client.registrations import Registration, ServiceRegistration
 from svcmesh.client.transport import Transport
 from svcmesh.client.watches import ServiceWatch, WatchConfig
 from svcmesh.lib.golang.urls import path_segment
-from svcmesh.net.api_connection import AgentAccess, TlsFiles, agent_access
+from svcmesh.net.api_connection import ApiConnection, TlsFiles, agent_access
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -47,7 +47,7 @@ class AsyncClient:
 
     def __init__(
         self,
-        address: str | AgentAccess | None = None,
+        address: str | ApiConnection | None = None,
         *,
         token: str | None = None,
         tls: TlsFiles = TlsFiles(),
@@ -55,13 +55,13 @@ class AsyncClient:
     ) -> None:
         """Take `host:port`, `http(s)://host:port` or `unix:///path`, or what the environment says.
 
-        An `AgentAccess` says everything, and the environment nothing.
+        An `ApiConnection` says everything, and the environment nothing.
 
         Raises:
             AccessError: The address has no meaning, or a file cannot be read.
         """
         self._config = config
-        if not isinstance(address, AgentAccess):
+        if not isinstance(address, ApiConnection):
             address = agent_access(address, token=token, tls=tls)
         self._transport = Transport(address)
         self._rng = Random(config.seed)

@@ -47,7 +47,7 @@ class LockConfig:
             raise ValueError("lock_delay_s must be between 0 and 60")
 
 
-class HoldState:
+class LeaseState:
     """One session's time, on a clock of ours. `sent_at` is when a request was sent."""
 
     def __init__(self, ttl_s: float, *, sent_at: float, rng: Random) -> None:

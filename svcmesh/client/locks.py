@@ -22,7 +22,7 @@ from svcmesh.client.errors import (
     LockLostError,
     RequestRefusedError,
 )
-from svcmesh.client.lock_lease import HoldState, LockConfig
+from svcmesh.client.lock_lease import LeaseState, LockConfig
 from svcmesh.client.lockkeys import LockKeys
 from svcmesh.client.transport import Transport
 from svcmesh.client.watches import WatchConfig, retry_pause_s
@@ -80,7 +80,7 @@ class Lock:
         self._creating: asyncio.Task[str] | None = None
         """The request for the newest session. It is not broken off: the agent would make one that
         nobody knows of."""
-        self._state: HoldState | None = None
+        self._state: LeaseState | None = None
         self._token: int | None = None
         self._why = ""
         self._was_used = False
@@ -211,7 +211,7 @@ class Lock:
         sent_at = self._clock()
         self._creating = self._start(self._create_session(), "create")
         self._session = await asyncio.shield(self._creating)
-        self._state = HoldState(self._config.ttl_s, sent_at=sent_at, rng=self._rng)
+        self._state = LeaseState(self._config.ttl_s, sent_at=sent_at, rng=self._rng)
         self._tasks.append(self._start(self._renew(self._state), "renew"))
 
     async def _create_session(self) -> str:
@@ -231,7 +231,7 @@ class Lock:
         except (TypeError, KeyError) as error:
             raise BadAnswerError(f"not a session: {error!r}") from error
 
-    async def _renew(self, state: HoldState) -> None:
+    async def _renew(self, state: LeaseState) -> None:
         """Keep the session alive, until it is over."""
         path = f"/v1/session/renew/{path_segment(self._session)}"
         while True:

@@ -19,7 +19,7 @@ from svcmesh.client.errors import (
 )
 from svcmesh.client.instances import Json
 from svcmesh.lib.golang.formats import parse_uint
-from svcmesh.net.api_connection import AccessError, AgentAccess
+from svcmesh.net.api_connection import AccessError, ApiConnection
 
 ANSWER_BYTES_MAX: Final = 256 * 1024 * 1024
 """A hundred thousand instances with their checks are half of it."""
@@ -48,7 +48,7 @@ class Transport:
     """Calls one agent. Belongs to the event loop that it is first used in."""
 
     def __init__(
-        self, access: AgentAccess, decode: Callable[[bytes], Awaitable[Json]] | None = None
+        self, access: ApiConnection, decode: Callable[[bytes], Awaitable[Json]] | None = None
     ) -> None:
         """`decode` reads JSON, for whoever cannot stand still meanwhile."""
         self.access, self._decode = access, decode

@@ -13,11 +13,16 @@ from svcmesh.config.files import Document, Format, decode_hcl, read_documents
 from svcmesh.config.setting import Setting
 from svcmesh.config.settings.agent import BY_FLAG, BY_KEY
 from svcmesh.config.settings.agent import GROUPS as OWN_GROUPS
-from svcmesh.config.unsupported import FOREIGN_BY_FLAG, FOREIGN_BY_PATH, FOREIGN_GROUPS, ForeignKey
+from svcmesh.config.unsupported import (
+    FOREIGN_BY_FLAG,
+    FOREIGN_BY_PATH,
+    FOREIGN_GROUPS,
+    UnsupportedSetting,
+)
 from svcmesh.config.values import Kind, Value, value_from_flag, value_from_json
 from svcmesh.errors import ConfigError, IntentionError
 from svcmesh.lib.golang.formats import error_list
-from svcmesh.lib.golang.json_fields import FieldError, Form, JsonFields, json_kind
+from svcmesh.lib.golang.json_fields import DecodeOptions, FieldError, JsonFields, json_kind
 from svcmesh.services.definitions.check_parsing import parse_check_definition
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.config_entries import EntryDefinition, parse_entry
@@ -111,7 +116,7 @@ def read_flags(flags: Mapping[str, object]) -> ConfigSource:
     return source
 
 
-def _judge_flag(foreign: ForeignKey, raw: object, source: ConfigSource) -> None:
+def _judge_flag(foreign: UnsupportedSetting, raw: object, source: ConfigSource) -> None:
     values = raw if isinstance(raw, (tuple, list)) else [raw]
     for value in values:
         if foreign.flag_is_bool:
@@ -252,7 +257,7 @@ class _FileReader:
         self.source.watches.append(parse_watch_definition(raw, where=where))
 
     def _entry(self, raw: object, *, where: str) -> None:
-        form = Form(where=where, takes_snake_case=True)
+        form = DecodeOptions(where=where, takes_snake_case=True)
         try:
             self.source.entries.append(parse_entry(JsonFields(raw, form)))
         except (FieldError, IntentionError) as error:

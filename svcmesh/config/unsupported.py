@@ -16,7 +16,7 @@ Asks = Callable[[object], bool]
 """Whether a value asks for the feature."""
 
 
-class ForeignKey(Struct, frozen=True):
+class UnsupportedSetting(Struct, frozen=True):
     """A key or flag of Consul's that this agent cannot honour."""
 
     path: str
@@ -54,17 +54,19 @@ def _is_other_than(*harmless: str) -> Asks:
     return lambda value: not is_empty(value) and value not in harmless
 
 
-def _harmless(about: str, *paths: str, flags: str = "") -> list[ForeignKey]:
+def _harmless(about: str, *paths: str, flags: str = "") -> list[UnsupportedSetting]:
     return _refused(about, "", *paths, flags=flags)
 
 
 def _refused(
     about: str, instead: str, *paths: str, asks: Asks = _asks, flags: str = "", bools: str = ""
-) -> list[ForeignKey]:
+) -> list[UnsupportedSetting]:
     """One entry a path: `flags` in the same order (`.`: none), `bools` those without a value."""
     names = flags.split() + [""] * (len(paths) - len(flags.split()))
     return [
-        ForeignKey(path, about, instead, asks, "" if flag == "." else flag, flag in bools.split())
+        UnsupportedSetting(
+            path, about, instead, asks, "" if flag == "." else flag, flag in bools.split()
+        )
         for path, flag in zip(paths, names, strict=True)
     ]
 

@@ -15,7 +15,7 @@ from svcmesh.config.sources import ConfigSource, read_leniently
 from svcmesh.errors import ConfigError
 
 
-class Examination(Struct, frozen=True):
+class ValidationReport(Struct, frozen=True):
     """The outcome; texts begin with the setting that they are about."""
 
     given: frozenset[str]
@@ -33,7 +33,7 @@ def examine_files(
     before: str = "",
     addresses_of_host: Callable[[], list[InterfaceAddress]] = host_addresses,
     host_name: Callable[[], str] = platform.node,
-) -> Examination:
+) -> ValidationReport:
     """Examine files and folders, as `load_config` takes them.
 
     `before` is HCL that counts where the files say nothing.
@@ -62,9 +62,9 @@ def examine_files(
             problems.append(str(error))
             named = [path for path in given if str(error).startswith(path)]
             if not named:
-                return Examination(given, tuple(warnings), tuple(problems), None)
+                return ValidationReport(given, tuple(warnings), tuple(problems), None)
             # Without that setting the next problem is seen.
             for source in sources:
                 source.values.pop(max(named, key=len), None)
         else:
-            return Examination(given, config.warnings, tuple(problems), config)
+            return ValidationReport(given, config.warnings, tuple(problems), config)

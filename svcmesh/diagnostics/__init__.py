@@ -5,7 +5,7 @@ one would say on the phone. `svcmesh doctor`, the web page, `why`, metrics and a
 have no opinion of their own. To have it know of another subject:
 
 1. Write a module in `detectors/`: a frozen `Struct` of plain facts, and a function that takes them
-   and a `Sight`, and yields each `Problem` (`problems.py`) with what to do about it, without I/O.
+   and a `ResultFilter`, and yields each `Problem` (`problems.py`) with what to do about it, without I/O.
    In sentences it calls nodes by `redaction.py`, never by their bare names: who may not read one is
    not told. Names in the fields `name` and `node` are left out by the list itself.
 2. Give `Facts` a field for it, and `problems_of` a line, both in `findings.py`.

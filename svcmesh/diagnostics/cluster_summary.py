@@ -6,7 +6,7 @@ from collections.abc import Generator
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
@@ -27,7 +27,9 @@ class ServiceCount(NamedTuple):
     """How many of them are left out of answers."""
 
 
-def count_services(view: CatalogView, sight: Sight) -> Generator[None, None, list[ServiceCount]]:
+def count_services(
+    view: CatalogView, sight: ResultFilter
+) -> Generator[None, None, list[ServiceCount]]:
     """All services that are seen, by name, in short steps (`lib/loop/time_slicing.py`)."""
     out = Counter(row.record.name for row in _out(view))
     found = []
@@ -52,7 +54,7 @@ def _out(view: CatalogView) -> set[ServiceRow]:
     return rows
 
 
-def last_backup_utc(view: CatalogView, sight: Sight) -> float | None:
+def last_backup_utc(view: CatalogView, sight: ResultFilter) -> float | None:
     """When the store was saved last; None: nobody says."""
     found = [
         datetime.strptime(one[1], "%Y-%m-%dT%H%M%S").replace(tzinfo=UTC).timestamp()

@@ -14,12 +14,12 @@ from msgspec import Struct
 from gossip.config import GossipConfig
 from gossip.driver.diagnosis import PINGS, Diagnosis
 from gossip.serf.events import Member, MemberStatus
-from gossip.swim.history import Accusation
+from gossip.swim.history import StateChange
 from gossip.types import MemberName
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.diagnostics.detectors.agent import AgentFacts
-from svcmesh.diagnostics.failure_cause import Verdict, verdict_of
+from svcmesh.diagnostics.failure_cause import FailureCause, verdict_of
 from svcmesh.lib.loop.tasks import SharedTasks, end_all
 
 AT_ONCE_MAX: Final = 16
@@ -45,16 +45,16 @@ class MemberReport(Struct, frozen=True):
     problems: tuple[str, ...]
 
 
-class Standing(Struct, frozen=True):
+class MemberStatusReport(Struct, frozen=True):
     """How one member is seen, and what has been said of it."""
 
     member: Member | None
     """None if it is not remembered any more."""
-    timeline: tuple[tuple[float, Accusation], ...]
+    timeline: tuple[tuple[float, StateChange], ...]
     """Oldest first, with wall-clock seconds."""
 
 
-class Examination(Struct, frozen=True):
+class DoctorReport(Struct, frozen=True):
     """What an examination found."""
 
     own: AgentFacts
@@ -125,21 +125,21 @@ class Doctor:
         self._pool, self._own = pool, own
         self._sends_encrypted = config.pool.verify_outgoing
         self._datagram_bytes = config.swim.udp_buffer_bytes
-        self._examining = SharedTasks[None, Examination]()
+        self._examining = SharedTasks[None, DoctorReport]()
 
-    def why(self, name: str) -> Standing | None:
+    def why(self, name: str) -> MemberStatusReport | None:
         """How a member is seen and why; None if nothing is known of it."""
         gossip = self._pool.gossip
         member = gossip.member(MemberName(name))
         timeline = tuple(gossip.accusations(MemberName(name)))
-        return Standing(member, timeline) if member is not None or timeline else None
+        return MemberStatusReport(member, timeline) if member is not None or timeline else None
 
-    def verdict(self, name: str, sight: Sight) -> Verdict:
+    def verdict(self, name: str, sight: ResultFilter) -> FailureCause:
         """Why a member was declared failed, as far as `sight` goes."""
         steps = self._pool.gossip.accusations(MemberName(name))
         return verdict_of([step for _, step in steps], sight)
 
-    async def examine(self) -> Examination:
+    async def examine(self) -> DoctorReport:
         """Try every member that has not left.
 
         That takes seconds where some do not answer, and longer in large pools.
@@ -150,7 +150,7 @@ class Doctor:
         """Give up what is under way."""
         await end_all(self._examining.values())
 
-    async def _examine(self) -> Examination:
+    async def _examine(self) -> DoctorReport:
         gossip = self._pool.gossip
         others = [m for m in gossip.members() if m.status in TRIED and m.name != gossip.local.name]
         turns = asyncio.Semaphore(AT_ONCE_MAX)
@@ -161,7 +161,7 @@ class Doctor:
             return self._report(diagnosis, is_failed=member.status is MemberStatus.FAILED)
 
         members = await asyncio.gather(*(examine(member) for member in others))
-        return Examination(
+        return DoctorReport(
             own=self._own(),
             key=fingerprint(self._own_key),
             members=tuple(sorted(members, key=lambda m: (not m.problems, m.diagnosis.name))),

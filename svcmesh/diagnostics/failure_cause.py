@@ -6,8 +6,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from gossip.swim.history import Accusation, Reason, Step
-from svcmesh.acl.result_filter import Sight
+from gossip.swim.history import Reason, StateChange, Step
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.lan.suspicion_text import sentence
 from svcmesh.diagnostics.redaction import node_called
 
@@ -31,27 +31,27 @@ RESTARTED: Final = (
 )
 
 
-class Verdict(Struct, frozen=True):
+class FailureCause(Struct, frozen=True):
     """Why a member is taken for failed."""
 
     text: str
     advice: str = f"See whether its host is up and its agent runs. {GONE}"
 
 
-def verdict_of(steps: Sequence[Accusation], sight: Sight) -> Verdict:
+def verdict_of(steps: Sequence[StateChange], sight: ResultFilter) -> FailureCause:
     """By what is remembered of it, the oldest first, told to who sees so much."""
     if not steps:
-        return Verdict("with too many others to remember why")
+        return FailureCause("with too many others to remember why")
     text = sentence(steps[-1], partial(node_called, sight=sight))
     if sum(one.step is Step.RETURNED for one in steps) >= RETURNS:
-        return Verdict(text, RESTARTED if Reason.REFUSED in _last_reasons(steps) else UNSTEADY)
+        return FailureCause(text, RESTARTED if Reason.REFUSED in _last_reasons(steps) else UNSTEADY)
     reasons = {one.reason for one in steps if one.step is not Step.RETURNED}
     # Who was refused once knows more than who waited in vain.
     found = next((reason for reason in _ADVICE if reason in reasons), None)
-    return Verdict(text) if found is None else Verdict(text, _ADVICE[found])
+    return FailureCause(text) if found is None else FailureCause(text, _ADVICE[found])
 
 
-def _last_reasons(steps: Sequence[Accusation]) -> set[Reason | None]:
+def _last_reasons(steps: Sequence[StateChange]) -> set[Reason | None]:
     """What was said of it when it went last."""
     reasons = set[Reason | None]()
     for one in reversed(steps):

@@ -12,10 +12,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import EVERYTHING, Resource
-from svcmesh.acl.result_filter import Sight
-from svcmesh.cluster.wan.health import DcStanding
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.consistency import Report
-from svcmesh.diagnostics.detectors.acl import AccessFacts, access_problems
+from svcmesh.diagnostics.detectors.acl import AclFacts, access_problems
 from svcmesh.diagnostics.detectors.agent import AgentFacts, agent_problems, version_problems
 from svcmesh.diagnostics.detectors.backups import as_backups, backup_problems
 from svcmesh.diagnostics.detectors.certificates import CertificateFacts, certificate_problems
@@ -30,9 +30,9 @@ from svcmesh.diagnostics.detectors.mesh import MeshFacts, mesh_problems
 from svcmesh.diagnostics.detectors.pool import PoolFacts, pool_problems
 from svcmesh.diagnostics.detectors.server_connectivity import contact_problems
 from svcmesh.diagnostics.detectors.store import StoreFacts, store_problems
-from svcmesh.diagnostics.failure_cause import Verdict
+from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.instances import Explainer
-from svcmesh.diagnostics.member_summary import Census
+from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
 from svcmesh.diagnostics.root_cause import arranging
 from svcmesh.lib.loop.tasks import SharedTasks, end_all
@@ -51,9 +51,9 @@ class Facts(Struct, frozen=True, kw_only=True):
     """The name of the agent's own node."""
     at_utc: float = 0.0
     """When they were gathered."""
-    census: Census = Census()
+    census: MemberSummary = MemberSummary()
     store: StoreFacts | None = None
-    access: AccessFacts | None = None
+    access: AclFacts | None = None
     """None: there is no access control."""
     agent: AgentFacts | None = None
     pool: PoolFacts | None = None
@@ -62,7 +62,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     certificates: Sequence[CertificateFacts] = ()
     config: ConfigFacts | None = None
     hardening: HardeningFacts | None = None
-    datacenters: Sequence[DcStanding] = ()
+    datacenters: Sequence[DcHealth] = ()
     """Ours first."""
     failures: Mapping[str, str] = {}
     """Parts of the agent that do not do what they are to, and why."""
@@ -72,7 +72,7 @@ class Facts(Struct, frozen=True, kw_only=True):
 
 
 def problems_of(
-    facts: Facts, sight: Sight, failures: Callable[[Iterable[str]], list[Cause]]
+    facts: Facts, sight: ResultFilter, failures: Callable[[Iterable[str]], list[Cause]]
 ) -> Iterator[Problem]:
     """All problems but those of services and nodes, in no order, as they are told to one reader.
 
@@ -132,7 +132,9 @@ WAY_OUT: Final = (
 )
 
 
-def may_know(problem: Problem, sight: Sight, own_name: str, *, in_need: bool = False) -> bool:
+def may_know(
+    problem: Problem, sight: ResultFilter, own_name: str, *, in_need: bool = False
+) -> bool:
     """Whether somebody is told of a problem that `problems_of` has found.
 
     What nobody can use any more is told to everybody, the rest to who operates the cluster or this
@@ -147,7 +149,7 @@ def may_know(problem: Problem, sight: Sight, own_name: str, *, in_need: bool = F
     )
 
 
-def _unnamed(problem: Problem, sight: Sight) -> Problem:
+def _unnamed(problem: Problem, sight: ResultFilter) -> Problem:
     """The problem without the names beside its sentences that `sight` does not reach."""
 
     def called(name: str) -> str:
@@ -165,7 +167,7 @@ class Findings:
     def __init__(
         self,
         explainer: Explainer,
-        verdict: Callable[[str, Sight], Verdict],
+        verdict: Callable[[str, ResultFilter], FailureCause],
         gather: Callable[[], Awaitable[Facts]],
     ) -> None:
         """Prepare.
@@ -181,7 +183,7 @@ class Findings:
         self._renewing = SharedTasks[None, None]()
 
     async def problems(
-        self, sight: Sight, *, age_s_max: float = OLD_S, in_need: bool = False
+        self, sight: ResultFilter, *, age_s_max: float = OLD_S, in_need: bool = False
     ) -> list[Problem]:
         """What is wrong, the worst first, as far as `sight` goes.
 
@@ -205,7 +207,7 @@ class Findings:
 
     async def all_problems(self, *, age_s_max: float = OLD_S) -> list[Problem]:
         """The same for who may see everything."""
-        return await self.problems(Sight(EVERYTHING), age_s_max=age_s_max)
+        return await self.problems(ResultFilter(EVERYTHING), age_s_max=age_s_max)
 
     @property
     def facts(self) -> Facts | None:

@@ -10,13 +10,13 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import CheckRecord, HealthStatus, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeLog
 from svcmesh.catalog.view.rows import CheckRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.detectors.services import CatalogProblems, is_member, known_since
-from svcmesh.diagnostics.failure_cause import Verdict
+from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.lib.loop.time_slicing import collect
 
 STEPS_MAX: Final = 10
@@ -96,7 +96,11 @@ class Explainer:
         return self._log.since_utc
 
     def problems(
-        self, verdict: Callable[[str, Sight], Verdict], sight: Sight, *, now_utc: float
+        self,
+        verdict: Callable[[str, ResultFilter], FailureCause],
+        sight: ResultFilter,
+        *,
+        now_utc: float,
     ) -> CatalogProblems:
         """What is wrong now, as far as `sight` goes.
 
@@ -111,7 +115,7 @@ class Explainer:
             only_passing=self._only_passing(),
         )
 
-    async def instances(self, name: str, sight: Sight) -> list[ExplainedInstance]:
+    async def instances(self, name: str, sight: ResultFilter) -> list[ExplainedInstance]:
         """Every instance with this id; if there is none, those of the service of this name.
 
         Those that are not answered come first.

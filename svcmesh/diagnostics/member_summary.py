@@ -12,7 +12,7 @@ STEP: Final = 50
 """Members that are looked at before others get their turn."""
 
 
-class Census(Struct, frozen=True, kw_only=True):
+class MemberSummary(Struct, frozen=True, kw_only=True):
     """Names of agents that are alive."""
 
     builds: Mapping[str, Sequence[str]] = {}
@@ -29,7 +29,7 @@ class Census(Struct, frozen=True, kw_only=True):
     """Agents that deny the requests of a snapshot agent."""
 
 
-def take_census(members: Iterable[Member]) -> Generator[None, None, Census]:
+def take_census(members: Iterable[Member]) -> Generator[None, None, MemberSummary]:
     """Go through a member table in short steps (`lib/loop/time_slicing.py`)."""
     builds: dict[str, list[str]] = {}
     unguarded, guarded, lenient = list[str](), set[str](), list[str]()
@@ -53,7 +53,7 @@ def take_census(members: Iterable[Member]) -> Generator[None, None, Census]:
             guarded.add(name)
             if tags.get(ENFORCED_TAG) == "0":
                 lenient.append(name)
-    return Census(
+    return MemberSummary(
         builds=builds,
         unguarded=unguarded,
         guarded=frozenset(guarded),

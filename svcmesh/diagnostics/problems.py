@@ -121,7 +121,7 @@ class _More(TypedDict, total=False):
     more_causes: int
 
 
-class Patient(NamedTuple):
+class ProblemSource(NamedTuple):
     """Who has a problem, to say of it what is wrong and what to do about that."""
 
     subject: Subject

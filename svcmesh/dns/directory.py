@@ -22,8 +22,8 @@ from dnsserver.directory import (
 )
 from dnsserver.instances import NodeAnswer, ServiceAnswer, Stamp
 from dnsserver.pool import ServicePool
-from svcmesh.acl.authorizer import EVERYTHING, Access, Need, Resource, Rights
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, RequiredAccess, Resource
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.rows import NodeRow, ServiceRow, group_keys
@@ -98,12 +98,12 @@ class CatalogDirectory:
         when_ready: Callable[[], Awaitable[bool]] | None = None,
         rng: Random,
         only_passing: bool = False,
-        rights: Rights = EVERYTHING,
+        rights: Authorizer = EVERYTHING,
         queries: PreparedQueries | None = None,
         others: RemoteDirectory | None = None,
         token: Callable[[], str] | None = None,
         prefers_wan: bool = False,
-        on_hidden: Callable[[Need], None] = lambda _: None,
+        on_hidden: Callable[[RequiredAccess], None] = lambda _: None,
     ) -> None:
         """It is the view's listener from now on.
 
@@ -124,7 +124,7 @@ class CatalogDirectory:
         self._view, self._is_ready, self._rng = view, is_ready, rng
         self._when_ready = when_ready
         self._only_passing, self._on_hidden = only_passing, on_hidden
-        self._sight = Sight(rights)
+        self._sight = ResultFilter(rights)
         self._sees = self._sight.instances
         self.datacenter = view.datacenter.lower()
         self._pools: dict[str, dict[_Chosen, _FollowedPool]] = {}
@@ -144,10 +144,10 @@ class CatalogDirectory:
             self._watch_queries()
         view.listen(self._on_change)
 
-    def reconfigure(self, *, only_passing: bool, rights: Rights = EVERYTHING) -> None:
+    def reconfigure(self, *, only_passing: bool, rights: Authorizer = EVERYTHING) -> None:
         """Choose anew what is left out. Answers made before must not be used any more."""
         self._only_passing = only_passing
-        self._sight = Sight(rights)
+        self._sight = ResultFilter(rights)
         self._sees = self._sight.instances
         self._node_endings = None
         self._pools.clear()
@@ -167,7 +167,7 @@ class CatalogDirectory:
         if node is None:
             return None
         if not self._sight.node(node.name):
-            self._on_hidden(Need(Resource.NODE, Access.READ, node.name))
+            self._on_hidden(RequiredAccess(Resource.NODE, AccessLevel.READ, node.name))
             return None
         return self._node_answer(node)
 

@@ -18,11 +18,11 @@ from svcmesh.cluster.wan.errors import NoPathError
 from svcmesh.dns.answers import instance_answer
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import parse_duration
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.time_slicing import in_turns
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.queries.definition import QueryError
-from svcmesh.queries.execution import Asker, QueryNotFoundError
+from svcmesh.queries.execution import QueryNotFoundError, QuerySource
 from svcmesh.queries.failover import QueryResult, has_failover
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.selection import Selection, nearest_first
@@ -63,8 +63,8 @@ class QueryNames:
         self._selected, self._rng, self._token = selected, rng, token
         self._prefers_wan = prefers_wan
         self._datacenter = self._engine.view.datacenter.lower()
-        self._sorted: Latest[tuple[Selection, str], tuple[Stamp, int, ServicePool]]
-        self._sorted = Latest(SORTED_MAX)
+        self._sorted: BoundedDict[tuple[Selection, str], tuple[Stamp, int, ServicePool]]
+        self._sorted = BoundedDict(SORTED_MAX)
 
     def look_up(
         self, name: str, datacenter: str | None, client: str
@@ -79,7 +79,7 @@ class QueryNames:
         except QueryError:
             return Unanswerable()
         if query.token and self._token is not None:
-            return self._by_token(query, name, Asker(address=client))
+            return self._by_token(query, name, QuerySource(address=client))
         pool = self._selected(Selection.of(query))
         if isinstance(pool, ToFetch):
             return AskOthers(lambda: self._fetched(query, pool, client))
@@ -102,7 +102,7 @@ class QueryNames:
             is_kept = not query.near
             return QueryAnswer(query.service, pool, self._datacenter, ttl_s(query.dns_ttl), is_kept)
 
-        near = self._engine.near_node(query, Asker(address=client))
+        near = self._engine.near_node(query, QuerySource(address=client))
         if not near:
             return answer(pool)
         key = (Selection.of(query), near)
@@ -140,7 +140,7 @@ class QueryNames:
             self._sorted[key] = stamp, places, ordered
         return ordered
 
-    def _by_token(self, query: QueryRecord, name: str, asker: Asker) -> AskOthers:
+    def _by_token(self, query: QueryRecord, name: str, asker: QuerySource) -> AskOthers:
         """What the query's own token may see, and not whatever DNS shows to all."""
 
         async def ask() -> QueryAnswer | None:

@@ -3,7 +3,7 @@
 import asyncio
 from typing import Final
 
-from svcmesh.acl.resolver import UNKNOWN, Judge
+from svcmesh.acl.resolver import UNKNOWN, AclResolver
 from svcmesh.catalog.readiness import Readiness
 
 WAIT_S: Final = 2.0
@@ -18,7 +18,7 @@ WAITING_MAX: Final = 1024
 class DnsReadiness:
     """Knows when the catalog is whole, and what of it may be shown."""
 
-    def __init__(self, catalog: Readiness, judge: Judge | None) -> None:
+    def __init__(self, catalog: Readiness, judge: AclResolver | None) -> None:
         """`judge` knows what may be shown; None: there is no access control."""
         self._catalog, self._judge = catalog, judge
         self._waiting = 0

@@ -6,7 +6,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from svcmesh.acl.resolver import Judge
+from svcmesh.acl.resolver import AclResolver
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.topics import Topic, node_topic, service_checks_topic, service_topic
@@ -31,7 +31,7 @@ WAIT_S_MAX: Final = 600.0
 NAME_LENGTH_MAX: Final = 255
 
 
-class OfferedNames:
+class RemoteDnsEndpoint:
     """Answers from the catalog. `rng` chooses from services that are too large."""
 
     def __init__(
@@ -40,7 +40,7 @@ class OfferedNames:
         *,
         is_ready: Callable[[], bool],
         rng: Random,
-        judge: Judge | None = None,
+        judge: AclResolver | None = None,
     ) -> None:
         """`judge` knows what the caller may see; None: there is no access control."""
         self._view, self._is_ready, self._rng, self._judge = view, is_ready, rng, judge

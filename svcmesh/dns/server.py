@@ -8,8 +8,8 @@ from typing import Protocol
 from dnsserver import DnsServer
 from dnsserver.directory import Directory
 from gossip.types import Address
-from svcmesh.acl.authorizer import EVERYTHING, Need, Rights
-from svcmesh.acl.resolver import Judge
+from svcmesh.acl.authorizer import EVERYTHING, Authorizer, RequiredAccess
+from svcmesh.acl.resolver import AclResolver
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.config import AgentConfig
@@ -45,7 +45,7 @@ class DnsRuntime:
         catalog: Catalog,
         queries: PreparedQueries,
         remote: Calls,
-        judge: Judge | None = None,
+        judge: AclResolver | None = None,
         external: ExternalSource | None = None,
     ) -> None:
         """Begin.
@@ -79,7 +79,7 @@ class DnsRuntime:
             only_passing=config.dns.only_passing,
             queries=queries,
             others=self.others,
-            rights=self._rights or Rights(()),
+            rights=self._rights or Authorizer(()),
             token=token,
             prefers_wan=config.translate_wan_addrs,
             on_hidden=self._note_hidden,
@@ -103,12 +103,12 @@ class DnsRuntime:
         self.others.forget()
         self.reconfigure(self._config)
 
-    def _note_hidden(self, need: Need) -> None:
+    def _note_hidden(self, need: RequiredAccess) -> None:
         if self._judge is not None:
             self._judge.hide_by_default(need, "a DNS query")
 
     @property
-    def _rights(self) -> Rights | None:
+    def _rights(self) -> Authorizer | None:
         """What DNS may show, whoever asks: the agent's default token says so."""
         return EVERYTHING if self._judge is None else self._judge.by_default
 
@@ -131,7 +131,7 @@ class DnsRuntime:
         """Take changed settings into use."""
         self._config = config
         self._directory.reconfigure(
-            only_passing=config.dns.only_passing, rights=self._rights or Rights(())
+            only_passing=config.dns.only_passing, rights=self._rights or Authorizer(())
         )
         self.others.reconfigure(
             only_passing=config.dns.only_passing, max_stale_s=_max_stale_s(config)

@@ -12,7 +12,7 @@ SHOWN_MAX: Final = 200
 Order = tuple[int, int, str]
 
 
-class Best(Generic[T]):
+class TopMatches(Generic[T]):
     """Keeps `most` things of each kind, however many are added."""
 
     def __init__(self, most: int) -> None:

@@ -20,7 +20,7 @@ _KINDS: Final = frozenset({"service", "node", "query", "addr"})
 _PROTOCOLS: Final = frozenset({"tcp", "udp"})
 
 
-class Word(Struct, frozen=True):
+class SearchTerm(Struct, frozen=True):
     """One word; something has to have all of them."""
 
     text: str
@@ -31,22 +31,22 @@ class Word(Struct, frozen=True):
     """The word, if it may be an address or what one begins with; as addresses are written."""
 
 
-class Wanted(Struct, frozen=True):
+class SearchQuery(Struct, frozen=True):
     """All that somebody has typed."""
 
-    words: tuple[Word, ...]
+    words: tuple[SearchTerm, ...]
     """With what is around and between names taken apart: `http://10.0.0.5:80/x` is two words."""
     texts: tuple[str, ...]
     """The same as they were written, in lower case: keys and ids may look like anything."""
 
 
-def read_wanted(text: str, domains: Iterable[str] = ()) -> Wanted:
+def read_wanted(text: str, domains: Iterable[str] = ()) -> SearchQuery:
     """Read what is looked for. `domains` are those of the agent's own DNS names."""
     texts = text.lower()[:LETTERS_MAX].split()[:WORDS_MAX]
     texts = [one.strip(_AROUND) or one for one in texts]
     endings = tuple(f".{domain.lower().strip('.')}" for domain in domains)
     parts = [part for one in texts for part in _parts(one, endings)]
-    return Wanted(tuple(map(_word, parts)), tuple(texts))
+    return SearchQuery(tuple(map(_word, parts)), tuple(texts))
 
 
 def _parts(text: str, endings: tuple[str, ...]) -> Sequence[str]:
@@ -69,14 +69,14 @@ def _parts(text: str, endings: tuple[str, ...]) -> Sequence[str]:
     return [text]
 
 
-def _word(text: str) -> Word:
+def _word(text: str) -> SearchTerm:
     if text.isdecimal():
-        return Word(text, port=text)
+        return SearchTerm(text, port=text)
     try:
-        return Word(text, address=str(ip_address(text)))
+        return SearchTerm(text, address=str(ip_address(text)))
     except ValueError:
         is_begun = bool(re.fullmatch(r"[0-9.]+|[0-9a-f:]*:[0-9a-f:]*", text))
-        return Word(text, address=text if is_begun else "")
+        return SearchTerm(text, address=text if is_begun else "")
 
 
 def place_in(text: str, word: str) -> int | None:

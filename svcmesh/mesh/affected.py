@@ -6,16 +6,16 @@ from typing import Final
 from svcmesh.acl.token_sync import NOTHING
 from svcmesh.lib.loop.watches import WatchRegistry
 from svcmesh.mesh.records import Intention, Key
-from svcmesh.mesh.state import Known
+from svcmesh.mesh.state import MeshState
 from svcmesh.services.definitions.config_entries import ALL
 
 _EVERYBODY: Final = ALL
 
 
-class Concerns:
+class AffectedServices:
     """Watches by the service whose callers are judged."""
 
-    def __init__(self, known: Known) -> None:
+    def __init__(self, known: MeshState) -> None:
         self._known = known
         self._watches: WatchRegistry[str] = WatchRegistry()
         self._edition = NOTHING

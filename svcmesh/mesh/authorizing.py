@@ -17,7 +17,7 @@ class NoCallerError(SvcmeshError):
     """A URI names no service."""
 
 
-class Verdict(Struct, frozen=True):
+class AuthorizeResult(Struct, frozen=True):
     """Whether a call is let in, and why."""
 
     is_allowed: bool
@@ -37,7 +37,7 @@ def caller_of(uri: str) -> tuple[str, str]:
             raise NoCallerError(f"ClientCertURI not a valid Service identifier: {uri[:200]!r}")
 
 
-async def authorize(mesh: Mesh, uri: str, target: str, token: str) -> Verdict:
+async def authorize(mesh: Mesh, uri: str, target: str, token: str) -> AuthorizeResult:
     """Decide; `token` has the right to know who may call `target`: who asks has made sure.
 
     Raises:
@@ -48,7 +48,7 @@ async def authorize(mesh: Mesh, uri: str, target: str, token: str) -> Verdict:
     table = await mesh.known.use(target, token)
     authority = table.authority
     if authority is not None and domain.lower() != authority.trust_domain:
-        return Verdict(False, f"The certificate is of another trust domain: {domain}")
+        return AuthorizeResult(False, f"The certificate is of another trust domain: {domain}")
     decision = table.decide(source, target, default=mesh.allows_by_default)
     if decision.intention is None:
         why = f"Default behavior configured by ACLs: {'allow' if decision.is_allowed else 'deny'}"
@@ -56,4 +56,4 @@ async def authorize(mesh: Mesh, uri: str, target: str, token: str) -> Verdict:
         why = f"Matched intention: {decision.intention}"
     if mesh.known.age_s > OLD_S:
         why += f"; no server has confirmed this for {duration_string(int(mesh.known.age_s))}"
-    return Verdict(decision.is_allowed, why)
+    return AuthorizeResult(decision.is_allowed, why)

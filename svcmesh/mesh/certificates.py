@@ -21,7 +21,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec.structs import replace
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.mesh.records import Authority, Leaf, Root
+from svcmesh.mesh.records import CertificateAuthority, Leaf, Root
 from svcmesh.net.tls.signing import (
     SIGNS,
     PrivateKey,
@@ -62,16 +62,23 @@ def public_key(key: str) -> bytes:
     return public_der(_load_key(key).public_key())
 
 
-def make_authority(settings: dict[str, str], *, now_utc: float) -> Authority:
+def make_authority(settings: dict[str, str], *, now_utc: float) -> CertificateAuthority:
     """Make an authority for a new trust domain."""
     cluster_id = str(uuid4())
     key = make_key()
-    return Authority(cluster_id, (_root(cluster_id, key, "", now_utc=now_utc),), key, settings)
+    return CertificateAuthority(
+        cluster_id, (_root(cluster_id, key, "", now_utc=now_utc),), key, settings
+    )
 
 
 def with_root(
-    authority: Authority, key: str, certificate: str, *, leaf_life_s: float, now_utc: float
-) -> Authority:
+    authority: CertificateAuthority,
+    key: str,
+    certificate: str,
+    *,
+    leaf_life_s: float,
+    now_utc: float,
+) -> CertificateAuthority:
     """Have an authority sign by another root from now on; the ones before stay trusted.
 
     Args:
@@ -112,13 +119,13 @@ def with_root(
     return replace(authority, roots=roots, key=new_key)
 
 
-def without_former(authority: Authority) -> Authority:
+def without_former(authority: CertificateAuthority) -> CertificateAuthority:
     """The same with no trust in any root but the one that signs, as when a key was stolen."""
     return replace(authority, roots=(replace(authority.roots[0], bridge=""),))
 
 
 def sign_leaf(
-    authority: Authority,
+    authority: CertificateAuthority,
     service: str,
     key: bytes,
     *,
@@ -197,7 +204,9 @@ def read_leaf(chain: str, root_id: str) -> Leaf:
     return _leaf(_load(chain), chain, root_id)
 
 
-def certify_authority(authority: Authority, key: bytes, *, datacenter: str, now_utc: float) -> str:
+def certify_authority(
+    authority: CertificateAuthority, key: bytes, *, datacenter: str, now_utc: float
+) -> str:
     """Sign for the authority of another data center, in PEM.
 
     Raises:

@@ -7,28 +7,28 @@ from typing import Final
 
 from svcmesh.acl.report_sync import AgentReports
 from svcmesh.acl.rpc_methods import Offers
-from svcmesh.acl.server_sync import OurServers
+from svcmesh.acl.server_sync import ServerSync
 from svcmesh.errors import DecodeError
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.time_slicing import in_turns
-from svcmesh.mesh.connection_stats import SeenCalls
+from svcmesh.mesh.connection_stats import ConnectionStatsTable
 
 logger = logging.getLogger("mesh")
 
 METHOD: Final = "mesh.seen"
-"""Tells a server: [node, packed `SeenCalls`]."""
+"""Tells a server: [node, packed `ConnectionStatsTable`]."""
 FILE: Final = "mesh-seen"
 
 
-class SeenReports:
+class ConnectionReports:
     """Keeps and tells our own, and as a server those of all agents."""
 
-    def __init__(self, servers: OurServers, disk: GroupCommitter) -> None:
+    def __init__(self, servers: ServerSync, disk: GroupCommitter) -> None:
         """Begin with what earlier runs have kept."""
         form = tuple[str, bytes]
         self._told = AgentReports(servers, disk, method=METHOD, form=form, file=FILE)
         self._node_name = servers.node_name
-        self.own = SeenCalls()
+        self.own = ConnectionStatsTable()
         if kept := disk.data_dir.load(FILE, bytes):
             try:
                 for _ in self.own.merge_untrusted(kept):
@@ -41,12 +41,12 @@ class SeenReports:
         """What other agents may tell a server."""
         return self._told.methods()
 
-    async def all(self) -> SeenCalls:
+    async def all(self) -> ConnectionStatsTable:
         """What all agents have seen; those that have been silent for long are left out."""
         return await in_turns(self._merge())
 
-    def _merge(self) -> Generator[None, None, SeenCalls]:
-        together = SeenCalls()
+    def _merge(self) -> Generator[None, None, ConnectionStatsTable]:
+        together = ConnectionStatsTable()
         for (packed,) in {**self._told.others(), self._node_name: [self._pack()]}.values():
             try:
                 yield from together.merge_untrusted(packed)

@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.rpc.bodies import decoded_untrusted
 
 PAIRS_MAX: Final = 10_000
@@ -21,7 +21,7 @@ Pair = tuple[str, str]
 """Who calls, and whom. An empty caller has shown no certificate that says so."""
 
 
-class Refusal(Struct, array_like=True):
+class DeniedConnections(Struct, array_like=True):
     """Calls that one thing has ended."""
 
     count: int = 0
@@ -32,16 +32,16 @@ class Refusal(Struct, array_like=True):
     """Who has refused it."""
 
 
-class Seen(Struct, array_like=True):
+class ConnectionStats(Struct, array_like=True):
     """Calls of one service to another."""
 
     allowed: int = 0
     last_s_utc: float = 0.0
     """When one was let in."""
-    refused: dict[str, Refusal] = field(default_factory=dict)
+    refused: dict[str, DeniedConnections] = field(default_factory=dict)
     """By the intention, or by what was wrong with the certificate; empty: none allows it."""
 
-    def add(self, other: "Seen") -> None:
+    def add(self, other: "ConnectionStats") -> None:
         """Take in what somebody else has seen."""
         self.allowed += other.allowed
         self.last_s_utc = max(self.last_s_utc, other.last_s_utc)
@@ -63,34 +63,34 @@ class Seen(Struct, array_like=True):
         return max([self.last_s_utc, *(one.last_s_utc for one in self.refused.values())])
 
 
-_Rows = list[tuple[str, str, Seen]]
+_Rows = list[tuple[str, str, ConnectionStats]]
 _DECODER: Final = msgspec.msgpack.Decoder(_Rows)
 
 
-class SeenCalls:
+class ConnectionStatsTable:
     """All pairs that one agent, or many together, have seen."""
 
     def __init__(self) -> None:
-        self._pairs: Latest[Pair, Seen] = Latest(PAIRS_MAX)
+        self._pairs: BoundedDict[Pair, ConnectionStats] = BoundedDict(PAIRS_MAX)
         self.version = 0
         """Rises with each call."""
 
-    def note(self, source: str, destination: str, seen: Seen) -> None:
+    def note(self, source: str, destination: str, seen: ConnectionStats) -> None:
         """Add calls of one service to another."""
         self.version += 1
         pair = source[:TEXT_MAX], destination[:TEXT_MAX]
-        known = self._pairs.get(pair) or Seen()
+        known = self._pairs.get(pair) or ConnectionStats()
         known.add(seen)
         self._pairs[pair] = known
 
-    def since(self, at_s_utc: float) -> Iterable[tuple[Pair, Seen]]:
+    def since(self, at_s_utc: float) -> Iterable[tuple[Pair, ConnectionStats]]:
         """Those with a call after a time, by name."""
         found = [(pair, one) for pair, one in self._pairs.items() if one.latest_s_utc > at_s_utc]
         return sorted(found, key=lambda row: row[0])
 
-    def between(self, source: str, destination: str, *, since_s_utc: float) -> Seen:
+    def between(self, source: str, destination: str, *, since_s_utc: float) -> ConnectionStats:
         """Return the total of the calls between two services, ignoring the case of their names."""
-        total, wanted = Seen(), (source.lower(), destination.lower())
+        total, wanted = ConnectionStats(), (source.lower(), destination.lower())
         for (caller, callee), one in self._pairs.items():
             if (caller.lower(), callee.lower()) == wanted and one.latest_s_utc > since_s_utc:
                 total.add(one)

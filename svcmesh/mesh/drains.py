@@ -15,8 +15,8 @@ from typing import Final
 import msgspec
 
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.lib.disk.write_behind import KeptFile
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.disk.write_behind import WriteBehindFile
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.watches import WatchRegistry
 
 FILE: Final = "mesh-drains"
@@ -36,7 +36,7 @@ _DECODER: Final = msgspec.msgpack.Decoder(dict[str, tuple[dict[str, float], list
 class _Proxy:
     def __init__(self) -> None:
         self.generations: Generations = {}
-        self.reported_at: Latest[tuple[str, str], float] = Latest(CALLERS_MAX)
+        self.reported_at: BoundedDict[tuple[str, str], float] = BoundedDict(CALLERS_MAX)
         """The monotonic time of the latest report, by caller and lane."""
 
 
@@ -44,10 +44,10 @@ class Drains:
     """The open connections and lane generations of this host's proxies, by proxy ID."""
 
     def __init__(self, disk: GroupCommitter) -> None:
-        self._file = KeptFile(disk, FILE)
+        self._file = WriteBehindFile(disk, FILE)
         self._is_unsaved = asyncio.Event()
         self._watches: WatchRegistry[str] = WatchRegistry()
-        self._proxies: Latest[str, _Proxy] = Latest(PROXIES_MAX)
+        self._proxies: BoundedDict[str, _Proxy] = BoundedDict(PROXIES_MAX)
         stored = disk.data_dir.load(FILE, _DECODER.decode) or {}
         for proxy_id, (generations, callers) in stored.items():
             proxy = self._proxy(proxy_id)

@@ -7,7 +7,7 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
-from svcmesh.mesh.records import Entry, Intention, Key, Record, key_of
+from svcmesh.mesh.records import ConfigEntry, Intention, Key, Record, key_of
 from svcmesh.mesh.table import MeshTable
 from svcmesh.services.definitions.config_entries import INTENTIONS, EntryDefinition
 
@@ -19,7 +19,7 @@ def as_kept(
     if entry.kind != INTENTIONS:
         stored = table.entry_spellings(entry.kind, entry.name)
         replaced = [key_of(one) for one in stored if one.name != entry.name]
-        return [Entry(entry.kind, entry.name, entry.fields)], replaced
+        return [ConfigEntry(entry.kind, entry.name, entry.fields)], replaced
     written, kept = list[Record](), set[str]()
     for source in entry.fields["Sources"]:
         before = table.between(source["Name"], entry.name)

@@ -19,8 +19,8 @@ from msgspec import Struct, structs
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.lib.disk.write_behind import KeptFile
-from svcmesh.lib.loop.bounded_dict import Lately
+from svcmesh.lib.disk.write_behind import WriteBehindFile
+from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.lib.loop.events import holds_within
 from svcmesh.lib.loop.tasks import SharedTasks
 from svcmesh.lib.loop.threads import imported
@@ -28,7 +28,7 @@ from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.lib.loop.watches import WatchRegistry
 from svcmesh.mesh.records import Leaf
 from svcmesh.mesh.signing import REFUSED, Signer
-from svcmesh.mesh.state import Known, MeshUnknownError
+from svcmesh.mesh.state import MeshState, MeshUnknownError
 from svcmesh.net.rpc import RpcError
 
 logger = logging.getLogger("mesh")
@@ -86,12 +86,12 @@ class ServiceLeaf(Struct, frozen=True, array_like=True):
 _DECODER: Final = msgspec.msgpack.Decoder(list[ServiceLeaf])
 
 
-class Leaves:
+class LeafCertManager:
     """All certificates of this host, from `run` on."""
 
     def __init__(
         self,
-        known: Known,
+        known: MeshState,
         disk: GroupCommitter,
         signer: Signer,
         *,
@@ -107,12 +107,12 @@ class Leaves:
             datacenter: Ours.
             rng: Spreads renewals.
         """
-        self._known, self._file, self._signer = known, KeptFile(disk, FILE), signer
+        self._known, self._file, self._signer = known, WriteBehindFile(disk, FILE), signer
         self._datacenter, self._rng = datacenter, rng
         self._watches: WatchRegistry[str] = WatchRegistry()
         self._asking = SharedTasks[str, ServiceLeaf]()
         self._tried_at: dict[str, float] = {}
-        self._complaints = Lately(REPEAT_LOG_S)
+        self._complaints = RepeatSuppressor(REPEAT_LOG_S)
         self._is_unsaved = False
         """Whether one was renewed since the last write."""
         disk.data_dir.protect(FILE)

@@ -5,21 +5,21 @@ from random import Random
 from typing import Protocol
 
 from svcmesh.acl.rpc_methods import Offers
-from svcmesh.acl.server_sync import OurServers
+from svcmesh.acl.server_sync import ServerSync
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.mesh.connection_reports import SeenReports
+from svcmesh.mesh.connection_reports import ConnectionReports
 from svcmesh.mesh.drains import Drains
-from svcmesh.mesh.leaf_certs import Leaves
-from svcmesh.mesh.replica import MeshCopy
-from svcmesh.mesh.serving import MeshOffer, MeshStore
+from svcmesh.mesh.leaf_certs import LeafCertManager
+from svcmesh.mesh.replica import MeshReplica
+from svcmesh.mesh.serving import MeshEndpoint, MeshStore
 from svcmesh.mesh.signing import OwnServers, Signer
-from svcmesh.mesh.state import Known
+from svcmesh.mesh.state import MeshState
 
 
 class HostCluster(Protocol):
     """A cluster that we are a guest of: its store counts, until ours takes over."""
 
-    def known(self, own: Known) -> Known:
+    def known(self, own: MeshState) -> MeshState:
         """What is known there, and later by `own`."""
 
     def signer(self, own: Signer) -> Signer:
@@ -32,7 +32,7 @@ class Mesh:
     def __init__(
         self,
         store: MeshStore | None,
-        servers: OurServers,
+        servers: ServerSync,
         disk: GroupCommitter,
         *,
         datacenter: str,
@@ -56,13 +56,13 @@ class Mesh:
             host: None: we are nobody's guest.
         """
         self.store, self.allows_by_default = store, allows_by_default
-        self._copy: MeshCopy | None = None
-        self.offer: MeshOffer | None = None
-        self.known: Known
+        self._copy: MeshReplica | None = None
+        self.offer: MeshEndpoint | None = None
+        self.known: MeshState
         """Where decisions come from."""
         if store is not None:
             self.known = store
-            self.offer = MeshOffer(
+            self.offer = MeshEndpoint(
                 store,
                 datacenter=datacenter,
                 domains=domains,
@@ -70,14 +70,14 @@ class Mesh:
                 primary=primary,
             )
         else:
-            self.known = self._copy = MeshCopy(servers, disk)
+            self.known = self._copy = MeshReplica(servers, disk)
         signer: Signer = OwnServers(self.offer, servers)
         self._is_guest = host is not None
         if host is not None:
             self.known, signer = host.known(self.known), host.signer(signer)
-        self.seen = SeenReports(servers, disk)
+        self.seen = ConnectionReports(servers, disk)
         self.drains = Drains(disk)
-        self.leaves = Leaves(self.known, disk, signer, datacenter=datacenter, rng=Random())
+        self.leaves = LeafCertManager(self.known, disk, signer, datacenter=datacenter, rng=Random())
 
     @property
     def is_enabled(self) -> bool:

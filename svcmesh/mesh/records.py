@@ -46,7 +46,7 @@ class Root(Struct, frozen=True, array_like=True):
     """Of a root that signs no more: nobody needs it afterwards."""
 
 
-class Authority(Struct, frozen=True, array_like=True, tag="authority"):
+class CertificateAuthority(Struct, frozen=True, array_like=True, tag="authority"):
     """Who signs the certificates of services."""
 
     cluster_id: str
@@ -129,7 +129,7 @@ class Intention(Struct, frozen=True, array_like=True, tag="intention"):
         return f"{self.action.upper()} {pair} (ID: {self.id}, Precedence: {self.precedence})"
 
 
-class Entry(Struct, frozen=True, array_like=True, tag="entry"):
+class ConfigEntry(Struct, frozen=True, array_like=True, tag="entry"):
     """Settings that many proxies share."""
 
     kind: str
@@ -145,7 +145,7 @@ class Entry(Struct, frozen=True, array_like=True, tag="entry"):
         return f"{self.kind}/{self.name}"
 
 
-Record = Authority | Intention | Entry
+Record = CertificateAuthority | Intention | ConfigEntry
 Key = tuple[str, str]
 """Tag and id of a record."""
 AUTHORITY: Final[Key] = ("authority", "")

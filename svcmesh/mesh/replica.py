@@ -10,11 +10,11 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from svcmesh.acl.server_sync import OurServers
+from svcmesh.acl.server_sync import ServerSync
 from svcmesh.acl.token_sync import NOTHING, Edition
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.lib.disk.write_behind import KeptFile
+from svcmesh.lib.disk.write_behind import WriteBehindFile
 from svcmesh.lib.loop.watches import WatchRegistry
 from svcmesh.mesh.records import Key, pack_records, unpack_records_untrusted
 from svcmesh.mesh.state import MeshUnknownError, wait_for
@@ -23,7 +23,7 @@ from svcmesh.net.rpc import Body
 from svcmesh.net.rpc.bodies import decoded_untrusted
 
 METHOD: Final = "mesh.copy"
-"""Asks a server for what is new: [node, *edition]; answers packed `News`."""
+"""Asks a server for what is new: [node, *edition]; answers packed `MeshUpdate`."""
 WAIT_S: Final = 30.0
 """After which a server answers that nothing is: so old is a copy at most that is current."""
 FIRST_S: Final = 8.0
@@ -31,7 +31,7 @@ FIRST_S: Final = 8.0
 FILE: Final = "mesh"
 
 
-class News(Struct, frozen=True, array_like=True):
+class MeshUpdate(Struct, frozen=True, array_like=True):
     """What has changed since an earlier edition, or all there is."""
 
     edition: Edition
@@ -40,10 +40,10 @@ class News(Struct, frozen=True, array_like=True):
     gone: list[Key]
 
 
-_DECODER: Final = msgspec.msgpack.Decoder(News)
+_DECODER: Final = msgspec.msgpack.Decoder(MeshUpdate)
 
 
-def unpack_news_untrusted(packed: Body) -> News:
+def unpack_news_untrusted(packed: Body) -> MeshUpdate:
     """Read what a server says is new.
 
     Raises:
@@ -52,12 +52,12 @@ def unpack_news_untrusted(packed: Body) -> News:
     return decoded_untrusted(_DECODER.decode, packed, "mesh-news")
 
 
-class MeshCopy:
+class MeshReplica:
     """What is known here; see `known.Known`."""
 
-    def __init__(self, servers: OurServers, disk: GroupCommitter) -> None:
+    def __init__(self, servers: ServerSync, disk: GroupCommitter) -> None:
         """Begin with what earlier runs have kept on `disk`."""
-        self._servers, self._file = servers, KeptFile(disk, FILE)
+        self._servers, self._file = servers, WriteBehindFile(disk, FILE)
         self._watches: WatchRegistry[str] = WatchRegistry()
         self._used = asyncio.Event()
         self._heard_at = asyncio.get_running_loop().time()
@@ -130,7 +130,7 @@ class MeshCopy:
         await self._save()
 
     async def _save(self) -> None:
-        kept = News(self.table.edition, True, pack_records(self.table.every()), [])
+        kept = MeshUpdate(self.table.edition, True, pack_records(self.table.every()), [])
         await self._file.keep(msgspec.msgpack.encode(kept))
 
 

@@ -14,12 +14,19 @@ import msgspec
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import Resource
-from svcmesh.acl.rpc_methods import Offer, Offers, takes_named, takes_node
+from svcmesh.acl.rpc_methods import Offers, RpcMethod, takes_named, takes_node
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.threads import imported
 from svcmesh.mesh import replica
-from svcmesh.mesh.records import AUTHORITY, SETTINGS, Authority, Key, Record, pack_records
-from svcmesh.mesh.state import Known, wait_for
+from svcmesh.mesh.records import (
+    AUTHORITY,
+    SETTINGS,
+    CertificateAuthority,
+    Key,
+    Record,
+    pack_records,
+)
+from svcmesh.mesh.state import MeshState, wait_for
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted
@@ -39,7 +46,7 @@ RENEWED_BEFORE_S: Final = 365 * 86400.0
 LOOK_S: Final = 60.0
 
 
-class MeshStore(Known, Protocol):
+class MeshStore(MeshState, Protocol):
     """The mesh as a server has it."""
 
     async def read(self, *, index: int = 0, wait_s: float = 0.0) -> MeshTable:
@@ -66,7 +73,7 @@ class MeshStore(Known, Protocol):
         """
 
 
-class MeshOffer:
+class MeshEndpoint:
     """What one server offers."""
 
     def __init__(
@@ -103,11 +110,11 @@ class MeshOffer:
     def methods(self) -> Offers:
         """What other agents may call."""
         return {
-            replica.METHOD: Offer(self._tell, takes_node),
-            SIGN: Offer(self._sign, takes_named(Resource.SERVICE)),
+            replica.METHOD: RpcMethod(self._tell, takes_node),
+            SIGN: RpcMethod(self._sign, takes_named(Resource.SERVICE)),
         }
 
-    async def authority(self) -> Authority:
+    async def authority(self) -> CertificateAuthority:
         """Who signs; made when there is none.
 
         Raises:
@@ -135,7 +142,7 @@ class MeshOffer:
                 await wait_for(self._store, lambda table: table.authority is not None, wait_s=1.0)
         return found
 
-    async def _replace_expired_root(self, expired: Authority) -> Authority:
+    async def _replace_expired_root(self, expired: CertificateAuthority) -> CertificateAuthority:
         """Replace a root that expired while the cluster was off, without waiting for `run`."""
         async with self._making:
             if self._store.table.authority == expired:
@@ -177,7 +184,7 @@ class MeshOffer:
             except SvcmeshError as error:
                 logger.warning("the roots of the service mesh are not renewed: %s", error)
 
-    async def _renew(self, authority: Authority, now: float) -> None:
+    async def _renew(self, authority: CertificateAuthority, now: float) -> None:
         """Let go of roots that nobody needs, and have a next one before ours ends."""
         active, *former = authority.roots
         kept = [one for one in former if one.last_leaf_ends_s_utc > now]
@@ -252,7 +259,7 @@ async def packed_news(store: MeshStore, edition: tuple[int, int]) -> bytes:
     return msgspec.msgpack.encode(news(table, edition))
 
 
-def news(table: MeshTable, edition: tuple[int, int]) -> replica.News:
+def news(table: MeshTable, edition: tuple[int, int]) -> replica.MeshUpdate:
     """What is new to who knows an edition. Nobody but servers has the authority's key."""
     changed = table.changed_since(edition)
     if changed is None:
@@ -260,5 +267,7 @@ def news(table: MeshTable, edition: tuple[int, int]) -> replica.News:
     else:
         records = [one for key in sorted(changed) if (one := table.get(key)) is not None]
         gone = sorted(key for key in changed if table.get(key) is None)
-    told = [replace(one, key="") if isinstance(one, Authority) else one for one in records]
-    return replica.News(table.edition, changed is None, pack_records(told), gone)
+    told = [
+        replace(one, key="") if isinstance(one, CertificateAuthority) else one for one in records
+    ]
+    return replica.MeshUpdate(table.edition, changed is None, pack_records(told), gone)

@@ -4,10 +4,10 @@ from typing import Final, Protocol
 
 import msgspec
 
-from svcmesh.acl.server_sync import OurServers
+from svcmesh.acl.server_sync import ServerSync
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.records import Leaf
-from svcmesh.mesh.serving import SIGN, MeshOffer
+from svcmesh.mesh.serving import SIGN, MeshEndpoint
 from svcmesh.mesh.state import MeshUnknownError
 from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
@@ -40,7 +40,7 @@ class Signer(Protocol):
 class OwnServers:
     """Has our servers sign; one of them does it itself."""
 
-    def __init__(self, offer: MeshOffer | None, servers: OurServers) -> None:
+    def __init__(self, offer: MeshEndpoint | None, servers: ServerSync) -> None:
         """`offer` is there on a server."""
         self._offer, self._servers = offer, servers
 

@@ -14,7 +14,7 @@ class MeshUnknownError(SvcmeshError):
     http_status = 500
 
 
-class Known(Protocol):
+class MeshState(Protocol):
     """Where decisions and certificates come from."""
 
     @property
@@ -40,6 +40,8 @@ class Known(Protocol):
         """Call `on_change` once, at the next change; what is returned has it forgotten."""
 
 
-async def wait_for(known: Known, is_news: Callable[[MeshTable], bool], *, wait_s: float) -> None:
+async def wait_for(
+    known: MeshState, is_news: Callable[[MeshTable], bool], *, wait_s: float
+) -> None:
     """Return when `is_news` says so, or when `wait_s` is over."""
     await holds_within(lambda: is_news(known.table), wait_s, known.watch)

@@ -16,11 +16,11 @@ from typing import Final, TypeVar
 from msgspec import Struct
 
 from svcmesh.acl.token_sync import Edition
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.mesh.records import (
     AUTHORITY,
-    Authority,
-    Entry,
+    CertificateAuthority,
+    ConfigEntry,
     Intention,
     Key,
     Record,
@@ -31,7 +31,7 @@ from svcmesh.services.definitions.config_entries import ALL, ALLOW
 CHANGES_MAX: Final = 1000
 """The latest that are remembered."""
 
-_R = TypeVar("_R", Intention, Entry)
+_R = TypeVar("_R", Intention, ConfigEntry)
 
 
 class Decision(Struct, frozen=True):
@@ -50,9 +50,9 @@ class MeshTable:
         self._records: dict[Key, Record] = {}
         self._by_pair: dict[str, dict[str, list[Intention]]] = {}
         """By lowercase destination and source: every spelling, in order of precedence."""
-        self._entries: dict[str, list[Entry]] = {}
+        self._entries: dict[str, list[ConfigEntry]] = {}
         """By lowercase ID: every spelling, sorted by name."""
-        self._changes: Latest[Edition, list[Key]] = Latest(CHANGES_MAX)
+        self._changes: BoundedDict[Edition, list[Key]] = BoundedDict(CHANGES_MAX)
         """By the edition that came of them; first, where we began."""
         self._changes[edition] = []
         for record in records:
@@ -66,10 +66,10 @@ class MeshTable:
         return self.edition[0]
 
     @property
-    def authority(self) -> Authority | None:
+    def authority(self) -> CertificateAuthority | None:
         """Who signs certificates; None: nobody has needed one yet."""
         found = self._records.get(AUTHORITY)
-        return found if isinstance(found, Authority) else None
+        return found if isinstance(found, CertificateAuthority) else None
 
     def every(self) -> list[Record]:
         """All records."""
@@ -116,18 +116,18 @@ class MeshTable:
                 return Decision(found[0].action == ALLOW, found[0])
         return Decision(default, None)
 
-    def entry(self, kind: str, name: str) -> Entry | None:
+    def entry(self, kind: str, name: str) -> ConfigEntry | None:
         """Return the configuration entry that applies to `name`."""
         return next(iter(self.entry_spellings(kind, name)), None)
 
-    def entry_spellings(self, kind: str, name: str) -> list[Entry]:
+    def entry_spellings(self, kind: str, name: str) -> list[ConfigEntry]:
         """Return the entries for every spelling of `name`, an exact match first."""
         found = self._entries.get(f"{kind}/{name}".lower(), ())
         return sorted(found, key=lambda one: one.name != name)
 
-    def entries(self, kind: str) -> list[Entry]:
+    def entries(self, kind: str) -> list[ConfigEntry]:
         """All settings of a kind, by name."""
-        found = (one for one in self._records.values() if isinstance(one, Entry))
+        found = (one for one in self._records.values() if isinstance(one, ConfigEntry))
         return sorted((one for one in found if one.kind == kind), key=lambda one: one.name)
 
     def changed_since(self, edition: Edition) -> set[Key] | None:
@@ -157,7 +157,7 @@ class MeshTable:
         if isinstance(record, Intention):
             sources = self._by_pair.setdefault(record.destination.lower(), {})
             insort(sources.setdefault(record.source.lower(), []), record, key=_rank)
-        elif isinstance(record, Entry):
+        elif isinstance(record, ConfigEntry):
             insort(self._entries.setdefault(record.id.lower(), []), record, key=attrgetter("name"))
 
     def _drop(self, key: Key) -> None:
@@ -167,7 +167,7 @@ class MeshTable:
             _remove(sources, before.source.lower(), before)
             if not sources:
                 del self._by_pair[before.destination.lower()]
-        elif isinstance(before, Entry):
+        elif isinstance(before, ConfigEntry):
             _remove(self._entries, before.id.lower(), before)
 
 

@@ -115,7 +115,7 @@ class TokenFile:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class AgentAccess:
+class ApiConnection:
     """Where one agent's HTTP API is. Either `host` and `port` say so, or `socket_path`."""
 
     scheme: str = "http"
@@ -163,7 +163,7 @@ def agent_access(
     token_file: str | None = None,
     tls: TlsFiles = TlsFiles(),
     environ: Mapping[str, str] | None = None,
-) -> AgentAccess:
+) -> ApiConnection:
     """Put together what is given and what the environment says.
 
     `address` is `host:port`, `http://host:port`, `https://host:port` or `unix:///path`. Before the
@@ -196,7 +196,7 @@ def agent_access(
     )
 
 
-def parse_address(text: str, *, is_https: bool = False) -> AgentAccess:
+def parse_address(text: str, *, is_https: bool = False) -> ApiConnection:
     """Read an address; `is_https` is for one without a scheme.
 
     Raises:
@@ -206,7 +206,7 @@ def parse_address(text: str, *, is_https: bool = False) -> AgentAccess:
         path = text.removeprefix("unix://")
         if not path:
             raise AccessError(f"no path of a socket: {text}")
-        return AgentAccess(socket_path=path)
+        return ApiConnection(socket_path=path)
     if "://" not in text:
         text = f"{'https' if is_https else 'http'}://{text}"
     shown = redact_url(text)
@@ -224,7 +224,7 @@ def parse_address(text: str, *, is_https: bool = False) -> AgentAccess:
         raise AccessError(f"Unknown protocol scheme: {parts.scheme}")
     if not host and port is None:
         raise AccessError(f"no host: {shown}")
-    return AgentAccess(
+    return ApiConnection(
         scheme=parts.scheme,
         # As in Go, a port alone is this host's.
         host=host or "127.0.0.1",

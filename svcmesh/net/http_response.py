@@ -13,7 +13,7 @@ class NoAnswerError(SvcmeshError):
     """What comes is no HTTP; the text says why."""
 
 
-class AnswerReader:
+class ResponseReader:
     """Reads one answer. How much may come is for its owner to say."""
 
     def __init__(self, *, is_head: bool, is_lenient: bool = False) -> None:

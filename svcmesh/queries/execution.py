@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import Rights
+from svcmesh.acl.authorizer import Authorizer
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.view.coordinates import NodeCoordinates, distance_key
 from svcmesh.catalog.view.queries import QueryRow
@@ -35,14 +35,14 @@ class QueryNotFoundError(SvcmeshError):
         super().__init__("Query not found")
 
 
-class Asker(Struct, frozen=True):
+class QuerySource(Struct, frozen=True):
     """Who executes a query, as far as the answer depends on it."""
 
     near: str = ""
     """A node that the answer is to be near to, in place of the query's own wish; or `_agent`."""
     address: str = ""
     """The client's address, for `_ip`."""
-    rights: Rights | None = None
+    rights: Authorizer | None = None
     """What the client may see; None: what the token of the call may (`net/rpc/token_context.py`)."""
 
 
@@ -93,7 +93,7 @@ class QueryEngine:
                 if found is row and selection.service == service.lower():
                     yield name, row, selection
 
-    def near_node(self, query: QueryRecord, asker: Asker) -> str:
+    def near_node(self, query: QueryRecord, asker: QuerySource) -> str:
         """The node that an answer is to be near to; empty: none, or none that is known."""
         near = asker.near or query.near
         if near == NEAR_AGENT:

@@ -24,7 +24,7 @@ from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import end_all
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc import RpcError
@@ -112,7 +112,7 @@ class QueryFailover:
         self._loop = asyncio.get_running_loop()
         self._others: Sequence[str] = ()
         self._others_at = -PLACES_S
-        self._kept: Latest[_Question, tuple[float, _Asking]] = Latest(KEPT_MAX)
+        self._kept: BoundedDict[_Question, tuple[float, _Asking]] = BoundedDict(KEPT_MAX)
         """Answers and those under way, with when they were asked for; the oldest first."""
 
     async def execute(

@@ -12,9 +12,15 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from dnsserver.names import CONNECT
-from svcmesh.acl.authorizer import Need, Rights
-from svcmesh.acl.resolver import UNKNOWN, Bearer, Judge, NotKnownNowError, UnknownTokenError
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.authorizer import Authorizer, RequiredAccess
+from svcmesh.acl.resolver import (
+    UNKNOWN,
+    AclResolver,
+    AclUnavailableError,
+    ResolvedToken,
+    UnknownTokenError,
+)
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import Kind, QueryRecord
 from svcmesh.catalog.view.queries import QueryRow
@@ -29,7 +35,7 @@ from svcmesh.queries.definition import (
     parse_query,
     uuid_problem,
 )
-from svcmesh.queries.execution import Asker, QueryEngine
+from svcmesh.queries.execution import QueryEngine, QuerySource
 from svcmesh.queries.failover import QueryFailover, QueryResult, has_failover
 from svcmesh.queries.selection import Selection, nearest_first
 from svcmesh.queries.templates import TemplateError, compiled
@@ -54,7 +60,7 @@ class PreparedQueries:
         records: Catalog,
         sessions: StoreClient,
         failover: QueryFailover,
-        judge: Judge | None = None,
+        judge: AclResolver | None = None,
     ) -> None:
         """Begin.
 
@@ -165,7 +171,7 @@ class PreparedQueries:
     # -- executing --------------------------------------------------------------------------
 
     async def execute(
-        self, name: str, asker: Asker, *, limit: int = 0, is_connect: bool = False
+        self, name: str, asker: QuerySource, *, limit: int = 0, is_connect: bool = False
     ) -> QueryResult:
         """Execute the query of this name or id; `limit` above 0 is the most instances wanted.
 
@@ -185,7 +191,7 @@ class PreparedQueries:
         self,
         body: object,
         name: str,
-        asker: Asker,
+        asker: QuerySource,
         *,
         limit: int = 0,
         admit: Admit = _as_it_is,
@@ -208,7 +214,7 @@ class PreparedQueries:
         return await self._execute(query, asker, limit=limit)
 
     async def _execute(
-        self, query: QueryRecord, asker: Asker, *, limit: int, name: str = ""
+        self, query: QueryRecord, asker: QuerySource, *, limit: int, name: str = ""
     ) -> QueryResult:
         """Execute a query that is rendered; `name` is what it was asked for by, if it is stored."""
         outcome = await self.execute_here(query, asker, limit=limit)
@@ -224,7 +230,7 @@ class PreparedQueries:
         return outcome
 
     async def execute_here(
-        self, query: QueryRecord, asker: Asker, *, limit: int = 0
+        self, query: QueryRecord, asker: QuerySource, *, limit: int = 0
     ) -> QueryResult:
         """Execute a query that is rendered, in our data center only."""
         engine, selection = self.engine, Selection.of(query)
@@ -245,7 +251,7 @@ class PreparedQueries:
             rows = rows[:limit]
         return QueryResult(query, engine.view.datacenter, rows)
 
-    async def _sight(self, query: QueryRecord, asker: Asker) -> Sight | None:
+    async def _sight(self, query: QueryRecord, asker: QuerySource) -> ResultFilter | None:
         """Which instances are seen: by the token in the query, else by whoever asks.
 
         Raises:
@@ -263,17 +269,17 @@ class PreparedQueries:
         except UnknownTokenError as error:
             what = f"found nothing for the prepared query {query.name or query.id}, by its token"
             judge.refusals.note_unknown(query.id, what, str(error))
-            rights = Rights(())
-        except NotKnownNowError as error:
+            rights = Authorizer(())
+        except AclUnavailableError as error:
             raise QueryError(str(error)) from error
-        return Sight(rights)
+        return ResultFilter(rights)
 
-    async def _note_hidden(self, query: QueryRecord, need: Need) -> None:
+    async def _note_hidden(self, query: QueryRecord, need: RequiredAccess) -> None:
         """Record the missing permission for the token that `_sight` used."""
         judge, what = self._judge, f"the prepared query {query.name or query.service}"
         assert judge is not None
         if query.token:
-            with suppress(UnknownTokenError, NotKnownNowError):  # `_sight` has reported these.
+            with suppress(UnknownTokenError, AclUnavailableError):  # `_sight` has reported these.
                 judge.hide(await bearer_inside(query, judge), need, what)
         else:
             await judge.hide_from_token(TOKEN.get() or "", need, what)
@@ -284,13 +290,13 @@ class PreparedQueries:
         return nearest_first(rows, distances, near)
 
 
-async def with_named_token(query: QueryRecord, judge: Judge) -> QueryRecord:
+async def with_named_token(query: QueryRecord, judge: AclResolver) -> QueryRecord:
     """A query with its token by accessor, not by its secret, which every agent would know then.
 
     One that nobody knows stays: while nobody is refused, it may be made later.
 
     Raises:
-        UnknownTokenError, NotKnownNowError: As `Judge.find`.
+        UnknownTokenError, NotKnownNowError: As `AclResolver.find`.
     """
     bearer = await judge.find(query.token)
     if bearer.accessor == UNKNOWN.accessor:
@@ -298,7 +304,7 @@ async def with_named_token(query: QueryRecord, judge: Judge) -> QueryRecord:
     return replace(query, token=f"{BY_ACCESSOR}{bearer.accessor}")
 
 
-def secret_inside(query: QueryRecord, judge: Judge | None) -> str | None:
+def secret_inside(query: QueryRecord, judge: AclResolver | None) -> str | None:
     """The secret of the token that a query names; None: only servers know it."""
     accessor = query.token.removeprefix(BY_ACCESSOR)
     if accessor == query.token or judge is None:
@@ -306,11 +312,11 @@ def secret_inside(query: QueryRecord, judge: Judge | None) -> str | None:
     return judge.secret_of(accessor)
 
 
-async def bearer_inside(query: QueryRecord, judge: Judge) -> Bearer:
+async def bearer_inside(query: QueryRecord, judge: AclResolver) -> ResolvedToken:
     """Who has the token that a query names.
 
     Raises:
-        UnknownTokenError, NotKnownNowError: As `Judge.find`.
+        UnknownTokenError, NotKnownNowError: As `AclResolver.find`.
     """
     if query.token.startswith(BY_ACCESSOR):
         return await judge.find_accessor(query.token.removeprefix(BY_ACCESSOR))

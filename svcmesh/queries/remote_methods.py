@@ -13,7 +13,7 @@ from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.queries.codec import pack_query, pack_rows, unpack_query_untrusted
 from svcmesh.queries.definition import QueryError
-from svcmesh.queries.execution import Asker, QueryNotFoundError
+from svcmesh.queries.execution import QueryNotFoundError, QuerySource
 from svcmesh.queries.failover import EXECUTE, NAMED, NOT_FOUND, REFUSED
 from svcmesh.queries.prepared import PreparedQueries
 
@@ -38,7 +38,7 @@ class QueryMethods:
         # Anybody could name a token in it. What counts is that of the call.
         query = replace(_query_untrusted(packed), token="")
         self._check_ready()
-        outcome = await self._queries.execute_here(query, Asker(), limit=_bounded(limit))
+        outcome = await self._queries.execute_here(query, QuerySource(), limit=_bounded(limit))
         return await collect(pack_rows(outcome.rows))
 
     async def _handle_named(self, body: Body, _: float) -> Body:
@@ -46,7 +46,7 @@ class QueryMethods:
         self._check_ready()
         try:
             outcome = await self._queries.execute(
-                name, Asker(address=client), limit=_bounded(limit)
+                name, QuerySource(address=client), limit=_bounded(limit)
             )
         except QueryNotFoundError as error:
             raise RpcError(NOT_FOUND, str(error)) from error

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from svcmesh.acl.resolver import Judge, NotKnownNowError, UnknownTokenError
+from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.queries.prepared import BY_ACCESSOR, with_named_token
@@ -17,10 +17,10 @@ SOON_S: Final = 1.0
 """Likewise, while there are some."""
 
 
-class TokenNames:
+class TokenAccessorRewriter:
     """On each server. The one that leads changes them, and all clear their disks."""
 
-    def __init__(self, catalog: Catalog, judge: Judge, is_leader: Callable[[], bool]) -> None:
+    def __init__(self, catalog: Catalog, judge: AclResolver, is_leader: Callable[[], bool]) -> None:
         self._catalog, self._judge, self._is_leader = catalog, judge, is_leader
 
     async def run(self) -> None:
@@ -42,7 +42,7 @@ class TokenNames:
         for row in self._with_secret():
             try:
                 named = await with_named_token(row.record, self._judge)
-            except (UnknownTokenError, NotKnownNowError):
+            except (UnknownTokenError, AclUnavailableError):
                 # It lets nobody in, or not yet.
                 continue
             if named != row.record and self._catalog.view.queries.get(row.record.id) is row:

@@ -5,7 +5,7 @@ from svcmesh.raft.messages import VoteReply, VoteRequest
 from svcmesh.raft.types import Membership, ServerId, Term
 
 
-class Candidacy:
+class CandidateState:
     """Who would vote for us, or does. A new object for every election."""
 
     def __init__(self, term: Term, *, is_pre: bool, is_transfer: bool) -> None:

@@ -32,7 +32,7 @@ FORMER_MAX: Final = 8
 NO_GROUP: Final = GroupId("")
 
 
-class Charter(Struct, frozen=True):
+class ClusterMeta(Struct, frozen=True):
     """Identity and level of a group."""
 
     group: GroupId = NO_GROUP
@@ -42,17 +42,17 @@ class Charter(Struct, frozen=True):
     former: tuple[GroupId, ...] = ()
     """The groups that this one succeeds, the latest last: their majorities were lost for good."""
 
-    def succeeded_by(self, group: GroupId, *, level: int) -> "Charter":
+    def succeeded_by(self, group: GroupId, *, level: int) -> "ClusterMeta":
         """The charter of a group that goes on from what is left of this one."""
         former = (*self.former, self.group) if self.group else self.former
-        return Charter(group, level, former[-FORMER_MAX:])
+        return ClusterMeta(group, level, former[-FORMER_MAX:])
 
     def encode(self) -> bytes:
         """As the data of an entry."""
         return bytes(msgpack.packb([self.group, self.level, self.former]))
 
     @classmethod
-    def decode_untrusted(cls, data: bytes) -> "Charter":
+    def decode_untrusted(cls, data: bytes) -> "ClusterMeta":
         """Read the data of an entry.
 
         Raises:
@@ -68,10 +68,10 @@ _read_charter: Final = Decoder(
     tuple[GroupId, Level, Annotated[tuple[GroupId, ...], Meta(max_length=FORMER_MAX)]]
 ).decode
 
-NAMELESS: Final = Charter()
+NAMELESS: Final = ClusterMeta()
 
 
-class Heading(NamedTuple):
+class ClusterHeader(NamedTuple):
     """What a message says of its sender's group. One without a heading is of a nameless group."""
 
     group: Annotated[GroupId, Meta(min_length=1)]
@@ -84,17 +84,17 @@ class Heading(NamedTuple):
         return [self.group, self.level, self.invites]
 
     @classmethod
-    def unpack_untrusted(cls, packed: object) -> "Heading":
+    def unpack_untrusted(cls, packed: object) -> "ClusterHeader":
         """Read a heading.
 
         Raises:
             DecodeError: It is none.
         """
-        heading: Heading = read_untrusted(packed, cls, "raft-heading")
+        heading: ClusterHeader = read_untrusted(packed, cls, "raft-heading")
         return heading
 
 
-def is_heard(own: Charter, heading: Heading | None) -> bool:
+def is_heard(own: ClusterMeta, heading: ClusterHeader | None) -> bool:
     """Whether a message is taken by a server whose log ends with `own`; see the table above."""
     if own.level:
         return heading is not None and heading.group == own.group

@@ -5,7 +5,7 @@ from typing import Any
 from msgspec import Struct, to_builtins
 
 from svcmesh.net.rpc.bodies import read_untrusted
-from svcmesh.raft.cluster_meta import Charter
+from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.messages import AppendRequest, Message, PlainMessage
 from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Membership, Term
 
@@ -51,7 +51,7 @@ def unpack_message_untrusted(packed: object) -> Message:
         if kind is EntryKind.MEMBERS:
             Membership.decode_untrusted(data)
         elif kind is EntryKind.CHARTER:
-            Charter.decode_untrusted(data)
+            ClusterMeta.decode_untrusted(data)
     return AppendRequest(
         message.term, message.prev_index, message.prev_term, entries, message.commit
     )

@@ -4,7 +4,7 @@ from enum import StrEnum
 
 from msgspec import Struct
 
-from svcmesh.raft.cluster_meta import Heading
+from svcmesh.raft.cluster_meta import ClusterHeader
 from svcmesh.raft.messages import Message
 from svcmesh.raft.types import (
     HardState,
@@ -44,7 +44,7 @@ class Send(Struct, frozen=True):
 
     to: ServerId
     message: Message
-    heading: Heading | None = None
+    heading: ClusterHeader | None = None
     """To go with it; None: as releases send it that know of no headings."""
 
 
@@ -56,7 +56,7 @@ class SendSnapshot(Struct, frozen=True):
 
     to: ServerId
     term: Term
-    heading: Heading | None = None
+    heading: ClusterHeader | None = None
     """To go with it."""
 
 
@@ -97,7 +97,7 @@ class StrangerHeard(Struct, frozen=True):
     """A message was not taken: it is of another group, or of one that does not say which it is."""
 
     sender: ServerId
-    heading: Heading | None
+    heading: ClusterHeader | None
 
 
 class SnapshotInstalled(Struct, frozen=True):

@@ -28,7 +28,7 @@ class Accepted(Struct, frozen=True):
     reply: AppendReply
 
 
-class Following:
+class FollowerState:
     """What a follower knows of the leader's log in one term."""
 
     def __init__(self, term: Term, log: RaftLog) -> None:

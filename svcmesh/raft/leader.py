@@ -38,7 +38,7 @@ class _Read(Struct):
     round: int
 
 
-class Leadership:
+class LeaderState:
     """The leader's side of one term.
 
     `send` and `ask_snapshot` carry out what is decided here. `now` is monotonic seconds.

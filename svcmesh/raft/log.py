@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from typing import Generic, TypeVar
 
-from svcmesh.raft.cluster_meta import Charter
+from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Membership, SnapshotMeta, Term
 
 T = TypeVar("T")
@@ -108,7 +108,7 @@ class RaftLog:
         return self._members.index
 
     @property
-    def charter(self) -> Charter:
+    def charter(self) -> ClusterMeta:
         """The latest charter, committed or not."""
         return self._charters.value
 
@@ -184,7 +184,7 @@ class RaftLog:
             if entry.kind == EntryKind.MEMBERS:
                 self._members.add(entry.index, Membership.decode_untrusted(entry.data))
             elif entry.kind == EntryKind.CHARTER:
-                self._charters.add(entry.index, Charter.decode_untrusted(entry.data))
+                self._charters.add(entry.index, ClusterMeta.decode_untrusted(entry.data))
 
     def conflict(self, entries: Sequence[LogEntry]) -> int:
         """The position of the first entry that we do not have; `len(entries)` if we have all."""

@@ -21,8 +21,8 @@ from typing import assert_never
 
 from msgspec import Struct
 
-from svcmesh.raft.candidate import Candidacy
-from svcmesh.raft.cluster_meta import Charter, Heading, is_heard
+from svcmesh.raft.candidate import CandidateState
+from svcmesh.raft.cluster_meta import ClusterHeader, ClusterMeta, is_heard
 from svcmesh.raft.config import RaftConfig
 from svcmesh.raft.durability import Durability
 from svcmesh.raft.effects import (
@@ -39,8 +39,8 @@ from svcmesh.raft.effects import (
     SnapshotInstalled,
     StrangerHeard,
 )
-from svcmesh.raft.follower import Accepted, AskedReads, Following, Refused
-from svcmesh.raft.leader import ConfirmedRead, Leadership
+from svcmesh.raft.follower import Accepted, AskedReads, FollowerState, Refused
+from svcmesh.raft.leader import ConfirmedRead, LeaderState
 from svcmesh.raft.log import RaftLog
 from svcmesh.raft.messages import (
     AppendReply,
@@ -120,15 +120,15 @@ class Raft:
         self._config, self._id, self._rng = config, own_id, rng
         self._term, self._voted_for = hard_state.term, hard_state.voted_for
         self.log = RaftLog(snapshot, entries)
-        self._invitation: Heading | None = None
+        self._invitation: ClusterHeader | None = None
         """With an empty log: that of the leader whose group we are joining."""
         self._durability = Durability(self.log.last_index)
         self._effects: list[Effect] = []
-        self._candidacy: Candidacy | None = None
+        self._candidacy: CandidateState | None = None
         """As a candidate, also a pre-candidate."""
-        self._leadership: Leadership | None = None
+        self._leadership: LeaderState | None = None
         """As the leader."""
-        self._following = Following(self._term, self.log)
+        self._following = FollowerState(self._term, self.log)
         # An answer to a read of an earlier run must match none of this one's.
         self._read_id = ReadId(rng.getrandbits(READ_ID_BITS))
         self._asked = AskedReads(now=now)
@@ -165,7 +165,7 @@ class Raft:
         return self.log.members
 
     @property
-    def charter(self) -> Charter:
+    def charter(self) -> ClusterMeta:
         """Of our group, committed or not."""
         return self.log.charter
 
@@ -230,7 +230,12 @@ class Raft:
         return self._take_effects()
 
     def handle_message(
-        self, sender: ServerId, message: Message, heading: Heading | None = None, *, now: float
+        self,
+        sender: ServerId,
+        message: Message,
+        heading: ClusterHeader | None = None,
+        *,
+        now: float,
     ) -> list[Effect]:
         """Take a message from another server, if it is of our group."""
         if self._hears(sender, heading) and self._admits(message, now=now):
@@ -281,7 +286,7 @@ class Raft:
         return index, self._take_effects()
 
     def amend(
-        self, charter: Charter, *, now: float
+        self, charter: ClusterMeta, *, now: float
     ) -> tuple[LogIndex | NotLeader | Busy, list[Effect]]:
         """Give the group a name, or raise its level.
 
@@ -338,7 +343,7 @@ class Raft:
         return self._take_effects()
 
     def takes_snapshot(
-        self, sender: ServerId, heading: Heading | None
+        self, sender: ServerId, heading: ClusterHeader | None
     ) -> tuple[bool, list[Effect]]:
         """Whether one from there is of our group: another must not even get to our disk."""
         return self._hears(sender, heading), self._take_effects()
@@ -381,7 +386,7 @@ class Raft:
 
     # -- messages -------------------------------------------------------------------------------
 
-    def _hears(self, sender: ServerId, heading: Heading | None) -> bool:
+    def _hears(self, sender: ServerId, heading: ClusterHeader | None) -> bool:
         """Whether a message is of our group. One that invites an empty log makes it ours."""
         log, invitation = self.log, self._invitation
         if not log.is_blank:
@@ -397,7 +402,7 @@ class Raft:
         # had acknowledged may be nowhere else than with those who do not ask for its vote.
         return heading is None or heading.invites or not heading.level
 
-    def _heading(self, to: ServerId) -> Heading | None:
+    def _heading(self, to: ServerId) -> ClusterHeader | None:
         """What goes with a message of ours."""
         log = self.log
         charter = log.charter
@@ -408,7 +413,7 @@ class Raft:
             and to in log.members.learners
             and log.members_index <= log.commit
         )
-        return Heading(charter.group, charter.level, invites)
+        return ClusterHeader(charter.group, charter.level, invites)
 
     def _admits(self, message: Message, *, now: float) -> bool:
         """Whether a message is to be handled; a higher term is entered first."""
@@ -562,7 +567,7 @@ class Raft:
             self._enter_term(Term(self._term + 1), self._id)
             self._become(Role.CANDIDATE, None)
             term = self._term
-        self._candidacy = Candidacy(term, is_pre=is_pre, is_transfer=is_transfer)
+        self._candidacy = CandidateState(term, is_pre=is_pre, is_transfer=is_transfer)
         self._election_at = self._next_election_at(now)
         ask = self._candidacy.request(self.log)
         for server in self.log.members.voters:
@@ -589,7 +594,7 @@ class Raft:
 
     def _lead(self, *, now: float) -> None:
         self._candidacy = None
-        self._leadership = Leadership(
+        self._leadership = LeaderState(
             self._config,
             self._id,
             self._term,
@@ -605,7 +610,7 @@ class Raft:
 
     def _enter_term(self, term: Term, voted_for: ServerId | None) -> None:
         self._term, self._voted_for = term, voted_for
-        self._following = Following(term, self.log)
+        self._following = FollowerState(term, self.log)
         self._save(())
 
     def _become(self, role: Role, leader: ServerId | None) -> None:

@@ -8,7 +8,7 @@ from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder
 
 from svcmesh.errors import DecodeError
-from svcmesh.raft.cluster_meta import NAMELESS, Charter
+from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta
 
 Number = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
@@ -35,7 +35,7 @@ class EntryKind(IntEnum):
     MEMBERS = 2
     """A `Membership`, in force as soon as it is in the log (thesis, 4.1)."""
     CHARTER = 3
-    """A `Charter`. Releases before it cannot read such an entry: they stop there, in no other
+    """A `ClusterMeta`. Releases before it cannot read such an entry: they stop there, in no other
     state than the rest."""
 
 
@@ -110,4 +110,4 @@ class SnapshotMeta(Struct, frozen=True):
     index: LogIndex
     term: Term
     members: Membership
-    charter: Charter = NAMELESS
+    charter: ClusterMeta = NAMELESS

@@ -29,7 +29,7 @@ logger = logging.getLogger("agent.checks")
 NO_STATES: Final[Mapping[str, ProbeResult]] = MappingProxyType({})
 
 
-class Running:
+class ActiveServices:
     """Publishes and withdraws the records of services and checks.
 
     A service's definition here is without its checks: those are in the table, like all others.

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from svcmesh.lib.disk.data_dir import Plan
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.services.active import NO_STATES, Running
+from svcmesh.services.active import NO_STATES, ActiveServices
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.services import CheckIds, ServiceDefinition
 from svcmesh.services.persistence import check_plan, check_removal, service_plan, service_removal
@@ -26,7 +26,9 @@ logger = logging.getLogger("agent.checks")
 class Configured:
     """Puts them among what runs."""
 
-    def __init__(self, running: Running, committer: GroupCommitter, scripts: ScriptPolicy) -> None:
+    def __init__(
+        self, running: ActiveServices, committer: GroupCommitter, scripts: ScriptPolicy
+    ) -> None:
         self._running, self._committer, self._scripts = running, committer, scripts
 
     def replace(

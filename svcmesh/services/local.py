@@ -30,7 +30,7 @@ from svcmesh.lib.disk.data_dir import Plan
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import in_turns
-from svcmesh.services.active import Running
+from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.maintenance import maintenance_check, maintenance_id
 from svcmesh.services.checks.table import CheckConfig
 from svcmesh.services.configured import Configured
@@ -82,7 +82,7 @@ class LocalState:
     ) -> None:
         self._committer = committer
         self._catalog, self._scripts = catalog, settings.scripts
-        self.running = running = Running(
+        self.running = running = ActiveServices(
             catalog,
             settings.checks,
             node_name=settings.node_name,

@@ -10,7 +10,7 @@ from msgspec.structs import asdict, replace
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.disk.data_dir import DataDir, Plan
-from svcmesh.lib.golang.json_fields import Form, JsonFields
+from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.services.checks.maintenance import maintenance_check
 from svcmesh.services.definitions.check_parsing import check_to_json, parse_check_definition
 from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
@@ -117,7 +117,7 @@ def _parse_service(raw: bytes, where: str) -> ServiceDefinition:
 
 def _parse_check(raw: bytes, where: str) -> CheckDefinition:
     content = json.loads(raw)
-    fields = JsonFields(content, Form(where))
+    fields = JsonFields(content, DecodeOptions(where))
     if fields.boolean("Maintenance"):
         found = maintenance_check(fields.string("ServiceID"), fields.string("Notes"))
         return replace(found, source=Maintenance(fields.number("EndsUtc")))

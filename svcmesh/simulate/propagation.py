@@ -30,7 +30,7 @@ class ServiceChange:
     """When the latest of `wanted` had it."""
 
 
-class Spread:
+class PropagationTracker:
     """Watches what each replica shows, from outside.
 
     A service that is gone is not registered again, so its deregistration is its last change.

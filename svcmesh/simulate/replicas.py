@@ -25,7 +25,7 @@ from svcmesh.simulate.bursts import expect_bursts
 from svcmesh.simulate.clock import Posting, cancel
 from svcmesh.simulate.member import SimulatedMember
 from svcmesh.simulate.pool import SimulatedPool
-from svcmesh.simulate.propagation import VERSION, ServiceChange, Spread
+from svcmesh.simulate.propagation import VERSION, PropagationTracker, ServiceChange
 from svcmesh.simulate.sharing import STEPS_MAX, SharedStore, Steps
 from svcmesh.simulate.traffic import Traffic
 
@@ -184,7 +184,7 @@ class SimulatedReplica:
 class SimulatedCatalog:
     """The replicas of all members of a pool, and what they have in common."""
 
-    def __init__(self, pool: SimulatedPool, *, spread: Spread) -> None:
+    def __init__(self, pool: SimulatedPool, *, spread: PropagationTracker) -> None:
         """Equip every member that is added to the pool from now on."""
         self.pool, self.spread = pool, spread
         self.traffic = Traffic()

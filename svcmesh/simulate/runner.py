@@ -10,7 +10,7 @@ from svcmesh.simulate.checkers import catalog as catalog_checker
 from svcmesh.simulate.checkers import convergence, detection, false_death, spreading
 from svcmesh.simulate.checkers.resurrection import Resurrection
 from svcmesh.simulate.pool import SimulatedPool
-from svcmesh.simulate.propagation import Spread
+from svcmesh.simulate.propagation import PropagationTracker
 from svcmesh.simulate.recorder import Recorder
 from svcmesh.simulate.replicas import AgreementWatch, CatalogOutcome, SimulatedCatalog
 from svcmesh.simulate.scenario import Scenario, Start
@@ -56,7 +56,7 @@ def _run(scenario: Scenario, seed: int, on_progress: OnProgress) -> Run:
     views = Views()
     record = Recorder(pool, views=views)
     resurrection = Resurrection(pool, views=views)
-    spread = Spread(pool.clock, views=views)
+    spread = PropagationTracker(pool.clock, views=views)
     catalog = SimulatedCatalog(pool, spread=spread) if scenario.writes else None
     _start(scenario, pool, views)
     if catalog is not None and scenario.start != Start.JOINING:

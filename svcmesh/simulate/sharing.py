@@ -12,8 +12,8 @@ from svcmesh.catalog.replica.changes import CatalogEffect
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import Page
-from svcmesh.catalog.replica.node_records import OwnStore, Space
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.catalog.replica.node_records import NodeLogs, NodeRecordStore
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 STEPS_MAX: Final = 8192
 """Steps remembered; the oldest ones go first."""
@@ -29,11 +29,11 @@ class PageStep(NamedTuple):
     has_news: bool
 
 
-Steps = Latest[tuple[int, int], PageStep]
+Steps = BoundedDict[tuple[int, int], PageStep]
 """Steps by the ids of log and page; all logs that have taken in nothing count as one."""
 
 
-class SharedStore(OwnStore):
+class SharedStore(NodeRecordStore):
     """The own records of all nodes, as one replica has them.
 
     Invariant: a log that another replica may have, too, does not change. (Deletes are forgotten
@@ -59,7 +59,7 @@ class SharedStore(OwnStore):
             space.current = space.current.copy()
         return super().apply(page, now=now)
 
-    def _fill(self, space: Space, log: Log, page: Page, *, now: float) -> bool:
+    def _fill(self, space: NodeLogs, log: Log, page: Page, *, now: float) -> bool:
         if page.is_full or log is not space.current:
             return super()._fill(space, log, page, now=now)
         key = (0 if log.is_new else id(log), id(page))
@@ -71,7 +71,7 @@ class SharedStore(OwnStore):
             self._emit(effect)
         return step.has_news
 
-    def _take_step(self, space: Space, log: Log, page: Page, *, now: float) -> PageStep:
+    def _take_step(self, space: NodeLogs, log: Log, page: Page, *, now: float) -> PageStep:
         effects: list[CatalogEffect] = []
         emit, self._emit = self._emit, effects.append
         space.current = log.copy()

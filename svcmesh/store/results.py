@@ -50,7 +50,7 @@ class RateLimitedError(StoreError):
         self.http_status, self.bound = 429, "rpc-rate"
 
 
-class ReadMode(StrEnum):
+class ConsistencyMode(StrEnum):
     """How fresh a read is."""
 
     DEFAULT = "default"
@@ -61,7 +61,7 @@ class ReadMode(StrEnum):
     """By any server, of what it knows."""
 
 
-class QueryAnswer(Struct, frozen=True):
+class ReadResult(Struct, frozen=True):
     """What was found, and how far it can be trusted."""
 
     index: int

@@ -12,7 +12,7 @@ from typing import Final
 
 from svcmesh.cluster.lan.servers import KnownServer
 from svcmesh.net.rpc import RpcPool
-from svcmesh.store.server.status import Silence, ask_standing
+from svcmesh.store.server.status import StatusUnavailable, ask_standing
 
 LOOK_S: Final = 1.0
 """From the beginning of a look to that of the next, while no server answers."""
@@ -30,7 +30,7 @@ SILENT: Final = "silent"
 """Reasons besides those of `rpc/security.py`."""
 
 
-class Contact:
+class ConnectivityMonitor:
     """Looks for ever, and tells `announce` in a word why no server answers; empty: one does."""
 
     def __init__(
@@ -82,7 +82,7 @@ class Contact:
         reasons: list[str] = []
         for server in servers:
             answer = await ask_standing(self._calls, server.address)
-            if not isinstance(answer, Silence):
+            if not isinstance(answer, StatusUnavailable):
                 self._asked = server.id
                 reasons.clear()
                 break

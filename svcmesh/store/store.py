@@ -8,19 +8,19 @@ from collections.abc import Mapping, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from svcmesh.acl.authorizer import Access, Resource
-from svcmesh.acl.rpc_methods import Callers, Note, Offer, Offers, takes
+from svcmesh.acl.authorizer import AccessLevel, Resource
+from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod, RpcNotification, takes
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.cluster.lan.servers import KnownServer, Presence, Servers
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness, Servers
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import duration_string
 from svcmesh.net.rpc import Address, RpcPool
 from svcmesh.raft.effects import Role
 from svcmesh.raft.types import ServerId
 from svcmesh.store.cutover.pause_tracker import METHOD as ATTEND
-from svcmesh.store.cutover.pause_tracker import Attendance
+from svcmesh.store.cutover.pause_tracker import PauseTracker
 from svcmesh.store.forwarding import snapshots
-from svcmesh.store.forwarding.acl import AccessStore
+from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.forwarding.authorized import judged_queries, judged_renewals, judged_writes
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import QUERY, RENEW, WRITES, Forwarder
@@ -31,11 +31,11 @@ from svcmesh.store.forwarding.operator import GroupOperator, missing_to_operate
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.forwarding.search import StoreSearch
 from svcmesh.store.forwarding.snapshots import SnapshotService
-from svcmesh.store.forwarding.token_sync_endpoint import BookOffer
+from svcmesh.store.forwarding.token_sync_endpoint import TokenSyncEndpoint
 from svcmesh.store.forwarding.tokens import StoredTokens
 from svcmesh.store.server.mismatch_monitor import problems_of
-from svcmesh.store.server.no_leader import Fate, Outlook, uncertain
-from svcmesh.store.server.status import STATUS, Silence, Standing, ask_standing
+from svcmesh.store.server.no_leader import NoLeaderCause, NoLeaderDiagnosis, uncertain
+from svcmesh.store.server.status import STATUS, ServerStatus, StatusUnavailable, ask_standing
 
 if TYPE_CHECKING:
     from svcmesh.store.server.consensus import Consensus
@@ -93,11 +93,11 @@ class ConsistentStore:
         self.forwarder = forwarder
         """The way to the leader, for what is built on top of the store."""
         self.service = StoreClient(forwarder, self.server)
-        self.attendance = Attendance(forwarder, self.server)
+        self.attendance = PauseTracker(forwarder, self.server)
         self.snapshots = SnapshotService(
             self.service, calls, servers.alive, self.find_leader, self.server, catalog
         )
-        self.access = AccessStore(forwarder, self.server)
+        self.access = AclStore(forwarder, self.server)
         self.mesh = None if self.server is None else StoredMesh(self.server, self.service)
         self.search = StoreSearch(forwarder, self.server)
         self.operator = GroupOperator(forwarder, group, servers.known)
@@ -109,7 +109,7 @@ class ConsistentStore:
         self.tokens = None if self.server is None else StoredTokens(self.server, is_named)
         if self.server is not None and self.tokens is not None:
             self.server.commands.accessor = self.tokens.author
-        self._book = None if self.server is None else BookOffer(self.server)
+        self._book = None if self.server is None else TokenSyncEndpoint(self.server)
 
     def start(self) -> None:
         """As a server, look after the group and its sessions."""
@@ -130,7 +130,7 @@ class ConsistentStore:
             f"{one['name']} has not answered the leader for {one['last_contact_s']:.0f} s, and "
             "takes no part in the store: its log says why"
             for one in servers
-            if one["presence"] == Presence.ALIVE.value and one["last_contact_s"] > SILENT_S
+            if one["presence"] == ServerLiveness.ALIVE.value and one["last_contact_s"] > SILENT_S
         ]
 
     def _apart(self) -> Sequence[str]:
@@ -140,10 +140,10 @@ class ConsistentStore:
         twin = self.server.twins.problem
         return self.server.group.apart if twin is None else [twin]
 
-    def _silent(self) -> Outlook | None:
+    def _silent(self) -> NoLeaderDiagnosis | None:
         """As no server: all of them have failed, for us, and nobody would know better."""
         known = self._servers.known()
-        failed = [one.name for one in known if one.presence is Presence.FAILED]
+        failed = [one.name for one in known if one.presence is ServerLiveness.FAILED]
         if self.server is not None or len(failed) < len(known) or self._servers.hears_most():
             return None
         return uncertain(failed) if failed else None
@@ -161,7 +161,7 @@ class ConsistentStore:
         return {
             server.name: answer.why
             for server, answer in zip(servers, answers, strict=True)
-            if isinstance(answer, Silence)
+            if isinstance(answer, StatusUnavailable)
         }
 
     def missed_servers(self) -> list[KnownServer]:
@@ -170,10 +170,10 @@ class ConsistentStore:
             return []
         return [one for one in self._servers.alive() if one.id != self._node_id]
 
-    async def outlook(self) -> Outlook | None:
+    async def outlook(self) -> NoLeaderDiagnosis | None:
         """Why there is no leader to ask; None: no more is known than that nobody leads."""
         if self.server is not None and (apart := self._apart()):
-            return Outlook(Fate.OUTSIDE, "; ".join(apart), "")
+            return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, "; ".join(apart), "")
         if self.server is not None and self.server.consensus.has_state:
             return await self.server.group.look_around()
         if (silent := self._silent()) is not None:
@@ -185,7 +185,7 @@ class ConsistentStore:
             why = (
                 f"this agent reaches no server, though {', '.join(sorted(unreached))} run: {cause}"
             )
-            return Outlook(Fate.CUT_OFF, why, "", cause)
+            return NoLeaderDiagnosis(NoLeaderCause.CUT_OFF, why, "", cause)
         return None
 
     def meet_twin(self, address: Address) -> None:
@@ -218,20 +218,22 @@ class ConsistentStore:
         assert self._book is not None
         writes, query, renew = service.handle_writes, service.handle_query, service.handle_renew
         return {
-            WRITES: Offer(writes, judged_writes(writes, state), service.begin_writes),
-            QUERY: Offer(query, judged_queries(query)),
-            RENEW: Offer(renew, judged_renewals(renew, state)),
-            RAFT: Note(group.handle_raft, Callers.SERVERS),
-            SNAPSHOT: Offer(group.handle_snapshot, Callers.SERVERS),
-            STATUS: Offer(group.handle_status, Callers.ALL),
+            WRITES: RpcMethod(writes, judged_writes(writes, state), service.begin_writes),
+            QUERY: RpcMethod(query, judged_queries(query)),
+            RENEW: RpcMethod(renew, judged_renewals(renew, state)),
+            RAFT: RpcNotification(group.handle_raft, AllowedCallers.SERVERS),
+            SNAPSHOT: RpcMethod(group.handle_snapshot, AllowedCallers.SERVERS),
+            STATUS: RpcMethod(group.handle_status, AllowedCallers.ALL),
             # It holds no secret, and tokens may be of the store that does not count any more.
-            ATTEND: Offer(self.attendance.handle, Callers.ALL),
-            TWIN: Offer(self.server.twins.handle, Callers.SERVERS),
-            OPERATE: Offer(self.operator.handle, missing_to_operate),
-            snapshots.OPEN: Offer(self.snapshots.handle_open, takes(Resource.ACL, Access.WRITE)),
+            ATTEND: RpcMethod(self.attendance.handle, AllowedCallers.ALL),
+            TWIN: RpcMethod(self.server.twins.handle, AllowedCallers.SERVERS),
+            OPERATE: RpcMethod(self.operator.handle, missing_to_operate),
+            snapshots.OPEN: RpcMethod(
+                self.snapshots.handle_open, takes(Resource.ACL, AccessLevel.WRITE)
+            ),
             # By an id that only its opener knows.
-            snapshots.READ: Offer(self.snapshots.handle_read, Callers.ALL),
-            snapshots.CLOSE: Offer(self.snapshots.handle_close, Callers.ALL),
+            snapshots.READ: RpcMethod(self.snapshots.handle_read, AllowedCallers.ALL),
+            snapshots.CLOSE: RpcMethod(self.snapshots.handle_close, AllowedCallers.ALL),
             **self.tokens.methods,
             **self._book.methods,
             **self.search.methods,
@@ -275,7 +277,7 @@ class ConsistentStore:
             return self.leader_id
         for server in self._servers.alive():
             answer = await ask_standing(self._calls, server.address)
-            if isinstance(answer, Standing) and answer.leader:
+            if isinstance(answer, ServerStatus) and answer.leader:
                 return ServerId(answer.leader)
         return None
 

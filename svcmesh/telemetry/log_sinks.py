@@ -48,7 +48,7 @@ class StandardOutput:
         os.close(self._fd)
 
 
-class Outlet(logging.Handler):
+class AsyncLogSink(logging.Handler):
     """Hands lines to a destination, in order and in the background."""
 
     def __init__(self, destination: Destination) -> None:

@@ -19,7 +19,7 @@ from svcmesh.config import AgentConfig
 from svcmesh.errors import ConfigError
 from svcmesh.lib.disk.durable import write_all
 from svcmesh.lib.phrases import harmless
-from svcmesh.telemetry.log_sinks import Outlet
+from svcmesh.telemetry.log_sinks import AsyncLogSink
 
 LEVELS: Final = {
     "TRACE": 5,
@@ -174,7 +174,7 @@ class Syslog(logging.Handler):
         return connection
 
 
-def set_up_logging(config: AgentConfig, console: Outlet) -> None:
+def set_up_logging(config: AgentConfig, console: AsyncLogSink) -> None:
     """Send every logger's lines of at least `log_level` to the console, files and syslog.
 
     Raises:
@@ -191,7 +191,7 @@ def set_up_logging(config: AgentConfig, console: Outlet) -> None:
                 duration_s=config.log_rotate_duration_s,
                 files_max=config.log_rotate_max_files,
             )
-            outlet = Outlet(files)
+            outlet = AsyncLogSink(files)
             outlet.name = "log_file"
             root.addHandler(outlet)
         what = SYSLOG_SOCKET
@@ -213,7 +213,7 @@ def log_failures() -> dict[str, str]:
     return {
         one.name: f"lines are lost: {one.failure}"
         for one in logging.getLogger().handlers
-        if isinstance(one, Outlet) and one.name and one.failure
+        if isinstance(one, AsyncLogSink) and one.name and one.failure
     }
 
 
@@ -222,7 +222,7 @@ def set_log_level(level: str) -> None:
     root = logging.getLogger()
     root.setLevel(LEVELS[level.upper()])
     for handler in root.handlers:
-        if isinstance(handler, Outlet | Syslog):
+        if isinstance(handler, AsyncLogSink | Syslog):
             # They have it too: a stream of the log may want more than they do.
             handler.setLevel(root.level)
     # aiohttp and asyncio speak of single connections; an operator wants those at debug only.

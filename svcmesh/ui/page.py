@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from svcmesh.net.http.encoding import BASE_HEADERS, GZIP
 from svcmesh.net.http.messages import ApiError, Response
-from svcmesh.net.http.routing import Call
+from svcmesh.net.http.routing import RequestContext
 
 FILES: Final = Path(__file__).parent / "files"
 ASSETS: Final = "assets/"
@@ -55,7 +55,7 @@ class Page:
         self._edition = ""
         self._answers: dict[tuple[str, str, bool], Response] = {}
 
-    def answer(self, call: Call[Any]) -> Response:
+    def answer(self, call: RequestContext[Any]) -> Response:
         """One file.
 
         Raises:

@@ -8,7 +8,7 @@ import pytest
 from cli import snapshot_agent
 from cli.backup_directory import BackupDirectory
 from cli.client import Client
-from svcmesh.net.api_connection import AgentAccess
+from svcmesh.net.api_connection import ApiConnection
 
 
 def test_a_command_that_fails_gets_the_same_file_again(
@@ -36,7 +36,7 @@ def test_a_command_that_fails_gets_the_same_file_again(
     async def run() -> None:
         lost = asyncio.Event()
         saving = asyncio.create_task(
-            snapshot_agent.save_in_turn(job, Client(AgentAccess()), lost, tell)
+            snapshot_agent.save_in_turn(job, Client(ApiConnection()), lost, tell)
         )
         async with asyncio.timeout(30):
             while len(told) < 4:  # noqa: ASYNC110  # polled
@@ -65,7 +65,7 @@ def test_hanging_command_fails_the_check_and_is_killed(
         if "killed" in text:
             lost.set()
 
-    saving = snapshot_agent.save_in_turn(job, Client(AgentAccess()), lost, tell)
+    saving = snapshot_agent.save_in_turn(job, Client(ApiConnection()), lost, tell)
     asyncio.run(asyncio.wait_for(saving, 30))
     assert "has taken more than 0.05 s" in failures[0]
     assert failures[1] == "Error running sh: killed after 0.2 s"

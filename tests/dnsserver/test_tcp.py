@@ -11,7 +11,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from dnsserver import AskOthers, DnsConfig, DnsCounters, QueryAnswer, Responder, ServerLimits
-from dnsserver.deferred import Finisher
+from dnsserver.deferred import DeferredResolver
 from dnsserver.recursion import Recursors
 from dnsserver.tcp import BATCH_BYTES, BUFFER_BYTES, TcpConnection, TcpListener
 from tests.dnsserver.fakes import FakeDirectory, decode, query
@@ -75,7 +75,7 @@ class Bench:
         self.directory.add_many("many", 40)
         config, rng = DnsConfig(), Random(1)
         responder = Responder(self.directory, config, self.counters, rng)
-        finisher = Finisher()
+        finisher = DeferredResolver()
         finisher.use(responder, Recursors(config.recursors, self.counters, rng))
         self.listener = TcpListener(responder, finisher, self.counters, limits, set())
         self.wire = Wire()

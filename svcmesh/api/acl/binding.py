@@ -15,7 +15,7 @@ from svcmesh.lib.filters.compiler import compile_filter
 from svcmesh.lib.filters.errors import FilterError
 from svcmesh.lib.filters.schema import Field, Schema, Text, TextList, ValueMap
 from svcmesh.queries.interpolation import EvaluationError, SyntaxProblemError, evaluate, parse
-from svcmesh.store.state import AccessPart
+from svcmesh.store.state import AclComponent
 
 SERVICE, NODE, ROLE = "service", "node", "role"
 
@@ -65,7 +65,7 @@ class Bound(Struct, frozen=True):
 
 
 def bound(
-    part: AccessPart, method: AuthMethod, identity: LoginIdentity, *, datacenter: str
+    part: AclComponent, method: AuthMethod, identity: LoginIdentity, *, datacenter: str
 ) -> Bound:
     """Match all binding rules; nodes are in `datacenter`."""
     names: dict[str, dict[str, None]] = {SERVICE: {}, NODE: {}, ROLE: {}}

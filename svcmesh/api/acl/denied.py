@@ -5,7 +5,7 @@ from collections.abc import Generator, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from gossip.serf.events import MemberStatus
-from svcmesh.acl.authorizer import Rights
+from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.denials import Denials, missing_rules
 from svcmesh.acl.records import Token
 from svcmesh.acl.resolver import UNKNOWN
@@ -15,7 +15,7 @@ from svcmesh.lib.golang.formats import instant_string
 from svcmesh.lib.loop.time_slicing import in_turns
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.state import AccessPart
+from svcmesh.store.state import AclComponent
 
 if TYPE_CHECKING:
     from svcmesh.acl.reports import Report
@@ -46,7 +46,7 @@ async def denied(call: Call) -> Response:
 
 
 def _tokens(
-    together: Denials, nodes: Mapping[str, Iterable[str]], records: AccessPart
+    together: Denials, nodes: Mapping[str, Iterable[str]], records: AclComponent
 ) -> Generator[None, None, list[dict[str, object]]]:
     """What each token lacks by now, in short steps."""
     tokens = list[dict[str, object]]()
@@ -80,7 +80,7 @@ def _tokens(
     return tokens
 
 
-def _held(records: AccessPart, accessor: str) -> tuple[Token | None, Rights | None]:
+def _held(records: AclComponent, accessor: str) -> tuple[Token | None, Authorizer | None]:
     """A token as it is now, and what it may do; without rights: there is none any more."""
     if accessor == UNKNOWN.accessor:
         return None, UNKNOWN.rights

@@ -10,10 +10,10 @@ from urllib.parse import urlsplit
 from msgspec import Struct
 
 from svcmesh.acl.logins import LoginConfig, LoginError, load_key
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.redaction import redact_url
-from svcmesh.net.http.singleflight import SharedWork
+from svcmesh.net.http.singleflight import SingleFlight
 
 FRESH_S: Final = 300.0
 """So long fetched keys count; then they are fetched again."""
@@ -39,8 +39,8 @@ class IssuerKeys:
     """Fetches and keeps the keys with which issuers sign."""
 
     def __init__(self) -> None:
-        self._kept: Latest[_Source, _Kept] = Latest(KEPT_MAX)
-        self._fetching = SharedWork[list[Any]]()
+        self._kept: BoundedDict[_Source, _Kept] = BoundedDict(KEPT_MAX)
+        self._fetching = SingleFlight[list[Any]]()
         """Once from each issuer, however many want to log in."""
 
     async def of(self, config: LoginConfig, *, anew: bool = False) -> list[Any]:

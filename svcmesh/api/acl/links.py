@@ -11,7 +11,7 @@ from svcmesh.acl.records import NodeIdentity, Policy, Role, ServiceIdentity, Tok
 from svcmesh.api.common.consistent import uuid_problem
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.net.http.messages import ApiError
-from svcmesh.store.state import AccessPart
+from svcmesh.store.state import AclComponent
 
 IDENTITY: Final = re.compile(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
 NAMED_SO: Final = "has an invalid name. Only alphanumeric characters, '-' and '_' are allowed"
@@ -27,7 +27,7 @@ class Link(Struct, frozen=True):
     name: str
 
 
-class Holdings(Struct, frozen=True):
+class Grants(Struct, frozen=True):
     """What a role or token is to have, as a request says."""
 
     policies: tuple[Link, ...]
@@ -36,14 +36,14 @@ class Holdings(Struct, frozen=True):
     nodes: tuple[NodeIdentity, ...]
 
 
-def read_holdings(fields: JsonFields, holder: str, *, is_local: bool = False) -> Holdings:
+def read_holdings(fields: JsonFields, holder: str, *, is_local: bool = False) -> Grants:
     """Read them; `holder` is "role" or "token", a local one counts in our data center only.
 
     Raises:
         ApiError: 500, in Consul's words.
         FieldError: A field is of another type.
     """
-    return Holdings(
+    return Grants(
         _links(fields, "Policies"),
         _links(fields, "Roles") if holder == "token" else (),
         _services(fields, holder, is_local=is_local),
@@ -51,7 +51,7 @@ def read_holdings(fields: JsonFields, holder: str, *, is_local: bool = False) ->
     )
 
 
-def give(part: AccessPart, holder: H, holdings: Holdings) -> H:
+def give(part: AclComponent, holder: H, holdings: Grants) -> H:
     """A role or token that has this, and nothing that it had before.
 
     Raises:
@@ -63,7 +63,7 @@ def give(part: AccessPart, holder: H, holdings: Holdings) -> H:
     return replace(holder, services=holdings.services, nodes=holdings.nodes, **found)
 
 
-def _find(part: AccessPart, kind: type[K], links: Iterable[Link]) -> tuple[str, ...]:
+def _find(part: AclComponent, kind: type[K], links: Iterable[Link]) -> tuple[str, ...]:
     found: dict[str, None] = {}
     name_of_kind = kind.__name__.lower()
     for link in links:
@@ -81,7 +81,7 @@ def _find(part: AccessPart, kind: type[K], links: Iterable[Link]) -> tuple[str, 
     return tuple(found)
 
 
-def holdings_json(part: AccessPart, holder: Role | Token) -> dict[str, object]:
+def holdings_json(part: AclComponent, holder: Role | Token) -> dict[str, object]:
     """What a role or token has, without what it has not."""
     roles = holder.roles if isinstance(holder, Token) else ()
     shown = {

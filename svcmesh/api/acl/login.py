@@ -23,7 +23,7 @@ from svcmesh.api.acl.tokens import made, own_token
 from svcmesh.api.components import Call
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
-from svcmesh.store.state import AccessPart
+from svcmesh.store.state import AclComponent
 
 logger = logging.getLogger("acl")
 
@@ -50,7 +50,7 @@ async def login(issuers: IssuerKeys, call: Call) -> Response:
         about = f": {text}"
     now_ns = time.time_ns()
 
-    def compose(part: AccessPart) -> Token:
+    def compose(part: AclComponent) -> Token:
         gets = bound(part, method, identity, datacenter=call.parts.config.datacenter)
         if not (gets.roles or gets.services or gets.nodes):
             raise ApiError(403, "Permission denied: no binding rule is for this login")

@@ -17,7 +17,7 @@ from svcmesh.lib.golang.formats import duration_string
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.state import AccessPart
+from svcmesh.store.state import AclComponent
 
 KINDS: Final = "Type should be one of: [jwt kubernetes]"
 NO_KUBERNETES: Final = (
@@ -62,7 +62,7 @@ async def put_method(issuers: IssuerKeys, call: Call) -> Response:
         text = "TokenLocality 'global' is for auth methods of the primary data center"
         raise ApiError(500, f"Invalid Auth Method: {text}")
 
-    def compose(part: AccessPart) -> AuthMethod:
+    def compose(part: AclComponent) -> AuthMethod:
         before = part.named(AuthMethod, given.name)
         kind = given.kind or ("" if before is None else before.kind)
         if before is not None and kind != before.kind:
@@ -130,7 +130,7 @@ async def put_rule(call: Call) -> Response:
         raise ApiError(400, "Bad request: BindingRule ID in URL and payload do not match")
     await asyncio.to_thread(load_libraries)
 
-    def compose(part: AccessPart) -> BindingRule:
+    def compose(part: AclComponent) -> BindingRule:
         rule = replace(given, id=given.id or str(uuid4()))
         if given.id:
             before = part.get(BindingRule, _rule_id(call))

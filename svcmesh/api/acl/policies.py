@@ -17,7 +17,7 @@ from svcmesh.net.http.encoding import TEXT_HEADERS
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.state import AccessPart
+from svcmesh.store.state import AclComponent
 
 logger = logging.getLogger("acl")
 
@@ -63,7 +63,7 @@ async def put_policy(call: Call) -> Response:
     records.check_name("Policy", given.name)
     await _check_rules(given)
 
-    def compose(part: AccessPart) -> Policy:
+    def compose(part: AclComponent) -> Policy:
         if not call.rest:
             return replace(given, id=str(uuid4()))
         before = part.get(Policy, given.id)
@@ -111,7 +111,7 @@ async def _check_rules(policy: Policy) -> None:
         logger.warning("policy %s: rules about %s have no effect here", policy.name, names)
 
 
-async def _one(call: Call, part: AccessPart, policy: Policy | None) -> Response:
+async def _one(call: Call, part: AclComponent, policy: Policy | None) -> Response:
     if policy is None:
         raise records.NotFoundError
     return await records.answer(call, part, _json(policy))

@@ -12,7 +12,7 @@ from svcmesh.api.components import Call
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.state import AccessPart, CommandKind
+from svcmesh.store.state import AclComponent, CommandKind
 
 TRIES_MAX: Final = 5
 """With somebody else who writes the same record."""
@@ -32,7 +32,7 @@ class NotFoundError(ApiError):
         super().__init__(403, "ACL not found")
 
 
-async def read(call: Call) -> AccessPart:
+async def read(call: Call) -> AclComponent:
     """All records; a blocking query waits for a change of any.
 
     Raises:
@@ -42,7 +42,7 @@ async def read(call: Call) -> AccessPart:
     return await read_records(call, call.parts.store.access.read)
 
 
-async def answer(call: Call, part: AccessPart, value: object) -> Response:
+async def answer(call: Call, part: AclComponent, value: object) -> Response:
     """The answer to a read. None: there is no such thing, which can be waited for.
 
     Raises:
@@ -66,7 +66,7 @@ def finish(fields: JsonFields) -> None:
     fields.finish()
 
 
-async def write(call: Call, compose: Callable[[AccessPart], R]) -> tuple[AccessPart, R]:
+async def write(call: Call, compose: Callable[[AclComponent], R]) -> tuple[AclComponent, R]:
     """Write a record that `compose` makes of what is there; all records, and that one, then.
 
     A new one has `modify_index` 0, a changed one that which it had.

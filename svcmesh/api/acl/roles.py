@@ -13,7 +13,7 @@ from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.state import AccessPart
+from svcmesh.store.state import AclComponent
 
 
 async def list_roles(call: Call) -> Response:
@@ -46,7 +46,7 @@ async def put_role(call: Call) -> Response:
         raise ApiError(400, "Bad request: Role ID in URL and payload do not match")
     records.check_name("Role", name)
 
-    def compose(part: AccessPart) -> Role:
+    def compose(part: AclComponent) -> Role:
         before = (
             part.get(Role, records.check_id("role", call.rest))
             if call.rest
@@ -65,11 +65,11 @@ async def delete_role(call: Call) -> Response:
     return await records.delete(call, "role", records.id_in_path(call, "role"))
 
 
-async def _one(call: Call, part: AccessPart, role: Role | None) -> Response:
+async def _one(call: Call, part: AclComponent, role: Role | None) -> Response:
     return await records.answer(call, part, None if role is None else _json(part, role))
 
 
-def _json(part: AccessPart, role: Role) -> dict[str, object]:
+def _json(part: AclComponent, role: Role) -> dict[str, object]:
     return {
         "ID": role.id,
         "Name": role.name,

@@ -3,19 +3,19 @@
 from functools import partial
 from typing import Final
 
-from svcmesh.acl.authorizer import Access, Need, Resource
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.denials import rule_text, strict
 from svcmesh.api.acl import bootstrap, denied, login, methods, policies, roles, tokens
 from svcmesh.api.acl.issuers import IssuerKeys
 from svcmesh.api.common.authorization import Permission, rights_of
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import waiting
 from svcmesh.api.common.leader import at_leader, at_primary
 from svcmesh.api.common.parameters import check_datacenter
 from svcmesh.api.common.permissions import ACL_READ, ACL_WRITE, KNOWN, OPEN
 from svcmesh.api.components import Call, CopyStatus, Handler
 from svcmesh.lib.golang.formats import instant_ns_string
-from svcmesh.lib.golang.json_fields import Form, JsonFields
+from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
@@ -39,19 +39,33 @@ def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
 
     def add(
-        method: str, path: str, handler: Handler, permission: Permission, dc: Dc = Dc.OURS
+        method: str,
+        path: str,
+        handler: Handler,
+        permission: Permission,
+        dc: DcForwarding = DcForwarding.OURS,
     ) -> None:
         answer = handler if endpoints.have_access_control else _refuse_disabled
         endpoints.add(method, path, answer, permission, dc)
 
     def lead(
-        method: str, path: str, handler: Handler, permission: Permission, dc: Dc = Dc.ANY
+        method: str,
+        path: str,
+        handler: Handler,
+        permission: Permission,
+        dc: DcForwarding = DcForwarding.ANY,
     ) -> None:
         add(method, path, at_leader(handler), permission, dc)
 
-    lead("PUT", "/v1/acl/bootstrap", at_primary(bootstrap.bootstrap), OPEN, Dc.OURS)
-    lead("GET", "/v1/acl/denied", waiting(endpoints.reads, denied.denied), ACL_READ, Dc.OURS)
-    lead("GET", "/v1/acl/replication", replication, OPEN, Dc.OURS)
+    lead("PUT", "/v1/acl/bootstrap", at_primary(bootstrap.bootstrap), OPEN, DcForwarding.OURS)
+    lead(
+        "GET",
+        "/v1/acl/denied",
+        waiting(endpoints.reads, denied.denied),
+        ACL_READ,
+        DcForwarding.OURS,
+    )
+    lead("GET", "/v1/acl/replication", replication, OPEN, DcForwarding.OURS)
 
     issuers = IssuerKeys()
     lead("POST", "/v1/acl/login", partial(login.login, issuers), OPEN)
@@ -116,7 +130,7 @@ async def replication(call: Call) -> Response:
 
 async def authorize(call: Call) -> Response:
     """What the request's token may do, of all that is asked."""
-    form = Form(failed="Bad request: Failed to decode request body")
+    form = DecodeOptions(failed="Bad request: Failed to decode request body")
     asked = await read_json(call.request, failed=form.failed)
     if not isinstance(asked, list):
         raise ApiError(400, f"{form.failed}: expected a list")
@@ -127,16 +141,16 @@ async def authorize(call: Call) -> Response:
         resource, access, name = (fields.string(key) for key in ("Resource", "Access", "Segment"))
         fields.finish()
         try:
-            need = Need(Resource(resource), Access[access.upper()], name)
+            need = RequiredAccess(Resource(resource), AccessLevel[access.upper()], name)
         except ValueError:
             raise ApiError(
                 400, f'Bad request: Invalid ACL resource requested: "{resource}"'
             ) from None
         except KeyError:
             raise ApiError(400, f'Bad request: Invalid access level: "{access}"') from None
-        if need[:2] == (Resource.KEY, Access.LIST) and not lists:
+        if need[:2] == (Resource.KEY, AccessLevel.LIST) and not lists:
             # Keys can be listed by who may read them.
-            need = need._replace(access=Access.READ)
+            need = need._replace(access=AccessLevel.READ)
         allowed = strict(rights).allows(*need)
         shown = {"Resource": resource, "Segment": name, "Access": access, "Allow": allowed}
         if (rule := rights.deciding(Resource(resource), name)) is not None:

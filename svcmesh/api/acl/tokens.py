@@ -9,7 +9,7 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import ANONYMOUS, RESERVED, Token
 from svcmesh.api.acl import records
 from svcmesh.api.acl.links import give, holdings_json, read_holdings
@@ -23,7 +23,7 @@ from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.state import AccessPart
+from svcmesh.store.state import AclComponent
 
 LASTS_S_MIN: Final = 60
 LASTS_S_MAX: Final = 86_400
@@ -60,7 +60,7 @@ async def get_token(call: Call) -> Response:
     """One token by its accessor; its secret is for who could change it."""
     part = await records.read(call)
     token = _known(part, records.id_in_path(call, "token"))
-    may_see = rights_of(call).allows(Resource.ACL, Access.WRITE)
+    may_see = rights_of(call).allows(Resource.ACL, AccessLevel.WRITE)
     secret = token.secret if may_see else HIDDEN
     return await records.answer(call, part, _json(part, token, secret=secret))
 
@@ -99,7 +99,7 @@ async def put_token(call: Call) -> Response:
     if not call.rest and not given.is_local and call.parts.config.copies_access:
         return await in_primary(call)
 
-    def compose(part: AccessPart) -> Token:
+    def compose(part: AclComponent) -> Token:
         if call.rest:
             token = _changed(part, call.rest, given, expires_ns)
         else:
@@ -124,13 +124,13 @@ async def delete_token(call: Call) -> Response:
 
 
 async def made(
-    call: Call, part: AccessPart, token: Token, more: Mapping[str, object] = NOTHING_MORE
+    call: Call, part: AclComponent, token: Token, more: Mapping[str, object] = NOTHING_MORE
 ) -> Response:
     """The answer to who has made or changed a token."""
     return await json_response(call, {**more, **_json(part, token, secret=token.secret)})
 
 
-def own_token(call: Call, part: AccessPart) -> Token:
+def own_token(call: Call, part: AclComponent) -> Token:
     """The token that a request has.
 
     Raises:
@@ -159,7 +159,7 @@ async def _clone(call: Call, accessor: str) -> Response:
     fields.skip(*NOT_CLONED)
     records.finish(fields)
 
-    def compose(part: AccessPart) -> Token:
+    def compose(part: AclComponent) -> Token:
         token = _known(part, records.check_id("token", accessor))
         if token.auth_method:
             raise ApiError(500, "Cannot clone a token created from an auth method")
@@ -177,7 +177,7 @@ async def _clone(call: Call, accessor: str) -> Response:
     return await made(call, *await records.write(call, compose))
 
 
-def _new(part: AccessPart, given: Token, expires_ns: int) -> Token:
+def _new(part: AclComponent, given: Token, expires_ns: int) -> Token:
     """The token that is to be made, without what it has.
 
     Raises:
@@ -204,7 +204,7 @@ def _new(part: AccessPart, given: Token, expires_ns: int) -> Token:
     )
 
 
-def _changed(part: AccessPart, accessor: str, given: Token, expires_ns: int) -> Token:
+def _changed(part: AclComponent, accessor: str, given: Token, expires_ns: int) -> Token:
     """The token that is to be changed; what cannot be is as it was.
 
     Raises:
@@ -261,14 +261,14 @@ def _check_lasting(lasts_s: float) -> None:
         raise ApiError(500, f"ExpirationTime cannot be {bound} in the future (was {was})")
 
 
-def _known(part: AccessPart, accessor: str) -> Token:
+def _known(part: AclComponent, accessor: str) -> Token:
     token = part.get(Token, accessor)
     if token is None or token.is_expired(wall_ms=time.time_ns() // 1_000_000):
         raise records.NotFoundError
     return token
 
 
-def _json(part: AccessPart, token: Token, *, secret: str | None) -> dict[str, object]:
+def _json(part: AclComponent, token: Token, *, secret: str | None) -> dict[str, object]:
     """As the API shows it; in lists without a secret."""
     shown: dict[str, object] = {"AccessorID": token.accessor}
     if secret is not None:

@@ -5,12 +5,12 @@ from functools import partial
 from typing import TypeVar
 
 from svcmesh.acl.deferred_authorizer import decided
-from svcmesh.acl.resolver import Judge
+from svcmesh.acl.resolver import AclResolver
 from svcmesh.api.common.authorization import (
     OF_AGENT,
-    Asker,
+    AuthRequirement,
     Permission,
-    Who,
+    RequestAuth,
     filtered_header,
     given_secret,
     seen,
@@ -24,11 +24,11 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 T = TypeVar("T")
 
 
-def admitting(judge: Judge, path: str, handler: Handler, permission: Permission) -> Handler:
+def admitting(judge: AclResolver, path: str, handler: Handler, permission: Permission) -> Handler:
     """A handler that lets in who may."""
     of_agent = path.startswith(OF_AGENT)
     # Whoever asks for what is open to everybody has no token, and no rights.
-    nobody = Asker(judge, OPEN, "", gives_token=False)
+    nobody = RequestAuth(judge, OPEN, "", gives_token=False)
 
     def open_to_all(call: Call) -> Answer | Awaitable[Answer]:
         TOKEN.set(ANONYMOUS)
@@ -40,7 +40,7 @@ def admitting(judge: Judge, path: str, handler: Handler, permission: Permission)
         # Other agents ask with a token or without, and have no part in our own one.
         secret = given or ("" if call.origin is not None else judge.tokens.default)
         TOKEN.set(secret or ANONYMOUS)
-        asker = call.asker = Asker(judge, permission, secret, gives_token=bool(given))
+        asker = call.asker = RequestAuth(judge, permission, secret, gives_token=bool(given))
         bearer = judge.known(secret, of_agent=of_agent)
         if bearer is None:
             return _find_first(call, asker, handler)
@@ -50,16 +50,16 @@ def admitting(judge: Judge, path: str, handler: Handler, permission: Permission)
     def handle_asked(call: Call) -> Answer | Awaitable[Answer]:
         return decided(partial(handle, call)) if judge.asks_others else handle(call)
 
-    return open_to_all if permission.who is Who.ANYBODY else handle_asked
+    return open_to_all if permission.who is AuthRequirement.ANYBODY else handle_asked
 
 
-async def _find_first(call: Call, asker: Asker, handler: Handler) -> Answer:
+async def _find_first(call: Call, asker: RequestAuth, handler: Handler) -> Answer:
     await asker.find(call)
     answer = _told(call, handler(call))
     return await answer if isinstance(answer, Awaitable) else answer
 
 
-def question(judge: Judge, target: str, gzip: bool, secret: str = "") -> Question | None:
+def question(judge: AclResolver, target: str, gzip: bool, secret: str = "") -> Question | None:
     """What answers about the catalog are kept by; None: the request has to be looked at."""
     if "token=" in target or "%" in target:
         return None

@@ -4,7 +4,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import demand, given_secret
 from svcmesh.api.components import Call
 from svcmesh.services.definitions.checks import Alias, CheckDefinition
@@ -20,9 +20,9 @@ def demand_service(call: Call, service_id: str, new: ServiceDefinition | None = 
         ApiError: 403.
     """
     if (there := call.parts.local.running.services.get(service_id)) is not None:
-        demand(call, Resource.SERVICE, Access.WRITE, there.name)
+        demand(call, Resource.SERVICE, AccessLevel.WRITE, there.name)
     if new is not None:
-        demand(call, Resource.SERVICE, Access.WRITE, new.name)
+        demand(call, Resource.SERVICE, AccessLevel.WRITE, new.name)
         for check in new.checks:
             # It may be somebody else's so far.
             demand_check(call, check.id)
@@ -58,16 +58,16 @@ def _demand_original(call: Call, check: CheckDefinition) -> None:
         return
     node = call.parts.view.node(alias.node or call.parts.config.node_name)
     if alias.node:
-        demand(call, Resource.NODE, Access.READ, alias.node if node is None else node.name)
+        demand(call, Resource.NODE, AccessLevel.READ, alias.node if node is None else node.name)
     if alias.service_id:
         row = None if node is None else node.services.get(alias.service_id)
         own = None if alias.node else call.parts.local.running.services.get(alias.service_id)
         name = own.name if own is not None else alias.service_id if row is None else row.record.name
-        demand(call, Resource.SERVICE, Access.READ, name)
+        demand(call, Resource.SERVICE, AccessLevel.READ, name)
 
 
 def _demand_owner(call: Call, service_id: str) -> None:
     if service_id in call.parts.local.running.services:
         demand_service(call, service_id)
     else:
-        demand(call, Resource.NODE, Access.WRITE, call.parts.config.node_name)
+        demand(call, Resource.NODE, AccessLevel.WRITE, call.parts.config.node_name)

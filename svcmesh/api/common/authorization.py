@@ -10,10 +10,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import EVERYTHING, Access, Need, Resource, Rights
+from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import strict
-from svcmesh.acl.resolver import Bearer, Judge, NotKnownNowError, UnknownTokenError
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.resolver import AclResolver, AclUnavailableError, ResolvedToken, UnknownTokenError
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.components import Call
 from svcmesh.diagnostics.detectors.backups import SERVICE as SNAPSHOT_AGENT
 from svcmesh.net.http.messages import ApiError, described
@@ -29,11 +29,11 @@ EMERGENCY: Final = ("/v1/agent/", "/v1/operator/")
 Check = Callable[[Call], None]
 
 
-Unseen = Callable[[Call, Rights], Need | None]
+Unseen = Callable[[Call, Authorizer], RequiredAccess | None]
 """What of a request may not be read, and is therefore not found."""
 
 
-class Who(Enum):
+class AuthRequirement(Enum):
     """Who is let in at all."""
 
     ANYBODY = auto()
@@ -55,29 +55,29 @@ class Permission(Struct, frozen=True):
     """What is asked for by its name and may not be read: it is answered as if it were not there."""
     helps_in_need: bool = False
     """Whether the endpoint has something to say while no server can tell who asks."""
-    who: Who = Who.ALLOWED
+    who: AuthRequirement = AuthRequirement.ALLOWED
 
 
-NOBODY: Final = Bearer("", Rights(()))
-_WHOLE_SIGHT: Final = Sight(EVERYTHING)
+NOBODY: Final = ResolvedToken("", Authorizer(()))
+_WHOLE_SIGHT: Final = ResultFilter(EVERYTHING)
 WAY_OUT: Final = (
     "this agent reaches no server: `svcmesh doctor` and its log say why. Until then it answers "
     "about itself to acl.tokens.agent_master of its own configuration"
 )
 
 
-def seen(bearer: Bearer, gives_token: bool, permission: Permission) -> Hashable:
+def seen(bearer: ResolvedToken, gives_token: bool, permission: Permission) -> Hashable:
     """Equal for those who may see the same of what an endpoint shows."""
     return gives_token, bearer.rights.readable_together(permission.about)
 
 
-class Asker:
+class RequestAuth:
     """Who makes a request."""
 
     __slots__ = ("_permission", "bearer", "gives_token", "is_judged", "judge", "secret", "sight")
 
     def __init__(
-        self, judge: Judge, permission: Permission, secret: str, *, gives_token: bool
+        self, judge: AclResolver, permission: Permission, secret: str, *, gives_token: bool
     ) -> None:
         self.judge, self._permission = judge, permission
         self.secret = secret
@@ -85,17 +85,17 @@ class Asker:
         self.gives_token = gives_token
         """Whether the request has a token, as opposed to the agent's default one."""
         self.bearer = NOBODY
-        self.sight = Sight(NOBODY.rights)
+        self.sight = ResultFilter(NOBODY.rights)
         self.is_judged = True
         """False: no server can tell who it is, and the endpoint helps all the same."""
 
-    def enter(self, call: Call, bearer: Bearer) -> None:
+    def enter(self, call: Call, bearer: ResolvedToken) -> None:
         """Judge the request by what its bearer may do now.
 
         Raises:
             ApiError: 403.
         """
-        self.bearer, self.sight = bearer, Sight(bearer.rights)
+        self.bearer, self.sight = bearer, ResultFilter(bearer.rights)
         if self._permission.check is not None:
             self._permission.check(call)
         if self._permission.about:
@@ -103,12 +103,12 @@ class Asker:
             if (unseen := self._unseen(call, bearer)) is not None:
                 hide(call, unseen)
 
-    def _seen(self, call: Call, bearer: Bearer) -> Hashable:
+    def _seen(self, call: Call, bearer: ResolvedToken) -> Hashable:
         found = seen(bearer, self.gives_token, self._permission)
         # Kept apart: each such request has to leave its trace, and is not answered before.
         return found if self._unseen(call, bearer) is None else (found, bearer.accessor)
 
-    def _unseen(self, call: Call, bearer: Bearer) -> Need | None:
+    def _unseen(self, call: Call, bearer: ResolvedToken) -> RequiredAccess | None:
         return self._permission.unseen and self._permission.unseen(call, strict(bearer.rights))
 
     def is_still_let_in(self, call: Call) -> bool:
@@ -132,7 +132,7 @@ class Asker:
             self.judge.refusals.note_unknown(call.request.remote, refused, str(error))
             _record_if_backup(call)
             raise
-        except NotKnownNowError as error:
+        except AclUnavailableError as error:
             recalled = self.judge.recall(self.secret) if _is_for_emergencies(call) else None
             if recalled is None:
                 if self._permission.helps_in_need:
@@ -197,12 +197,12 @@ def filtered_header(call: Call) -> dict[str, str]:
     return {FILTERED_HEADER: "true"}
 
 
-def rights_of(call: Call) -> Rights:
+def rights_of(call: Call) -> Authorizer:
     """What the request may do."""
     return EVERYTHING if call.asker is None else call.asker.bearer.rights
 
 
-def sight_of(call: Call) -> Sight:
+def sight_of(call: Call) -> ResultFilter:
     """What of the catalog the answer may show."""
     return _WHOLE_SIGHT if call.asker is None else call.asker.sight
 
@@ -212,7 +212,7 @@ def is_in_need(call: Call) -> bool:
     return call.asker is not None and not call.asker.is_judged
 
 
-def demand(call: Call, resource: Resource, access: Access, name: str = "") -> None:
+def demand(call: Call, resource: Resource, access: AccessLevel, name: str = "") -> None:
     """Go on if this much is allowed.
 
     Raises:
@@ -222,7 +222,7 @@ def demand(call: Call, resource: Resource, access: Access, name: str = "") -> No
         raise denied(call, resource, access, name)
 
 
-def demand_all(call: Call, needs: Iterable[Need]) -> None:
+def demand_all(call: Call, needs: Iterable[RequiredAccess]) -> None:
     """Go on if all of these are allowed.
 
     Raises:
@@ -232,12 +232,12 @@ def demand_all(call: Call, needs: Iterable[Need]) -> None:
         demand(call, *need)
 
 
-def denied(call: Call, resource: Resource, access: Access, name: str = "") -> ApiError:
+def denied(call: Call, resource: Resource, access: AccessLevel, name: str = "") -> ApiError:
     """The refusal, with what is missing. It has left a trace."""
-    return ApiError(403, refuse(call, Need(resource, access, name)))
+    return ApiError(403, refuse(call, RequiredAccess(resource, access, name)))
 
 
-def refuse(call: Call, need: Need) -> str:
+def refuse(call: Call, need: RequiredAccess) -> str:
     """Leave a trace of what is refused; the reason."""
     text: str = call.asker.judge.refuse(
         call.asker.bearer, need, described(call.request, origin=call.origin or "")
@@ -251,7 +251,7 @@ def _record_if_backup(call: Call) -> None:
         call.parts.record_denied_backup()
 
 
-def hide(call: Call, need: Need) -> None:
+def hide(call: Call, need: RequiredAccess) -> None:
     """Leave a trace of what is answered as if it were not there."""
     call.asker.judge.hide(
         call.asker.bearer, need, described(call.request, origin=call.origin or "")

@@ -19,13 +19,13 @@ from svcmesh.api.components import Call
 from svcmesh.catalog.view.topics import COORDINATES, Topic
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.loop.time_slicing import if_short, in_turns
-from svcmesh.net.http.blocking import Waiter, WaitingQueries
-from svcmesh.net.http.cache import KeptAnswer, KeptAnswers, Question, Topics, question_of
+from svcmesh.net.http.blocking import BlockingQueries, Waiter
+from svcmesh.net.http.cache import CachedResponse, Question, ResponseCache, Topics, question_of
 from svcmesh.net.http.encoding import JSON_HEADERS
 from svcmesh.net.http.lists import Fragments, encode
 from svcmesh.net.http.messages import Answer, Response, awaited
 from svcmesh.net.http.responses import COMPRESS_INLINE_BYTES_MAX, packed, packed_long
-from svcmesh.net.http.singleflight import SharedWork
+from svcmesh.net.http.singleflight import SingleFlight
 
 DIRECT_BYTES_MAX: Final = 64 * 1024
 """A longer answer is written by each waiting query itself, which waits for a slow reader."""
@@ -49,7 +49,7 @@ class Read(Struct, frozen=True):
 
     topics: tuple[Topic, ...]
     build: Callable[[], object]
-    """The answer as a JSON value, `lists.Rows` or `lists.Lengthy`. It may raise `ApiError`."""
+    """The answer as a JSON value, `lists.Rows` or `lists.IncrementalJson`. It may raise `ApiError`."""
     is_kept: bool = True
     """False: the answer also depends on what no topic tells of, and is built every time."""
 
@@ -60,14 +60,14 @@ Endpoint = Callable[[Call], Read]
 class ReadService:
     """Answers reads; owns the waiting queries and the kept answers of one HTTP server."""
 
-    def __init__(self, view: CatalogView, kept: KeptAnswers, rng: Random) -> None:
+    def __init__(self, view: CatalogView, kept: ResponseCache, rng: Random) -> None:
         """`rng` spreads the ends of waiting times."""
         self._view, self._kept, self._rng = view, kept, rng
-        self.waiting = WaitingQueries(view, self._ready)
+        self.waiting = BlockingQueries(view, self._ready)
         """Also for who waits for something else."""
         self._fragments = Fragments()
         view.listen(lambda rows, _: self._fragments.forget(rows))
-        self._long = SharedWork[Response]()
+        self._long = SingleFlight[Response]()
 
     def close(self) -> None:
         """Answer all waiting queries now."""
@@ -124,7 +124,7 @@ class ReadService:
             }
             response = Response(body, headers)
             if question is not None:
-                self._kept.put(question, KeptAnswer(topics, made_at, response))
+                self._kept.put(question, CachedResponse(topics, made_at, response))
             return response
 
         steps = encode(read.build(), pretty="pretty" in call.params, fragments=self._fragments)
@@ -143,7 +143,7 @@ class ReadService:
         await whole_catalog(call)
         return await awaited(self.build(call, options, read))
 
-    def _ready(self, question: Question) -> KeptAnswer | None:
+    def _ready(self, question: Question) -> CachedResponse | None:
         kept = self._kept.get(question)
         return kept if kept is not None and len(kept.response.body) <= DIRECT_BYTES_MAX else None
 

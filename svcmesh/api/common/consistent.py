@@ -14,7 +14,7 @@ from svcmesh.api.components import Call
 from svcmesh.lib.golang.formats import parse_uint
 from svcmesh.net.http.encoding import JSON_HEADERS
 from svcmesh.net.http.messages import ApiError
-from svcmesh.store.results import QueryAnswer, ReadMode
+from svcmesh.store.results import ConsistencyMode, ReadResult
 
 T = TypeVar("T")
 
@@ -44,7 +44,7 @@ def from_leader(index: int) -> dict[str, str]:
     return {**FROM_LEADER, "X-Consul-Index": str(max(1, index))}
 
 
-async def ask(call: Call, name: str, *arguments: object) -> tuple[QueryAnswer, dict[str, str]]:
+async def ask(call: Call, name: str, *arguments: object) -> tuple[ReadResult, dict[str, str]]:
     """Ask the store as the request wants it; the answer, and the headers with it.
 
     Raises:
@@ -62,7 +62,7 @@ async def ask(call: Call, name: str, *arguments: object) -> tuple[QueryAnswer, d
         "X-Consul-Index": str(answer.index),
         **contact_headers(answer.has_leader, answer.last_contact_ms),
     }
-    if mode is ReadMode.STALE:
+    if mode is ConsistencyMode.STALE:
         headers[SERVER_HEADER] = quote(answer.server or call.parts.config.node_name)
     return answer, {**JSON_HEADERS, **headers}
 
@@ -82,12 +82,12 @@ def number(call: Call, name: str) -> int | None:
         raise ApiError(500, str(error)) from None
 
 
-def read_mode(options: ReadOptions) -> ReadMode:
+def read_mode(options: ReadOptions) -> ConsistencyMode:
     """How fresh a request wants its answer."""
     return {
-        "stale": ReadMode.STALE,
-        "consistent": ReadMode.CONSISTENT,
-    }.get(options.consistency, ReadMode.DEFAULT)
+        "stale": ConsistencyMode.STALE,
+        "consistent": ConsistencyMode.CONSISTENT,
+    }.get(options.consistency, ConsistencyMode.DEFAULT)
 
 
 NO_SESSION: Final = "missing session"

@@ -9,18 +9,18 @@ from operator import attrgetter
 
 from msgspec import Struct
 
-from svcmesh.acl.resolver import Judge
+from svcmesh.acl.resolver import AclResolver
 from svcmesh.api.common import blocking
 from svcmesh.api.common.acl_middleware import admitting
 from svcmesh.api.common.authorization import Permission
 from svcmesh.api.common.blocking import ReadService
-from svcmesh.api.common.forwarding import DatacenterForwarder, Dc, elsewhere
+from svcmesh.api.common.forwarding import DatacenterForwarder, DcForwarding, elsewhere
 from svcmesh.api.common.parameters import check_ours
-from svcmesh.api.components import AgentParts, Call, Handler
+from svcmesh.api.components import AgentComponents, Call, Handler
 from svcmesh.net.http.messages import Answer
 from svcmesh.net.http.routing import Router
 
-__all__ = ["Dc", "Endpoint", "Endpoints"]
+__all__ = ["DcForwarding", "Endpoint", "Endpoints"]
 
 
 class Endpoint(Struct, frozen=True):
@@ -28,14 +28,14 @@ class Endpoint(Struct, frozen=True):
 
     path: str
     permission: Permission
-    dc: Dc
+    dc: DcForwarding
 
 
 class Endpoints:
     """All of them. Filled once, at the start."""
 
-    def __init__(self, reads: ReadService, judge: Judge | None) -> None:
-        self.router = Router[AgentParts]()
+    def __init__(self, reads: ReadService, judge: AclResolver | None) -> None:
+        self.router = Router[AgentComponents]()
         self.reads = reads
         """For answers that can be waited for."""
         self.said: dict[tuple[str, str], Endpoint] = {}
@@ -53,10 +53,10 @@ class Endpoints:
         path: str,
         handler: Handler,
         permission: Permission,
-        dc: Dc,
+        dc: DcForwarding,
         *,
         argument: str = "",
-        body_max: Callable[[AgentParts], int] = attrgetter(
+        body_max: Callable[[AgentComponents], int] = attrgetter(
             "config.limits.http_max_request_body_size"
         ),
     ) -> None:
@@ -67,7 +67,7 @@ class Endpoints:
         """
         self.said[method, path] = Endpoint(path, permission, dc)
         here = handler if self._judge is None else admitting(self._judge, path, handler, permission)
-        is_passed_on = dc not in (Dc.OURS, Dc.IN_BODY)
+        is_passed_on = dc not in (DcForwarding.OURS, DcForwarding.IN_BODY)
 
         def handle(call: Call) -> Answer | Awaitable[Answer]:
             check_ours(call)
@@ -82,4 +82,4 @@ class Endpoints:
     ) -> None:
         """Have a read of the catalog answer GET; data centers, waiting and caching need no word."""
         answer = partial(self.reads.answer, endpoint=endpoint)
-        self.add("GET", path, answer, permission, Dc.CATALOG, argument=argument)
+        self.add("GET", path, answer, permission, DcForwarding.CATALOG, argument=argument)

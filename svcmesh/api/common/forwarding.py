@@ -18,12 +18,12 @@ from svcmesh.acl.authorizer import Resource
 from svcmesh.api.common.authorization import FILTERED_HEADER, given_secret
 from svcmesh.api.common.parameters import agent_name, wait_options
 from svcmesh.api.common.readiness import contact_headers
-from svcmesh.api.common.remote_cache import RemoteAnswers, freshness
+from svcmesh.api.common.remote_cache import RemoteResponseCache, freshness
 from svcmesh.api.common.wan_addresses import translated_answer
 from svcmesh.api.components import Call
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.lib.golang.formats import parse_uint
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.http.cache import question_of
 from svcmesh.net.http.encoding import TEXT_HEADERS
 from svcmesh.net.http.messages import ApiError, Request, Response, without_token
@@ -52,7 +52,7 @@ PASSED_HEADERS: Final = ("Accept-Encoding", CLIENT_HEADER)
 """Not the token: the call names that (`net/rpc/token_context.py`)."""
 
 
-class Dc(Enum):
+class DcForwarding(Enum):
     """What becomes of `?dc=`, if it names another data center."""
 
     OURS = auto()
@@ -95,11 +95,11 @@ class DatacenterForwarder:
     """Has requests answered elsewhere; keeps some answers, and whose indexes are whose."""
 
     def __init__(self) -> None:
-        self._runs: Latest[tuple[str, str, int], str] = Latest(INDEXES_MAX)
+        self._runs: BoundedDict[tuple[str, str, int], str] = BoundedDict(INDEXES_MAX)
         """Which run of a server gave an index, by data center, request and index."""
-        self._answers = RemoteAnswers()
+        self._answers = RemoteResponseCache()
 
-    async def forward(self, call: Call, datacenter: str, dc: Dc) -> Response:
+    async def forward(self, call: Call, datacenter: str, dc: DcForwarding) -> Response:
         """Have a server of another data center answer.
 
         Raises:
@@ -108,7 +108,7 @@ class DatacenterForwarder:
         if call.request.method != "GET":
             return await forward_write(call, datacenter)
         secret = _show_token(call)
-        if dc is not Dc.CATALOG or call.param("index"):
+        if dc is not DcForwarding.CATALOG or call.param("index"):
             return await self._read(call, datacenter, dc)
         wanted, sight = freshness(call), None
         if (judge := call.parts.judge) is not None:
@@ -132,16 +132,18 @@ class DatacenterForwarder:
             return kept
         return self._answers.keep(key, response, wanted, asked_at=asked_at)
 
-    async def _read(self, call: Call, datacenter: str, dc: Dc) -> Response:
+    async def _read(self, call: Call, datacenter: str, dc: DcForwarding) -> Response:
         index, wait_s = wait_options(call)
         waits_s = wait_s * WAIT_SPREAD if index else 0.0
         request = question_of(call.request)[0]
         run = ""
-        if index and dc is Dc.CATALOG:
+        if index and dc is DcForwarding.CATALOG:
             run = self._runs.get((datacenter.lower(), request, index), "")
-        failed = _FAILED_READ_HEADERS if dc in (Dc.CATALOG, Dc.INDEXED) else None
+        failed = (
+            _FAILED_READ_HEADERS if dc in (DcForwarding.CATALOG, DcForwarding.INDEXED) else None
+        )
         answer = await _ask(call, datacenter, run=run, waits_s=waits_s, failed=failed)
-        if call.parts.config.translate_wan_addrs and dc is Dc.CATALOG:
+        if call.parts.config.translate_wan_addrs and dc is DcForwarding.CATALOG:
             answer = translated_answer(answer)
         response, answered_by = response_untrusted(answer)
         if not given_secret(call):

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.http.cache import Question
 from svcmesh.net.http.messages import Response
 from svcmesh.store.forwarding.client import StoreClient
@@ -25,12 +25,12 @@ class _Kept(Struct, frozen=True):
     response: Response
 
 
-class KeptKeys:
+class KvResponseCache:
     """The last `ANSWERS_MAX` small answers."""
 
     def __init__(self, service: StoreClient) -> None:
         self._service = service
-        self._answers: Latest[Question, _Kept] = Latest(ANSWERS_MAX)
+        self._answers: BoundedDict[Question, _Kept] = BoundedDict(ANSWERS_MAX)
 
     def recall(self, question: Question) -> Response | None:
         """The answer, if it is still the right one."""

@@ -14,15 +14,21 @@ endpoints, and fails for one that asks nobody.
 from collections.abc import Callable
 from typing import Final
 
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights, TreeNeed
-from svcmesh.api.common.authorization import Check, Permission, Unseen, Who, demand
+from svcmesh.acl.authorizer import (
+    AccessLevel,
+    Authorizer,
+    RequiredAccess,
+    RequiredPrefixAccess,
+    Resource,
+)
+from svcmesh.api.common.authorization import AuthRequirement, Check, Permission, Unseen, demand
 from svcmesh.api.components import Call
 
-READ, WRITE = Access.READ, Access.WRITE
+READ, WRITE = AccessLevel.READ, AccessLevel.WRITE
 
 
 def takes(
-    resource: Resource, access: Access, name: Callable[[Call], str] = lambda _: ""
+    resource: Resource, access: AccessLevel, name: Callable[[Call], str] = lambda _: ""
 ) -> Permission:
     """For who has a right: `access` to the resource that `name` finds in the request."""
     return Permission(lambda call: demand(call, resource, access, name(call)))
@@ -36,8 +42,8 @@ def asks(*about: Resource, check: Check | None = None, unseen: Unseen | None = N
 def _of_catalog(resource: Resource, name: Callable[[Call], str]) -> Permission:
     """For rows about one service or node."""
 
-    def unseen(call: Call, rights: Rights) -> Need | None:
-        need = Need(resource, READ, name(call))
+    def unseen(call: Call, rights: Authorizer) -> RequiredAccess | None:
+        need = RequiredAccess(resource, READ, name(call))
         return None if rights.reads_all(resource) or rights.allows(*need) else need
 
     return asks(Resource.NODE, Resource.SERVICE, unseen=unseen)
@@ -46,8 +52,10 @@ def _of_catalog(resource: Resource, name: Callable[[Call], str]) -> Permission:
 def list_of(resource: Resource) -> Permission:
     """For all rows of a kind, which show empty to who may read none."""
 
-    def unseen(_: Call, rights: Rights) -> Need | None:
-        return None if rights.allows_some(resource, READ, "") else TreeNeed(resource, READ)
+    def unseen(_: Call, rights: Authorizer) -> RequiredAccess | None:
+        return (
+            None if rights.allows_some(resource, READ, "") else RequiredPrefixAccess(resource, READ)
+        )
 
     return asks(Resource.NODE, Resource.SERVICE, unseen=unseen)
 
@@ -68,8 +76,8 @@ def in_path(call: Call) -> str:
     return call.rest
 
 
-OPEN: Final = Permission(who=Who.ANYBODY)
-KNOWN: Final = Permission(who=Who.KNOWN)
+OPEN: Final = Permission(who=AuthRequirement.ANYBODY)
+KNOWN: Final = Permission(who=AuthRequirement.KNOWN)
 AGENT_READ: Final = takes(Resource.AGENT, READ, own_node)
 AGENT_WRITE: Final = takes(Resource.AGENT, WRITE, own_node)
 OPERATOR_READ: Final = takes(Resource.OPERATOR, READ)

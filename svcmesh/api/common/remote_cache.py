@@ -31,7 +31,7 @@ Key = tuple[str, str, bool, Hashable]
 """Data center, target, whether the client takes gzip, and its token with what that may see now."""
 
 
-class Freshness(Struct, frozen=True):
+class CachePolicy(Struct, frozen=True):
     """Which kept answers a client takes."""
 
     is_cached: bool
@@ -41,14 +41,14 @@ class Freshness(Struct, frozen=True):
     """The same while nobody can be reached; 0: none."""
 
 
-def freshness(call: Call) -> Freshness:
+def freshness(call: Call) -> CachePolicy:
     """What a request says of it, and the configuration (`discovery_max_stale`).
 
     Raises:
         ApiError: 400, what it says cannot be read.
     """
     if "consistent" in call.params:
-        return Freshness(is_cached=False, age_s_max=0.0, stale_s_max=0.0)
+        return CachePolicy(is_cached=False, age_s_max=0.0, stale_s_max=0.0)
     said = cache_control(call)
     is_cached = "cached" in call.params
     age_s_max = said.get("max-age", FRESH_S)
@@ -57,10 +57,10 @@ def freshness(call: Call) -> Freshness:
     stale_s_max = call.parts.config.discovery_max_stale_s
     if is_cached:
         stale_s_max = max(stale_s_max, said.get("stale-if-error", 0.0))
-    return Freshness(is_cached, age_s_max, stale_s_max)
+    return CachePolicy(is_cached, age_s_max, stale_s_max)
 
 
-class RemoteAnswers:
+class RemoteResponseCache:
     """Kept answers, the least recently used go first."""
 
     def __init__(self) -> None:
@@ -68,13 +68,13 @@ class RemoteAnswers:
         """And when they were asked for."""
         self._bytes = 0
 
-    def fresh(self, key: Key, wanted: Freshness) -> Response | None:
+    def fresh(self, key: Key, wanted: CachePolicy) -> Response | None:
         """The answer that a client takes without anybody being asked."""
         if not wanted.is_cached:
             return None
         return self._answer(key, wanted.age_s_max)
 
-    def stale(self, key: Key, wanted: Freshness) -> Response | None:
+    def stale(self, key: Key, wanted: CachePolicy) -> Response | None:
         """The answer that a client takes while nobody can be asked."""
         response = self._answer(key, wanted.stale_s_max) if wanted.stale_s_max > 0 else None
         if response is not None:
@@ -89,7 +89,9 @@ class RemoteAnswers:
         """For `keep`, before an answer is asked for."""
         return monotonic()
 
-    def keep(self, key: Key, response: Response, wanted: Freshness, *, asked_at: float) -> Response:
+    def keep(
+        self, key: Key, response: Response, wanted: CachePolicy, *, asked_at: float
+    ) -> Response:
         """Keep a new answer; it, to send.
 
         One that was asked for earlier may come later, and is the older one all the same.

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 import orjson
 
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.rows import agent_addresses, row_addresses
 from svcmesh.lib.filters.schema import (
     Flag,
@@ -147,7 +147,7 @@ HEALTH: Final[Schema] = {
 """Rows: `ServiceRow`, as `health_json` shows it."""
 
 
-def node_info(sight: Sight) -> Schema:
+def node_info(sight: ResultFilter) -> Schema:
     """Rows: `NodeRow`, as the page of nodes shows it, without what is not seen."""
     return {
         **{name: selector for name, selector in NODE.items() if name != "Datacenter"},

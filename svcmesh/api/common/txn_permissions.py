@@ -7,8 +7,14 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from svcmesh.acl import catalog_permissions
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights, TreeNeed
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.authorizer import (
+    AccessLevel,
+    Authorizer,
+    RequiredAccess,
+    RequiredPrefixAccess,
+    Resource,
+)
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import hide, refuse, rights_of, sight_of
 from svcmesh.api.common.key_txn import GET_OR_EMPTY, KeyOperation
 from svcmesh.api.components import Call
@@ -31,7 +37,7 @@ def judge_operations(
             if sees:
                 wanted.append(number)
             elif not isinstance(operation, Operation):
-                hide(call, Need(Resource.KEY, Access.READ, operation[1]))
+                hide(call, RequiredAccess(Resource.KEY, AccessLevel.READ, operation[1]))
         elif (need := _missing(rights_of(call), operation, view)) is None:
             wanted.append(number)
         else:
@@ -46,7 +52,9 @@ def result_test(call: Call) -> Callable[[Any], bool] | None:
     return sees and (lambda one: isinstance(one, dict) or sees(one))
 
 
-def _missing(rights: Rights, operation: KeyOperation | Operation, view: CatalogView) -> Need | None:
+def _missing(
+    rights: Authorizer, operation: KeyOperation | Operation, view: CatalogView
+) -> RequiredAccess | None:
     """What an operation takes that stops the transaction, and is not allowed."""
     if isinstance(operation, Operation):
         return catalog_permissions.first_missing(
@@ -54,14 +62,18 @@ def _missing(rights: Rights, operation: KeyOperation | Operation, view: CatalogV
         )
     verb, key, *_ = operation
     if verb == "delete-tree":
-        tree = TreeNeed(Resource.KEY, Access.WRITE, key)
+        tree = RequiredPrefixAccess(Resource.KEY, AccessLevel.WRITE, key)
         return None if rights.allows_tree(*tree) else tree
     # Others check something, by which its value shows.
-    need = Need(Resource.KEY, Access.WRITE if verb in WRITES else Access.READ, key)
+    need = RequiredAccess(
+        Resource.KEY, AccessLevel.WRITE if verb in WRITES else AccessLevel.READ, key
+    )
     return None if rights.allows(*need) else need
 
 
-def _sees(sight: Sight, operation: KeyOperation | Operation, view: CatalogView) -> bool | None:
+def _sees(
+    sight: ResultFilter, operation: KeyOperation | Operation, view: CatalogView
+) -> bool | None:
     """Whether what a read asks for may be read; None: it is no mere read."""
     if isinstance(operation, Operation):
         return _sees_row(sight, operation, view) if operation.verb == READ else None
@@ -71,7 +83,7 @@ def _sees(sight: Sight, operation: KeyOperation | Operation, view: CatalogView) 
     return sight.may_read(Resource.KEY, key) if verb in ("get", GET_OR_EMPTY) else None
 
 
-def _sees_row(sight: Sight, operation: Operation, view: CatalogView) -> bool:
+def _sees_row(sight: ResultFilter, operation: Operation, view: CatalogView) -> bool:
     """Whether what is asked for may be read: as in Consul, a service also without its node."""
     name = node_name(operation, view)
     node = view.node(name)

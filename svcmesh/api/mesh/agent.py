@@ -6,9 +6,9 @@ Both are answered here, by what this agent knows, and so also while no server an
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import demand, given_secret, judge_again
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.leader import pass_on
 from svcmesh.api.common.parameters import flag, wait_options
 from svcmesh.api.common.permissions import OPEN, asks, in_path, takes
@@ -19,7 +19,7 @@ from svcmesh.lib.golang.formats import instant_string
 from svcmesh.mesh import authorizing
 from svcmesh.mesh.authorizing import NoCallerError
 from svcmesh.mesh.leaf_certs import ServiceLeaf
-from svcmesh.mesh.records import Authority, Root
+from svcmesh.mesh.records import CertificateAuthority, Root
 from svcmesh.mesh.serving import NotEnabledError
 from svcmesh.mesh.state import MeshUnknownError, wait_for
 from svcmesh.mesh.table import MeshTable
@@ -35,13 +35,15 @@ ByTable = Callable[[Call, MeshTable], Awaitable[Response]]
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
-    endpoints.add("GET", "/v1/agent/connect/ca/roots", by_copy(roots), OPEN, Dc.OURS)
-    endpoints.add("GET", "/v1/connect/ca/roots", by_copy(roots), OPEN, Dc.ANY)
-    leaf_of = takes(Resource.SERVICE, Access.WRITE, in_path)
-    endpoints.add("GET", "/v1/agent/connect/ca/leaf/", leaf, leaf_of, Dc.OURS)
-    endpoints.add("GET", "/v1/agent/connect/grpc/", grpc, leaf_of, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/connect/ca/roots", by_copy(roots), OPEN, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/connect/ca/roots", by_copy(roots), OPEN, DcForwarding.ANY)
+    leaf_of = takes(Resource.SERVICE, AccessLevel.WRITE, in_path)
+    endpoints.add("GET", "/v1/agent/connect/ca/leaf/", leaf, leaf_of, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/connect/grpc/", grpc, leaf_of, DcForwarding.OURS)
     asked = asks(Resource.SERVICE)
-    endpoints.add("POST", "/v1/agent/connect/authorize", by_copy(authorize), asked, Dc.OURS)
+    endpoints.add(
+        "POST", "/v1/agent/connect/authorize", by_copy(authorize), asked, DcForwarding.OURS
+    )
 
 
 def by_copy(handler: ByTable) -> Handler:
@@ -112,7 +114,7 @@ async def authorize(call: Call, _: MeshTable) -> Response:
     fields.finish()
     if not target:
         raise ApiError(400, "Bad request: Target service must be specified")
-    demand(call, Resource.SERVICE, Access.WRITE, target)
+    demand(call, Resource.SERVICE, AccessLevel.WRITE, target)
     try:
         found = await authorizing.authorize(call.parts.mesh, uri, target, given_secret(call))
     except NoCallerError as error:
@@ -124,7 +126,7 @@ def _index(table: MeshTable) -> int:
     return 0 if table.authority is None else table.authority.modify_index
 
 
-def _root_json(authority: Authority, root: Root) -> dict[str, Any]:
+def _root_json(authority: CertificateAuthority, root: Root) -> dict[str, Any]:
     return {
         "ID": root.id,
         "Name": root.name,

@@ -6,15 +6,15 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.leader import at_leader, kept_by_primary
 from svcmesh.api.common.permissions import OPERATOR_READ, OPERATOR_WRITE
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import parse_duration
-from svcmesh.lib.golang.json_fields import Form, JsonFields
-from svcmesh.mesh.records import SETTINGS, Authority
+from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
+from svcmesh.mesh.records import SETTINGS, CertificateAuthority
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response, json_response
@@ -29,8 +29,8 @@ FAILED: Final = "Bad request: Request decode failed"
 
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
-    endpoints.add("GET", PATH, at_leader(get), OPERATOR_READ, Dc.ANY)
-    endpoints.add("PUT", PATH, at_leader(kept_by_primary(put)), OPERATOR_WRITE, Dc.ANY)
+    endpoints.add("GET", PATH, at_leader(get), OPERATOR_READ, DcForwarding.ANY)
+    endpoints.add("PUT", PATH, at_leader(kept_by_primary(put)), OPERATOR_WRITE, DcForwarding.ANY)
 
 
 async def get(call: Call) -> Response:
@@ -54,7 +54,7 @@ async def put(call: Call) -> Response:
     """
     fields = await read_fields(call.request, failed=FAILED)
     provider = fields.string("Provider") or PROVIDER
-    config = fields.nested("Config") or JsonFields({}, Form(failed=FAILED))
+    config = fields.nested("Config") or JsonFields({}, DecodeOptions(failed=FAILED))
     key, certificate = config.string("PrivateKey"), config.string("RootCert")
     given = {name: config.raw(name) for name in SETTINGS}
     if not key and config.string("PrivateKeyType") not in ("", "ec"):
@@ -86,8 +86,8 @@ async def put(call: Call) -> Response:
 
 
 def _with_root(
-    authority: Authority, key: str, certificate: str, *, distrusts_old: bool
-) -> Authority:
+    authority: CertificateAuthority, key: str, certificate: str, *, distrusts_old: bool
+) -> CertificateAuthority:
     from svcmesh.mesh.certificates import with_root, without_former
 
     now = time.time()

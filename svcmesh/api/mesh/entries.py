@@ -4,7 +4,7 @@ import time
 from functools import partial
 from typing import Any, Final
 
-from svcmesh.acl.authorizer import Access, Need, Resource
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.api.common.authorization import demand, rights_of
 from svcmesh.api.common.consistent import from_leader
 from svcmesh.api.common.endpoints import Endpoints
@@ -12,7 +12,7 @@ from svcmesh.api.common.permissions import asks
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.lib.golang.formats import parse_uint
-from svcmesh.lib.golang.json_fields import Form, JsonFields
+from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.mesh.entries import as_kept, kept_as, to
 from svcmesh.mesh.records import Intention, key_of
@@ -38,7 +38,7 @@ def add_routes(endpoints: Endpoints) -> None:
 async def put(call: Call) -> Response:
     """Write an entry; with `cas` if nobody else has."""
     cas = call.param("cas")
-    form = Form(failed=FAILED, takes_snake_case=True)
+    form = DecodeOptions(failed=FAILED, takes_snake_case=True)
     fields = JsonFields(await read_json(call.request, failed=FAILED), form)
     entry = parse_entry(fields)
     demand(call, *_to_write(entry.kind, entry.name))
@@ -133,18 +133,18 @@ def _modify_index(table: MeshTable, kind: str, name: str) -> int:
     return max((one.modify_index for one in kept if one is not None), default=0)
 
 
-def _to_read(kind: str, name: str) -> Need:
+def _to_read(kind: str, name: str) -> RequiredAccess:
     if kind == PROXY:
-        return Need(Resource.SERVICE, Access.DENY)
+        return RequiredAccess(Resource.SERVICE, AccessLevel.DENY)
     resource = Resource.INTENTION if kind == INTENTIONS else Resource.SERVICE
-    return Need(resource, Access.READ, name)
+    return RequiredAccess(resource, AccessLevel.READ, name)
 
 
-def _to_write(kind: str, name: str) -> Need:
+def _to_write(kind: str, name: str) -> RequiredAccess:
     if kind == PROXY:
-        return Need(Resource.OPERATOR, Access.WRITE)
+        return RequiredAccess(Resource.OPERATOR, AccessLevel.WRITE)
     resource = Resource.INTENTION if kind == INTENTIONS else Resource.SERVICE
-    return Need(resource, Access.WRITE, name)
+    return RequiredAccess(resource, AccessLevel.WRITE, name)
 
 
 def _demand_stored(call: Call, table: MeshTable, kind: str, name: str) -> None:

@@ -7,10 +7,10 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import demand, rights_of
 from svcmesh.api.common.consistent import from_leader, uuid_problem
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import all_of, row_filter
 from svcmesh.api.common.permissions import asks
 from svcmesh.api.components import Call
@@ -57,8 +57,8 @@ def add_routes(endpoints: Endpoints) -> None:
     lead("GET", f"{PATH}/exact", get_exact)
     lead("PUT", f"{PATH}/exact", put_exact)
     lead("DELETE", f"{PATH}/exact", delete_exact)
-    endpoints.add("GET", f"{PATH}/match", by_copy(match), asked, Dc.ANY)
-    endpoints.add("GET", f"{PATH}/check", by_copy(check), asked, Dc.ANY)
+    endpoints.add("GET", f"{PATH}/match", by_copy(match), asked, DcForwarding.ANY)
+    endpoints.add("GET", f"{PATH}/check", by_copy(check), asked, DcForwarding.ANY)
 
 
 async def list_(call: Call) -> Response:
@@ -88,7 +88,7 @@ async def get(call: Call) -> Response:
     found = table.intention(_id(call))
     if found is None:
         raise ApiError(404, "Intention not found", from_leader(table.index))
-    demand(call, Resource.INTENTION, Access.READ, found.destination)
+    demand(call, Resource.INTENTION, AccessLevel.READ, found.destination)
     return await json_response(call, intention_json(found), from_leader(table.index))
 
 
@@ -114,7 +114,7 @@ async def delete(call: Call) -> Response:
 async def get_exact(call: Call) -> Response:
     """One by its two names."""
     source, destination = pair_of(call)
-    demand(call, Resource.INTENTION, Access.READ, destination)
+    demand(call, Resource.INTENTION, AccessLevel.READ, destination)
     table = await records.read(call)
     found = table.between(source, destination)
     if found is None:
@@ -141,7 +141,7 @@ async def put_exact(call: Call) -> Response:
 async def delete_exact(call: Call) -> Response:
     """Delete the one of two names; one that is not there is as the caller wants it."""
     source, destination = pair_of(call)
-    demand(call, Resource.INTENTION, Access.WRITE, destination)
+    demand(call, Resource.INTENTION, AccessLevel.WRITE, destination)
     table = await records.read(call)
     found = table.between(source, destination)
     return await json_response(call, True) if found is None else await _delete(call, table, found)
@@ -156,7 +156,7 @@ async def match(call: Call, table: MeshTable) -> Response:
         raise ApiError(400, 'Bad request: required query parameter "name" not set')
     found: dict[str, Any] = {}
     for name in filter(None, names):
-        demand(call, Resource.INTENTION, Access.READ, name)
+        demand(call, Resource.INTENTION, AccessLevel.READ, name)
         about = table.about(source=name) if by == "source" else table.about(destination=name)
         seen = await collect(about, partial(_is_seen, call) if by == "source" else None)
         found[name] = await collect(map(intention_json, seen)) or None
@@ -169,10 +169,10 @@ async def check(call: Call, table: MeshTable) -> Response:
     if (kind := call.param("source-type") or "consul") != "consul":
         raise ApiError(500, f'unsupported SourceType: "{kind}"')
     # Either end may know. Whoever sees the service only is told no, as in Consul.
-    demand(call, Resource.SERVICE, Access.READ, destination)
+    demand(call, Resource.SERVICE, AccessLevel.READ, destination)
     default = call.parts.mesh.allows_by_default
     decision = table.decide(source, destination, default=default)
-    may_know = rights_of(call).allows(Resource.INTENTION, Access.READ, destination)
+    may_know = rights_of(call).allows(Resource.INTENTION, AccessLevel.READ, destination)
     return await json_response(call, {"Allowed": decision.is_allowed and may_know})
 
 
@@ -282,12 +282,12 @@ def _exact_json(one: Intention) -> dict[str, Any]:
 
 
 def _demand_write(call: Call, one: Intention) -> None:
-    demand(call, Resource.INTENTION, Access.WRITE, one.destination)
+    demand(call, Resource.INTENTION, AccessLevel.WRITE, one.destination)
 
 
 def _is_seen(call: Call, one: Intention) -> bool:
     """Whether the caller may read it, by its right to either end."""
-    may_read = partial(rights_of(call).allows, Resource.INTENTION, Access.READ)
+    may_read = partial(rights_of(call).allows, Resource.INTENTION, AccessLevel.READ)
     return any(may_read(name) for name in (one.source, one.destination) if name != ALL) or (
         may_read(one.destination)
     )

@@ -5,11 +5,11 @@ from typing import Final
 
 from svcmesh.api.common.authorization import Permission
 from svcmesh.api.common.consistent import read_records
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.leader import at_leader, kept_by_primary
 from svcmesh.api.components import Call, Handler
 from svcmesh.errors import SvcmeshError
-from svcmesh.mesh.records import Authority, Key, Record, key_of
+from svcmesh.mesh.records import CertificateAuthority, Key, Record, key_of
 from svcmesh.mesh.serving import NotEnabledError
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.http.messages import ApiError
@@ -22,12 +22,12 @@ def leader_routes(endpoints: Endpoints, asked: Permission) -> Callable[[str, str
 
     def add(method: str, path: str, handler: Handler) -> None:
         answer = handler if method == "GET" else kept_by_primary(handler)
-        endpoints.add(method, path, at_leader(answer), asked, Dc.ANY)
+        endpoints.add(method, path, at_leader(answer), asked, DcForwarding.ANY)
 
     return add
 
 
-async def authority_of(call: Call) -> Authority:
+async def authority_of(call: Call) -> CertificateAuthority:
     """Who signs; made by a server, if this is the first question.
 
     Raises:

@@ -3,16 +3,16 @@
 import time
 from typing import Any
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import demand, rights_of
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.leader import at_leader
 from svcmesh.api.common.permissions import asks
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.api.mesh.intentions import PATH, intention_json, pair_of
 from svcmesh.lib.golang.formats import instant_string
-from svcmesh.mesh.connection_stats import KEPT_S, Pair, Seen
+from svcmesh.mesh.connection_stats import KEPT_S, ConnectionStats, Pair
 from svcmesh.mesh.records import Intention
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.http.lists import Rows
@@ -24,8 +24,8 @@ from svcmesh.services.definitions.config_entries import check_intention
 def add_routes(endpoints: Endpoints) -> None:
     """Add this area's endpoints."""
     asked = asks(Resource.INTENTION)
-    endpoints.add("GET", f"{PATH}/seen", at_leader(seen), asked, Dc.ANY)
-    endpoints.add("GET", f"{PATH}/why", at_leader(why), asked, Dc.ANY)
+    endpoints.add("GET", f"{PATH}/seen", at_leader(seen), asked, DcForwarding.ANY)
+    endpoints.add("GET", f"{PATH}/why", at_leader(why), asked, DcForwarding.ANY)
 
 
 async def seen(call: Call) -> Response:
@@ -39,9 +39,9 @@ async def seen(call: Call) -> Response:
         tried = MeshTable(records=[*table.intentions(), one_more])
     default = call.parts.mesh.allows_by_default
 
-    def is_wanted(row: tuple[Pair, Seen]) -> bool:
+    def is_wanted(row: tuple[Pair, ConnectionStats]) -> bool:
         pair, one = row
-        if not rights.allows(Resource.INTENTION, Access.READ, pair[1]):
+        if not rights.allows(Resource.INTENTION, AccessLevel.READ, pair[1]):
             return False
         return tried is None or (
             one.last_s_utc > 0
@@ -58,7 +58,7 @@ async def seen(call: Call) -> Response:
 async def why(call: Call) -> Response:
     """Whether one service may call another, what decides, and who was refused."""
     source, destination = pair_of(call)
-    demand(call, Resource.INTENTION, Access.READ, destination)
+    demand(call, Resource.INTENTION, AccessLevel.READ, destination)
     table = await records.read(call)
     decision = table.decide(source, destination, default=call.parts.mesh.allows_by_default)
     calls = await call.parts.mesh.seen.all()
@@ -68,12 +68,12 @@ async def why(call: Call) -> Response:
     return await json_response(call, shown)
 
 
-def _row_json(row: tuple[Pair, Seen]) -> dict[str, Any]:
+def _row_json(row: tuple[Pair, ConnectionStats]) -> dict[str, Any]:
     (source, destination), one = row
     return {"Source": source, "Destination": destination, **_json(one)}
 
 
-def _json(one: Seen) -> dict[str, Any]:
+def _json(one: ConnectionStats) -> dict[str, Any]:
     return {
         # Connections are counted when they close, so a caller's first ones may be missing.
         "Calls": one.allowed or int(one.last_s_utc > 0),

@@ -22,8 +22,8 @@ from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.digest import BUCKETS, Item
 from svcmesh.catalog.replica.entries import HASH_MASK, Origin
-from svcmesh.catalog.replica.ignored_differences import SettledDifferences
-from svcmesh.catalog.replica.local_state import Holdings
+from svcmesh.catalog.replica.ignored_differences import IgnoredDifferences
+from svcmesh.catalog.replica.local_state import ReplicaState
 from svcmesh.catalog.replica.messages import (
     FROM_THE_START,
     Buckets,
@@ -41,7 +41,7 @@ from svcmesh.catalog.replica.messages import (
     Wants,
 )
 from svcmesh.catalog.replica.paging import PAGE_BYTES, size_bytes
-from svcmesh.catalog.replica.peer_consistency import Agreements, item_of
+from svcmesh.catalog.replica.peer_consistency import ConsistencyTracker, item_of
 from svcmesh.catalog.replica.syncing import SyncState
 
 WANTS_MAX = 256
@@ -92,27 +92,27 @@ class _Pull(Struct):
     it had as soon as they are done, however much it gets meanwhile."""
 
 
-class Exchange:
+class AntiEntropy:
     """Both sides of every comparison. `send(peer, message)` is given what goes out."""
 
     def __init__(
         self,
         config: ReplicaConfig,
-        holdings: Holdings,
+        holdings: ReplicaState,
         *,
         send: Callable[[str, CatalogMessage], None],
         progress: SyncState,
         now: float,
         rng: Random,
     ) -> None:
-        self.agreements = Agreements()
+        self.agreements = ConsistencyTracker()
         self.to_confirm: str | None = None
         """A peer that took what it lacked from us: whether it has it now is worth a round."""
         self.comparisons = 0
         self.rebuilds = 0
         self._config, self._holdings, self._send, self._rng = config, holdings, send, rng
         self._progress = progress
-        self._settled = SettledDifferences()
+        self._settled = IgnoredDifferences()
         self._round: _Round | None = None
         self._pulls: dict[str, _Pull] = {}
         self._strangers: frozenset[NodeId] = frozenset()

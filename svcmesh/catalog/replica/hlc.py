@@ -7,7 +7,7 @@ No reading is refused. An agent whose clock is hours ahead therefore wins every 
 others' readings have caught up, and is warned as soon as its clock is off the median of its peers'.
 """
 
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 COUNTER_BITS = 16
 READING_MAX = 2**63 - 1
@@ -34,7 +34,7 @@ class PeerClocks:
     """How far our wall clock is off those of the peers heard of lately, one sample each."""
 
     def __init__(self) -> None:
-        self._drift_ms: Latest[str, int] = Latest(PEERS_MAX)
+        self._drift_ms: BoundedDict[str, int] = BoundedDict(PEERS_MAX)
 
     def note(self, peer: str, *, theirs_ms: int, ours_ms: int) -> None:
         """Take in what a peer's clock showed."""

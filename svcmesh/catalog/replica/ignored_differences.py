@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 SETTLED_S: Final = 300.0
 """Afterwards it is looked into again: a question may have been lost twice."""
@@ -24,11 +24,11 @@ class _Pair(Struct):
     noted_at: float
 
 
-class SettledDifferences:
+class IgnoredDifferences:
     """Pairs of fingerprints, ours and a peer's, that were compared in vain; the latest ones."""
 
     def __init__(self) -> None:
-        self._pairs: Latest[tuple[int, int], _Pair] = Latest(PAIRS_MAX)
+        self._pairs: BoundedDict[tuple[int, int], _Pair] = BoundedDict(PAIRS_MAX)
 
     def note(self, ours: int, theirs: int, *, now: float) -> None:
         """Take in that a comparison of these two found nothing that we lack."""

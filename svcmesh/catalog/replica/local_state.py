@@ -14,11 +14,11 @@ from svcmesh.catalog.replica.entries import Origin
 from svcmesh.catalog.replica.external import CONTENT, ExternalStore
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import Page, Summary, Want
-from svcmesh.catalog.replica.node_records import OwnStore
+from svcmesh.catalog.replica.node_records import NodeRecordStore
 from svcmesh.catalog.replica.peer_consistency import Version, version
 
 
-class Holdings:
+class ReplicaState:
     """Both stores behind one digest.
 
     Pages and summaries of our own node's records are never taken in; what they claim is noted in
@@ -32,7 +32,7 @@ class Holdings:
         node_id: NodeId,
         is_bound: Callable[[NodeId], bool],
         emit: Callable[[CatalogEffect], None],
-        own_store: Callable[..., OwnStore],
+        own_store: Callable[..., NodeRecordStore],
     ) -> None:
         self._digest = Digest()
         self._touched: dict[NodeId, None] = {}

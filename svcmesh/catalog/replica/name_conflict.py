@@ -9,7 +9,7 @@ from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Contested
 
 
-class Contest:
+class NameConflictTracker:
     """Whether our identity is somebody else's. Invariant: when lost, `deadline_at` is set."""
 
     def __init__(self, config: ReplicaConfig, *, name: str, node_id: NodeId) -> None:

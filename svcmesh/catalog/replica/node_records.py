@@ -26,7 +26,7 @@ BUILDING_S = 10.0
 """A later epoch that has not grown for so long makes way for an earlier one that somebody has."""
 
 
-class Space(Struct):
+class NodeLogs(Struct):
     """One node's records here."""
 
     current: Log
@@ -54,7 +54,7 @@ class Space(Struct):
         return not self.is_rebuild or building.through >= self.current.through
 
 
-class OwnStore:
+class NodeRecordStore:
     """Every node's own records.
 
     `touch(node_id)` is told of every log whose digest may differ, `is_bound(node_id)` says whether
@@ -71,7 +71,7 @@ class OwnStore:
     ) -> None:
         self._config, self._emit = config, emit
         self._touch, self._is_bound = touch, is_bound
-        self._spaces: dict[NodeId, Space] = {}
+        self._spaces: dict[NodeId, NodeLogs] = {}
         self._unbound = 0
 
     def log(self, node_id: NodeId) -> Log | None:
@@ -91,7 +91,7 @@ class OwnStore:
 
     def adopt(self, log: Log) -> None:
         """Make a log the current one of its node: the start of an epoch of ours."""
-        self._spaces[log.origin.node_id] = Space(log)
+        self._spaces[log.origin.node_id] = NodeLogs(log)
         self._touch(log.origin.node_id)
 
     # -- the member table -------------------------------------------------------------------
@@ -209,7 +209,7 @@ class OwnStore:
         self._touch(node_id)
         return news
 
-    def _new_space(self, page: Page, *, now: float) -> Space | None:
+    def _new_space(self, page: Page, *, now: float) -> NodeLogs | None:
         if page.is_full and page.after:
             return None
         node_id = page.origin.node_id
@@ -219,10 +219,10 @@ class OwnStore:
                 self._emit(CatalogDropped("catalog-too-many-unknown-nodes", node_id))
                 return None
             self._unbound += 1
-        space = self._spaces[node_id] = Space(_new_log(page), unbound_at=unbound_at)
+        space = self._spaces[node_id] = NodeLogs(_new_log(page), unbound_at=unbound_at)
         return space
 
-    def _fill(self, space: Space, log: Log, page: Page, *, now: float) -> bool:
+    def _fill(self, space: NodeLogs, log: Log, page: Page, *, now: float) -> bool:
         log.base = max(log.base, page.base)
         through = log.through
         if page.after > through and log.loose_count >= LOOSE_MAX:
@@ -262,7 +262,7 @@ class OwnStore:
             is_full = log.live >= self._config.records_per_origin_max
         return is_full and log.get(entry.key) is None
 
-    def _swap(self, node_id: NodeId, space: Space) -> None:
+    def _swap(self, node_id: NodeId, space: NodeLogs) -> None:
         """Let the log built aside take over, in one step."""
         old, new = space.current, space.building
         assert new is not None
@@ -298,7 +298,7 @@ def _new_log(page: Page) -> Log:
     return Log(page.origin, base=page.base, floor=page.floor if page.is_full else 0)
 
 
-def _target(space: Space, page: Page, *, now: float) -> Log | None:
+def _target(space: NodeLogs, page: Page, *, now: float) -> Log | None:
     """The log that a page belongs to; None when it is of no use."""
     epoch = page.origin.epoch
     if epoch < space.current.origin.epoch or space.is_building_later(epoch, now):

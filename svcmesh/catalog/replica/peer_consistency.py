@@ -58,7 +58,7 @@ class PeerAgreement(Struct, frozen=True):
     """As of `compared_at`, those that are known."""
 
 
-class Agreements:
+class ConsistencyTracker:
     """What the comparisons with each peer have shown.
 
     Invariant: a peer that agrees has no differences.

@@ -12,7 +12,7 @@ from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError, RecordTooLargeError
 from svcmesh.catalog.replica.external import WrittenRecord
-from svcmesh.catalog.replica.local_state import Holdings
+from svcmesh.catalog.replica.local_state import ReplicaState
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import Pages, Summaries
 
@@ -26,7 +26,7 @@ class Publisher:
     def __init__(
         self,
         config: ReplicaConfig,
-        holdings: Holdings,
+        holdings: ReplicaState,
         *,
         node_id: NodeId,
         epoch: int,

@@ -12,7 +12,7 @@ from random import Random
 from typing import Any, Final, assert_never
 
 from svcmesh.catalog.records import Body, Kind, NodeId
-from svcmesh.catalog.replica.anti_entropy import Exchange
+from svcmesh.catalog.replica.anti_entropy import AntiEntropy
 from svcmesh.catalog.replica.broadcast import rumor_targets
 from svcmesh.catalog.replica.changes import (
     AnswerSource,
@@ -38,7 +38,7 @@ from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
 from svcmesh.catalog.replica.fields import EPOCH_MAX
 from svcmesh.catalog.replica.hlc import PeerClocks
 from svcmesh.catalog.replica.identity import BindingChange, Bindings
-from svcmesh.catalog.replica.local_state import Holdings
+from svcmesh.catalog.replica.local_state import ReplicaState
 from svcmesh.catalog.replica.messages import (
     Buckets,
     CatalogMessage,
@@ -53,14 +53,14 @@ from svcmesh.catalog.replica.messages import (
     WantExternal,
     Wants,
 )
-from svcmesh.catalog.replica.name_conflict import Contest
-from svcmesh.catalog.replica.node_records import OwnStore
+from svcmesh.catalog.replica.name_conflict import NameConflictTracker
+from svcmesh.catalog.replica.node_records import NodeRecordStore
 from svcmesh.catalog.replica.peer_consistency import PeerAgreement
 from svcmesh.catalog.replica.persistence import SavedVersion
 from svcmesh.catalog.replica.publishing import Publisher
 from svcmesh.catalog.replica.syncing import SyncState
 from svcmesh.errors import DecodeError
-from svcmesh.lib.loop.bounded_dict import Lately
+from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 
 HOUSEKEEPING_S = 10.0
 """Between looks for old tombstones and nodes that nobody knows."""
@@ -94,7 +94,7 @@ class Replica:
         known: Iterable[str] = (),
         now: float,
         rng: Random,
-        own_store: Callable[..., OwnStore] = OwnStore,
+        own_store: Callable[..., NodeRecordStore] = NodeRecordStore,
     ) -> None:
         """Start empty, our own name and id bound to us.
 
@@ -116,8 +116,8 @@ class Replica:
         self._rumors: deque[list[Any]] = deque(maxlen=RUMORS_KEPT)
         """The last ones, as they came. Each comes from several peers, and is news only once."""
         self._bindings = Bindings(name)
-        self._contest = Contest(config, name=name, node_id=node_id)
-        self._holdings = Holdings(
+        self._contest = NameConflictTracker(config, name=name, node_id=node_id)
+        self._holdings = ReplicaState(
             config,
             node_id=node_id,
             is_bound=self._bindings.is_bound,
@@ -134,7 +134,7 @@ class Replica:
             known=(peer for peer in known if peer != name),
             now=now,
         )
-        self._exchange = Exchange(
+        self._exchange = AntiEntropy(
             config, self._holdings, send=self._send, progress=self._sync, now=now, rng=rng
         )
         self._announced = (False, False)
@@ -144,10 +144,10 @@ class Replica:
         """When we are to compare less often, if nothing changes until then."""
         self._housekeeping_at = now + HOUSEKEEPING_S
         self._next_peer: str | None = None
-        self._contest_answered = Lately(CONTEST_ANSWER_S)
+        self._contest_answered = RepeatSuppressor(CONTEST_ANSWER_S)
         self._epoch_raised_at = now - config.epoch_raise_s
         self._clocks = PeerClocks()
-        self._drift_reported = Lately(DRIFT_REPORT_S)
+        self._drift_reported = RepeatSuppressor(DRIFT_REPORT_S)
         self._rebind(self._bindings.alive(name, node_id, is_peer=True))
 
     # -- what we know -----------------------------------------------------------------------

@@ -32,7 +32,7 @@ from svcmesh.catalog.replica.changes import (
     RecordChanged,
     ViewChange,
 )
-from svcmesh.catalog.view.flapping import Unsteady
+from svcmesh.catalog.view.flapping import FlapDetector
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.catalog.view.versions import version_of
 
@@ -126,7 +126,7 @@ class ChangeLog:
         self._by_subject: dict[Subject, list[int]] = {}
         self._busy: set[Subject] = set()
         """Those with so many that `settle` has something to do."""
-        self.unsteady = Unsteady()
+        self.unsteady = FlapDetector()
         """Which checks come and go."""
         self._names: dict[NodeId, str] = {}
         """Of the agents' nodes: one that has left is known by its id alone."""

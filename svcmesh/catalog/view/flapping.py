@@ -41,7 +41,7 @@ class Flaps(Struct):
         return status == HealthStatus.CRITICAL and now_utc - self.times[-1] >= STEADY_S
 
 
-class Unsteady:
+class FlapDetector:
     """Invariant: in the order of their latest changes, and none that has been quiet."""
 
     def __init__(self) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from svcmesh.cluster.lan.tags import STATE_WITHOUT_GROUP, StoreTag
 
 
-class FollowedGroup:
+class SelectedCluster:
     """The choice of one agent for one data center. It lasts as long as the group is there."""
 
     def __init__(self) -> None:

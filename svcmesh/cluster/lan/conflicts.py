@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from gossip.swim.effects import NameConflict
 from gossip.types import Address
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 SILENT_S: Final = 120.0
 """A claim that is not repeated for so long has ended."""
@@ -30,7 +30,7 @@ class NameClaims:
     """The latest conflicts of one pool."""
 
     def __init__(self) -> None:
-        self._claims: Latest[str, NameClaim] = Latest(NAMES_MAX)
+        self._claims: BoundedDict[str, NameClaim] = BoundedDict(NAMES_MAX)
 
     def note(self, conflict: NameConflict, *, now: float, now_utc: float) -> None:
         """Take in a conflict, or that there still is one."""

@@ -8,7 +8,13 @@ from typing import Any, Final, NamedTuple
 from gossip import Gossip
 from gossip.serf.lamport import LamportTimes
 from gossip.types import Address, Incarnation, MemberName, Peer
-from svcmesh.cluster.lan.failed_members import Fallen, fallen_in, pack_fallen, recall, unpack_fallen
+from svcmesh.cluster.lan.failed_members import (
+    FailedMembersSnapshot,
+    fallen_in,
+    pack_fallen,
+    recall,
+    unpack_fallen,
+)
 from svcmesh.lib.disk.data_dir import DataDir, Plan
 
 _CLOCKS: Final = ("member", "event", "query")
@@ -60,7 +66,7 @@ class PoolState:
         self.replays = self.clocks is not None and stays
         """Whether events that were missed while we were down are wanted."""
         self._peers_plan: Plan = {}
-        self._fallen = data_dir.load(files.fallen, unpack_fallen) or Fallen()
+        self._fallen = data_dir.load(files.fallen, unpack_fallen) or FailedMembersSnapshot()
         self._fallen_revision: object = None
         self._fallen_plan: Plan = {}
 

@@ -16,7 +16,7 @@ from gossip.swim.effects import NameConflict, StallNoticed
 from gossip.types import Address
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.cluster.lan.suspicion_text import verdict
-from svcmesh.lib.loop.bounded_dict import Lately
+from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 
 CONFLICT_LOG_S: Final = 60.0
 """A name conflict is logged once in this time; gossip repeats it every few seconds."""
@@ -33,7 +33,10 @@ class PoolLog:
 
     def __init__(self, logger: Logger, *, role: str, own_name: str) -> None:
         self._logger, self._role, self._own_name = logger, role, own_name
-        self._conflicts, self._stalls = Lately(CONFLICT_LOG_S), Lately(STALL_LOG_S)
+        self._conflicts, self._stalls = (
+            RepeatSuppressor(CONFLICT_LOG_S),
+            RepeatSuppressor(STALL_LOG_S),
+        )
 
     def note(self, event: Event, pool: GossipPool, *, now: float) -> None:
         """Log an event, if it is one for an operator; the first ones come while `pool` starts."""

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from gossip.serf.events import Member, MemberStatus
-from svcmesh.cluster.lan.cluster_selection import FollowedGroup
+from svcmesh.cluster.lan.cluster_selection import SelectedCluster
 from svcmesh.cluster.lan.tags import (
     NO_STORE_TAG,
     STORE_TAG,
@@ -25,7 +25,7 @@ LOOK_S: Final = 0.25
 """Until it is looked which servers have failed: a pool that comes together changes many times."""
 
 
-class Presence(Enum):
+class ServerLiveness(Enum):
     """What gossip says of a server."""
 
     ALIVE = "alive"
@@ -35,10 +35,10 @@ class Presence(Enum):
 
 
 PRESENCE: Final = {
-    MemberStatus.ALIVE: Presence.ALIVE,
-    MemberStatus.LEAVING: Presence.ALIVE,
-    MemberStatus.FAILED: Presence.FAILED,
-    MemberStatus.LEFT: Presence.LEFT,
+    MemberStatus.ALIVE: ServerLiveness.ALIVE,
+    MemberStatus.LEAVING: ServerLiveness.ALIVE,
+    MemberStatus.FAILED: ServerLiveness.FAILED,
+    MemberStatus.LEFT: ServerLiveness.LEFT,
 }
 
 
@@ -52,7 +52,7 @@ class KnownServer(Struct, frozen=True):
     """Where its calls go."""
     expects: int
     """Its `bootstrap_expect`, 1 for `bootstrap`; 0: it waits to be taken in."""
-    presence: Presence
+    presence: ServerLiveness
     version: str = ""
     """Of the program that it runs."""
     store: StoreTag = NO_STORE_TAG
@@ -77,7 +77,7 @@ class Servers:
             is_server: We are one, and need no choice of a group: we know ours.
         """
         self._members, self._everybody = members, everybody
-        self._followed = None if is_server else FollowedGroup()
+        self._followed = None if is_server else SelectedCluster()
         self._seen: Sequence[Member] = ()
         self._known: Sequence[KnownServer] = ()
         """What `_seen` says."""
@@ -90,17 +90,17 @@ class Servers:
         members = self._members()
         if members is not self._seen:
             found = filter(None, map(known_server, members))
-            self._known = sorted(found, key=lambda one: one.presence is Presence.ALIVE)
+            self._known = sorted(found, key=lambda one: one.presence is ServerLiveness.ALIVE)
             self._seen = members
         return self._known
 
     def alive(self) -> list[KnownServer]:
         """Servers that may answer calls; if we are none of them, of one group."""
         known = self.known()
-        alive = [one for one in known if one.presence is Presence.ALIVE]
+        alive = [one for one in known if one.presence is ServerLiveness.ALIVE]
         if self._followed is None:
             return alive
-        tags = {one.id: one.store for one in known if one.presence is not Presence.LEFT}
+        tags = {one.id: one.store for one in known if one.presence is not ServerLiveness.LEFT}
         asked = self._followed.choose(tags, [one.id for one in alive])
         return [one for one in alive if one.id in asked]
 
@@ -111,7 +111,7 @@ class Servers:
         """
         found = [PRESENCE.get(one.status) for one in self._everybody() if not is_server(one.tags)]
         ourselves = 0 if self._followed is None else 1
-        return found.count(Presence.ALIVE) - ourselves > found.count(Presence.FAILED)
+        return found.count(ServerLiveness.ALIVE) - ourselves > found.count(ServerLiveness.FAILED)
 
     def addresses(self) -> list[Address]:
         """Where those that are alive take calls."""
@@ -149,7 +149,7 @@ class FailedServers:
 
     def _look(self) -> None:
         # Not `Servers.alive`: who belongs to another group than we ask now still answers.
-        alive = (one for one in self._servers.known() if one.presence is Presence.ALIVE)
+        alive = (one for one in self._servers.known() if one.presence is ServerLiveness.ALIVE)
         before, self._alive = self._alive, {one.id: one.address for one in alive}
         for node_id in before.keys() - self._alive.keys():
             self._calls.drop(before[node_id])
@@ -180,4 +180,4 @@ def known_server(member: Member) -> KnownServer | None:
 
 def levels_read(servers: Iterable[KnownServer]) -> dict[str, int]:
     """The level that each server's release can read, by name; who has left does not count."""
-    return {one.name: one.store.reads for one in servers if one.presence is not Presence.LEFT}
+    return {one.name: one.store.reads for one in servers if one.presence is not ServerLiveness.LEFT}

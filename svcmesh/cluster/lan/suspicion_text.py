@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Final
 
 from gossip import Gossip
-from gossip.swim.history import Accusation, Reason, Step
+from gossip.swim.history import Reason, StateChange, Step
 from gossip.types import MemberName
 
 _BECAUSE: Final = {
@@ -37,7 +37,7 @@ def silent_s(gossip: Gossip, name: MemberName) -> float:
     return max(0.0, now_utc - since_utc)
 
 
-def sentence(step: Accusation, call: Callable[[str], str] = str) -> str:
+def sentence(step: StateChange, call: Callable[[str], str] = str) -> str:
     """One step of a timeline in words; `call` says how others may be called."""
     because, by = _BECAUSE[step.reason], call(step.by)
     match step.step:

@@ -11,7 +11,7 @@ from svcmesh.net.rpc import RpcError
 SEND: Final = "errand.send"
 """Asks a server to have one done: [errand, how many servers have passed it on]."""
 FETCH: Final = "errand.fetch"
-"""Waits at a server for one: [node, what came of the last]; answers `Handed`, or None."""
+"""Waits at a server for one: [node, what came of the last]; answers `DispatchedCommand`, or None."""
 
 
 class Action(StrEnum):
@@ -22,7 +22,7 @@ class Action(StrEnum):
     DEREGISTER = "deregister"
 
 
-class Errand(Struct, frozen=True, array_like=True):
+class RemoteCommand(Struct, frozen=True, array_like=True):
     """Something that the agent of a node is to do."""
 
     node: str
@@ -35,11 +35,11 @@ class Errand(Struct, frozen=True, array_like=True):
     """When maintenance ends by itself; 0: it does not."""
 
 
-class Handed(Struct, frozen=True, array_like=True):
+class DispatchedCommand(Struct, frozen=True, array_like=True):
     """An errand on its way to who does it."""
 
     id: int
-    errand: Errand
+    errand: RemoteCommand
     accessor: str = ""
     """Of the token that it is for; empty: there is no access control at the server."""
 
@@ -61,7 +61,7 @@ UNREACHED: Final = "unreached"
 UNCONFIRMED: Final = "outcome-unknown"
 
 
-class ErrandError(SvcmeshError):
+class RemoteCommandError(SvcmeshError):
     """It was not done, or nobody knows; `code` is one of the above."""
 
     def __init__(self, code: str, text: str) -> None:

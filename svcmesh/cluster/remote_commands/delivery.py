@@ -9,20 +9,20 @@ from typing import Final
 import msgspec
 
 from svcmesh.acl.reports import missing_to_report
-from svcmesh.acl.resolver import Judge
-from svcmesh.acl.rpc_methods import Callers, Offer, Offers
+from svcmesh.acl.resolver import AclResolver
+from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod
 from svcmesh.cluster.lan.servers import KnownServer
 from svcmesh.cluster.remote_commands.command import (
     FETCH,
     SEND,
     UNCONFIRMED,
     UNREACHED,
-    Errand,
-    ErrandError,
-    Handed,
+    DispatchedCommand,
     Outcome,
+    RemoteCommand,
+    RemoteCommandError,
 )
-from svcmesh.cluster.remote_commands.executor import Carrier, known_bearer
+from svcmesh.cluster.remote_commands.executor import CommandExecutor, known_bearer
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.callbacks import settle
 from svcmesh.net.rpc import Body, RpcError, RpcPool, RpcTimeoutError
@@ -45,10 +45,10 @@ class Delivery:
 
     def __init__(
         self,
-        carrier: Carrier,
+        carrier: CommandExecutor,
         calls: RpcPool,
         servers: Callable[[], Sequence[KnownServer]],
-        judge: Judge | None,
+        judge: AclResolver | None,
         *,
         node_name: str,
         is_server: bool,
@@ -57,7 +57,7 @@ class Delivery:
         self._carrier, self._calls, self._servers, self._judge = carrier, calls, servers, judge
         self._node_name, self._is_server = node_name, is_server
         self._numbers = count(1)
-        self._waiting: dict[str, asyncio.Future[Handed | None]] = {}
+        self._waiting: dict[str, asyncio.Future[DispatchedCommand | None]] = {}
         """Agents that are no servers, by the names of their nodes."""
         self._outcomes: dict[int, asyncio.Future[Outcome]] = {}
 
@@ -67,8 +67,8 @@ class Delivery:
         if not self._is_server:
             return {}
         return {
-            SEND: Offer(self._handle_send, Callers.ALL),
-            FETCH: Offer(self._handle_fetch, missing_to_report),
+            SEND: RpcMethod(self._handle_send, AllowedCallers.ALL),
+            FETCH: RpcMethod(self._handle_fetch, missing_to_report),
         }
 
     def close(self) -> None:
@@ -76,11 +76,11 @@ class Delivery:
         for waiting in self._waiting.values():
             settle(waiting, None)
 
-    async def send(self, errand: Errand) -> None:
+    async def send(self, errand: RemoteCommand) -> None:
         """Have an errand done for the token of the request that is being worked on.
 
         Raises:
-            ErrandError: It was not, or nobody knows.
+            RemoteCommandError: It was not, or nobody knows.
         """
         if errand.node == self._node_name:
             await self._carrier.carry_out(errand)
@@ -89,7 +89,7 @@ class Delivery:
         else:
             await self._ask(self._servers(), errand, passed=0)
 
-    async def _search(self, errand: Errand) -> None:
+    async def _search(self, errand: RemoteCommand) -> None:
         """As a server: hand it over, or have the server do so where the agent waits."""
         others = [one for one in self._servers() if one.name != self._node_name]
         there = [one for one in others if one.name == errand.node]
@@ -101,13 +101,15 @@ class Delivery:
                 else:
                     await self._ask(there or others, errand, passed=1)
                 return
-            except ErrandError as error:
+            except RemoteCommandError as error:
                 is_late = asyncio.get_running_loop().time() >= ends_at
                 if error.code != UNREACHED or is_late:
                     raise
             await asyncio.sleep(LOOK_AGAIN_S)
 
-    async def _ask(self, servers: Sequence[KnownServer], errand: Errand, *, passed: int) -> None:
+    async def _ask(
+        self, servers: Sequence[KnownServer], errand: RemoteCommand, *, passed: int
+    ) -> None:
         """Ask one server after the other, as long as nobody was told."""
         for server in servers:
             try:
@@ -116,7 +118,7 @@ class Delivery:
                 return
             except RpcError as error:
                 if error.code not in (UNREACHED, "unknown-method"):
-                    raise ErrandError(error.code, error.text) from error
+                    raise RemoteCommandError(error.code, error.text) from error
             except RpcTimeoutError as error:
                 raise _unconfirmed(errand) from error
             except SvcmeshError:
@@ -126,31 +128,31 @@ class Delivery:
             if servers or self._is_server
             else "no server is alive that could tell it"
         )
-        raise ErrandError(UNREACHED, f"the agent of {errand.node} cannot be asked: {why}")
+        raise RemoteCommandError(UNREACHED, f"the agent of {errand.node} cannot be asked: {why}")
 
     # -- on a server ----------------------------------------------------------------------------
 
     async def _handle_send(self, body: Body, _: float) -> Body:
-        errand, passed = read_call_untrusted(body, tuple[Errand, int], SEND)
+        errand, passed = read_call_untrusted(body, tuple[RemoteCommand, int], SEND)
         try:
             if not passed or errand.node == self._node_name:
                 await self.send(errand)
             elif errand.node in self._waiting:
                 await self._hand_over(errand)
             else:
-                raise ErrandError(UNREACHED, f"{errand.node} does not wait here")
-        except ErrandError as error:
+                raise RemoteCommandError(UNREACHED, f"{errand.node} does not wait here")
+        except RemoteCommandError as error:
             raise error.for_rpc() from error
         return None
 
-    async def _hand_over(self, errand: Errand) -> None:
+    async def _hand_over(self, errand: RemoteCommand) -> None:
         accessor = await self._accessor()
         waiting = self._waiting.pop(errand.node, None)
         if waiting is None or waiting.done():
-            raise ErrandError(UNREACHED, f"{errand.node} does not wait here any more")
+            raise RemoteCommandError(UNREACHED, f"{errand.node} does not wait here any more")
         number = next(self._numbers)
         outcome = self._outcomes[number] = asyncio.get_running_loop().create_future()
-        waiting.set_result(Handed(number, errand, accessor))
+        waiting.set_result(DispatchedCommand(number, errand, accessor))
         try:
             async with asyncio.timeout(DONE_S):
                 done = await outcome
@@ -159,7 +161,7 @@ class Delivery:
         finally:
             del self._outcomes[number]
         if done.code:
-            raise ErrandError(done.code, done.text)
+            raise RemoteCommandError(done.code, done.text)
 
     async def _accessor(self) -> str:
         """Of the token that the present call is for. Its secret is no other agent's business."""
@@ -173,7 +175,9 @@ class Delivery:
             told.set_result(last)
         if len(self._waiting) >= WAITING_MAX:
             raise RpcError("refused", "too many agents wait here")
-        waiting: asyncio.Future[Handed | None] = asyncio.get_running_loop().create_future()
+        waiting: asyncio.Future[DispatchedCommand | None] = (
+            asyncio.get_running_loop().create_future()
+        )
         if (before := self._waiting.get(node)) is not None and not before.done():
             before.set_result(None)
         self._waiting[node] = waiting
@@ -187,7 +191,7 @@ class Delivery:
         return None
 
 
-def _unconfirmed(errand: Errand) -> ErrandError:
-    return ErrandError(
+def _unconfirmed(errand: RemoteCommand) -> RemoteCommandError:
+    return RemoteCommandError(
         UNCONFIRMED, f"the agent of {errand.node} has not confirmed it, and may have done it"
     )

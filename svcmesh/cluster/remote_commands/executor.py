@@ -2,35 +2,35 @@
 
 from collections.abc import Awaitable
 
-from svcmesh.acl.authorizer import Access, Need, Resource
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.records import ANONYMOUS
-from svcmesh.acl.resolver import Bearer, Judge, NotKnownNowError, UnknownTokenError
+from svcmesh.acl.resolver import AclResolver, AclUnavailableError, ResolvedToken, UnknownTokenError
 from svcmesh.cluster.remote_commands.command import (
     DENIED,
     FAILED,
     UNKNOWN_SERVICE,
     Action,
-    Errand,
-    ErrandError,
+    RemoteCommand,
+    RemoteCommandError,
 )
 from svcmesh.errors import StorageError, UnknownServiceError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.services.local import LocalState
 
 
-class Carrier:
+class CommandExecutor:
     """Carries out what other agents ask this one to do."""
 
-    def __init__(self, local: LocalState, judge: Judge | None, *, node_name: str) -> None:
+    def __init__(self, local: LocalState, judge: AclResolver | None, *, node_name: str) -> None:
         self._local, self._judge, self._node_name = local, judge, node_name
 
-    async def carry_out(self, errand: Errand, accessor: str | None = None) -> None:
+    async def carry_out(self, errand: RemoteCommand, accessor: str | None = None) -> None:
         """Do it for the token with this accessor, which a server has found out.
 
         None: for the token of the call that is being worked on.
 
         Raises:
-            ErrandError: It was not done.
+            RemoteCommandError: It was not done.
         """
         if (judge := self._judge) is not None:
             if accessor is None:
@@ -40,16 +40,16 @@ class Carrier:
             self._demand(errand, bearer, judge)
         await self._do(errand)
 
-    def _demand(self, errand: Errand, bearer: Bearer, judge: Judge) -> None:
+    def _demand(self, errand: RemoteCommand, bearer: ResolvedToken, judge: AclResolver) -> None:
         service = self._local.running.services.get(errand.service_id)
-        need = Need(Resource.NODE, Access.WRITE, self._node_name)
+        need = RequiredAccess(Resource.NODE, AccessLevel.WRITE, self._node_name)
         if service is not None:
-            need = Need(Resource.SERVICE, Access.WRITE, service.name)
+            need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, service.name)
         if not bearer.rights.allows(*need):
             what = f"{errand.action} of {errand.service_id or 'the node'}, asked of another agent"
-            raise ErrandError(DENIED, judge.refuse(bearer, need, what))
+            raise RemoteCommandError(DENIED, judge.refuse(bearer, need, what))
 
-    async def _do(self, errand: Errand) -> None:
+    async def _do(self, errand: RemoteCommand) -> None:
         local, service_id = self._local, errand.service_id
         try:
             match errand.action:
@@ -61,23 +61,23 @@ class Carrier:
                     await local.deregister_service(service_id)
                 case action:
                     text = f"the release of {self._node_name} does not know {action!r:.40}"
-                    raise ErrandError(FAILED, text)
+                    raise RemoteCommandError(FAILED, text)
         except UnknownServiceError as error:
             text = f'No service registered with ID "{service_id}" on {self._node_name}'
-            raise ErrandError(UNKNOWN_SERVICE, text) from error
+            raise RemoteCommandError(UNKNOWN_SERVICE, text) from error
         except StorageError as error:
-            raise ErrandError(FAILED, f"{self._node_name}: {error}") from error
+            raise RemoteCommandError(FAILED, f"{self._node_name}: {error}") from error
 
 
-async def known_bearer(finding: Awaitable[Bearer]) -> Bearer:
+async def known_bearer(finding: Awaitable[ResolvedToken]) -> ResolvedToken:
     """Who has a token.
 
     Raises:
-        ErrandError: Nobody, or nobody can say.
+        RemoteCommandError: Nobody, or nobody can say.
     """
     try:
         return await finding
     except UnknownTokenError as error:
-        raise ErrandError(DENIED, str(error)) from error
-    except NotKnownNowError as error:
-        raise ErrandError(FAILED, str(error)) from error
+        raise RemoteCommandError(DENIED, str(error)) from error
+    except AclUnavailableError as error:
+        raise RemoteCommandError(FAILED, str(error)) from error

@@ -8,9 +8,15 @@ from typing import Final
 
 import msgspec
 
-from svcmesh.cluster.remote_commands.command import FAILED, FETCH, ErrandError, Handed, Outcome
+from svcmesh.cluster.remote_commands.command import (
+    FAILED,
+    FETCH,
+    DispatchedCommand,
+    Outcome,
+    RemoteCommandError,
+)
 from svcmesh.cluster.remote_commands.delivery import WAIT_S
-from svcmesh.cluster.remote_commands.executor import Carrier
+from svcmesh.cluster.remote_commands.executor import CommandExecutor
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import Address, RpcError, RpcPool
 from svcmesh.net.rpc.bodies import read_untrusted
@@ -26,12 +32,12 @@ REFUSED_S: Final = 30.0
 """Until a server is asked again that refuses, or whose release knows of no errands."""
 
 
-class Fetcher:
+class CommandPoller:
     """Asks for the errands that are meant for this agent."""
 
     def __init__(
         self,
-        carrier: Carrier,
+        carrier: CommandExecutor,
         calls: RpcPool,
         servers: Callable[[], Sequence[Address]],
         act_as_agent: Callable[[], None],
@@ -58,7 +64,7 @@ class Fetcher:
             body = [self._node_name, msgspec.to_builtins(last)]
             try:
                 told = await self._calls.call(server, FETCH, body, timeout_s=WAIT_S + ANSWER_S)
-                handed = read_untrusted(told, Handed | None, FETCH)
+                handed = read_untrusted(told, DispatchedCommand | None, FETCH)
             except SvcmeshError as error:
                 logger.debug("no errands are to be had: %s", error)
                 server = last = None
@@ -67,7 +73,7 @@ class Fetcher:
                 continue
             last = None if handed is None else await self._carry_out(handed)
 
-    async def _carry_out(self, handed: Handed) -> Outcome:
+    async def _carry_out(self, handed: DispatchedCommand) -> Outcome:
         errand = handed.errand
         logger.info(
             "%s of %s, asked of another agent with token %s",
@@ -77,9 +83,9 @@ class Fetcher:
         )
         try:
             if errand.node != self._node_name:
-                raise ErrandError(FAILED, f"this is {self._node_name}, not {errand.node}")
+                raise RemoteCommandError(FAILED, f"this is {self._node_name}, not {errand.node}")
             await self._carrier.carry_out(errand, handed.accessor)
         except SvcmeshError as error:
-            code = error.code if isinstance(error, ErrandError) else FAILED
+            code = error.code if isinstance(error, RemoteCommandError) else FAILED
             return Outcome(handed.id, code, str(error))
         return Outcome(handed.id)

@@ -11,7 +11,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct
 
 from gossip.types import MemberName
-from svcmesh.acl.rpc_methods import Callers, Offer, Offers
+from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod
 from svcmesh.cluster.wan.keepalive import PING
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcServer, Topology
 from svcmesh.cluster.wan.wan import WanPool
@@ -28,14 +28,14 @@ from svcmesh.net.rpc import (
 from svcmesh.net.rpc.bodies import read_untrusted
 
 METHOD: Final = "wan.standing"
-"""The call: no body; the answer is a list of `DcStanding`."""
+"""The call: no body; the answer is a list of `DcHealth`."""
 ASK_TIMEOUT_S: Final = 2.0
 TRY_TIMEOUT_S: Final = 1.0
 TRIED_MAX: Final = 2
 """Servers of a data center that are called."""
 
 
-class DcStanding(Struct, frozen=True, array_like=True):
+class DcHealth(Struct, frozen=True, array_like=True):
     """One data center, as a server of ours sees it."""
 
     name: str
@@ -54,10 +54,10 @@ class DcStanding(Struct, frozen=True, array_like=True):
         return not self.alive or bool(self.why)
 
 
-_Standings = Annotated[list[DcStanding], Meta(max_length=DATACENTERS_MAX)]
+_Standings = Annotated[list[DcHealth], Meta(max_length=DATACENTERS_MAX)]
 
 
-class Standings:
+class DcHealthTable:
     """Finds out how data centers do."""
 
     def __init__(
@@ -75,9 +75,11 @@ class Standings:
     @property
     def methods(self) -> Offers:
         """What other agents may call of a server."""
-        return {} if self._asked is not None else {METHOD: Offer(self._handle, Callers.ALL)}
+        return (
+            {} if self._asked is not None else {METHOD: RpcMethod(self._handle, AllowedCallers.ALL)}
+        )
 
-    async def all(self) -> list[DcStanding]:
+    async def all(self) -> list[DcHealth]:
         """Ours first, then by distance; none if nobody can say."""
         if self._asked is None:
             names = self._wan.datacenters()
@@ -85,7 +87,7 @@ class Standings:
         for address in self._asked():
             try:
                 answer = await self._calls.call(address, METHOD, None, timeout_s=ASK_TIMEOUT_S)
-                found: list[DcStanding] = read_untrusted(answer, _Standings, "data centers")
+                found: list[DcHealth] = read_untrusted(answer, _Standings, "data centers")
                 return found
             except RpcError:
                 return []  # an older server, which does not know
@@ -96,7 +98,7 @@ class Standings:
     async def _handle(self, _: Body, __: float) -> Body:
         return await self.all()
 
-    async def _look(self, name: str) -> DcStanding:
+    async def _look(self, name: str) -> DcHealth:
         servers = self._wan.servers(name)
         alive = [one for one in servers if one.is_alive]
         nearest_s = min((one.distance_s for one in alive), default=inf)
@@ -105,7 +107,7 @@ class Standings:
             tries = [self._try(one) for one in alive[:TRIED_MAX]]
             silences = await asyncio.gather(*tries)
             why = "" if "" in silences else silences[0]
-        return DcStanding(
+        return DcHealth(
             name,
             len(servers),
             len(alive),

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Final
 
-from svcmesh.cluster.wan.server_failures import Losses, ServerAddress
+from svcmesh.cluster.wan.server_failures import ServerAddress, ServerFailures
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.ticks import next_tick_at
 from svcmesh.net.rpc import (
@@ -37,7 +37,7 @@ IN_USE_S: Final = 60.0
 """A server is watched for so long after it was last asked."""
 
 
-class Reach:
+class KeepaliveMonitor:
     """What this agent knows of servers that it asks.
 
     `likely` gives those that may soon be asked.
@@ -48,7 +48,7 @@ class Reach:
     ) -> None:
         self._pool, self._likely, self._counters = pool, likely, counters
         self._loop = asyncio.get_running_loop()
-        self._losses = Losses()
+        self._losses = ServerFailures()
         self._used_at: dict[ServerAddress, float] = {}
         self._is_used = asyncio.Event()
 

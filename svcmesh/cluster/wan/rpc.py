@@ -29,7 +29,7 @@ from msgspec.structs import replace
 
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.idempotency import FORGOTTEN, VOID
-from svcmesh.cluster.wan.keepalive import Reach
+from svcmesh.cluster.wan.keepalive import KeepaliveMonitor
 from svcmesh.cluster.wan.server_failures import ServerAddress
 from svcmesh.cluster.wan.topology import Topology
 from svcmesh.errors import SvcmeshError
@@ -110,10 +110,10 @@ class Calls(Protocol):
         is_write: bool = False,
         waits_s: float = 0.0,
     ) -> Body:
-        """As `RemoteCalls.call`."""
+        """As `DatacenterRpc.call`."""
 
 
-class RemoteCalls:
+class DatacenterRpc:
     """The way to other data centers, on every agent.
 
     `run` keeps connections open and notices those that are dead.
@@ -144,7 +144,7 @@ class RemoteCalls:
         self._node_name = node_name
         self._own_servers = own_servers
         self._loop = asyncio.get_running_loop()
-        self._reach = Reach(pool, self._nearest, self.counters)
+        self._reach = KeepaliveMonitor(pool, self._nearest, self.counters)
 
     async def call(
         self,

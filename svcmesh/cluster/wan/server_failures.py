@@ -37,7 +37,7 @@ class _Loss(NamedTuple):
     """When it did not answer last."""
 
 
-class Losses:
+class ServerFailures:
     """Servers that did not answer, until they do or `DOWN_S` is over."""
 
     def __init__(self) -> None:

@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from svcmesh.acl.rpc_methods import Callers, Note, Offer, Offers
+from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod, RpcNotification
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.idempotency import VOID, RequestMemory
 from svcmesh.cluster.wan.keepalive import PING
@@ -22,8 +22,8 @@ from svcmesh.cluster.wan.rpc import (
     SETTLE,
     UNKNOWN,
     UNREACHABLE,
+    DatacenterRpc,
     NotDoneError,
-    RemoteCalls,
     Request,
 )
 from svcmesh.net.rpc import Body, OutcomeUnknownError, RpcError, seconds_untrusted
@@ -43,7 +43,7 @@ Method = Callable[[Body, float], Awaitable[Body]]
 class RemoteServing:
     """Answers calls between data centers, on a server."""
 
-    def __init__(self, calls: RemoteCalls, methods: Mapping[str, Method]) -> None:
+    def __init__(self, calls: DatacenterRpc, methods: Mapping[str, Method]) -> None:
         """`calls` is our own way to others, `methods` what those may call here."""
         self._calls, self._methods = calls, methods
         self._datacenter = calls.datacenter
@@ -57,11 +57,11 @@ class RemoteServing:
     def methods(self) -> Offers:
         """What other agents may call. What is asked for is judged where it is done."""
         return {
-            FORWARD: Offer(self._handle_forward, Callers.ALL),
-            CALL: Offer(self._handle_call, Callers.ALL),
-            SETTLE: Offer(self._handle_settle, Callers.ALL),
-            PING: Offer(_handle_ping, Callers.ALL),
-            CANCEL: Note(self._handle_cancel, Callers.ALL),
+            FORWARD: RpcMethod(self._handle_forward, AllowedCallers.ALL),
+            CALL: RpcMethod(self._handle_call, AllowedCallers.ALL),
+            SETTLE: RpcMethod(self._handle_settle, AllowedCallers.ALL),
+            PING: RpcMethod(_handle_ping, AllowedCallers.ALL),
+            CANCEL: RpcNotification(self._handle_cancel, AllowedCallers.ALL),
         }
 
     async def close(self) -> None:

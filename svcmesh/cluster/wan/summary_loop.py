@@ -10,7 +10,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.summaries.counting import ServiceCounts
 from svcmesh.cluster.wan.summaries.listing import GlobalService, global_services
 from svcmesh.cluster.wan.summaries.machine import Peer, Send, Summaries
-from svcmesh.lib.loop.timer import Alarm
+from svcmesh.lib.loop.timer import DeadlineTimer
 
 
 class SummaryRuntime:
@@ -30,7 +30,7 @@ class SummaryRuntime:
         self.summaries = Summaries(
             me, self._counts, is_ready=is_ready, now=self._loop.time(), rng=Random()
         )
-        self._alarm = Alarm(self._on_timer)
+        self._alarm = DeadlineTimer(self._on_timer)
         view.listen(lambda _, __: self._note_counts())
         self._arm()
 

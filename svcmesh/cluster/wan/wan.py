@@ -19,7 +19,7 @@ from gossip.swim.effects import StallNoticed
 from gossip.types import Address, MemberName
 from svcmesh.acl.rpc_methods import Offers
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.cluster.lan.cluster_selection import FollowedGroup
+from svcmesh.cluster.lan.cluster_selection import SelectedCluster
 from svcmesh.cluster.lan.joining import Joiner
 from svcmesh.cluster.lan.keyring import PoolKeyring
 from svcmesh.cluster.lan.lan import DEAD_NODE_RECLAIM_S, LanPool, gossip_config
@@ -120,7 +120,7 @@ class WanPool:
             is_ready=lambda: catalog.is_ready,
             send=lambda to, payload: pool.send_payload(MemberName(to), payload),
         )
-        self._followed: defaultdict[str, FollowedGroup] = defaultdict(FollowedGroup)
+        self._followed: defaultdict[str, SelectedCluster] = defaultdict(SelectedCluster)
         """Whom of a data center's servers we ask, by its name."""
         self._flooding = Flooding(node_name=config.node_name, datacenter=config.datacenter)
         self._log = PoolLog(logger, role="server", own_name=self.name)

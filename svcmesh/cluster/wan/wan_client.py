@@ -11,8 +11,8 @@ from typing import ClassVar, Final, Protocol, TypeVar
 
 from gossip import KeyReport
 from gossip.serf.events import Member
-from svcmesh.acl.authorizer import Access, Resource
-from svcmesh.acl.rpc_methods import Caller, Callers, Judged, Offer, Offers
+from svcmesh.acl.authorizer import AccessLevel, Resource
+from svcmesh.acl.rpc_methods import AllowedCallers, Caller, Offers, RpcMethod, SelfAuthorizing
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.wan.summaries.counting import ServiceCounts
@@ -98,7 +98,7 @@ class _Outside:
         return nearest_first(found)
 
 
-class WanByAsking(_Outside):
+class WanViaServers(_Outside):
     """A client agent's: what a server of its data center says, or last said."""
 
     methods: ClassVar[Offers] = {}
@@ -140,7 +140,7 @@ class WanByAsking(_Outside):
         return None
 
 
-class WanTurnedOff(_Outside):
+class WanDisabled(_Outside):
     """A server's with `ports.serf_wan` -1: there is its own data center only."""
 
     def __init__(self, datacenter: str, lan: LanPool, view: CatalogView) -> None:
@@ -166,7 +166,7 @@ class WanTurnedOff(_Outside):
         return None
 
 
-class KnowsDatacenters(Protocol):
+class DatacenterSource(Protocol):
     """What a server knows of all data centers, in the WAN pool or without it."""
 
     async def places(self) -> list[DcPlace]: ...
@@ -177,7 +177,7 @@ class KnowsDatacenters(Protocol):
     def change_keys(self) -> ChangeKeys: ...
 
 
-def offered(server: KnowsDatacenters) -> Offers:
+def offered(server: DatacenterSource) -> Offers:
     """What agents that are not in the WAN pool call at a server."""
 
     async def handle_places(_: Body, __: float) -> Body:
@@ -192,10 +192,10 @@ def offered(server: KnowsDatacenters) -> Offers:
     async def seen_services(caller: Caller, _: Body, __: float) -> Body:
         rights = await caller.rights()
         found = await server.services()
-        return [one for one in found if rights.allows(Resource.SERVICE, Access.READ, one[0])]
+        return [one for one in found if rights.allows(Resource.SERVICE, AccessLevel.READ, one[0])]
 
     return {
-        PLACES: Offer(handle_places, Callers.ALL),
-        SERVICES: Offer(handle_services, Judged(seen_services)),
-        KEYS: Offer(handle_keys, missing_to_change_keys),
+        PLACES: RpcMethod(handle_places, AllowedCallers.ALL),
+        SERVICES: RpcMethod(handle_services, SelfAuthorizing(seen_services)),
+        KEYS: RpcMethod(handle_keys, missing_to_change_keys),
     }

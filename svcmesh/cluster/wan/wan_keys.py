@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from gossip import KeyOperation, KeyReport
 from gossip.errors import GossipError
 from gossip.types import MemberName
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.rpc_methods import takes
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.net.rpc import Body, RpcClosedError, RpcError, RpcPool, RpcTimeoutError
@@ -21,10 +21,10 @@ TIMEOUT_S: Final = 60.0
 """Every server of every data center is waited for."""
 
 
-def missing_to_change_keys(rights: Rights, body: Body) -> Need | None:
+def missing_to_change_keys(rights: Authorizer, body: Body) -> RequiredAccess | None:
     """What is not allowed of a call."""
     is_read = isinstance(body, list) and body[:1] == [KeyOperation.LIST.value]
-    return takes(Resource.KEYRING, Access.READ if is_read else Access.WRITE)(rights, body)
+    return takes(Resource.KEYRING, AccessLevel.READ if is_read else AccessLevel.WRITE)(rights, body)
 
 
 class WanKeysError(SvcmeshError):

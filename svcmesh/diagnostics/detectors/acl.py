@@ -8,12 +8,12 @@ from msgspec import Struct
 
 from svcmesh.acl.agent_tokens import TokenKind
 from svcmesh.acl.authorizer import Resource
-from svcmesh.acl.result_filter import Sight
-from svcmesh.diagnostics.member_summary import Census
-from svcmesh.diagnostics.problems import Patient, Problem, Severity, Subject
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.diagnostics.member_summary import MemberSummary
+from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subject
 from svcmesh.diagnostics.redaction import nodes_called, some_of
 
-_ACCESS: Final = Patient(Subject.ACCESS)
+_ACCESS: Final = ProblemSource(Subject.ACCESS)
 
 
 class CopyFacts(Struct, frozen=True):
@@ -26,10 +26,10 @@ class CopyFacts(Struct, frozen=True):
     """Another server does it: only this one could not."""
 
 
-class AccessFacts(Struct, frozen=True, kw_only=True):
+class AclFacts(Struct, frozen=True, kw_only=True):
     """What an agent with access control knows."""
 
-    census: Census = Census()
+    census: MemberSummary = MemberSummary()
     """Of the data center."""
     older_servers: Sequence[str] = ()
     """Names of those whose release has no access control."""
@@ -48,9 +48,9 @@ class AccessFacts(Struct, frozen=True, kw_only=True):
     """Why this agent may not know tokens, in sentences."""
 
 
-def access_problems(facts: AccessFacts, sight: Sight, name: str) -> Iterator[Problem]:
+def access_problems(facts: AclFacts, sight: ResultFilter, name: str) -> Iterator[Problem]:
     """Go through them; `name` is the agent's own."""
-    agent = Patient(Subject.ACCESS, name)
+    agent = ProblemSource(Subject.ACCESS, name)
     if not facts.checks_names and (facts.older_servers or not facts.has_gossip_key):
         yield _ACCESS.warning(
             "whoever reaches port 8300 of a server can read every token",
@@ -92,7 +92,7 @@ def access_problems(facts: AccessFacts, sight: Sight, name: str) -> Iterator[Pro
         yield agent.degraded(text)
 
 
-def _lenient(facts: AccessFacts, sight: Sight) -> Iterator[Problem]:
+def _lenient(facts: AclFacts, sight: ResultFilter) -> Iterator[Problem]:
     """Whether some agents refuse nobody, or none refuses anybody."""
     judging = facts.census.guarded
     lenient = judging.intersection(facts.lenient)
@@ -117,7 +117,7 @@ def _failing_copy(copy: CopyFacts, name: str) -> Problem:
     )
     if copy.is_copied:
         text = f"cannot copy policies and tokens of {there}, when it has to: {copy.why}"
-        return Patient(Subject.ACCESS, name).warning(text, advice, since_utc=copy.since_utc)
+        return ProblemSource(Subject.ACCESS, name).warning(text, advice, since_utc=copy.since_utc)
     return _ACCESS.degraded(
         f"policies and tokens of {there} are not copied any more: {copy.why}",
         f"What is revoked there goes on counting here. {advice}",

@@ -5,8 +5,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.result_filter import Sight
-from svcmesh.diagnostics.problems import Cause, Patient, Problem, Subject
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import nodes_called
 
 LOOP_LAG_S_MAX: Final = 0.25
@@ -42,7 +42,7 @@ class Minutes:
 
 def agent_problems(facts: AgentFacts, name: str) -> Iterator[Problem]:
     """What keeps the agent of this name from its work."""
-    agent = Patient(Subject.AGENT, name)
+    agent = ProblemSource(Subject.AGENT, name)
     if facts.late_minutes >= LASTS_MINUTES:
         yield agent.warning(
             "is late with its work again and again",
@@ -61,11 +61,11 @@ def agent_problems(facts: AgentFacts, name: str) -> Iterator[Problem]:
         )
 
 
-def version_problems(builds: Mapping[str, Sequence[str]], sight: Sight) -> Iterator[Problem]:
+def version_problems(builds: Mapping[str, Sequence[str]], sight: ResultFilter) -> Iterator[Problem]:
     """Whether agents run different builds: an upgrade has left some out, or goes on."""
     if len(builds) > 1:
         by_count = sorted(builds.items(), key=lambda build: (-len(build[1]), build[0]))
-        yield Patient(Subject.AGENT).warning(
+        yield ProblemSource(Subject.AGENT).warning(
             "agents run different versions",
             causes=tuple(
                 Cause(f"{build.replace(':', ' ').strip()}: {nodes_called(names, sight)}")

@@ -10,9 +10,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import ServiceRecord
-from svcmesh.diagnostics.problems import Patient, Problem, Severity, Subject
+from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subject
 from svcmesh.diagnostics.redaction import nodes_called
 
 SERVICE: Final = "svcmesh-snapshot"
@@ -28,7 +28,7 @@ def is_unregistered(services: Iterable[ServiceRecord]) -> bool:
 
 
 def backup_problems(
-    denied_on: Sequence[str], sight: Sight, node: str, *, is_unregistered: bool
+    denied_on: Sequence[str], sight: ResultFilter, node: str, *, is_unregistered: bool
 ) -> Iterator[Problem]:
     """Yield problems with snapshot agents that cannot report their own health.
 
@@ -36,13 +36,13 @@ def backup_problems(
     the local `node`.
     """
     if denied_on:
-        yield Patient(Subject.BACKUPS).degraded(
+        yield ProblemSource(Subject.BACKUPS).degraded(
             f"ACLs deny the requests of the snapshot agent on {nodes_called(denied_on, sight)}",
             f"Set CONSUL_HTTP_TOKEN to a management token in /etc/default/{SERVICE} there, and run "
             f"`systemctl restart {SERVICE}`.",
         )
     if is_unregistered and node not in denied_on:
-        yield Patient(Subject.BACKUPS, node).degraded(
+        yield ProblemSource(Subject.BACKUPS, node).degraded(
             f"{SERVICE}.service is enabled, but has not registered with this agent",
             f"Check `journalctl -u {SERVICE}`. If the HTTP API is not at 127.0.0.1:8500, set "
             f"CONSUL_HTTP_ADDR in /etc/default/{SERVICE}.",

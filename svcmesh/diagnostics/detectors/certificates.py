@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.diagnostics.problems import Patient, Problem, Severity, Subject
+from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subject
 
 DAYS_MIN: Final = 30
 
@@ -30,7 +30,7 @@ def certificate_problems(
         if (one.expires_utc - now).days >= DAYS_MIN:
             continue
         has_ended = one.expires_utc <= now
-        yield Patient(Subject.AGENT, one.node).problem(
+        yield ProblemSource(Subject.AGENT, one.node).problem(
             Severity.DEGRADED if has_ended else Severity.WARNING,
             f"{one.what} {'expired' if has_ended else 'ends'} on {one.expires_utc:%Y-%m-%d}",
             "Put a new one in its place, and run `svcmesh reload` there.",

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
 
-from svcmesh.diagnostics.problems import Patient, Problem, Subject
+from svcmesh.diagnostics.problems import Problem, ProblemSource, Subject
 
 
 class ConfigFacts(Struct, frozen=True):
@@ -19,7 +19,7 @@ class ConfigFacts(Struct, frozen=True):
 
 def config_problems(facts: ConfigFacts, name: str) -> Iterator[Problem]:
     """Whether the agent of this name runs with something else than it would be started with."""
-    agent = Patient(Subject.AGENT, name)
+    agent = ProblemSource(Subject.AGENT, name)
     if facts.refusal:
         yield agent.warning(
             f"its configuration is wrong and was not taken: {' '.join(facts.refusal.split())}",

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from svcmesh.diagnostics.consistency import Report
-from svcmesh.diagnostics.problems import Cause, Patient, Problem, Subject
+from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 
 DISAGREEMENT_S_MIN: Final = 10.0
 """Agents that differ for less are only waiting for news."""
@@ -21,7 +21,7 @@ def disagreements(report: Report, *, now_utc: float) -> Iterator[Problem]:
             Cause("its records differ", node=one.node, since_utc=round(now_utc - one.age_s))
             for one in peer.differences
         ]
-        yield Patient(Subject.AGENT, peer.name).warning(
+        yield ProblemSource(Subject.AGENT, peer.name).warning(
             "and this agent do not know the same",
             since_utc=round(now_utc - peer.since_s),
             causes=tuple(causes[:CAUSES_MAX]),

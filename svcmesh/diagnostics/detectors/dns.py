@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
 
-from svcmesh.diagnostics.problems import Cause, Patient, Problem, Severity, Subject
+from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Severity, Subject
 
 
 class DnsFacts(Struct, frozen=True):
@@ -23,7 +23,7 @@ def dns_problems(facts: DnsFacts, name: str) -> Iterator[Problem]:
     dead, looping = facts.dead_recursors, facts.looping_recursors
     is_out = len(dead) + len(looping) >= facts.recursors
     if looping:
-        yield Patient(Subject.DNS, name).problem(
+        yield ProblemSource(Subject.DNS, name).problem(
             Severity.DEGRADED if is_out else Severity.WARNING,
             "DNS forwarding loop: a recursor sends queries back to this agent",
             "Set `recursors` to upstream DNS servers and run `svcmesh reload`, or configure the "
@@ -33,7 +33,7 @@ def dns_problems(facts: DnsFacts, name: str) -> Iterator[Problem]:
         )
     if not dead:
         return
-    yield Patient(Subject.DNS, name).problem(
+    yield ProblemSource(Subject.DNS, name).problem(
         Severity.DEGRADED if is_out else Severity.WARNING,
         "no recursor answers, so names outside of its domains fail"
         if is_out

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
 
-from svcmesh.diagnostics.problems import Patient, Problem, Subject
+from svcmesh.diagnostics.problems import Problem, ProblemSource, Subject
 
 
 class HardeningFacts(Struct, frozen=True, kw_only=True):
@@ -20,7 +20,7 @@ class HardeningFacts(Struct, frozen=True, kw_only=True):
 
 def hardening_problems(facts: HardeningFacts, name: str) -> Iterator[Problem]:
     """Yield the warnings for the agent on node `name`."""
-    agent = Patient(Subject.AGENT, name)
+    agent = ProblemSource(Subject.AGENT, name)
     for gap in facts.gaps:
         text, _, advice = gap.rpartition(". ")
         yield agent.warning(text, f"{advice}.")

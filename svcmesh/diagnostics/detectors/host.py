@@ -14,7 +14,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.diagnostics.problems import Patient, Problem, Subject
+from svcmesh.diagnostics.problems import Problem, ProblemSource, Subject
 
 FREE_SHARE_MIN: Final = 0.05
 FREE_BYTES_MIN: Final = 256 * 1024 * 1024
@@ -100,7 +100,7 @@ def _write_s(folder: Path) -> float:
 
 def host_problems(facts: HostFacts, name: str) -> Iterator[Problem]:
     """What is wrong with the host of the agent of this name."""
-    agent = Patient(Subject.AGENT, name)
+    agent = ProblemSource(Subject.AGENT, name)
     if facts.lost_address:
         yield agent.degraded(
             f"its host does not have the address {facts.lost_address} any more",

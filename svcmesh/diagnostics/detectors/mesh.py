@@ -7,8 +7,8 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.acl.authorizer import Resource
-from svcmesh.acl.result_filter import Sight
-from svcmesh.diagnostics.problems import Patient, Problem, Severity, Subject
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subject
 
 OVERDUE_S: Final = 3600.0
 """A certificate is renewed long before its end: so much later something is wrong."""
@@ -30,10 +30,10 @@ class MeshFacts(Struct, frozen=True):
 
 
 def mesh_problems(
-    facts: MeshFacts, sight: Sight, node: str, *, now_utc: float
+    facts: MeshFacts, sight: ResultFilter, node: str, *, now_utc: float
 ) -> Iterator[Problem]:
     """What will end calls, or lets in too many."""
-    agent = Patient(Subject.AGENT, node)
+    agent = ProblemSource(Subject.AGENT, node)
     for service, ends_s_utc in facts.overdue:
         if not sight.may_read(Resource.SERVICE, service):
             continue
@@ -46,7 +46,7 @@ def mesh_problems(
         )
     if facts.root_ends_s_utc and facts.root_ends_s_utc - now_utc < ROOT_DAYS * 86400:
         ends = datetime.fromtimestamp(facts.root_ends_s_utc, UTC)
-        yield Patient(Subject.STORE).warning(
+        yield ProblemSource(Subject.STORE).warning(
             f"has a root for the service mesh that ends on {ends:%Y-%m-%d}",
             "It is a company's own: `svcmesh connect ca set-config` with another one.",
         )
@@ -55,7 +55,7 @@ def mesh_problems(
             "decides by old intentions who may call whom: no server has confirmed them lately"
         )
     if facts.is_open:
-        yield Patient(Subject.ACCESS).warning(
+        yield ProblemSource(Subject.ACCESS).warning(
             "is off: whoever reaches an agent can have a certificate of any service",
             "Turn it on, or let only trusted hosts reach the HTTP API.",
         )

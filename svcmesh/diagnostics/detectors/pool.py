@@ -5,12 +5,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.result_filter import Sight
-from svcmesh.diagnostics.problems import Cause, Patient, Problem, Subject
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import node_called
 
 
-class Namesakes(Struct, frozen=True):
+class DuplicateName(Struct, frozen=True):
     """Two agents with one name."""
 
     name: str
@@ -39,16 +39,16 @@ class PoolFacts(Struct, frozen=True, kw_only=True):
     since_utc: float = 0.0
     """Since when the two are so."""
     joins: Sequence[JoinFacts] = ()
-    namesakes: Sequence[Namesakes] = ()
+    namesakes: Sequence[DuplicateName] = ()
     name_is_at: str = ""
     """Where another agent is that holds our name: this one's services are not shown."""
     id_is_of: str = ""
     """The name of another agent that holds our node id; likewise."""
 
 
-def pool_problems(facts: PoolFacts, name: str, sight: Sight) -> Iterator[Problem]:
+def pool_problems(facts: PoolFacts, name: str, sight: ResultFilter) -> Iterator[Problem]:
     """What keeps the agent of this name apart, and what agents have one name."""
-    agent = Patient(Subject.AGENT, name)
+    agent = ProblemSource(Subject.AGENT, name)
     failures = tuple(
         Cause(f"joining {one.what} fails: {one.why}", since_utc=one.since_utc)
         for one in facts.joins
@@ -87,7 +87,7 @@ def pool_problems(facts: PoolFacts, name: str, sight: Sight) -> Iterator[Problem
     for pair in facts.namesakes:
         if facts.name_is_at and pair.name == name:
             continue
-        yield Patient(Subject.AGENT).degraded(
+        yield ProblemSource(Subject.AGENT).degraded(
             f"two agents have the name {node_called(pair.name, sight)}, at {pair.holder} and at "
             f"{pair.other}: the services of one are hidden",
             "Start one of them with another node_name.",

@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from svcmesh.acl.result_filter import Sight
-from svcmesh.diagnostics.problems import Cause, Patient, Problem, Subject
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import nodes_called
 from svcmesh.store.server_connectivity import CLOSED, SILENT
 
@@ -38,7 +38,7 @@ _BEFORE: Final = "It needs them as soon as the store has moved from Consul's."
 
 
 def contact_problems(
-    cut_off: Mapping[str, str], sight: Sight, *, store_counts: bool = True
+    cut_off: Mapping[str, str], sight: ResultFilter, *, store_counts: bool = True
 ) -> Iterator[Problem]:
     """One for each reason, whoever has it. `store_counts`: keys are not with Consul's servers."""
     by_reason: dict[str, list[str]] = {}
@@ -48,7 +48,7 @@ def contact_problems(
         is_one = len(names) == 1
         why = _WHY.get(reason, "it and the servers do not agree on TLS")
         causes = () if is_one else (Cause(why), Cause(nodes_called(names, sight)))
-        yield Patient(Subject.AGENT, names[0] if is_one else "").degraded(
+        yield ProblemSource(Subject.AGENT, names[0] if is_one else "").degraded(
             f"is cut off from the servers: {why}"
             if is_one
             else f"{len(names)} agents are cut off from the servers",

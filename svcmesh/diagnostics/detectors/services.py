@@ -11,13 +11,13 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import CheckRecord, HealthStatus, NodeId, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeLog
 from svcmesh.catalog.view.flapping import Flaps
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.diagnostics.failure_cause import Verdict
+from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.output_summary import alike, gist
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
 from svcmesh.diagnostics.references import services_named
@@ -60,8 +60,8 @@ class CatalogProblems:
         view: CatalogView,
         log: ChangeLog,
         *,
-        verdict: Callable[[str, Sight], Verdict],
-        sight: Sight,
+        verdict: Callable[[str, ResultFilter], FailureCause],
+        sight: ResultFilter,
         now_utc: float,
         only_passing: bool = False,
     ) -> None:

@@ -6,14 +6,14 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from svcmesh.acl.result_filter import Sight
-from svcmesh.cluster.lan.servers import KnownServer, Presence
-from svcmesh.diagnostics.problems import Cause, Patient, Problem, Severity, Subject
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
+from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Severity, Subject
 from svcmesh.diagnostics.redaction import node_called, nodes_called
 from svcmesh.store.server.mismatch_monitor import unfounded
-from svcmesh.store.server.no_leader import Outlook
+from svcmesh.store.server.no_leader import NoLeaderDiagnosis
 
-_STORE: Final = Patient(Subject.STORE)
+_STORE: Final = ProblemSource(Subject.STORE)
 WAITS: Final = "is Consul's, and cannot move to svcmesh's servers yet: they have no leader"
 
 STRANDED: Final = (
@@ -47,7 +47,7 @@ class StoreFacts(Struct, frozen=True):
     """What the store says by itself, in sentences that name servers."""
     unreached: Mapping[str, str] = {}
     """Servers that are alive and that this agent does not reach, and why."""
-    outlook: Outlook | None = None
+    outlook: NoLeaderDiagnosis | None = None
     """Without a leader: why, as far as that is known."""
     counts: bool = True
     """False: it is not these servers that have the keys, but Consul's."""
@@ -57,7 +57,7 @@ class StoreFacts(Struct, frozen=True):
 
 
 def store_problems(
-    facts: StoreFacts, sight: Sight, failures: Callable[[Iterable[str]], list[Cause]]
+    facts: StoreFacts, sight: ResultFilter, failures: Callable[[Iterable[str]], list[Cause]]
 ) -> Iterator[Problem]:
     """Go through them; `failures` gives the causes why nodes are out, as far as they are seen."""
     if facts.lost_consul is not None:
@@ -86,7 +86,7 @@ def store_problems(
         )
 
 
-def _consuls(lost: LostConsul, sight: Sight) -> Problem:
+def _consuls(lost: LostConsul, sight: ResultFilter) -> Problem:
     """Consul's servers have no leader."""
     where = f"on {nodes_called(lost.down, sight)}" if lost.down else "there"
     undo = (
@@ -103,7 +103,7 @@ def _consuls(lost: LostConsul, sight: Sight) -> Problem:
 
 def _leaderless(
     facts: StoreFacts,
-    sight: Sight,
+    sight: ResultFilter,
     failures: Callable[[Iterable[str]], list[Cause]],
     *,
     may_hear: bool,
@@ -118,7 +118,7 @@ def _leaderless(
             outlook.advice,
             causes=seen,
         )
-    failed = [one.name for one in facts.servers if one.presence is Presence.FAILED]
+    failed = [one.name for one in facts.servers if one.presence is ServerLiveness.FAILED]
     causes = failures(failed)
     known = [cause.since_utc for cause in causes if cause.since_utc is not None]
     waits_for = unfounded(facts.servers) if may_hear else None
@@ -131,8 +131,8 @@ def _leaderless(
     )
 
 
-def _advice(servers: Sequence[KnownServer], failed: Sequence[str], sight: Sight) -> str:
-    if all(one.presence is Presence.ALIVE for one in servers):
+def _advice(servers: Sequence[KnownServer], failed: Sequence[str], sight: ResultFilter) -> str:
+    if all(one.presence is ServerLiveness.ALIVE for one in servers):
         return "All servers are alive, and elect one within seconds. If not, their logs say why."
     start = f"Start {nodes_called(failed, sight)} again. " if failed else ""
     return (

@@ -7,7 +7,7 @@ from collections.abc import Generator, Iterable, Mapping
 
 from msgspec import Struct, field
 
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.diagnostics.history.inventory import versions_in
@@ -21,7 +21,7 @@ class Versions(Struct, frozen=True):
     now: Mapping[str, int]
 
 
-class Out(Struct):
+class Downtime(Struct):
     """How long something did not work."""
 
     name: str
@@ -40,7 +40,7 @@ class Difference(Struct):
     """Those that are new, gone, or have other versions or another number of instances."""
     new_nodes: list[str] = field(default_factory=list)
     gone_nodes: list[str] = field(default_factory=list)
-    out: list[Out] = field(default_factory=list)
+    out: list[Downtime] = field(default_factory=list)
     """The longest first."""
 
 
@@ -50,7 +50,7 @@ def compare(
     *,
     since_utc: float,
     until_utc: float,
-    sight: Sight,
+    sight: ResultFilter,
 ) -> Generator[None, None, Difference]:
     """Compare two times, as far as `sight` goes.
 
@@ -120,7 +120,7 @@ class _Outages:
             key = one.node, one.service, one.service_id, one.check_id
             self._out_s[key], self._open[key] = 0.0, self._since_utc
 
-    def find(self) -> Generator[None, None, list[Out]]:
+    def find(self) -> Generator[None, None, list[Downtime]]:
         """By service, and by node for what concerns all of one."""
         instances: dict[tuple[str, str, str], float] = {}
         still = set[tuple[str, str, str]]()
@@ -131,12 +131,12 @@ class _Outages:
                 out_s += self._until_utc - began_utc
                 still.add(key[:3])
             instances[key[:3]] = max(out_s, instances.get(key[:3], 0.0))
-        found: dict[tuple[str, bool], Out] = {}
+        found: dict[tuple[str, bool], Downtime] = {}
         for instance, out_s in instances.items():
             yield
             node, service, _ = instance
             name = service or node
-            one = found.setdefault((name, not service), Out(name, not service))
+            one = found.setdefault((name, not service), Downtime(name, not service))
             one.out_s = max(one.out_s, out_s)
             one.instances += 1
             one.is_out = one.is_out or instance in still

@@ -33,7 +33,7 @@ class Subject(StrEnum):
     AGENT = "agent"
 
 
-class Line(Struct):
+class ChangeGroup(Struct):
     """One or more changes of the same."""
 
     at_utc: float
@@ -73,7 +73,7 @@ _SUBJECTS: Final = {
 _Check = tuple[str, str]
 
 
-def tell(changes: Sequence[Change]) -> Generator[None, None, list[Line]]:
+def tell(changes: Sequence[Change]) -> Generator[None, None, list[ChangeGroup]]:
     """Tell of changes, which come in their order; the lines have the latest first."""
     told: dict[int, Change] = {}
     ended_utc: dict[int, float] = {}
@@ -93,8 +93,8 @@ def tell(changes: Sequence[Change]) -> Generator[None, None, list[Line]]:
             elif before is not None and one.count == 1:
                 continue  # that it ended is told with it
         told[number] = one
-    found: list[Line] = []
-    together: dict[tuple[object, ...], Line] = {}
+    found: list[ChangeGroup] = []
+    together: dict[tuple[object, ...], ChangeGroup] = {}
     for number, one in reversed(told.items()):
         yield
         line = _line(one, ended_utc.get(number))
@@ -116,7 +116,7 @@ def _was_missed(one: Change) -> bool:
     return not one.service or versions_in(one.old).keys() != versions_in(one.new).keys()
 
 
-def _line(one: Change, ended_utc: float | None) -> Line:
+def _line(one: Change, ended_utc: float | None) -> ChangeGroup:
     subject, what, old, new = _SUBJECTS.get(one.what), one.what, one.old, one.new
     if one.what is ChangeKind.TALLY:
         subject, what, old, new = _meanwhile(one)
@@ -130,7 +130,7 @@ def _line(one: Change, ended_utc: float | None) -> Line:
         out_s = one.out_s + ended_utc - one.at_utc
     elif new in (HealthStatus.CRITICAL, HealthStatus.WARNING):
         out_s = None
-    return Line(
+    return ChangeGroup(
         one.at_utc,
         one.first_utc,
         subject,
@@ -161,7 +161,7 @@ def _meanwhile(one: Change) -> tuple[Subject, ChangeKind, str, str]:
     return Subject.VERSIONS, ChangeKind.REDEFINED, old, new
 
 
-def _group(line: Line) -> tuple[object, ...]:
+def _group(line: ChangeGroup) -> tuple[object, ...]:
     """Equal for lines that are told together, if they are near enough."""
     match line.subject:
         case Subject.HEALTH:
@@ -175,7 +175,7 @@ def _group(line: Line) -> tuple[object, ...]:
             return line.what, line.was_there, line.text
 
 
-def _add(last: Line, line: Line) -> None:
+def _add(last: ChangeGroup, line: ChangeGroup) -> None:
     last.began_utc = min(last.began_utc, line.began_utc)
     last.nodes |= line.nodes
     last.services |= line.services

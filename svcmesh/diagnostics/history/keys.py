@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from svcmesh.store.state.recent_keys import KeyNews
+from svcmesh.store.state.recent_keys import RecentKeys
 
 NAMED_MAX: Final = 5
 """With more, a folder is told of in place of its keys."""
@@ -28,7 +28,7 @@ class KeyGroup(Struct):
 
 
 def in_groups(
-    news: Iterable[KeyNews], *, window_ms: float
+    news: Iterable[RecentKeys], *, window_ms: float
 ) -> Generator[None, None, list[KeyGroup]]:
     """Put keys together whose changes, the latest first, are no more than `window_ms` apart."""
     groups: dict[tuple[str, str], KeyGroup] = {}

@@ -47,7 +47,7 @@ class Earlier(Struct, frozen=True):
     tallies: Tallies
 
 
-class Diary:
+class ChangeLogFile:
     """One agent's file. Whoever writes waits for it to be on disk."""
 
     def __init__(self, path: Path) -> None:

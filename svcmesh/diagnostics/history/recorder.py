@@ -18,8 +18,8 @@ from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.catalog.view.topics import INSTANCES, NODES
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.history.inventory import Tallies, changes_between, count
-from svcmesh.diagnostics.history.log_file import Diary
-from svcmesh.lib.loop.bounded_dict import Lately
+from svcmesh.diagnostics.history.log_file import ChangeLogFile
+from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.loop.time_slicing import in_turns
@@ -35,7 +35,7 @@ ASLEEP_S: Final = 30.0
 REPEAT_LOG_S: Final = 3600.0
 
 
-class HistoryKeeper:
+class HistoryRecorder:
     """Works from `start` to `close`."""
 
     def __init__(
@@ -49,7 +49,7 @@ class HistoryKeeper:
     ) -> None:
         """Load what earlier runs have seen; blocking. Without a folder nothing is kept."""
         self._log, self._view, self._readiness, self._node = log, view, readiness, node
-        self._diary = None if folder is None else Diary(folder / FILE)
+        self._diary = None if folder is None else ChangeLogFile(folder / FILE)
         self._saved = 0
         """The number of the last change that is on disk."""
         self._tallies: Tallies | None = None
@@ -62,7 +62,7 @@ class HistoryKeeper:
         """When the last run ended, until that is said."""
         self._late_s = 0.0
         """By how much the last look came too late."""
-        self._complaints = Lately(REPEAT_LOG_S)
+        self._complaints = RepeatSuppressor(REPEAT_LOG_S)
         self._tasks = BackgroundTasks()
         self._load()
 

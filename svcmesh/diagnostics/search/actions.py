@@ -7,17 +7,17 @@ from msgspec.structs import replace
 from svcmesh.catalog.records import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.search.catalog import Match
-from svcmesh.lib.search_terms import Wanted
+from svcmesh.lib.search_terms import SearchQuery
 
 _MAINTENANCE: Final = "maintenance"
 _BEGUN: Final = "maint"
 
 
-def without_deed(wanted: Wanted) -> Wanted | None:
+def without_deed(wanted: SearchQuery) -> SearchQuery | None:
     """What something is to be done with; None: no deed is named, or nothing besides."""
     words = tuple(word for word in wanted.words if not _is_deed(word.text))
     texts = tuple(text for text in wanted.texts if not _is_deed(text))
-    return Wanted(words, texts) if words and len(words) < len(wanted.words) else None
+    return SearchQuery(words, texts) if words and len(words) < len(wanted.words) else None
 
 
 def _is_deed(text: str) -> bool:

@@ -6,15 +6,15 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.health import instance_status
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.golang.formats import join_host_port
-from svcmesh.lib.ranking import Best
-from svcmesh.lib.search_terms import BEGINS, WHOLE, WITHIN, Wanted, Word, place_in
+from svcmesh.lib.ranking import TopMatches
+from svcmesh.lib.search_terms import BEGINS, WHOLE, WITHIN, SearchQuery, SearchTerm, place_in
 
 OF_ADDRESS: Final = 3
 OF_TAG: Final = 6
@@ -60,13 +60,13 @@ Found = Callable[[], Match | None]
 class CatalogSearch:
     """One search, as far as `sight` goes."""
 
-    def __init__(self, view: CatalogView, wanted: Wanted, sight: Sight) -> None:
+    def __init__(self, view: CatalogView, wanted: SearchQuery, sight: ResultFilter) -> None:
         self._view, self._sight = view, sight
         self._words = wanted.words
-        self._plain = tuple(map(Word, wanted.texts))
+        self._plain = tuple(map(SearchTerm, wanted.texts))
         """As somebody has typed them: names may look like anything."""
 
-    def find(self, best: Best[Found]) -> Generator[None, None, None]:
+    def find(self, best: TopMatches[Found]) -> Generator[None, None, None]:
         """Look at everything, in short steps."""
         view = self._view
         for count, name in enumerate(tuple(view.service_tags())):
@@ -88,7 +88,7 @@ class CatalogSearch:
             if count % NAMES_PER_STEP == 0:
                 yield
 
-    def _look_at(self, node: NodeRow, best: Best[Found]) -> Generator[None, None, None]:
+    def _look_at(self, node: NodeRow, best: TopMatches[Found]) -> Generator[None, None, None]:
         hit = self._judge(partial(_in_node, node))
         if hit is not None and self._sight.node(node.name):
             best.add("node", hit[0], node.name, partial(_node, node, hit[1]))
@@ -104,7 +104,7 @@ class CatalogSearch:
             if hit is not None and hit[1] != _SERVICE and (sees is None or sees(row)):
                 best.add("instance", hit[0], row.record.id, partial(_instance, row, hit[1]))
 
-    def _judge(self, look: Callable[[Word], Hit | None]) -> Hit | None:
+    def _judge(self, look: Callable[[SearchTerm], Hit | None]) -> Hit | None:
         """How well something has all words; None: it does not."""
         found = _all(self._words, look)
         if found is None and self._plain != self._words:
@@ -112,7 +112,7 @@ class CatalogSearch:
         return found
 
 
-def _all(words: tuple[Word, ...], look: Callable[[Word], Hit | None]) -> Hit | None:
+def _all(words: tuple[SearchTerm, ...], look: Callable[[SearchTerm], Hit | None]) -> Hit | None:
     worst, reasons = 0, dict[str, None]()
     for word in words:
         hit = look(word)
@@ -126,12 +126,12 @@ def _all(words: tuple[Word, ...], look: Callable[[Word], Hit | None]) -> Hit | N
     return worst, ", ".join(reasons)
 
 
-def _in_name(name: str, word: Word) -> Hit | None:
+def _in_name(name: str, word: SearchTerm) -> Hit | None:
     place = place_in(name, word.text)
     return None if place is None else (place, "")
 
 
-def _in_node(node: NodeRow, word: Word) -> Hit | None:
+def _in_node(node: NodeRow, word: SearchTerm) -> Hit | None:
     body = node.body
     place = place_in(node.name, word.text)
     if place is not None:
@@ -145,7 +145,7 @@ def _in_node(node: NodeRow, word: Word) -> Hit | None:
     return _in_id(node.id, word) or _in_meta(body.meta, word) or _in_checks(node.node_checks, word)
 
 
-def _in_instance(row: ServiceRow, word: Word) -> Hit | None:
+def _in_instance(row: ServiceRow, word: SearchTerm) -> Hit | None:
     record = row.record
     place = place_in(record.id, word.text)
     if place is not None:
@@ -170,7 +170,7 @@ def _in_instance(row: ServiceRow, word: Word) -> Hit | None:
     return hit
 
 
-def _in_query(row: QueryRow, word: Word) -> Hit | None:
+def _in_query(row: QueryRow, word: SearchTerm) -> Hit | None:
     record = row.record
     place = place_in(record.name, word.text)
     if place is not None:
@@ -181,20 +181,20 @@ def _in_query(row: QueryRow, word: Word) -> Hit | None:
     return None if place is None else (OF_TAG + place, f"asks for {record.service}")
 
 
-def _in_id(id_: str, word: Word) -> Hit | None:
+def _in_id(id_: str, word: SearchTerm) -> Hit | None:
     if len(word.text) < ID_LETTERS_MIN or not id_.startswith(word.text):
         return None
     return OF_ADDRESS + BEGINS, f"id {id_}"
 
 
-def _at(address: str, word: Word, why: str) -> Hit | None:
+def _at(address: str, word: SearchTerm, why: str) -> Hit | None:
     if not address.startswith(word.address):
         return None
     is_whole = len(address) == len(word.address)
     return OF_ADDRESS + (WHOLE if is_whole else BEGINS), why
 
 
-def _in_meta(meta: dict[str, str], word: Word) -> Hit | None:
+def _in_meta(meta: dict[str, str], word: SearchTerm) -> Hit | None:
     has_sign = "=" in word.text
     for key, value in meta.items():
         # Also as `team=shop`, which is rarely asked for, and costs most.
@@ -206,7 +206,7 @@ def _in_meta(meta: dict[str, str], word: Word) -> Hit | None:
     return None
 
 
-def _in_checks(checks: tuple[CheckRow, ...], word: Word) -> Hit | None:
+def _in_checks(checks: tuple[CheckRow, ...], word: SearchTerm) -> Hit | None:
     for check in checks:
         record = check.record
         place = place_in(record.name, word.text)
@@ -230,7 +230,7 @@ def _line_with(text: str, word: str) -> str:
 # -- what is shown --------------------------------------------------------------------------------
 
 
-def _service(view: CatalogView, name: str, sight: Sight) -> Match | None:
+def _service(view: CatalogView, name: str, sight: ResultFilter) -> Match | None:
     count = sum(1 for _ in filter(sight.instances, view.service_rows(name)))
     what = f"{count} instance{'' if count == 1 else 's'}"
     return Match("service", name, service=name, address=what)

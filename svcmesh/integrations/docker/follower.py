@@ -17,8 +17,8 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from svcmesh.acl.authorizer import Access, Need, Resource
-from svcmesh.acl.resolver import UNKNOWN, Judge, NotKnownNowError
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
+from svcmesh.acl.resolver import UNKNOWN, AclResolver, AclUnavailableError
 from svcmesh.config import AgentConfig
 from svcmesh.errors import ConfigError, ScriptsDisabledError, SvcmeshError, UnknownServiceError
 from svcmesh.integrations.docker.containers import (
@@ -70,7 +70,7 @@ class ContainerFollower:
     """Registers what runs, from `start` to `close`."""
 
     def __init__(
-        self, docker_socket: str, local: LocalState, place: Placement, judge: Judge | None
+        self, docker_socket: str, local: LocalState, place: Placement, judge: AclResolver | None
     ) -> None:
         """`judge` knows what the agent may register by itself; None: everything."""
         self._docker, self._local, self._place = Docker(docker_socket), local, place
@@ -167,7 +167,7 @@ class ContainerFollower:
             container = await self._inspect(container_id)
             if container is not None and container.state.running and not container.state.restarting:
                 wanted = self._definitions(container)
-        except (DockerError, NotKnownNowError) as error:
+        except (DockerError, AclUnavailableError) as error:
             if isinstance(error, DockerError) and not error.status:
                 raise
             # It is about this one only: the others have their turn.
@@ -273,12 +273,12 @@ class ContainerFollower:
 
         Raises:
             NotAllowedError: It may not.
-            NotKnownNowError: Nobody can say.
+            AclUnavailableError: Nobody can say.
         """
         if self._judge is None:
             return
         agent, default = self._judge.agent.bearer, self._judge.default.bearer
-        need = Need(Resource.SERVICE, Access.WRITE, service.name)
+        need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, service.name)
         # The right of everybody does as well: once there was no other way.
         if any(one is not None and one.rights.allows(*need) for one in (agent, default)):
             return
@@ -287,7 +287,7 @@ class ContainerFollower:
             raise NotAllowedError(service.name)
         if service.id not in self._local.running.services:
             # Else it was allowed. Its health is news, and a token that has ended takes nothing out.
-            raise NotKnownNowError
+            raise AclUnavailableError
 
 
 def _container_of(event: object) -> str:

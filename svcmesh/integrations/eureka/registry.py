@@ -15,8 +15,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from dnsserver.directory import SERVER_SERVICE
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
@@ -36,7 +36,7 @@ from svcmesh.integrations.eureka.instances import (
     lease_id,
     service_id,
 )
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.services.checks.maintenance import maintenance_id
 from svcmesh.services.local import LocalState
@@ -69,7 +69,7 @@ class InstanceRegistry:
         self._known: dict[ServiceRow, tuple[Identity, Instance | None]] = {}
         """All rows that are shown, and what was registered if it came by Eureka's protocol. A row
         that has gone does not say any more which instance it was."""
-        self._changed: Latest[Identity, float] = Latest(CHANGES_MAX)
+        self._changed: BoundedDict[Identity, float] = BoundedDict(CHANGES_MAX)
         """When each instance changed last, in this order."""
         self._turns = WeakValueDictionary[Identity, asyncio.Lock]()
         """Held while an instance is written: what comes meanwhile is to be judged by the result."""
@@ -191,9 +191,9 @@ class InstanceRegistry:
                 found.append((known[1], has_ended(row, identity)))
         return max(found, key=lambda one: _rank(one[0]), default=(None, False))
 
-    def read(self, rights: Rights) -> Generator[None, None, Registered]:
+    def read(self, rights: Authorizer) -> Generator[None, None, Registered]:
         """Read all that may be seen, in short steps."""
-        version, sees = self._view.index, Sight(rights).instances
+        version, sees = self._view.index, ResultFilter(rights).instances
         found: dict[Identity, tuple[ServiceRow, Instance | None]] = {}
         hidden = set[Identity]()
         for row, (identity, instance) in [*self._known.items()]:
@@ -279,5 +279,5 @@ def _rank(instance: Instance | None) -> tuple[int, int]:
     return (0, 0) if instance is None else instance.rank
 
 
-def _reading(identity: Identity) -> Need:
-    return Need(Resource.SERVICE, Access.READ, identity[0].lower())
+def _reading(identity: Identity) -> RequiredAccess:
+    return RequiredAccess(Resource.SERVICE, AccessLevel.READ, identity[0].lower())

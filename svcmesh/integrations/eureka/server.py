@@ -15,8 +15,8 @@ from typing import Any, Final
 
 import orjson
 
-from svcmesh.acl.authorizer import EVERYTHING, Access, Need, Resource
-from svcmesh.acl.resolver import Bearer, Judge, UnknownTokenError
+from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, RequiredAccess, Resource
+from svcmesh.acl.resolver import AclResolver, ResolvedToken, UnknownTokenError
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import AgentConfig
@@ -38,9 +38,9 @@ from svcmesh.net.http.guard import RequestGuard, names_of_host
 from svcmesh.net.http.limits import ConnectionBounds
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.net.http.messages import ApiError, Response, described
-from svcmesh.net.http.routing import Call, Router
+from svcmesh.net.http.routing import RequestContext, Router
 from svcmesh.net.http.server import HttpServer
-from svcmesh.net.http.singleflight import SharedWork
+from svcmesh.net.http.singleflight import SingleFlight
 from svcmesh.services.local import LocalState
 
 logger = logging.getLogger("agent.eureka")
@@ -56,7 +56,7 @@ JSON: Final = "application/json"
 XML: Final = "application/xml"
 
 Json = dict[str, Any]
-ServerCall = Call["EurekaServer"]
+ServerCall = RequestContext["EurekaServer"]
 
 
 class EurekaServer:
@@ -67,7 +67,7 @@ class EurekaServer:
         config: AgentConfig,
         view: CatalogView,
         local: LocalState,
-        judge: Judge | None,
+        judge: AclResolver | None,
         meter: Meter,
         readiness: Readiness,
         bounds: ConnectionBounds,
@@ -75,7 +75,7 @@ class EurekaServer:
         """`judge` knows who may do what; None: there is no access control."""
         self._registry = InstanceRegistry(view, local)
         self._view, self._judge, self._readiness = view, judge, readiness
-        self._bodies = SharedWork[tuple[bytes, dict[str, str]]]()
+        self._bodies = SingleFlight[tuple[bytes, dict[str, str]]]()
         self._read: dict[object, tuple[int, float, asyncio.Task[Registered]]] = {}
         """The last reading by what its clients may see: index of the catalog, time and result."""
         guard = RequestGuard(guard_settings(config), hosts=names_of_host())
@@ -251,15 +251,15 @@ class EurekaServer:
 
     # -- who may do what --------------------------------------------------------------------
 
-    async def _bearer(self, call: ServerCall) -> Bearer:
+    async def _bearer(self, call: ServerCall) -> ResolvedToken:
         """Who asks.
 
         Raises:
             ApiError: 403: nobody has the token.
-            NotKnownNowError: Nobody can be asked now.
+            AclUnavailableError: Nobody can be asked now.
         """
         if self._judge is None:
-            return Bearer("", EVERYTHING)
+            return ResolvedToken("", EVERYTHING)
         secret = _password(call.request.headers.get("authorization", ""))
         try:
             return await self._judge.find(secret or self._judge.tokens.default)
@@ -270,13 +270,16 @@ class EurekaServer:
 
     async def _note_hidden(self, call: ServerCall, app: str) -> None:
         """Leave a trace if an application is not found since the client may not see it."""
-        bearer, need = await self._bearer(call), Need(Resource.SERVICE, Access.READ, app.lower())
+        bearer, need = (
+            await self._bearer(call),
+            RequiredAccess(Resource.SERVICE, AccessLevel.READ, app.lower()),
+        )
         if self._judge is not None and not bearer.rights.allows(*need):
             self._judge.hide(bearer, need, described(call.request))
 
     async def _check_write(self, call: ServerCall, app: str) -> None:
         bearer = await self._bearer(call)
-        need = Need(Resource.SERVICE, Access.WRITE, app.lower())
+        need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, app.lower())
         if self._judge is not None and not bearer.rights.allows(*need):
             raise ApiError(403, self._judge.refuse(bearer, need, described(call.request)))
 

@@ -19,39 +19,39 @@ CALL_S: Final = 15.0
 """An agent that has just started may answer after 10: until then it looks for others."""
 
 
-class Question(NamedTuple):
+class Dependency(NamedTuple):
     """One GET of the agent's API."""
 
     path: str
     query: tuple[tuple[str, str], ...] = ()
 
 
-class Answers:
+class DependencyCache:
     """The latest answer to every question that was asked, from then on."""
 
     def __init__(self, transport: Transport, on_change: Callable[[], None]) -> None:
         """`on_change` is called with every new answer, and when a first one fails to come."""
         self._transport, self._on_change = transport, on_change
         self._rng = Random()
-        self._known: dict[Question, Any] = {}
-        self._tasks: dict[Question, asyncio.Task[None]] = {}
-        self.failures: dict[Question, ClientError] = {}
+        self._known: dict[Dependency, Any] = {}
+        self._tasks: dict[Dependency, asyncio.Task[None]] = {}
+        self.failures: dict[Dependency, ClientError] = {}
         """Why there is no new answer."""
 
-    def get(self, question: Question) -> tuple[Any, bool]:
+    def get(self, question: Dependency) -> tuple[Any, bool]:
         """The answer, and whether there is one yet. None: there is no such key."""
         if question not in self._tasks:
             self._tasks[question] = asyncio.create_task(self._follow(question))
         return self._known.get(question), question in self._known
 
-    def forget_others(self, asked: Set[Question] = frozenset()) -> None:
+    def forget_others(self, asked: Set[Dependency] = frozenset()) -> None:
         """Follow only these any more; nothing, by default."""
         for question in self._tasks.keys() - asked:
             self._tasks.pop(question).cancel()
             self._known.pop(question, None)
             self.failures.pop(question, None)
 
-    async def _follow(self, question: Question) -> None:
+    async def _follow(self, question: Dependency) -> None:
         asked = BlockingQuery(
             self._transport, *question, _whole, CONFIG, call_timeout_s=CALL_S, rng=self._rng
         )

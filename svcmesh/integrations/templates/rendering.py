@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from dnsserver.addresses import spell_address
 from svcmesh.client.instances import Health, Instance, ServiceQuery
 from svcmesh.errors import SvcmeshError
-from svcmesh.integrations.templates.dependencies import Answers, Question
+from svcmesh.integrations.templates.dependencies import Dependency, DependencyCache
 from svcmesh.lib.files import TEMPLATE_FILE, read_limited
 from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
 from svcmesh.lib.golang.urls import key_path, path_segment
@@ -67,14 +67,14 @@ class Pair(Struct, frozen=True):
 class Template:
     """One template, read once."""
 
-    def __init__(self, path: Path, answers: Answers) -> None:
+    def __init__(self, path: Path, answers: DependencyCache) -> None:
         """Read it.
 
         Raises:
             TemplateError: It is not there, or is no Jinja2.
         """
         self._answers = answers
-        self.asked: set[Question] = set()
+        self.asked: set[Dependency] = set()
         """What it asked when it was made last."""
         self._is_whole = True
         self._left_out: dict[str, set[str]] = {}
@@ -130,7 +130,7 @@ class Template:
         return text if self._is_whole else None
 
     def _ask(self, path: str, *query: tuple[str, str]) -> Any:  # noqa: ANN401  # JSON
-        question = Question(path, query)
+        question = Dependency(path, query)
         self.asked.add(question)
         value, is_known = self._answers.get(question)
         self._is_whole &= is_known

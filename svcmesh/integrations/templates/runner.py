@@ -24,7 +24,7 @@ from msgspec import Struct
 
 from svcmesh.client.transport import Transport
 from svcmesh.errors import SvcmeshError
-from svcmesh.integrations.templates.dependencies import Answers
+from svcmesh.integrations.templates.dependencies import DependencyCache
 from svcmesh.integrations.templates.haproxy import HaproxyError, RunningHaproxy
 from svcmesh.integrations.templates.rendering import Template, TemplateError
 from svcmesh.lib.disk.durable import copy_permissions
@@ -51,7 +51,7 @@ class Job(Struct, frozen=True):
     """Run by the shell when the file has changed."""
 
 
-class Keeper:
+class TemplateRunner:
     """Keeps some files, by one agent."""
 
     def __init__(
@@ -76,7 +76,7 @@ class Keeper:
             TemplateError: One cannot be read.
         """
         self._changed = asyncio.Event()
-        self._answers = Answers(transport, self._changed.set)
+        self._answers = DependencyCache(transport, self._changed.set)
         self._jobs = {job: Template(job.source, self._answers) for job in jobs}
         self._wait_s, self._check = wait_s, check
         self._haproxy = None if haproxy_socket is None else RunningHaproxy(haproxy_socket)

@@ -14,7 +14,12 @@ from svcmesh.integrations.xds.lanes import selected_lane
 from svcmesh.integrations.xds.proxies import Proxies
 from svcmesh.lib.golang.protobuf import fields_untrusted, inside_untrusted, text_untrusted
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.mesh.connection_stats import TEXT_MAX, Refusal, Seen, SeenCalls
+from svcmesh.mesh.connection_stats import (
+    TEXT_MAX,
+    ConnectionStats,
+    ConnectionStatsTable,
+    DeniedConnections,
+)
 
 METHOD: Final = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
 HELD_MAX: Final = 100
@@ -66,12 +71,12 @@ def _read_report_untrusted(entry: bytes) -> Report:
     )
 
 
-class SeenStream:
+class AccessLogStream:
     """One sidecar, until its call ends."""
 
     takes = "StreamAccessLogsMessage"
 
-    def __init__(self, call: Call, proxies: Proxies, seen: SeenCalls) -> None:
+    def __init__(self, call: Call, proxies: Proxies, seen: ConnectionStatsTable) -> None:
         self._call, self._proxies, self._seen = call, proxies, seen
         self._tasks = BackgroundTasks()
         self._service = ""
@@ -126,7 +131,7 @@ class SeenStream:
         elif caller:  # Health checks present no certificate.
             # A connection is counted when it closes. Other reports only show that it is in use.
             is_closed = is_connection and not report.is_open
-            self._seen.note(caller, self._service, Seen(int(is_closed), now))
+            self._seen.note(caller, self._service, ConnectionStats(int(is_closed), now))
             # A denied caller must not be able to drain a lane by sending a request slowly.
             if report.is_open and report.reached_service:
                 self._proxies.mesh.drains.note_open(
@@ -145,5 +150,5 @@ class SeenStream:
         return report.tls_failure[:TEXT_MAX]
 
     def _note_denial(self, caller: str, reason: str, report: Report) -> None:
-        refusal = Refusal(1, time.time(), report.address, self._proxy)
-        self._seen.note(caller, self._service, Seen(refused={reason: refusal}))
+        refusal = DeniedConnections(1, time.time(), report.address, self._proxy)
+        self._seen.note(caller, self._service, ConnectionStats(refused={reason: refusal}))

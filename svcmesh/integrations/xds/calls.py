@@ -86,7 +86,7 @@ class Listener(Protocol):
         """The call has ended."""
 
 
-class Telling(Protocol):
+class ResponseStream(Protocol):
     """A call as who answers it sees it."""
 
     @property
@@ -107,7 +107,7 @@ class Telling(Protocol):
 class Translated:
     """A call whose answers are written in another way: by `send`."""
 
-    def __init__(self, call: Telling, send: Callable[[bytes], None]) -> None:
+    def __init__(self, call: ResponseStream, send: Callable[[bytes], None]) -> None:
         self.send, self.end, self.token = send, call.end, call.token
         self._call = call
 

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from dnsserver.directory import Lost, ToFetch
 from dnsserver.names import CONNECT, QueryName, ServiceName
 from dnsserver.pool import ServicePool
-from svcmesh.acl.authorizer import EVERYTHING, Rights
-from svcmesh.acl.resolver import Judge, NotKnownNowError, UnknownTokenError
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
@@ -25,7 +25,7 @@ from svcmesh.config import AgentConfig
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.queries.definition import QueryError
-from svcmesh.queries.execution import Asker, QueryNotFoundError
+from svcmesh.queries.execution import QueryNotFoundError, QuerySource
 from svcmesh.queries.failover import has_failover
 from svcmesh.queries.prepared import PreparedQueries
 
@@ -44,7 +44,7 @@ class Found(Struct, frozen=True):
     datacenter: str
     instances: Iterable[Instance | None]
     """Always in the same order. None is one that is left out: they are looked at in turns."""
-    rights: Rights = EVERYTHING
+    rights: Authorizer = EVERYTHING
     """Of who is shown them."""
     again_s: float | None = None
     """When to look again, as nobody tells of a change."""
@@ -112,7 +112,7 @@ class Instances:
         self,
         config: AgentConfig,
         view: CatalogView,
-        judge: Judge | None,
+        judge: AclResolver | None,
         readiness: Readiness,
         queries: PreparedQueries,
         others: OtherDatacenters | None = None,
@@ -162,7 +162,7 @@ class Instances:
         found = await self._external.execute_query(query, self._datacenter, token)
         return "" if found is None else found.service
 
-    async def rights(self, token: str) -> Rights:
+    async def rights(self, token: str) -> Authorizer:
         """What is shown to who has a token.
 
         Raises:
@@ -173,7 +173,7 @@ class Instances:
         if token:
             return (await self._judge.find(token)).rights
         if self._judge.by_default is None:
-            raise NotKnownNowError
+            raise AclUnavailableError
         return self._judge.by_default
 
     def note_unknown(self, name: str, error: UnknownTokenError) -> None:
@@ -204,9 +204,9 @@ class Instances:
         await self._note_hidden(name, token, rights)
         return Found(self._view.datacenter, self._in_catalog(name, rights), rights)
 
-    async def _note_hidden(self, service: ServiceName, token: str, rights: Rights) -> None:
+    async def _note_hidden(self, service: ServiceName, token: str, rights: Authorizer) -> None:
         """Record the missing permission if ACLs make a service look empty."""
-        need = Sight(rights).missing_for_all(self._view.service(service.service))
+        need = ResultFilter(rights).missing_for_all(self._view.service(service.service))
         if need is None or self._judge is None:
             return
         what = f"an xDS client of {service.service.removeprefix(CONNECT)}"
@@ -215,9 +215,9 @@ class Instances:
         else:
             self._judge.hide_by_default(need, what)
 
-    def _in_catalog(self, service: ServiceName, rights: Rights) -> Iterator[Instance | None]:
+    def _in_catalog(self, service: ServiceName, rights: Authorizer) -> Iterator[Instance | None]:
         tags = () if service.tag is None else (service.tag,)
-        sees = Sight(rights).instances
+        sees = ResultFilter(rights).instances
         for row in self._view.service(service.service):
             # It may have gone since.
             is_there = row.node.is_shown and has_tags(row, tags) and (sees is None or sees(row))
@@ -261,10 +261,10 @@ class Instances:
         if self._judge is not None:
             TOKEN.set(token or self._judge.tokens.default or ANONYMOUS)
 
-    async def _execute(self, name: str, token: str, rights: Rights) -> Found:
+    async def _execute(self, name: str, token: str, rights: Authorizer) -> Found:
         self._ask_by(token)
         try:
-            found = await self._queries.execute(name, Asker(rights=rights), is_connect=True)
+            found = await self._queries.execute(name, QuerySource(rights=rights), is_connect=True)
         except QueryNotFoundError:
             return Found(self._view.datacenter, (), rights)  # Until somebody makes it.
         again_s = TOKEN_S if found.query.token and self._judge else None

@@ -14,15 +14,15 @@ from itertools import count
 from typing import Final, NamedTuple
 
 from dnsserver.names import CONNECT, ServiceName
-from svcmesh.acl.authorizer import EVERYTHING, Access, Need, Resource
+from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.deferred_authorizer import decided
-from svcmesh.acl.resolver import Judge, NotKnownNowError, UnknownTokenError
+from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
 from svcmesh.catalog.records import MeshServiceRecord
 from svcmesh.catalog.view.topics import QUERIES, node_topic
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.errors import SvcmeshError
 from svcmesh.integrations.xds.callers import Callers, certificate_matchers, rbac_rules
-from svcmesh.integrations.xds.calls import PERMISSION_DENIED, CallError, Telling
+from svcmesh.integrations.xds.calls import PERMISSION_DENIED, CallError, ResponseStream
 from svcmesh.integrations.xds.clusters import clusters
 from svcmesh.integrations.xds.grpc_mesh import (
     SERVER,
@@ -54,13 +54,13 @@ from svcmesh.integrations.xds.sidecars import (
 from svcmesh.integrations.xds.tls import SECRET, secrets
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.mesh.affected import Concerns
+from svcmesh.mesh.affected import AffectedServices
 from svcmesh.mesh.drains import Generations
 from svcmesh.mesh.leaf_certs import ServiceLeaf
 from svcmesh.mesh.mesh import Mesh
-from svcmesh.mesh.records import Authority
+from svcmesh.mesh.records import CertificateAuthority
 from svcmesh.mesh.table import MeshTable
-from svcmesh.services.active import Running
+from svcmesh.services.active import ActiveServices
 from svcmesh.services.definitions.config_entries import DEFAULTS, GLOBAL, PROXY
 from svcmesh.services.probes.localnet import is_local_address
 
@@ -87,17 +87,17 @@ class Proxies:
 
     def __init__(
         self,
-        running: Running,
+        running: ActiveServices,
         view: CatalogView,
         mesh: Mesh,
-        judge: Judge | None,
+        judge: AclResolver | None,
         instances: Instances,
         *,
         node_name: str,
     ) -> None:
         """`instances` knows what prepared queries are about."""
         self._running, self._view, self.mesh, self._judge = running, view, mesh, judge
-        self._instances, self._concerns = instances, Concerns(mesh.known)
+        self._instances, self._concerns = instances, AffectedServices(mesh.known)
         self._topics = node_topic(node_name), QUERIES
         self._tasks = BackgroundTasks()
         self.failures = SidecarFailures(lambda id_: self.find(id_) is not None, time.monotonic)
@@ -135,7 +135,7 @@ class Proxies:
 
     def open(
         self,
-        call: Telling,
+        call: ResponseStream,
         request: Request,
         service_of: ServiceOf,
         on_clusters: Callable[[], None],
@@ -158,7 +158,7 @@ class Proxies:
         intentions = table.about(destination=service)
         return Callers.from_intentions(intentions, default=self.mesh.allows_by_default)
 
-    async def grpc_inputs(self, service: str) -> tuple[Authority, Callers]:
+    async def grpc_inputs(self, service: str) -> tuple[CertificateAuthority, Callers]:
         """Return the CA and the allowed callers of a proxyless service, using the default token.
 
         Raises:
@@ -170,7 +170,7 @@ class Proxies:
         if authority is None:
             raise SvcmeshError("nobody has a certificate yet")
         rights = EVERYTHING if self._judge is None else self._judge.by_default
-        if rights is None or not rights.allows(Resource.INTENTION, Access.READ, service):
+        if rights is None or not rights.allows(Resource.INTENTION, AccessLevel.READ, service):
             # Without the rules nobody can be let in.
             raise SvcmeshError(f"the default token may not read the intentions of {service}")
         return authority, self._callers(table, service)
@@ -180,15 +180,15 @@ class Proxies:
 
         Raises:
             CallError: It may not.
-            NotKnownNowError: Nobody can say so.
+            AclUnavailableError: Nobody can say so.
         """
         if self._judge is None:
             return
-        need = Need(Resource.SERVICE, Access.WRITE, service)
+        need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, service)
         try:
             bearer = await self._judge.find(token)
             is_allowed = await decided(lambda: bearer.rights.allows(*need))
-        except NotKnownNowError:
+        except AclUnavailableError:
             # Who has the certificate had the right to it: a host may start while no server does.
             leaf = self.mesh.leaves.get(service)
             if leaf is not None and compare_digest(leaf.token.encode(), token.encode()):
@@ -280,7 +280,9 @@ class GrpcMaker:
             elif self._service_of(name) is not None:
                 yield name, listener(name)
 
-    def _clusters(self, asked: Iterable[str], authority: Authority) -> Iterator[tuple[str, bytes]]:
+    def _clusters(
+        self, asked: Iterable[str], authority: CertificateAuthority
+    ) -> Iterator[tuple[str, bytes]]:
         for name in asked:
             if (target := self._service_of(name)) is None:
                 continue
@@ -392,7 +394,7 @@ class MeshStream:
     def __init__(
         self,
         proxies: Proxies,
-        call: Telling,
+        call: ResponseStream,
         node: str,
         make: Make,
         on_clusters: Callable[[], None],

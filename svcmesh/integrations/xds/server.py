@@ -7,7 +7,7 @@ from functools import partial
 
 from svcmesh.config import AgentConfig
 from svcmesh.integrations.xds import access_log, delta, v2
-from svcmesh.integrations.xds.access_log import SeenStream
+from svcmesh.integrations.xds.access_log import AccessLogStream
 from svcmesh.integrations.xds.calls import Connection, GrpcAnswer
 from svcmesh.integrations.xds.delta import DeltaStream
 from svcmesh.integrations.xds.endpoints import ServiceEndpoints
@@ -56,7 +56,7 @@ class XdsServer:
         }
         if proxies is not None:
             calls = proxies.mesh.seen.own
-            methods[access_log.METHOD] = lambda call: SeenStream(call, proxies, calls)
+            methods[access_log.METHOD] = lambda call: AccessLogStream(call, proxies, calls)
             methods |= v2.answers(endpoints, proxies, self._failures)
 
         def count_refused(bound: str) -> None:

@@ -18,7 +18,7 @@ from dnsserver.addresses import spell_address
 from svcmesh.catalog.records import MeshServiceRecord
 from svcmesh.integrations.xds.encoding import Json
 from svcmesh.integrations.xds.proxy_settings import OF_PROXY, OF_UPSTREAM, parse_settings
-from svcmesh.mesh.records import Authority
+from svcmesh.mesh.records import CertificateAuthority
 
 APP: Final = "app"
 """The name of the cluster for the local service."""
@@ -49,7 +49,7 @@ class Sidecar(Struct, frozen=True):
     """Everything that a sidecar's configuration depends on, except certificates and intentions."""
 
     record: MeshServiceRecord
-    authority: Authority
+    authority: CertificateAuthority
     datacenter: str
     protocols: Mapping[str, str]
     """The protocol of each service in `names`, according to the configuration entries."""

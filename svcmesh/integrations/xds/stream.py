@@ -11,7 +11,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from svcmesh.integrations.xds.calls import RESOURCE_EXHAUSTED, UNAVAILABLE, CallError, Telling
+from svcmesh.integrations.xds.calls import (
+    RESOURCE_EXHAUSTED,
+    UNAVAILABLE,
+    CallError,
+    ResponseStream,
+)
 from svcmesh.integrations.xds.endpoints import Followed, ServiceEndpoints
 from svcmesh.integrations.xds.messages import (
     CLUSTER,
@@ -52,7 +57,9 @@ class DiscoveryStream:
 
     takes = "DiscoveryRequest"
 
-    def __init__(self, call: Telling, endpoints: ServiceEndpoints, proxies: Proxies | None) -> None:
+    def __init__(
+        self, call: ResponseStream, endpoints: ServiceEndpoints, proxies: Proxies | None
+    ) -> None:
         self._call, self._endpoints, self._proxies = call, endpoints, proxies
         self._in_mesh: MeshStream | None = None
         """What it is told of the service mesh, if it has a part in that."""

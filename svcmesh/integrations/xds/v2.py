@@ -45,7 +45,7 @@ _CLUSTER: Final = re.compile(r"(?:[0-9a-f]+~)?([^.~]+)\.default\.([^.]+)\.intern
 digest before it."""
 
 
-class OlderStream:
+class V2Stream:
     """One such Envoy, until its call ends."""
 
     takes = "DiscoveryRequest"
@@ -166,6 +166,6 @@ def answers(
             failures[name] = what
 
     return {
-        STREAM: lambda call: OlderStream(call, endpoints, note),
+        STREAM: lambda call: V2Stream(call, endpoints, note),
         CHECK: lambda call: CheckCall(call, proxies),
     }

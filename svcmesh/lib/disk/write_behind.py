@@ -13,7 +13,7 @@ AGAIN_S: Final = 60.0
 """After the disk has refused."""
 
 
-class KeptFile:
+class WriteBehindFile:
     """Written until the disk takes it, or there is something later to write."""
 
     def __init__(self, disk: GroupCommitter, name: str) -> None:

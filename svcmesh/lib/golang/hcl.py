@@ -23,7 +23,7 @@ class HclError(ValueError):
     """The text is no HCL; the message begins with line and column."""
 
 
-class Is(StrEnum):
+class TokenType(StrEnum):
     """Kinds of tokens, by the names that errors call them."""
 
     IDENT = "IDENT"
@@ -41,7 +41,7 @@ class Is(StrEnum):
 
 
 class Token(Struct, frozen=True):
-    kind: Is
+    kind: TokenType
     text: str
     value: object
     at: int
@@ -52,8 +52,8 @@ _IDENT: Final = re.compile(r"[^\W\d][\w.-]*")
 _NUMBER: Final = re.compile(r"-?(?:0[xX][0-9a-fA-F]+|\d+(?:\.\d*)?(?:[eE][+-]?\d+)?|\.\d+)")
 _HEREDOC: Final = re.compile(r"<<(?P<indented>-?)(?P<word>[\w-]+)\r?\n")
 _PUNCTUATION: Final = {
-    "{": Is.LBRACE, "}": Is.RBRACE, "[": Is.LBRACK, "]": Is.RBRACK, ",": Is.COMMA,
-    "=": Is.ASSIGN,
+    "{": TokenType.LBRACE, "}": TokenType.RBRACE, "[": TokenType.LBRACK, "]": TokenType.RBRACK, ",": TokenType.COMMA,
+    "=": TokenType.ASSIGN,
 }  # fmt: skip
 
 
@@ -86,7 +86,7 @@ class Scanner:
         at = self.pos
         if at >= len(text):
             # HCL takes the end for a character of its own.
-            return Token(Is.EOF, "", None, len(text) + 1)
+            return Token(TokenType.EOF, "", None, len(text) + 1)
         char = text[at]
         if kind := _PUNCTUATION.get(char):
             self.pos += 1
@@ -97,12 +97,12 @@ class Scanner:
             return self._heredoc(at)
         if number := _NUMBER.match(text, at):
             self.pos = number.end()
-            return Token(Is.NUMBER, number[0], self._number(number[0], at), at)
+            return Token(TokenType.NUMBER, number[0], self._number(number[0], at), at)
         if ident := _IDENT.match(text, at):
             self.pos = ident.end()
             if ident[0] in ("true", "false"):
-                return Token(Is.BOOL, ident[0], ident[0] == "true", at)
-            return Token(Is.IDENT, ident[0], ident[0], at)
+                return Token(TokenType.BOOL, ident[0], ident[0] == "true", at)
+            return Token(TokenType.IDENT, ident[0], ident[0], at)
         if text.startswith("/*", at):
             raise self.error(at, "comment not terminated")
         raise self.error(at, "illegal char")
@@ -133,7 +133,7 @@ class Scanner:
                 # Escapes of bytes may spell one character together.
                 raw = "".join(parts).encode(errors="surrogateescape")
                 value = raw.decode(errors="surrogateescape")
-                return Token(Is.STRING, text[at : self.pos], value, at)
+                return Token(TokenType.STRING, text[at : self.pos], value, at)
             if not braces and char == "\\":
                 escape = ESCAPE.match(text, pos)
                 assert escape is not None
@@ -164,7 +164,7 @@ class Scanner:
             filled = [line for line in lines if line.strip()]
             indent = min((len(one) - len(one.lstrip(" \t")) for one in filled), default=0)
             lines = [line[indent:] if line.strip() else line.lstrip(" \t") for line in lines]
-        return Token(Is.HEREDOC, start["word"], "".join(lines), at)
+        return Token(TokenType.HEREDOC, start["word"], "".join(lines), at)
 
 
 class _Parser:
@@ -176,9 +176,9 @@ class _Parser:
         self._depth = 0
 
     def file(self) -> dict[str, object]:
-        return self._items(until=Is.EOF)
+        return self._items(until=TokenType.EOF)
 
-    def _is_at(self, *kinds: Is) -> bool:
+    def _is_at(self, *kinds: TokenType) -> bool:
         return self._token.kind in kinds
 
     def _take(self) -> Token:
@@ -188,11 +188,11 @@ class _Parser:
     def _error(self, token: Token, problem: str) -> HclError:
         return self._scanner.error(token.at, problem)
 
-    def _items(self, *, until: Is) -> dict[str, object]:
+    def _items(self, *, until: TokenType) -> dict[str, object]:
         """Items up to `until`, which is taken."""
         found: dict[str, object] = {}
         while not self._is_at(until):
-            if self._is_at(Is.EOF):
+            if self._is_at(TokenType.EOF):
                 raise self._error(self._token, "object expected closing RBRACE got: EOF")
             keys = self._keys()
             value = self._value()
@@ -200,7 +200,7 @@ class _Parser:
                 # `service "web" { }` is `service { web { } }`.
                 value = {key: [value] if isinstance(value, dict) else value}
             self._add(found, keys[0], value)
-            if self._is_at(Is.COMMA):
+            if self._is_at(TokenType.COMMA):
                 self._take()
         self._take()
         return found
@@ -208,16 +208,16 @@ class _Parser:
     def _keys(self) -> list[str]:
         """One or more keys, and the `=` after them; the next token begins the value."""
         keys: list[str] = []
-        while self._is_at(Is.IDENT, Is.STRING):
+        while self._is_at(TokenType.IDENT, TokenType.STRING):
             keys.append(str(self._take().value))
         token = self._token
         if not keys:
             raise self._error(token, f"expected: IDENT | STRING got: {token.kind}")
-        if token.kind is Is.ASSIGN:
+        if token.kind is TokenType.ASSIGN:
             if len(keys) > 1:
                 raise self._error(token, "nested object expected: LBRACE got: ASSIGN")
             self._take()
-        elif token.kind is not Is.LBRACE:
+        elif token.kind is not TokenType.LBRACE:
             raise self._error(
                 token,
                 f"key '{keys[-1]}' expected start of object ('{{') or assignment ('=')",
@@ -238,13 +238,13 @@ class _Parser:
     def _value(self) -> object:
         token = self._take()
         match token.kind:
-            case Is.STRING | Is.HEREDOC | Is.NUMBER | Is.BOOL:
+            case TokenType.STRING | TokenType.HEREDOC | TokenType.NUMBER | TokenType.BOOL:
                 return token.value
-            case Is.LBRACE:
+            case TokenType.LBRACE:
                 return self._nested(token, self._object)
-            case Is.LBRACK:
+            case TokenType.LBRACK:
                 return self._nested(token, self._list)
-            case Is.EOF:
+            case TokenType.EOF:
                 raise self._error(token, "Unexpected end of file")
             case _:
                 raise self._error(token, f"Unknown token: {token.kind} {token.text}".rstrip())
@@ -258,15 +258,15 @@ class _Parser:
         return value
 
     def _object(self) -> dict[str, object]:
-        return self._items(until=Is.RBRACE)
+        return self._items(until=TokenType.RBRACE)
 
     def _list(self) -> list[object]:
         items: list[object] = []
-        while not self._is_at(Is.RBRACK):
+        while not self._is_at(TokenType.RBRACK):
             items.append(self._value())
-            if self._is_at(Is.COMMA):
+            if self._is_at(TokenType.COMMA):
                 self._take()
-            elif not self._is_at(Is.RBRACK):
+            elif not self._is_at(TokenType.RBRACK):
                 raise self._error(
                     self._token,
                     f"error parsing list, expected comma or list end, got: {self._token.kind}",

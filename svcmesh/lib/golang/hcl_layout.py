@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.lib.golang.hcl import Is, Scanner, Token, parse_hcl
+from svcmesh.lib.golang.hcl import Scanner, Token, TokenType, parse_hcl
 
 _COMMENT: Final = re.compile(r"#[^\n]*|//[^\n]*|/\*.*?\*/", re.DOTALL)
 _INDENT: Final = "  "
@@ -21,7 +21,7 @@ def lay_out(text: str, names: Mapping[str, str]) -> str:
         HclError: It is no HCL.
     """
     parse_hcl(text)
-    items = _Reader(text, names).items(Is.EOF)
+    items = _Reader(text, names).items(TokenType.EOF)
     return "\n\n".join(item.text() for item in items).replace(_KEPT, "\n")
 
 
@@ -58,23 +58,23 @@ class _Reader:
         self._remark = ""
         self._token = self._next()
 
-    def items(self, end: Is) -> list[_Item]:
+    def items(self, end: TokenType) -> list[_Item]:
         """Items up to a token of the kind `end`, which is taken."""
         found: list[_Item] = []
-        is_top = end is Is.EOF
+        is_top = end is TokenType.EOF
         while self._token.kind is not end:
             item = _Item(self._line, self._taken_comments())
             keys = list[str]()
-            while self._token.kind in (Is.IDENT, Is.STRING):
+            while self._token.kind in (TokenType.IDENT, TokenType.STRING):
                 token = self._take()
                 name = self._names.get(str(token.value).lower()) if is_top and not keys else None
                 keys.append(name or token.text)
             item.keys = " ".join(keys)
-            if self._token.kind is Is.ASSIGN:
+            if self._token.kind is TokenType.ASSIGN:
                 self._take()
                 item.value = "= "
             item.value += self._value()
-            if self._token.kind is Is.COMMA:
+            if self._token.kind is TokenType.COMMA:
                 self._take()
             item.remark, self._remark = self._remark, ""
             found.append(item)
@@ -114,14 +114,14 @@ class _Reader:
     def _value(self) -> str:
         begin, end = self._token.at, self._scanner.pos
         kind = self._take().kind
-        if kind is Is.LBRACE:
-            return _block(self.items(Is.RBRACE))
-        if kind is not Is.LBRACK:
+        if kind is TokenType.LBRACE:
+            return _block(self.items(TokenType.RBRACE))
+        if kind is not TokenType.LBRACK:
             return self._text[begin:end].replace("\n", _KEPT)
         values = []
-        while self._token.kind is not Is.RBRACK:
+        while self._token.kind is not TokenType.RBRACK:
             values.append(self._value())
-            if self._token.kind is Is.COMMA:
+            if self._token.kind is TokenType.COMMA:
                 self._take()
         self._take()
         return f"[{', '.join(values)}]"

@@ -60,7 +60,7 @@ class FieldError(ConfigError):
     """A field is unknown, of the wrong type or makes no sense; the text names it."""
 
 
-class Form(Struct, frozen=True):
+class DecodeOptions(Struct, frozen=True):
     """Where an object comes from, which decides what it may look like."""
 
     where: str = ""
@@ -76,7 +76,9 @@ class Form(Struct, frozen=True):
 class JsonFields:
     """The fields of one object. Read those that are known, then `finish`."""
 
-    def __init__(self, value: object, form: Form = Form(), *, at: str = "") -> None:
+    def __init__(
+        self, value: object, form: DecodeOptions = DecodeOptions(), *, at: str = ""
+    ) -> None:
         """Begin; `at` is the path of the object below that which the form is of.
 
         Raises:

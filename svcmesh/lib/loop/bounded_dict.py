@@ -11,7 +11,7 @@ V = TypeVar("V")
 KEYS_MAX: Final = 256
 
 
-class Latest(OrderedDict[K, V]):
+class BoundedDict(OrderedDict[K, V]):
     """The latest entries. What is set counts as new, and the oldest makes room."""
 
     def __init__(self, most: int) -> None:
@@ -26,13 +26,13 @@ class Latest(OrderedDict[K, V]):
             del self[next(iter(self))]
 
 
-class Lately:
+class RepeatSuppressor:
     """What was said lately, so that the same is said again only after a while."""
 
     def __init__(self, repeat_s: float) -> None:
         """Forget what was said after `repeat_s`."""
         self._repeat_s = repeat_s
-        self._said_at: Latest[Hashable, float] = Latest(KEYS_MAX)
+        self._said_at: BoundedDict[Hashable, float] = BoundedDict(KEYS_MAX)
 
     def is_due(self, what: Hashable = None, *, now: float) -> bool:
         """Whether to say it now; it counts as said then."""

@@ -69,7 +69,7 @@ def _turns_here() -> _Turns:
     return turns
 
 
-class Slices:
+class TimeSlicer:
     """One piece of long work. It asks after every short step whether it `is_over`, and pauses."""
 
     def __init__(self) -> None:
@@ -96,7 +96,7 @@ class Slices:
 
 def if_short(steps: Generator[None, None, T]) -> T | None:
     """What steps return if they are few; None: the rest of them is for `in_turns`."""
-    slices = Slices()
+    slices = TimeSlicer()
     while True:
         try:
             next(steps)
@@ -113,7 +113,7 @@ async def in_turns(
     """Take short steps to their end; what they return. `before` is awaited before each slice."""
     if before is not None:
         await before()
-    slices = Slices()
+    slices = TimeSlicer()
     while True:
         try:
             next(steps)
@@ -128,7 +128,7 @@ async def in_turns(
 
 async def collect(values: Iterable[T], keep: Callable[[T], bool] | None = None) -> list[T]:
     """Many values, or those of them that are to be kept, each of which takes its moment."""
-    found, slices = list[T](), Slices()
+    found, slices = list[T](), TimeSlicer()
     for value in values:
         if keep is None or keep(value):
             found.append(value)

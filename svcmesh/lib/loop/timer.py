@@ -5,7 +5,7 @@ from collections.abc import Callable
 from math import inf
 
 
-class Alarm:
+class DeadlineTimer:
     """Calls `ring` at the time that it was last set to, until `end`."""
 
     def __init__(self, ring: Callable[[], None]) -> None:

@@ -18,11 +18,11 @@ from typing import Final
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.events import is_set_within
-from svcmesh.migration.coexistence.active_store_state import OURS, Counts, Knowledge
-from svcmesh.store.cutover.cutover_state import NOTHING_SAID, Word
-from svcmesh.store.state.cutover_component import HELD, Phase
+from svcmesh.migration.coexistence.active_store_state import OURS, ActiveStore, ActiveStoreState
+from svcmesh.store.cutover.cutover_state import NOTHING_SAID, CutoverState
+from svcmesh.store.state.cutover_component import HELD, CutoverPhase
 
-__all__ = ["Counting", "Counts"]
+__all__ = ["ActiveStore", "ActiveStoreTracker"]
 
 logger = logging.getLogger("guest")
 
@@ -36,12 +36,12 @@ STARTS_S: Final = 30.0
 """So long requests wait for Consul's servers when their store is to count again: to start, and to
 elect a leader, which by their defaults alone takes up to 10 s."""
 
-Ask = Callable[[Word, bool], Awaitable[Word]]
+Ask = Callable[[CutoverState, bool], Awaitable[CutoverState]]
 """Asks our servers for a word that is news to who knows this one, and tells them whether requests
 wait as it says. It takes seconds if there is none; raises `SvcmeshError` if nobody can say."""
 
 
-Save = Callable[[Word], Awaitable[bool]]
+Save = Callable[[CutoverState], Awaitable[bool]]
 """Puts a word on the disk; whether that has worked."""
 
 
@@ -49,13 +49,13 @@ async def _at_once() -> None:
     """Consul's servers are there."""
 
 
-class Counting:
+class ActiveStoreTracker:
     """As it was at first until `begin`, and then as `run` finds it."""
 
-    def __init__(self, now: Counts = Counts.CONSUL) -> None:
+    def __init__(self, now: ActiveStore = ActiveStore.CONSUL) -> None:
         self._kept = NOTHING_SAID
         """What is on the disk."""
-        self._knowledge: Knowledge | None = None
+        self._knowledge: ActiveStoreState | None = None
         self.now = now
         """Whose store counts."""
         self._changed = asyncio.Event()
@@ -91,11 +91,11 @@ class Counting:
         """Return at the next change of `now`."""
         await self._changed.wait()
 
-    async def wait_settled(self) -> Counts | None:
+    async def wait_settled(self) -> ActiveStore | None:
         """Hold a request while the store moves; then whose counts. None: nobody can say."""
-        while self.now in (Counts.MOVING, Counts.RETURNING):
+        while self.now in (ActiveStore.MOVING, ActiveStore.RETURNING):
             await self.wait_changed()
-        return self.now if self.now in (Counts.CONSUL, Counts.SVCMESH) else None
+        return self.now if self.now in (ActiveStore.CONSUL, ActiveStore.SVCMESH) else None
 
     @contextmanager
     def writing(self) -> Iterator[None]:
@@ -112,7 +112,7 @@ class Counting:
             if not self._writes:
                 self._is_idle.set()
 
-    def hear(self, words: Iterable[Word]) -> None:
+    def hear(self, words: Iterable[CutoverState]) -> None:
         """Take what members say in gossip."""
         known = self._knowledge
         if known is None:
@@ -124,10 +124,10 @@ class Counting:
             self._news.set()
         self._look()
 
-    def begin(self, kept: Word) -> None:
+    def begin(self, kept: CutoverState) -> None:
         """Know from now on what an earlier run has saved; `run` has to follow."""
         self._kept = kept
-        self._knowledge = Knowledge(kept, now=self._time())
+        self._knowledge = ActiveStoreState(kept, now=self._time())
         self._look()
 
     def force(self) -> bool:
@@ -137,12 +137,12 @@ class Counting:
             return False
         # Above whatever has come of the attempt that was never heard of again.
         last = max(known.word.edition, known.rumor.edition)
-        known.force(Word(last + 2, Phase.FORCED))
+        known.force(CutoverState(last + 2, CutoverPhase.FORCED))
         self._news.set()
         self._look()
         return True
 
-    async def run(self, ask: Ask, save: Save, tell: Callable[[Word], None]) -> None:
+    async def run(self, ask: Ask, save: Save, tell: Callable[[CutoverState], None]) -> None:
         """Follow what our servers say until cancelled; `tell` lets other members know."""
         known = self._knowledge
         assert known is not None
@@ -165,7 +165,7 @@ class Counting:
         if self._starting is not None:
             self._starting.cancel()
 
-    async def _ask_once(self, known: Knowledge, ask: Ask, save: Save) -> None:
+    async def _ask_once(self, known: ActiveStoreState, ask: Ask, save: Save) -> None:
         is_held = False
         if known.word.phase in HELD:
             await is_set_within(self._is_idle, DRAIN_S)
@@ -183,7 +183,7 @@ class Counting:
         except SvcmeshError:
             known.miss(now=self._time())
             self._look()
-            is_urgent = self.now is not Counts.CONSUL
+            is_urgent = self.now is not ActiveStore.CONSUL
             await is_set_within(self._news, ASK_AGAIN_S if is_urgent else REST_S)
             return
         finally:
@@ -195,7 +195,7 @@ class Counting:
             # We know better, and would be told the same at once.
             await asyncio.sleep(REST_S)
 
-    async def _keep(self, word: Word, save: Save) -> bool:
+    async def _keep(self, word: CutoverState, save: Save) -> bool:
         """Have a word on the disk; whether it is there."""
         if word != self._kept and await save(word):
             self._kept = word
@@ -209,12 +209,12 @@ class Counting:
             self._timer.cancel()
             self._timer = None
         counts, next_at = known.counts(now=now), known.next_at
-        if counts is Counts.CONSUL and self.is_ours:
+        if counts is ActiveStore.CONSUL and self.is_ours:
             # Until its servers are there nobody but us knows what runs where.
             if self._starting is None:
                 self._started_by = now + STARTS_S
                 self._starting = asyncio.create_task(self._go_to_consul())
-            counts = Counts.RETURNING if now < self._started_by else Counts.CUT_OFF
+            counts = ActiveStore.RETURNING if now < self._started_by else ActiveStore.CUT_OFF
             next_at = self._started_by
         elif self._starting is not None:
             self._starting.cancel()
@@ -230,11 +230,11 @@ class Counting:
         assert self._knowledge is not None
         await self.consul_leads()
         self._starting = None
-        if self._knowledge.counts(now=self._time()) is Counts.CONSUL:
-            logger.info("whose store counts: %s", Counts.CONSUL.value)
-            self._become(Counts.CONSUL)
+        if self._knowledge.counts(now=self._time()) is ActiveStore.CONSUL:
+            logger.info("whose store counts: %s", ActiveStore.CONSUL.value)
+            self._become(ActiveStore.CONSUL)
 
-    def _become(self, now: Counts) -> None:
+    def _become(self, now: ActiveStore) -> None:
         if now is not self.now:
             self.now = now
             self._changed.set()

@@ -16,8 +16,8 @@ them, and until they answer nothing is written anywhere. No I/O; `now` is monoto
 from enum import Enum
 from typing import Final
 
-from svcmesh.store.cutover.cutover_state import JUST_STARTED, NOTHING_SAID, Word
-from svcmesh.store.state.cutover_component import CONSULS, HELD, Phase
+from svcmesh.store.cutover.cutover_state import JUST_STARTED, NOTHING_SAID, CutoverState
+from svcmesh.store.state.cutover_component import CONSULS, HELD, CutoverPhase
 
 ANSWER_S: Final = 2.0
 """So long requests wait for somebody who can say whose store counts; then they are refused."""
@@ -25,7 +25,7 @@ LEADER_S: Final = 7.0
 """The same while ours may count: for our servers to elect a leader, as all requests wait for it."""
 
 
-class Counts(Enum):
+class ActiveStore(Enum):
     """Whose store counts, and who knows what runs where."""
 
     CONSUL = "Consul"
@@ -43,20 +43,20 @@ class Counts(Enum):
     """As `UNKNOWN`, but this agent knows the rest."""
 
 
-OURS: Final = frozenset({Counts.SVCMESH, Counts.RETURNING, Counts.CUT_OFF})
+OURS: Final = frozenset({ActiveStore.SVCMESH, ActiveStore.RETURNING, ActiveStore.CUT_OFF})
 """While one of these is the case, svcmesh knows what runs where, and who may do what."""
 
-_SVCMESHS: Final = frozenset({Phase.SVCMESH, Phase.RETURNING})
+_SVCMESHS: Final = frozenset({CutoverPhase.SVCMESH, CutoverPhase.RETURNING})
 
 
-class Knowledge:
+class ActiveStoreState:
     """Begins with what the disk has.
 
     Invariant: once `word` says that requests wait, they go to a store only when our servers have
     said a later one, or a person in their place.
     """
 
-    def __init__(self, kept: Word, *, now: float) -> None:
+    def __init__(self, kept: CutoverState, *, now: float) -> None:
         self.word = kept
         """The last that our servers have said, in this run or before."""
         self.rumor = kept
@@ -69,16 +69,20 @@ class Knowledge:
         """Whether our servers were asked in this run, or there are none."""
         self._unsure_since: float | None = now
 
-    def counts(self, *, now: float) -> Counts:
+    def counts(self, *, now: float) -> ActiveStore:
         """Whose store counts."""
         may_wait = self.next_at is None or now < self.next_at
         if self.word.phase in _SVCMESHS:
-            if self.word.phase is Phase.SVCMESH and self.is_told and not self.is_contradicted:
-                return Counts.SVCMESH
-            return Counts.RETURNING if may_wait else Counts.CUT_OFF
-        if self.word.phase is Phase.MOVING or self.is_contradicted:
-            return Counts.MOVING if may_wait else Counts.UNKNOWN
-        return Counts.MOVING if self.is_first_asked and may_wait else Counts.CONSUL
+            if (
+                self.word.phase is CutoverPhase.SVCMESH
+                and self.is_told
+                and not self.is_contradicted
+            ):
+                return ActiveStore.SVCMESH
+            return ActiveStore.RETURNING if may_wait else ActiveStore.CUT_OFF
+        if self.word.phase is CutoverPhase.MOVING or self.is_contradicted:
+            return ActiveStore.MOVING if may_wait else ActiveStore.UNKNOWN
+        return ActiveStore.MOVING if self.is_first_asked and may_wait else ActiveStore.CONSUL
 
     @property
     def is_first_asked(self) -> bool:
@@ -95,7 +99,7 @@ class Knowledge:
     @property
     def is_contradicted(self) -> bool:
         """Whether a member says that another store counts, and our servers have not."""
-        agreeing = {Phase.SVCMESH} if self.word.phase in _SVCMESHS else CONSULS
+        agreeing = {CutoverPhase.SVCMESH} if self.word.phase in _SVCMESHS else CONSULS
         return (
             not self._is_refuted
             and self.rumor.edition > self.word.edition
@@ -109,43 +113,47 @@ class Knowledge:
         Our servers may have died before they told us.
         """
         said = {self.word.phase, self.rumor.phase if self.is_contradicted else None}
-        return Phase.MOVING in said
+        return CutoverPhase.MOVING in said
 
     @property
-    def tellable(self) -> Word:
+    def tellable(self) -> CutoverState:
         """What others may be told: that Consul's store counts may be old."""
-        is_old = self.word.phase in (Phase.CONSUL, Phase.RETURNED) and not self.is_told
+        is_old = (
+            self.word.phase in (CutoverPhase.CONSUL, CutoverPhase.RETURNED) and not self.is_told
+        )
         return NOTHING_SAID if is_old else self.word
 
     @property
-    def asked_word(self) -> Word:
+    def asked_word(self) -> CutoverState:
         """What our servers are told that we know: they answer when there is news."""
-        is_open = self.word.phase in HELD or self.word.phase is Phase.FORCED
+        is_open = self.word.phase in HELD or self.word.phase is CutoverPhase.FORCED
         return self.word if self.is_told or is_open else JUST_STARTED
 
-    def hear(self, told: Word, *, now: float) -> None:
+    def hear(self, told: CutoverState, *, now: float) -> None:
         """A member says what it knows."""
-        if told.phase is Phase.FORCED and self.may_be_forced:
+        if told.phase is CutoverPhase.FORCED and self.may_be_forced:
             self.force(told)
         if told.edition > self.rumor.edition:
             self.rumor, self._is_refuted = told, False
             if self.is_contradicted:
                 self._doubt(now)
 
-    def force(self, said: Word) -> None:
+    def force(self, said: CutoverState) -> None:
         """A person says, in place of our servers, that Consul's store counts."""
         if said.edition > self.word.edition:
             self.word, self.is_told, self._unsure_since = said, False, None
             self._has_asked = True
 
-    def learn(self, told: Word, *, asked_after: Word) -> None:
+    def learn(self, told: CutoverState, *, asked_after: CutoverState) -> None:
         """Our servers have answered; `asked_after`: `rumor` when they were asked."""
         self._has_asked = True
         if told.edition < self.word.edition:
-            if self.word.phase is Phase.SVCMESH:
+            if self.word.phase is CutoverPhase.SVCMESH:
                 # They have lost their state. Consul's store is gone all the same.
                 told = self.word
-            elif self.word.phase is Phase.FORCED and told.phase not in CONSULS - {Phase.UNSAID}:
+            elif self.word.phase is CutoverPhase.FORCED and told.phase not in CONSULS - {
+                CutoverPhase.UNSAID
+            }:
                 # They are about to hear of it.
                 return
         self.word, self.is_told = told, True
@@ -158,7 +166,7 @@ class Knowledge:
         """There is nobody to ask, or no answer."""
         self._has_asked = True
         is_certain = self.word.phase in CONSULS or (
-            self.word.phase is Phase.SVCMESH and self.is_told
+            self.word.phase is CutoverPhase.SVCMESH and self.is_told
         )
         if is_certain and not self.is_contradicted:
             self._unsure_since = None

@@ -3,14 +3,14 @@
 from collections.abc import Awaitable, Mapping
 
 from svcmesh.config.settings.consul import ConsulConfig
-from svcmesh.migration.coexistence.coexistence import Guest
+from svcmesh.migration.coexistence.coexistence import Coexistence
 from svcmesh.net.http.messages import Answer, Handle, Request
 
 
 class ConsulUpstream:
     """Implements `svcmesh.api.extensions.Upstream` with Consul's HTTP API."""
 
-    def __init__(self, guest: Guest, config: ConsulConfig) -> None:
+    def __init__(self, guest: Coexistence, config: ConsulConfig) -> None:
         self._guest, self._counting = guest, guest.counting
         self.datacenters = guest.datacenters
         # This stays true after the cutover, because a rollback registers with Consul again.

@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from svcmesh.lib.golang.formats import parse_uint
-from svcmesh.migration.coexistence.request import Question
+from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.migration.coexistence.url_rewrite import without
 from svcmesh.net.http.messages import Response
@@ -30,7 +30,7 @@ class _Asked(Struct, eq=False):
     clients: int = 0
 
 
-class WaitingQuestions:
+class ConsulBlockingQueries:
     """Has questions answered that may wait."""
 
     def __init__(self, servers: ConsulServers, rng: Random) -> None:
@@ -44,7 +44,7 @@ class WaitingQuestions:
         for asked in self._asked.values():
             asked.task.cancel()
 
-    async def ask(self, question: Question, index: int) -> Response | None:
+    async def ask(self, question: ConsulRequest, index: int) -> Response | None:
         """The answer, once it is above `index` if that is not 0; None: `end` was called.
 
         Raises:
@@ -73,7 +73,7 @@ class WaitingQuestions:
                 del self._asked[key]
                 asked.task.cancel()
 
-    async def _answer(self, question: Question, index: int) -> Response:
+    async def _answer(self, question: ConsulRequest, index: int) -> Response:
         if self._servers.may_wait:
             return await self._servers.ask(question)
         ends_at = self._loop.time() + question.waits_s

@@ -20,7 +20,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.loop.events import is_set_within
-from svcmesh.migration.coexistence.active_store import Counting, Counts
+from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
 from svcmesh.migration.coexistence.registrations import (
     NODE,
     Entry,
@@ -30,11 +30,11 @@ from svcmesh.migration.coexistence.registrations import (
     Registrations,
     Write,
 )
-from svcmesh.migration.coexistence.request import Question
+from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.net.http.encoding import json_bytes, marked
 from svcmesh.net.rpc.token_context import ANONYMOUS
-from svcmesh.services.active import Running
+from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import OtherNodes
 from svcmesh.services.definitions.checks import Alias, Maintenance, Ttl
 from svcmesh.services.definitions.services import ServiceDefinition
@@ -66,7 +66,7 @@ class Agent(Struct, frozen=True):
 
     node_name: str
     datacenter: str
-    running: Running
+    running: ActiveServices
     view: CatalogView
     others: OtherNodes
     """By our own catalog."""
@@ -83,11 +83,11 @@ class Agent(Struct, frozen=True):
     """Tell the catalog that there is no other agent of ours to learn from."""
 
 
-class Registering:
+class CatalogSyncer:
     """Does it, while `run` runs and Consul's store counts."""
 
     def __init__(
-        self, agent: Agent, servers: ConsulServers, counting: Counting, rng: Random
+        self, agent: Agent, servers: ConsulServers, counting: ActiveStoreTracker, rng: Random
     ) -> None:
         """`rng` spreads agents over time."""
         self._agent, self._servers, self._counting, self._rng = agent, servers, counting, rng
@@ -117,7 +117,7 @@ class Registering:
             watch = agent.view.watch(topics, self._changed.set)
             try:
                 pause_s = COMPARE_S
-                if self._counting.now is Counts.CONSUL:
+                if self._counting.now is ActiveStore.CONSUL:
                     pause_s = await self._write_all()
                 else:
                     self._compare_at = 0.0
@@ -207,7 +207,7 @@ class Registering:
         # Never without one: Consul's server would take its own.
         headers = {"X-Consul-Token": token or self._agent.agent_token() or ANONYMOUS}
         content = b"" if body is None else json.dumps(body).encode()
-        question = Question(method, path, headers, content, is_harmless=True)
+        question = ConsulRequest(method, path, headers, content, is_harmless=True)
         response = await self._servers.ask(question)
         text = response.body.decode("utf-8", "replace").strip()
         if response.status != 200:
@@ -254,7 +254,7 @@ class Registering:
         while True:
             pause_s = max(PLACE_S, agent.members() / PLACES_PER_S)
             await asyncio.sleep(pause_s * self._rng.uniform(0.9, 1.1))
-            if self._counting.now is not Counts.CONSUL:
+            if self._counting.now is not ActiveStore.CONSUL:
                 continue
             body = {"Node": agent.node_name, "Segment": "", "Coord": agent.place()}
             try:

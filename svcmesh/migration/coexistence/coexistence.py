@@ -14,29 +14,29 @@ from svcmesh.config.settings.acl import AclConfig
 from svcmesh.diagnostics.detectors.store import LostConsul
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.migration.coexistence.active_store import Counting, Counts
-from svcmesh.migration.coexistence.catalog_sync import Agent, Registering
+from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
+from svcmesh.migration.coexistence.catalog_sync import Agent, CatalogSyncer
 from svcmesh.migration.coexistence.mesh import GuestMesh
 from svcmesh.migration.coexistence.mesh_replica import ConsulMesh
 from svcmesh.migration.coexistence.mesh_signing import ConsulAuthority
 from svcmesh.migration.coexistence.nodes import GuestNodes
 from svcmesh.migration.coexistence.pool import GuestPool
-from svcmesh.migration.coexistence.proxy import Passing
+from svcmesh.migration.coexistence.proxy import ConsulProxy
 from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.migration.coexistence.tokens import ConsulTokens
-from svcmesh.net.rpc import DialRules
+from svcmesh.net.rpc import OutgoingTlsPolicy
 
 
-class Guest:
+class Coexistence:
     """All of it, from `start` to `close`."""
 
     def __init__(
         self,
         config: AgentConfig,
-        counting: Counting,
+        counting: ActiveStoreTracker,
         agent: Agent,
-        rules: Callable[[], DialRules],
+        rules: Callable[[], OutgoingTlsPolicy],
         lan: LanPool,
     ) -> None:
         """Begin.
@@ -62,7 +62,7 @@ class Guest:
             for name, addresses in {config.datacenter: consul.servers, **consul.datacenters}.items()
             if addresses
         }
-        self.passing = Passing(
+        self.passing = ConsulProxy(
             config, counting, self._servers, default_token=agent.default_token, rng=Random()
         )
         self.reads = ConsulReads(
@@ -72,7 +72,7 @@ class Guest:
         self._registering = None
         if self._ours is not None:
             counting.consul_leads = self._ours.wait_for_leader
-            self._registering = Registering(agent, self._ours, counting, Random())
+            self._registering = CatalogSyncer(agent, self._ours, counting, Random())
         self._nodes = GuestNodes(
             agent.others, config.datacenter, self.reads, counting, agent.running
         )
@@ -97,7 +97,7 @@ class Guest:
             self._work.spawn(self._mesh.run())
 
     def mesh(
-        self, disk: GroupCommitter, rules: Callable[[], DialRules], domains: Iterable[str]
+        self, disk: GroupCommitter, rules: Callable[[], OutgoingTlsPolicy], domains: Iterable[str]
     ) -> GuestMesh:
         """The service mesh of Consul's servers, which are called by `rules`.
 
@@ -178,12 +178,12 @@ class Guest:
     @property
     def is_stranded(self) -> bool:
         """Whether nobody's store counts, as our servers were lost while Consul's was to move."""
-        return self.counting.now is Counts.UNKNOWN
+        return self.counting.now is ActiveStore.UNKNOWN
 
     async def lost_consul(self) -> LostConsul | None:
         """Consul's servers, if their store counts and they have no leader."""
         is_starting = self.counting.is_starting
-        if self._ours is None or not (is_starting or self.counting.now is Counts.CONSUL):
+        if self._ours is None or not (is_starting or self.counting.now is ActiveStore.CONSUL):
             return None
         if await self._ours.know_leader():
             return None

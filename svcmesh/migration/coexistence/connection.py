@@ -6,7 +6,7 @@ from typing import Final
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.transports import receiving, release
 from svcmesh.net.http.messages import Response
-from svcmesh.net.http_response import AnswerReader, NoAnswerError
+from svcmesh.net.http_response import NoAnswerError, ResponseReader
 
 ANSWER_BYTES_MAX: Final = 256 * 1024 * 1024
 """A hundred thousand instances with their checks are half of it."""
@@ -30,7 +30,7 @@ class Connection(asyncio.Protocol):
     def __init__(self) -> None:
         self._transport: asyncio.Transport
         self._receiver: asyncio.Transport
-        self._reader = AnswerReader(is_head=False)
+        self._reader = ResponseReader(is_head=False)
         self._answer: asyncio.Future[Response] | None = None
         self._quiet: asyncio.TimerHandle | None = None
         self.is_open = False
@@ -86,7 +86,7 @@ class Connection(asyncio.Protocol):
             BrokenError: There is none. What was asked for may have been done.
         """
         assert self._answer is None
-        self._reader = AnswerReader(is_head=is_head)
+        self._reader = ResponseReader(is_head=is_head)
         self._answer = asyncio.get_running_loop().create_future()
         self._quiet = asyncio.get_running_loop().call_later(patience_s, self._look, 0)
         self._transport.write(request)

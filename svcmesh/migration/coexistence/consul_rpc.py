@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.net.rpc import DialRules
+from svcmesh.net.rpc import OutgoingTlsPolicy
 from svcmesh.net.rpc.security import dns_names
 
 CALL_S: Final = 10.0
@@ -22,7 +22,7 @@ RAFT_VERSION: Final = 3
 
 @asynccontextmanager
 async def connected(
-    host: str, port: int, rules: DialRules, datacenter: str
+    host: str, port: int, rules: OutgoingTlsPolicy, datacenter: str
 ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
     """Connect to a server, with TLS if `rules` say so.
 
@@ -44,7 +44,7 @@ async def connected(
         writer.close()
 
 
-async def have_vote(raft_address: str, rules: DialRules, datacenter: str) -> None:
+async def have_vote(raft_address: str, rules: OutgoingTlsPolicy, datacenter: str) -> None:
     """Have a server ask the others for their votes now, and not when it has missed a leader.
 
     Raises:

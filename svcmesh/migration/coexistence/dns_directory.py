@@ -26,7 +26,7 @@ from svcmesh.dns.answers import instance_answer
 from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.queries import ttl_s
 from svcmesh.errors import DecodeError
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.migration.coexistence.queries import execute_there
 from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.migration.coexistence.rows import nodes_untrusted
@@ -51,8 +51,10 @@ class GuestDirectory:
         self._own, self._reads, self._members = own, reads, members
         self.datacenter = own.datacenter
         self._loop = asyncio.get_running_loop()
-        self._selected: Latest[tuple[str, str, str], tuple[float, Awaitable[QueryAnswer | None]]]
-        self._selected = Latest(KEPT_MAX)
+        self._selected: BoundedDict[
+            tuple[str, str, str], tuple[float, Awaitable[QueryAnswer | None]]
+        ]
+        self._selected = BoundedDict(KEPT_MAX)
 
     @property
     def others(self) -> RemoteDirectory:

@@ -6,7 +6,7 @@ from random import Random
 from dnsserver.directory import Directory
 from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.dns.directory import CatalogDirectory
-from svcmesh.migration.coexistence.coexistence import Guest
+from svcmesh.migration.coexistence.coexistence import Coexistence
 from svcmesh.migration.coexistence.dns_directory import GuestDirectory
 from svcmesh.migration.coexistence.dns_lookups import name_methods
 from svcmesh.migration.coexistence.reads import GuestCalls
@@ -15,7 +15,7 @@ from svcmesh.migration.coexistence.reads import GuestCalls
 class ConsulDnsSource:
     """Implements `svcmesh.dns.server.ExternalSource` with Consul's HTTP API."""
 
-    def __init__(self, guest: Guest) -> None:
+    def __init__(self, guest: Coexistence) -> None:
         self._reads, self._members = guest.reads, guest.members
 
     def wrap_calls(self, remote: Calls) -> Calls:

@@ -18,7 +18,7 @@ from msgspec import Struct, field
 
 from svcmesh.lib.loop.transports import receiving, release
 from svcmesh.migration.coexistence.connection import ANSWER_BYTES_MAX, OF_CONNECTION, BrokenError
-from svcmesh.migration.coexistence.request import Question
+from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.net.http.messages import Response
 
 WINDOW_BYTES: Final = 2**24
@@ -34,7 +34,7 @@ class _Answer(Struct, eq=False):
     body: bytearray = field(default_factory=bytearray)
 
 
-class SharedConnection(asyncio.Protocol):
+class Http2Connection(asyncio.Protocol):
     """Asks many things at once. They have no body."""
 
     def __init__(self) -> None:
@@ -79,7 +79,7 @@ class SharedConnection(asyncio.Protocol):
         else:
             self._send()
 
-    async def ask(self, question: Question, host: str, *, patience_s: float) -> Response:
+    async def ask(self, question: ConsulRequest, host: str, *, patience_s: float) -> Response:
         """Ask something; who stops waiting ends it there, too.
 
         Raises:

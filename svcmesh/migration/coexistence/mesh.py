@@ -10,9 +10,9 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.watches import WatchRegistry
 from svcmesh.mesh.records import Leaf
 from svcmesh.mesh.signing import Signer
-from svcmesh.mesh.state import Known
+from svcmesh.mesh.state import MeshState
 from svcmesh.mesh.table import MeshTable
-from svcmesh.migration.coexistence.active_store import Counting
+from svcmesh.migration.coexistence.active_store import ActiveStoreTracker
 from svcmesh.migration.coexistence.mesh_replica import ConsulMesh
 from svcmesh.migration.coexistence.mesh_signing import ConsulAuthority
 
@@ -22,10 +22,12 @@ _ANY: Final = ("",)
 class GuestMesh:
     """See `svcmesh.mesh.mesh.HostCluster`."""
 
-    def __init__(self, copy: ConsulMesh, authority: ConsulAuthority, counting: Counting) -> None:
+    def __init__(
+        self, copy: ConsulMesh, authority: ConsulAuthority, counting: ActiveStoreTracker
+    ) -> None:
         self._copy, self._authority, self._counting = copy, authority, counting
 
-    def known(self, own: Known) -> Known:
+    def known(self, own: MeshState) -> MeshState:
         """What Consul's servers know, and later our own."""
         return _EitherKnown(own, self._copy, self._counting)
 
@@ -35,9 +37,9 @@ class GuestMesh:
 
 
 class _EitherKnown:
-    """See `svcmesh.mesh.state.Known`."""
+    """See `svcmesh.mesh.state.MeshState`."""
 
-    def __init__(self, own: Known, copy: ConsulMesh, counting: Counting) -> None:
+    def __init__(self, own: MeshState, copy: ConsulMesh, counting: ActiveStoreTracker) -> None:
         self._own, self._copy, self._counting = own, copy, counting
         self._watches: WatchRegistry[str] = WatchRegistry()
         self._listen(own)
@@ -45,7 +47,7 @@ class _EitherKnown:
         counting.listen(self._tell)
 
     @property
-    def _current(self) -> Known:
+    def _current(self) -> MeshState:
         """Who is asked. Our own servers take a moment to tell us what they have taken over."""
         is_ours = self._counting.is_ours
         has_more = self._own.table.authority is None and self._copy.table.authority is not None
@@ -72,7 +74,7 @@ class _EitherKnown:
     def watch(self, on_change: Callable[[], None]) -> Callable[[], object]:
         return self._watches.watch(_ANY, on_change)
 
-    def _listen(self, known: Known) -> None:
+    def _listen(self, known: MeshState) -> None:
         def on_change() -> None:
             known.watch(on_change)
             self._tell()
@@ -86,7 +88,9 @@ class _EitherKnown:
 class _EitherSigner:
     """See `svcmesh.mesh.signing.Signer`."""
 
-    def __init__(self, own: Signer, authority: ConsulAuthority, counting: Counting) -> None:
+    def __init__(
+        self, own: Signer, authority: ConsulAuthority, counting: ActiveStoreTracker
+    ) -> None:
         self._own, self._authority, self._counting = own, authority, counting
 
     async def sign(self, service: str, key: str, token: str, *, is_for_root: bool) -> Leaf:

@@ -18,15 +18,23 @@ from msgspec import Struct, field, structs
 from svcmesh.acl.token_sync import NOTHING
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.lib.disk.write_behind import KeptFile
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.disk.write_behind import WriteBehindFile
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.coalesced import Coalesced
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.watches import WatchRegistry
-from svcmesh.mesh.records import AUTHORITY, Authority, Entry, Intention, Key, Record, key_of
+from svcmesh.mesh.records import (
+    AUTHORITY,
+    CertificateAuthority,
+    ConfigEntry,
+    Intention,
+    Key,
+    Record,
+    key_of,
+)
 from svcmesh.mesh.state import MeshUnknownError, wait_for
 from svcmesh.mesh.table import MeshTable
-from svcmesh.migration.coexistence.active_store import Counting
+from svcmesh.migration.coexistence.active_store import ActiveStoreTracker
 from svcmesh.migration.coexistence.blocking import index_of
 from svcmesh.migration.coexistence.mesh_responses import (
     authority_untrusted,
@@ -62,8 +70,8 @@ NONE_OF_THEM: Final = {"filter": 'ID == "-"'}
 class _Kept(Struct, array_like=True):
     """What is known of Consul's service mesh, as it is on disk."""
 
-    authority: Authority | None = None
-    entries: dict[str, list[Entry]] = field(default_factory=dict)
+    authority: CertificateAuthority | None = None
+    entries: dict[str, list[ConfigEntry]] = field(default_factory=dict)
     """By kind."""
     intentions: dict[str, list[Intention]] = field(default_factory=dict)
     """By the service that is called."""
@@ -81,16 +89,20 @@ class ConsulMesh:
     """What is known here; see `svcmesh.mesh.state.Known`."""
 
     def __init__(
-        self, reads: ConsulReads, counting: Counting, disk: GroupCommitter, datacenter: str
+        self,
+        reads: ConsulReads,
+        counting: ActiveStoreTracker,
+        disk: GroupCommitter,
+        datacenter: str,
     ) -> None:
         """Begin with what earlier runs have kept; `datacenter` is ours."""
-        self._reads, self._counting, self._file = reads, counting, KeptFile(disk, FILE)
+        self._reads, self._counting, self._file = reads, counting, WriteBehindFile(disk, FILE)
         self._datacenter = datacenter.lower()
         self._watches: WatchRegistry[str] = WatchRegistry()
         self._used = asyncio.Event()
         self._heard_at = asyncio.get_running_loop().time()
         self._why = "Consul's servers have not answered yet"
-        self._tokens: Latest[str, str] = Latest(SERVICES_MAX)
+        self._tokens: BoundedDict[str, str] = BoundedDict(SERVICES_MAX)
         """By service whose intentions are followed: by whose right."""
         self._outdated: set[str] = set()
         """Of these, whose intentions may be others by now."""

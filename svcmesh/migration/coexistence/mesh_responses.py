@@ -7,7 +7,7 @@ from msgspec import Struct, field
 
 from svcmesh.errors import DecodeError
 from svcmesh.lib.golang.formats import parse_instant_ns
-from svcmesh.mesh.records import SETTINGS, Authority, Entry, Intention, Root
+from svcmesh.mesh.records import SETTINGS, CertificateAuthority, ConfigEntry, Intention, Root
 from svcmesh.migration.coexistence.rows import REASON
 from svcmesh.net.rpc.bodies import decoded_untrusted
 
@@ -67,7 +67,7 @@ _MATCHES: Final = msgspec.json.Decoder(dict[str, list[_Intention] | None])
 _ENTRIES: Final = msgspec.json.Decoder(list[dict[str, Any]] | None)
 
 
-def authority_untrusted(body: bytes) -> Authority | None:
+def authority_untrusted(body: bytes) -> CertificateAuthority | None:
     """Read an answer of `/v1/connect/ca/roots`; None: there is no root yet.
 
     Raises:
@@ -80,7 +80,7 @@ def authority_untrusted(body: bytes) -> Authority | None:
         roots = tuple(map(_root, sorted(found.roots, key=lambda one: not one.active)))
     except ValueError as error:
         raise DecodeError(REASON, str(error)) from error
-    return Authority(
+    return CertificateAuthority(
         found.trust_domain.removesuffix(DOMAIN),
         roots,
         settings=dict(SETTINGS),
@@ -102,14 +102,14 @@ def intentions_untrusted(body: bytes) -> dict[str, list[Intention]]:
     }
 
 
-def entries_untrusted(body: bytes, kind: str) -> list[Entry]:
+def entries_untrusted(body: bytes, kind: str) -> list[ConfigEntry]:
     """Read an answer of `/v1/config/KIND`.
 
     Raises:
         DecodeError: It is none.
     """
     return [
-        Entry(
+        ConfigEntry(
             kind,
             str(one.get("Name")),
             {name: value for name, value in one.items() if value and name not in _OF_ENTRY},

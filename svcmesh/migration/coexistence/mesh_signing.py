@@ -13,9 +13,9 @@ from gossip.serf.events import Member, MemberStatus
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.records import Leaf
 from svcmesh.mesh.signing import REFUSED
-from svcmesh.mesh.state import Known
+from svcmesh.mesh.state import MeshState
 from svcmesh.migration.coexistence.consul_rpc import CALL_S, CALLS, connected
-from svcmesh.net.rpc import DialRules, RpcError
+from svcmesh.net.rpc import OutgoingTlsPolicy, RpcError
 
 METHOD: Final = "ConnectCA.Sign"
 ANSWER_BYTES_MAX: Final = 1024 * 1024
@@ -29,8 +29,8 @@ class ConsulAuthority:
     def __init__(
         self,
         members: Callable[[], Iterable[Member]],
-        rules: Callable[[], DialRules],
-        known: Known,
+        rules: Callable[[], OutgoingTlsPolicy],
+        known: MeshState,
         *,
         datacenter: str,
         domains: Iterable[str],

@@ -13,12 +13,12 @@ from svcmesh.catalog.records import CheckRecord
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.errors import DecodeError
 from svcmesh.lib.golang.urls import path_segment
-from svcmesh.migration.coexistence.active_store import Counting
+from svcmesh.migration.coexistence.active_store import ActiveStoreTracker
 from svcmesh.migration.coexistence.blocking import index_of
 from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.migration.coexistence.rows import NodeChecks, node_checks_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
-from svcmesh.services.active import Running
+from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import NotKnownYetError, OtherNodes
 from svcmesh.services.definitions.checks import Alias
 
@@ -53,8 +53,8 @@ class GuestNodes:
         own: OtherNodes,
         datacenter: str,
         reads: ConsulReads,
-        counting: Counting,
-        running: Running,
+        counting: ActiveStoreTracker,
+        running: ActiveServices,
     ) -> None:
         """`running` has the aliases, and the tokens by which their nodes are read."""
         self._own, self.own_name = own, own.own_name

@@ -18,7 +18,7 @@ from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.lib.loop.backoff import retry_delays_s
 from svcmesh.lib.loop.coalesced import Coalesced
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.migration.coexistence.active_store import Counting, Counts
+from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
 
 logger = logging.getLogger("agent.consul")
 
@@ -32,7 +32,7 @@ class GuestPool:
     def __init__(
         self,
         lan: LanPool,
-        counting: Counting,
+        counting: ActiveStoreTracker,
         *,
         on_found: Callable[[], None],
         on_lost: Callable[[str], None],
@@ -98,7 +98,7 @@ class GuestPool:
         self._choose_role()
 
     def _choose_role(self) -> None:
-        is_guest = self._counting.now is not Counts.SVCMESH or bool(self._lan.consul_servers)
+        is_guest = self._counting.now is not ActiveStore.SVCMESH or bool(self._lan.consul_servers)
         self._lan.be_guest(is_guest=is_guest)
         if not is_guest:
             self._change_wan(is_in=True)

@@ -25,9 +25,9 @@ from msgspec.structs import replace
 
 from svcmesh.config import AgentConfig
 from svcmesh.lib.golang.formats import parse_duration, parse_uint
-from svcmesh.migration.coexistence.active_store import Counting, Counts
-from svcmesh.migration.coexistence.blocking import WAIT_SPREAD, WaitingQuestions
-from svcmesh.migration.coexistence.request import GUEST_HEADER, Question
+from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
+from svcmesh.migration.coexistence.blocking import WAIT_SPREAD, ConsulBlockingQueries
+from svcmesh.migration.coexistence.request import GUEST_HEADER, ConsulRequest
 from svcmesh.migration.coexistence.server import MISDIRECTED, ConsulUnreachableError
 from svcmesh.migration.coexistence.servers import ConsulServers, ConsulSilentError
 from svcmesh.migration.coexistence.url_rewrite import near_node, with_flag, without
@@ -94,13 +94,13 @@ class _Asked(Struct, frozen=True):
         return await awaited(self.here(self.request))
 
 
-class Passing:
+class ConsulProxy:
     """Says of each request who answers it, and has that done."""
 
     def __init__(
         self,
         config: AgentConfig,
-        counting: Counting,
+        counting: ActiveStoreTracker,
         servers: Mapping[str, ConsulServers],
         *,
         default_token: Callable[[], str],
@@ -119,7 +119,7 @@ class Passing:
         self._node_name, self._wait_s = config.node_name, config.default_query_time_s
         self._datacenter = config.datacenter.lower()
         self._counting, self._default_token = counting, default_token
-        self._waiting = {name: WaitingQuestions(one, rng) for name, one in servers.items()}
+        self._waiting = {name: ConsulBlockingQueries(one, rng) for name, one in servers.items()}
         self._blocked: set[asyncio.Task[Answer]] = set()
         """Answers that this agent will have when something changes."""
         counting.listen(self._release)
@@ -157,14 +157,14 @@ class Passing:
             return self._answer(asked)
         if is_elsewhere:
             return self._answer_other(datacenter, asked) if datacenter in self._waiting else None
-        is_settled = not asked.moves or self._counting.now is Counts.SVCMESH
+        is_settled = not asked.moves or self._counting.now is ActiveStore.SVCMESH
         if asked.is_read and is_settled and not asked.index:
             return None
         return self._answer_ours(asked)
 
     async def _answer_ours(self, asked: _Asked) -> Answer:
         """Answer what Consul's servers may have to answer in the end, as their store may return."""
-        if not asked.moves or await self._settled() is Counts.SVCMESH:
+        if not asked.moves or await self._settled() is ActiveStore.SVCMESH:
             if not asked.is_read:
                 with self._counting.writing():
                     return await asked.answer_here()
@@ -183,13 +183,15 @@ class Passing:
 
     async def _answer(self, asked: _Asked) -> Answer:
         question, moves = await self._question(asked), asked.moves
-        while not (await self._settled() is Counts.SVCMESH if moves else self._counting.is_ours):
+        while not (
+            await self._settled() is ActiveStore.SVCMESH if moves else self._counting.is_ours
+        ):
             try:
                 # Without a pause since it was settled: whoever moves the store waits for writes.
                 response = await (self._read if asked.is_read else self._write)(question, asked)
             except ApiError as error:
                 is_lost = isinstance(error.__cause__, ConsulUnreachableError)
-                if not is_lost or self._counting.now is Counts.CONSUL:
+                if not is_lost or self._counting.now is ActiveStore.CONSUL:
                     raise
                 if moves:
                     continue
@@ -202,13 +204,13 @@ class Passing:
         with nullcontext() if asked.is_read else self._counting.writing():
             return await asked.answer_here()
 
-    async def _write(self, question: Question, _: _Asked) -> Response | None:
+    async def _write(self, question: ConsulRequest, _: _Asked) -> Response | None:
         with self._counting.writing():
             return await self._ask(self._datacenter, question, 0)
 
-    async def _read(self, question: Question, asked: _Asked) -> Response | None:
+    async def _read(self, question: ConsulRequest, asked: _Asked) -> Response | None:
         has_mode = not {"stale", "consistent"}.isdisjoint(asked.params)
-        if self._counting.now is not Counts.CONSUL and not has_mode:
+        if self._counting.now is not ActiveStore.CONSUL and not has_mode:
             # Nobody may lead them now.
             question = replace(question, target=with_flag(question.target, "stale"))
         return await self._ask(self._datacenter, question, asked.index)
@@ -220,7 +222,7 @@ class Passing:
             raise ApiError(500, "The agent ends")
         return response
 
-    async def _ask(self, datacenter: str, question: Question, index: int) -> Response | None:
+    async def _ask(self, datacenter: str, question: ConsulRequest, index: int) -> Response | None:
         """Ask Consul's servers; None: nobody waits for them any more.
 
         Raises:
@@ -233,7 +235,7 @@ class Passing:
         except ConsulSilentError as error:
             raise ApiError(500, f"rpc error making call: {error}") from error
 
-    async def _settled(self) -> Counts:
+    async def _settled(self) -> ActiveStore:
         """Whose store counts, once that is settled.
 
         Raises:
@@ -255,7 +257,7 @@ class Passing:
             )
         return counts
 
-    async def _question(self, asked: _Asked) -> Question:
+    async def _question(self, asked: _Asked) -> ConsulRequest:
         request, path = asked.request, asked.path
         headers = {
             name: value
@@ -277,7 +279,7 @@ class Passing:
         if path == "/v1/session/create":
             body = _with_node(body, self._node_name)
         target = near_node(without_token(request.target), self._node_name)
-        return Question(request.method, target, headers, body, waits_s)
+        return ConsulRequest(request.method, target, headers, body, waits_s)
 
     def _wait(self, params: Parameters) -> float:
         try:

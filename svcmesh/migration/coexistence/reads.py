@@ -11,9 +11,9 @@ from urllib.parse import urlencode
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.errors import SvcmeshError
-from svcmesh.migration.coexistence.active_store import Counting
-from svcmesh.migration.coexistence.blocking import WAIT_SPREAD, WaitingQuestions
-from svcmesh.migration.coexistence.request import Question
+from svcmesh.migration.coexistence.active_store import ActiveStoreTracker
+from svcmesh.migration.coexistence.blocking import WAIT_SPREAD, ConsulBlockingQueries
+from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import Body
@@ -33,14 +33,14 @@ class ConsulReads:
         self,
         datacenter: str,
         servers: Mapping[str, ConsulServers],
-        counting: Counting,
+        counting: ActiveStoreTracker,
         default_token: Callable[[], str],
         rng: Random,
     ) -> None:
         """`datacenter` is ours; `servers` are by data center."""
         self._datacenter, self._counting = datacenter, counting
         self._default_token = default_token
-        self._waiting = {name: WaitingQuestions(one, rng) for name, one in servers.items()}
+        self._waiting = {name: ConsulBlockingQueries(one, rng) for name, one in servers.items()}
 
     def close(self) -> None:
         """Wait for nothing any more."""
@@ -96,7 +96,7 @@ class ConsulReads:
         headers = {"X-Consul-Token": TOKEN.get() or self._default_token() or ANONYMOUS}
         if client:
             headers["X-Forwarded-For"] = client
-        question = Question(
+        question = ConsulRequest(
             "GET",
             f"{path}?{urlencode(said, doseq=True)}",
             headers,
@@ -133,7 +133,7 @@ class GuestCalls:
         is_write: bool = False,
         waits_s: float = 0.0,
     ) -> Body:
-        """As `RemoteCalls.call`."""
+        """As `DatacenterRpc.call`."""
         if method in self._methods and self._reads.is_consuls(datacenter.lower()):
             return await self._methods[method](datacenter.lower(), body)
         if self._reads.is_ours(datacenter.lower()):

@@ -9,7 +9,7 @@ GUEST_HEADER: Final = "X-Svcmesh-Guest"
 """Of every request that a guest makes, or two could send each other the same one for ever."""
 
 
-class Question(Struct, frozen=True):
+class ConsulRequest(Struct, frozen=True):
     """A request as it is sent."""
 
     method: str

@@ -12,14 +12,14 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.tasks import SharedTasks
 from svcmesh.lib.loop.threads import imported
 from svcmesh.migration.coexistence.connection import BrokenError, Connection
-from svcmesh.migration.coexistence.request import Question
+from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.net.http.messages import Response
-from svcmesh.net.rpc import DialRules
+from svcmesh.net.rpc import OutgoingTlsPolicy
 from svcmesh.net.rpc.security import dns_names, refusal_of
 from svcmesh.net.rpc.sockets import keep_alive
 
 if TYPE_CHECKING:
-    from svcmesh.migration.coexistence.http2 import SharedConnection
+    from svcmesh.migration.coexistence.http2 import Http2Connection
 
 P = TypeVar("P", bound=asyncio.Protocol)
 
@@ -63,7 +63,7 @@ class ConsulServer:
     def __init__(
         self,
         address: ConsulAddress,
-        rules: Callable[[], DialRules],
+        rules: Callable[[], OutgoingTlsPolicy],
         datacenter: str,
         counters: Counter[str],
     ) -> None:
@@ -76,11 +76,11 @@ class ConsulServer:
         self._is_looked_after = False
         """Whether somebody will hang up when they have been idle for long."""
         self._busy: set[Connection] = set()
-        self._shared: SharedConnection | None = None
+        self._shared: Http2Connection | None = None
         """That of questions that wait, if the server can do that."""
         self._has_shared = address.has_tls
         """Whether it can, as far as we know."""
-        self._sharing = SharedTasks[None, "SharedConnection | None"]()
+        self._sharing = SharedTasks[None, "Http2Connection | None"]()
         """Opens it."""
         self._turns = asyncio.Semaphore(ASKING_MAX)
         """Of questions that do not wait."""
@@ -103,7 +103,7 @@ class ConsulServer:
         """Whether one more question can wait for a change."""
         return self.waiting < (WAITING_MAX if self._shared is None else SHARED_MAX)
 
-    async def ask(self, question: Question, asked: list[Connection]) -> Response:
+    async def ask(self, question: ConsulRequest, asked: list[Connection]) -> Response:
         """Ask it by a connection that is noted in `asked` as long as it does not answer.
 
         Raises:
@@ -141,7 +141,7 @@ class ConsulServer:
     def _host(self) -> str:
         return str(self.address).partition("//")[2]
 
-    async def _exchange(self, question: Question, asked: list[Connection]) -> Response:
+    async def _exchange(self, question: ConsulRequest, asked: list[Connection]) -> Response:
         connection = await self._connection()
         self._busy.add(connection)
         asking = connection.ask(
@@ -193,7 +193,7 @@ class ConsulServer:
                 raise ConsulUnreachableError(f"{self.address}: it has just failed")
             if (free := self._free_connection()) is not None:
                 return free
-            rules = self._rules() if self.address.has_tls else DialRules()
+            rules = self._rules() if self.address.has_tls else OutgoingTlsPolicy()
             _, connection = await self._dial(Connection, rules, rules.tls)
             return connection
 
@@ -205,17 +205,17 @@ class ConsulServer:
             connection.abort()
         return None
 
-    async def _share(self) -> "SharedConnection | None":
+    async def _share(self) -> "Http2Connection | None":
         """The connection of all questions that wait; None: each takes its own."""
         if self._shared is not None and self._shared.is_open:
             return self._shared
         return await asyncio.shield(self._sharing.begin(None, self._open_shared))
 
-    async def _open_shared(self) -> "SharedConnection | None":
+    async def _open_shared(self) -> "Http2Connection | None":
         # Most guests do not need it: HTTP/2 takes its memory, and the import its time.
         module = await imported("svcmesh.migration.coexistence.http2")
         rules = self._rules()
-        transport, shared = await self._dial(module.SharedConnection, rules, rules.shared_tls)
+        transport, shared = await self._dial(module.Http2Connection, rules, rules.shared_tls)
         if transport.get_extra_info("ssl_object").selected_alpn_protocol() == "h2":
             shared.begin()
             self._shared = shared
@@ -225,7 +225,7 @@ class ConsulServer:
         return self._shared
 
     async def _dial(
-        self, protocol: Callable[[], P], rules: DialRules, tls: ssl.SSLContext | None
+        self, protocol: Callable[[], P], rules: OutgoingTlsPolicy, tls: ssl.SSLContext | None
     ) -> tuple[asyncio.Transport, P]:
         address, names = self.address, rules.server_names(self._datacenter)
         try:

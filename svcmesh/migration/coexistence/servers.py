@@ -21,10 +21,10 @@ from typing import Final
 from svcmesh.config.settings.consul import ConsulAddress
 from svcmesh.errors import SvcmeshError
 from svcmesh.migration.coexistence.connection import BrokenError, Connection
-from svcmesh.migration.coexistence.request import Question
+from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.server import MISDIRECTED, ConsulServer, ConsulUnreachableError
 from svcmesh.net.http.messages import Response
-from svcmesh.net.rpc import DialRules
+from svcmesh.net.rpc import OutgoingTlsPolicy
 
 SLOW_S: Final = 2.0
 """What a server gets for a read before the next one is asked as well."""
@@ -55,7 +55,7 @@ class ConsulServers:
         addresses: Collection[ConsulAddress],
         rng: Random,
         *,
-        rules: Callable[[], DialRules] = DialRules,
+        rules: Callable[[], OutgoingTlsPolicy] = OutgoingTlsPolicy,
         datacenter: str = "",
         is_needed: Callable[[], bool] = lambda: True,
     ) -> None:
@@ -90,7 +90,7 @@ class ConsulServers:
         """Whether one more question can wait for a change at one of them."""
         return any(one.has_room for one in self._servers)
 
-    async def ask(self, question: Question) -> Response:
+    async def ask(self, question: ConsulRequest) -> Response:
         """Have one of them answer.
 
         Raises:
@@ -114,14 +114,14 @@ class ConsulServers:
         Raises:
             SvcmeshError: Nobody says.
         """
-        response = await self.ask(Question("GET", LEADER))
+        response = await self.ask(ConsulRequest("GET", LEADER))
         if response.status != 200:
             raise SvcmeshError(f"{LEADER}: {response.status}")
         return response.body.strip() not in NOBODY
 
     async def know_leader(self) -> bool:
         """Whether any of them knows one, as who is cut off does not; soon, whoever is silent."""
-        question = Question("GET", LEADER)
+        question = ConsulRequest("GET", LEADER)
         tasks = [self._loop.create_task(one.ask(question, [])) for one in self._servers]
         done, silent = await asyncio.wait(tasks, timeout=SLOW_S)
         for task in silent:
@@ -137,13 +137,13 @@ class ConsulServers:
                     return
             await asyncio.sleep(AGAIN_S)
 
-    def _in_order(self, question: Question) -> Sequence[ConsulServer]:
+    def _in_order(self, question: ConsulRequest) -> Sequence[ConsulServer]:
         """Whom to ask first: always the same, for who asks for old data does not want older."""
         if question.waits_s:
             return sorted(self._servers, key=lambda one: (one.is_away, one.waiting))
         return sorted(self._servers, key=lambda one: one.is_away)
 
-    async def _ask_in_turn(self, question: Question) -> Response:
+    async def _ask_in_turn(self, question: ConsulRequest) -> Response:
         """Ask one after the other; when one is slow, the next as well, where that does no harm."""
         left = [*self._in_order(question)]
         slow_s = SLOW_S if question.may_repeat and not question.waits_s else None

@@ -15,15 +15,23 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import EVERYTHING, Access, Need, Readable, Resource, Rights, Rule
+from svcmesh.acl.authorizer import (
+    EVERYTHING,
+    AccessLevel,
+    Authorizer,
+    Readable,
+    RequiredAccess,
+    Resource,
+    Rule,
+)
 from svcmesh.acl.deferred_authorizer import IS_DECIDING, UndecidedError
-from svcmesh.acl.resolver import Bearer, NotKnownNowError, TokenSource
+from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken, TokenSource
 from svcmesh.config.settings.acl import AclConfig
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import BackgroundTasks, SharedTasks
-from svcmesh.migration.coexistence.active_store import Counting
-from svcmesh.migration.coexistence.request import Question
+from svcmesh.migration.coexistence.active_store import ActiveStoreTracker
+from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.servers import ConsulServers
 
 SELF: Final = "/v1/acl/token/self"
@@ -46,36 +54,36 @@ Companions = Callable[[Resource], Iterable[str]]
 """Names that are most likely asked about with one of a resource."""
 
 
-class AskedToken(Struct, eq=False):
+class ConsulToken(Struct, eq=False):
     """What is known of one token."""
 
     secret: str
-    bearer: Bearer | None = None
+    bearer: ResolvedToken | None = None
     """None: there is no such token."""
     ends_utc: float | None = None
     good_until: float = 0.0
-    verdicts: dict[Need, bool] = {}
-    wanted: dict[Need, None] = {}
+    verdicts: dict[RequiredAccess, bool] = {}
+    wanted: dict[RequiredAccess, None] = {}
     """What is being decided for who does not wait."""
 
     @property
-    def holder(self) -> Bearer | None:
+    def holder(self) -> ResolvedToken | None:
         """Who has it; None: there is no such token, or no more."""
         has_ended = self.ends_utc is not None and time.time() >= self.ends_utc
         return None if has_ended else self.bearer
 
 
-class AskedRights(Rights):
+class ConsulAuthorizer(Authorizer):
     """What Consul's servers have said, or will say, of one token."""
 
     def __init__(
-        self, token: AskedToken, tokens: "ConsulTokens", more: Rights | None = None
+        self, token: ConsulToken, tokens: "ConsulTokens", more: Authorizer | None = None
     ) -> None:
         """`more` is allowed besides."""
         super().__init__(())
         self._token, self._tokens, self._more = token, tokens, more
 
-    def allows(self, resource: Resource, access: Access, name: str = "") -> bool:
+    def allows(self, resource: Resource, access: AccessLevel, name: str = "") -> bool:
         """Whether this much of `name` is allowed.
 
         Raises:
@@ -83,7 +91,7 @@ class AskedRights(Rights):
         """
         if self._more is not None and self._more.allows(resource, access, name):
             return True
-        need = Need(resource, access, name)
+        need = RequiredAccess(resource, access, name)
         found = self._token.verdicts.get(need)
         if found is None:
             if IS_DECIDING.get():
@@ -91,17 +99,17 @@ class AskedRights(Rights):
             self._tokens.decide_soon(self._token, need)
         return found is True
 
-    def allows_tree(self, resource: Resource, access: Access, prefix: str) -> bool:
+    def allows_tree(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
         """As for `prefix` itself: nobody says more."""
         return self.allows(resource, access, prefix)
 
-    def allows_some(self, resource: Resource, access: Access, prefix: str) -> bool:
+    def allows_some(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
         """Taken to be so: only Consul's servers know."""
         return True
 
-    def with_more(self, rules: Iterable[Rule]) -> Rights:
+    def with_more(self, rules: Iterable[Rule]) -> Authorizer:
         """These rights, and what other rules allow."""
-        return AskedRights(self._token, self._tokens, Rights(rules))
+        return ConsulAuthorizer(self._token, self._tokens, Authorizer(rules))
 
     def readable(self, resource: Resource) -> Readable:
         """Different for each token: nobody says of all names at once."""
@@ -115,15 +123,15 @@ class ConsulTokens:
         self,
         own: TokenSource,
         servers: ConsulServers,
-        counting: Counting,
+        counting: ActiveStoreTracker,
         config: AclConfig,
         companions: Companions,
     ) -> None:
         self._own, self._servers, self._counting = own, servers, counting
         self._config, self._companions = config, companions
         self._loop = asyncio.get_running_loop()
-        self._tokens: Latest[str, AskedToken] = Latest(TOKENS_MAX)
-        self._finding = SharedTasks[str, Bearer | None]()
+        self._tokens: BoundedDict[str, ConsulToken] = BoundedDict(TOKENS_MAX)
+        self._finding = SharedTasks[str, ResolvedToken | None]()
         self._away_until = 0.0
         self._tasks = BackgroundTasks()
 
@@ -139,7 +147,7 @@ class ConsulTokens:
 
     # -- as a source of tokens --------------------------------------------------------------------
 
-    def known(self, secret: str) -> Bearer | None:
+    def known(self, secret: str) -> ResolvedToken | None:
         """Who it is, as far as that is known here at this moment."""
         if self._is_moved:
             return self._own.known(secret)
@@ -152,11 +160,11 @@ class ConsulTokens:
             return token.holder
         return None
 
-    async def find(self, secret: str) -> Bearer | None:
+    async def find(self, secret: str) -> ResolvedToken | None:
         """Who it is, after asking if need be; None: there is no such token.
 
         Raises:
-            NotKnownNowError: Nobody can be asked.
+            AclUnavailableError: Nobody can be asked.
         """
         if self._is_moved:
             return await self._own.find(secret)
@@ -173,15 +181,15 @@ class ConsulTokens:
             return None
         return await asyncio.shield(finding)
 
-    async def find_accessor(self, accessor: str) -> Bearer | None:
+    async def find_accessor(self, accessor: str) -> ResolvedToken | None:
         """Who has a token that is known by its accessor: Consul's servers do not say.
 
         Raises:
-            NotKnownNowError: Always, while they count.
+            AclUnavailableError: Always, while they count.
         """
         if self._is_moved:
             return await self._own.find_accessor(accessor)
-        raise NotKnownNowError
+        raise AclUnavailableError
 
     def secret_of(self, accessor: str) -> str | None:
         """The secret of a token, if that is known here."""
@@ -200,16 +208,18 @@ class ConsulTokens:
 
     # -- who it is --------------------------------------------------------------------------------
 
-    async def _find(self, secret: str) -> Bearer | None:
-        token = AskedToken(secret)
+    async def _find(self, secret: str) -> ResolvedToken | None:
+        token = ConsulToken(secret)
         try:
             status, answer = await self._ask("GET", SELF, secret)
             if status == 200:
-                token.bearer = Bearer(str(answer["AccessorID"]), AskedRights(token, self))
+                token.bearer = ResolvedToken(
+                    str(answer["AccessorID"]), ConsulAuthorizer(token, self)
+                )
                 if ends := answer.get("ExpirationTime"):
                     token.ends_utc = datetime.fromisoformat(ends).timestamp()
             elif DISABLED in str(answer):
-                token.bearer = Bearer("", EVERYTHING)
+                token.bearer = ResolvedToken("", EVERYTHING)
         except (LookupError, TypeError, ValueError, SvcmeshError) as error:
             return self._while_down(secret, error)
         good_s = self._config.token_ttl_s if token.bearer else UNKNOWN_S
@@ -217,50 +227,50 @@ class ConsulTokens:
         self._tokens[secret] = token
         return token.bearer
 
-    def _while_down(self, secret: str, error: Exception) -> Bearer | None:
+    def _while_down(self, secret: str, error: Exception) -> ResolvedToken | None:
         """Who it is while no server of Consul's can be asked.
 
         Raises:
-            NotKnownNowError: That cannot be said.
+            AclUnavailableError: That cannot be said.
         """
         self._away_until = self._loop.time() + AWAY_S
         token, policy = self._tokens.get(secret), self._config.down_policy
         if policy == "allow":
-            return Bearer("", Rights((), default=Access.WRITE))
+            return ResolvedToken("", Authorizer((), default=AccessLevel.WRITE))
         if token is None or policy == "deny":
-            raise NotKnownNowError from error
+            raise AclUnavailableError from error
         return token.holder
 
     # -- what it may do ---------------------------------------------------------------------------
 
-    async def decide(self, token: AskedToken, need: Need) -> None:
+    async def decide(self, token: ConsulToken, need: RequiredAccess) -> None:
         """Ask what a token may do.
 
         Raises:
-            NotKnownNowError: Nobody can be asked.
+            AclUnavailableError: Nobody can be asked.
         """
         names = dict.fromkeys([need.name])
-        if need.access is Access.READ:
+        if need.access is AccessLevel.READ:
             names |= dict.fromkeys(self._companions(need.resource))
         if len(token.verdicts) > VERDICTS_MAX:
             token.verdicts.clear()
-        needs = [Need(need.resource, need.access, name) for name in names]
+        needs = [RequiredAccess(need.resource, need.access, name) for name in names]
         needs = [one for one in needs if one not in token.verdicts]
         parts = [needs[at : at + NEEDS_MAX] for at in range(0, len(needs), NEEDS_MAX)]
         for found in await asyncio.gather(*(self._authorize(token, part) for part in parts)):
             token.verdicts |= found
 
-    def decide_soon(self, token: AskedToken, need: Need) -> None:
+    def decide_soon(self, token: ConsulToken, need: RequiredAccess) -> None:
         """Ask it in the background, for who does not wait: the token has other rights then."""
         token.wanted[need] = None
         if len(token.wanted) == 1:
             self._tasks.spawn(self._decide_and_tell(token))
 
-    async def _decide_and_tell(self, token: AskedToken) -> None:
+    async def _decide_and_tell(self, token: ConsulToken) -> None:
         """Decide all that is wanted, one after the other: one answer mostly has the others, too."""
         has_news = False
         try:
-            with suppress(NotKnownNowError):
+            with suppress(AclUnavailableError):
                 while token.wanted:
                     need = next(iter(token.wanted))
                     if need not in token.verdicts:
@@ -270,9 +280,11 @@ class ConsulTokens:
         finally:
             token.wanted.clear()
         if has_news and token.bearer is not None:
-            token.bearer = Bearer(token.bearer.accessor, AskedRights(token, self))
+            token.bearer = ResolvedToken(token.bearer.accessor, ConsulAuthorizer(token, self))
 
-    async def _authorize(self, token: AskedToken, needs: Sequence[Need]) -> Mapping[Need, bool]:
+    async def _authorize(
+        self, token: ConsulToken, needs: Sequence[RequiredAccess]
+    ) -> Mapping[RequiredAccess, bool]:
         body = [
             {"Resource": one.resource.value, "Segment": one.name, "Access": one.access.name.lower()}
             for one in needs
@@ -285,7 +297,7 @@ class ConsulTokens:
         except (LookupError, TypeError, ValueError, SvcmeshError) as error:
             if self._config.down_policy == "allow":
                 return dict.fromkeys(needs, True)
-            raise NotKnownNowError from error
+            raise AclUnavailableError from error
 
     async def _ask(
         self, method: str, path: str, secret: str, body: object = None
@@ -297,7 +309,9 @@ class ConsulTokens:
             ValueError: The answer makes no sense.
         """
         content = b"" if body is None else json.dumps(body).encode()
-        question = Question(method, path, {"X-Consul-Token": secret}, content, is_harmless=True)
+        question = ConsulRequest(
+            method, path, {"X-Consul-Token": secret}, content, is_harmless=True
+        )
         response = await self._servers.ask(question)
         text = response.body.decode("utf-8", "replace")
         if response.status == 200:

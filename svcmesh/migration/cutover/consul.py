@@ -8,17 +8,17 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import EVERYTHING, Access, Resource, Rights, Rule
+from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource, Rule
 from svcmesh.acl.rules import parse_policy
 from svcmesh.config.settings.consul import ConsulAddress
 from svcmesh.errors import SvcmeshError
 from svcmesh.migration.coexistence.blocking import index_of
-from svcmesh.migration.coexistence.request import Question
+from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.server import CONNECT_S
 from svcmesh.migration.coexistence.servers import ConsulReplacedError, ConsulServers
 from svcmesh.migration.host.protections import Protection, consul_protections
 from svcmesh.net.http.messages import Response
-from svcmesh.net.rpc import DialRules
+from svcmesh.net.rpc import OutgoingTlsPolicy
 
 READ: Final = (Resource.KEY, Resource.NODE, Resource.SERVICE, Resource.SESSION)
 """Of these lists leave out what a token may not read, and do not say so."""
@@ -62,7 +62,7 @@ class ConsulCluster:
         self,
         addresses: Collection[ConsulAddress],
         *,
-        rules: Callable[[], DialRules],
+        rules: Callable[[], OutgoingTlsPolicy],
         datacenter: str,
         token: str,
     ) -> None:
@@ -140,7 +140,7 @@ class ConsulCluster:
         await self.look_who_leads()
         check_reads_all(await self._rights())
 
-    async def _rights(self) -> Rights:
+    async def _rights(self) -> Authorizer:
         """What our token may do by its policies."""
         try:
             holders = [(await self.get("/v1/acl/token/self")).value]
@@ -154,7 +154,7 @@ class ConsulCluster:
             policy = (await self.get(f"/v1/acl/policy/{id_}")).value
             if self._datacenter in (policy.get("Datacenters") or [self._datacenter]):
                 rules += parse_policy(policy["Rules"]).rules
-        return Rights(rules)
+        return Authorizer(rules)
 
     async def look_who_leads(self) -> None:
         """See who leads again.
@@ -237,7 +237,7 @@ class ConsulCluster:
     async def _ask(self, server: ConsulServers, target: str, *, waits_s: float = 0.0) -> Response:
         headers = {"X-Consul-Token": self._token} if self._token else {}
         try:
-            return await server.ask(Question("GET", target, headers, waits_s=waits_s))
+            return await server.ask(ConsulRequest("GET", target, headers, waits_s=waits_s))
         except ConsulReplacedError:
             raise
         except SvcmeshError as error:
@@ -264,14 +264,14 @@ class ConsulCluster:
             raise ConsulError(f"Consul answers {response.status}: {text:.200}")
 
 
-def check_reads_all(rights: Rights) -> None:
+def check_reads_all(rights: Authorizer) -> None:
     """Go on if lists show the bearer of a token everything.
 
     Raises:
         ConsulError: They do not.
     """
     for resource in READ:
-        if not rights.allows_tree(resource, Access.READ, ""):
+        if not rights.allows_tree(resource, AccessLevel.READ, ""):
             raise ConsulError(
                 f"the token may not read every {resource}, and what is not shown to it would be "
                 f"lost: {NEEDED}"

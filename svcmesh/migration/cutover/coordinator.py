@@ -7,18 +7,24 @@ from typing import Final
 from uuid import uuid4
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.migration.cutover.hosts import AGAIN_S, say_moved
 from svcmesh.migration.cutover.preflight import consul_servers
-from svcmesh.migration.cutover.request import BACK, Group, Order, Report, Surroundings
-from svcmesh.migration.cutover.rollback import BACK_ALREADY, Return
-from svcmesh.migration.cutover.rollback_transfer import Offering
-from svcmesh.migration.cutover.to_svcmesh import MOVED_ALREADY, Move
+from svcmesh.migration.cutover.request import (
+    BACK,
+    CutoverContext,
+    CutoverRequest,
+    CutoverStatus,
+    Group,
+)
+from svcmesh.migration.cutover.rollback import BACK_ALREADY, StoreRollback
+from svcmesh.migration.cutover.rollback_transfer import RollbackTransfer
+from svcmesh.migration.cutover.to_svcmesh import MOVED_ALREADY, StoreCutover
 from svcmesh.store.cutover import attempt
 from svcmesh.store.cutover.driver import give_up_others
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state.cutover_component import Phase
+from svcmesh.store.state.cutover_component import CutoverPhase
 
 SELDOM_S: Final = 60.0
 """A Consul server that goes on although our store counts may have nobody who would end it."""
@@ -26,17 +32,17 @@ KEPT: Final = 20
 """Reports that can be asked for."""
 
 
-class Mover:
+class CutoverCoordinator:
     """On every server; works on the one that leads."""
 
-    def __init__(self, agent: Surroundings) -> None:
+    def __init__(self, agent: CutoverContext) -> None:
         self._agent = agent
         self._tasks = BackgroundTasks()
         self._is_holding = asyncio.Event()
         """While an attempt of ours runs."""
-        self._reports: Latest[str, Report] = Latest(KEPT)
-        self._current: Report | None = None
-        self.offering = Offering()
+        self._reports: BoundedDict[str, CutoverStatus] = BoundedDict(KEPT)
+        self._current: CutoverStatus | None = None
+        self.offering = RollbackTransfer()
         """What the hosts of Consul's servers get on the way back."""
 
     def start(self) -> None:
@@ -54,7 +60,7 @@ class Mover:
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, SELDOM_S)
             try:
-                has_moved = Group(self._agent).said().phase is Phase.SVCMESH
+                has_moved = Group(self._agent).said().phase is CutoverPhase.SVCMESH
             except NoLeaderError:
                 has_moved = False
             if has_moved and consul_servers(self._agent.members()):
@@ -76,22 +82,24 @@ class Mover:
         """Whether we are the leader."""
         return self._agent.server.consensus.is_leader
 
-    def begin(self, order: Order) -> Report:
+    def begin(self, order: CutoverRequest) -> CutoverStatus:
         """Begin, as the leader.
 
         Raises:
             SvcmeshError: We do not lead, or another attempt runs.
         """
-        return self._begin(Report(), partial(self._move, order))
+        return self._begin(CutoverStatus(), partial(self._move, order))
 
-    def begin_return(self, order: Order) -> Report:
+    def begin_return(self, order: CutoverRequest) -> CutoverStatus:
         """Begin the way back, for who may read and write everything here; raises as `begin`."""
-        back = Return(self._agent, self.offering, order, self._is_holding)
+        back = StoreRollback(self._agent, self.offering, order, self._is_holding)
         if self.leads and not (order.is_dry or order.is_undone):
             back.hand_over()
-        return self._begin(Report(f"{BACK}{uuid4()}"), back.run)
+        return self._begin(CutoverStatus(f"{BACK}{uuid4()}"), back.run)
 
-    def _begin(self, report: Report, work: Callable[[Report], Awaitable[None]]) -> Report:
+    def _begin(
+        self, report: CutoverStatus, work: Callable[[CutoverStatus], Awaitable[None]]
+    ) -> CutoverStatus:
         if not self.leads:
             raise NoLeaderError
         if self._current is not None and not self._current.is_over:
@@ -101,7 +109,7 @@ class Mover:
         self._tasks.spawn(self._run(work, report))
         return report
 
-    def find(self, report_id: str) -> Report:
+    def find(self, report_id: str) -> CutoverStatus:
         """One that was begun here, or by the leader before.
 
         Raises:
@@ -109,17 +117,19 @@ class Mover:
         """
         if report_id in self._reports:
             return self._reports[report_id]
-        report = Report(report_id, is_over=True, is_inherited=True)
+        report = CutoverStatus(report_id, is_over=True, is_inherited=True)
         match Group(self._agent).said().phase, report_id.startswith(BACK):
-            case Phase.SVCMESH, False:
+            case CutoverPhase.SVCMESH, False:
                 report.lines.append(MOVED_ALREADY)
-            case Phase.RETURNED, True:
+            case CutoverPhase.RETURNED, True:
                 report.lines.append(BACK_ALREADY)
             case _, is_back:
                 report.failure = (attempt.BACK if is_back else attempt.THERE).lost
         return report
 
-    async def _run(self, work: Callable[[Report], Awaitable[None]], report: Report) -> None:
+    async def _run(
+        self, work: Callable[[CutoverStatus], Awaitable[None]], report: CutoverStatus
+    ) -> None:
         try:
             await work(report)
         except SvcmeshError as error:
@@ -132,9 +142,9 @@ class Mover:
         finally:
             report.end()
 
-    async def _move(self, order: Order, report: Report) -> None:
+    async def _move(self, order: CutoverRequest, report: CutoverStatus) -> None:
         consul = self._agent.consul(order.token)
         try:
-            await Move(self._agent, consul, order, report, self._is_holding).run()
+            await StoreCutover(self._agent, consul, order, report, self._is_holding).run()
         finally:
             consul.close()

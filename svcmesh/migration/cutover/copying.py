@@ -10,14 +10,14 @@ from svcmesh.lib.loop.threads import in_thread
 from svcmesh.migration.cutover.consul import ConsulCluster
 from svcmesh.migration.cutover.keys import Changes, find_changes
 from svcmesh.migration.cutover.non_kv_records import read_others, records_to_keep
-from svcmesh.migration.cutover.rollback_records import Leftovers, Voter, records_to_leave
-from svcmesh.migration.snapshot.builder import Collected
+from svcmesh.migration.cutover.rollback_records import RollbackRecords, Voter, records_to_leave
+from svcmesh.migration.snapshot.builder import StateBuilder
 from svcmesh.migration.snapshot.conversion import collect_untrusted, convert_untrusted, state_head
 from svcmesh.migration.snapshot.stream import RawRecord
 from svcmesh.net.rpc.packing import pack
 from svcmesh.store.forwarding import external_records
 from svcmesh.store.forwarding.archive import SnapshotArchive, read_archive_untrusted
-from svcmesh.store.forwarding.restore import PIECE_BYTES, Restoration
+from svcmesh.store.forwarding.restore import PIECE_BYTES, SnapshotRestore
 from svcmesh.store.state.cutover_component import LEFT_KEY
 from svcmesh.store.state.records import MODIFY_INDEX
 from svcmesh.store.state.snapshot import ENTRIES, GONE, HEAD, LATER, StateReader
@@ -32,7 +32,7 @@ class Copy:
     def __init__(
         self,
         consul: ConsulCluster,
-        restoration: Restoration,
+        restoration: SnapshotRestore,
         catalog: Catalog,
         *,
         datacenter: str,
@@ -104,9 +104,11 @@ class Copy:
             ConsulError, SvcmeshError: As `begin`.
         """
         records = await read_others(self._consul, self._known, datacenter=self._datacenter, at=at)
-        into = Collected(BytesIO(), self._skipped, self._agents())
+        into = StateBuilder(BytesIO(), self._skipped, self._agents())
         await in_thread(partial(collect_untrusted, records, into))
-        left = Leftovers(term, tuple(voters), await in_thread(partial(records_to_leave, records)))
+        left = RollbackRecords(
+            term, tuple(voters), await in_thread(partial(records_to_leave, records))
+        )
         head = {**state_head(into, self._index), LEFT_KEY: left.pack()}
         await self.restoration.add(_pieces([pack([HEAD, head])]))
         await external_records.replace_all(self._catalog, into.external)

@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from svcmesh.api.common.authorization import secret_in
-from svcmesh.api.common.endpoints import Dc, Endpoints
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import check_datacenter
 from svcmesh.api.common.permissions import ACL_WRITE, AGENT_WRITE, OPEN
 from svcmesh.api.components import Call
@@ -20,8 +20,8 @@ from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 
 if TYPE_CHECKING:
-    from svcmesh.migration.cutover.request import Order
-    from svcmesh.migration.cutover.rpc import MoveCalls, Progress
+    from svcmesh.migration.cutover.request import CutoverRequest
+    from svcmesh.migration.cutover.rpc import CutoverRpc, Progress
 
 T = TypeVar("T")
 
@@ -35,36 +35,42 @@ NOBODY_WAITS: Final = (
 )
 
 
-def add_routes(endpoints: Endpoints, calls: "MoveCalls | None") -> None:
+def add_routes(endpoints: Endpoints, calls: "CutoverRpc | None") -> None:
     """Add the endpoints. If `calls` is None, they respond with 400."""
-    endpoints.add("PUT", "/v1/agent/store-move", partial(begin, calls), OPEN, Dc.OURS)
+    endpoints.add("PUT", "/v1/agent/store-move", partial(begin, calls), OPEN, DcForwarding.OURS)
     # By an id that only who has begun it knows.
-    endpoints.add("GET", "/v1/agent/store-move/", partial(follow, calls), OPEN, Dc.OURS)
-    endpoints.add("PUT", "/v1/agent/store-return", partial(begin_return, calls), ACL_WRITE, Dc.OURS)
-    endpoints.add("GET", "/v1/agent/store-return/offer", partial(offer, calls), ACL_WRITE, Dc.OURS)
-    endpoints.add("GET", "/v1/agent/store-return/state", partial(state, calls), ACL_WRITE, Dc.OURS)
+    endpoints.add("GET", "/v1/agent/store-move/", partial(follow, calls), OPEN, DcForwarding.OURS)
     endpoints.add(
-        "PUT", "/v1/agent/store-return/force", partial(force, calls), AGENT_WRITE, Dc.OURS
+        "PUT", "/v1/agent/store-return", partial(begin_return, calls), ACL_WRITE, DcForwarding.OURS
+    )
+    endpoints.add(
+        "GET", "/v1/agent/store-return/offer", partial(offer, calls), ACL_WRITE, DcForwarding.OURS
+    )
+    endpoints.add(
+        "GET", "/v1/agent/store-return/state", partial(state, calls), ACL_WRITE, DcForwarding.OURS
+    )
+    endpoints.add(
+        "PUT", "/v1/agent/store-return/force", partial(force, calls), AGENT_WRITE, DcForwarding.OURS
     )
 
 
-async def begin(calls: "MoveCalls | None", call: Call) -> Response:
+async def begin(calls: "CutoverRpc | None", call: Call) -> Response:
     """Have the leader of svcmesh's servers begin; `dry-run`: only see whether it could."""
     return await json_response(call, _shown(await _asked(_required(calls).begin(_order(call)))))
 
 
-async def begin_return(calls: "MoveCalls | None", call: Call) -> Response:
+async def begin_return(calls: "CutoverRpc | None", call: Call) -> Response:
     """Likewise, for the way back."""
     progress = await _asked(_required(calls).begin_return(_order(call)))
     return await json_response(call, _shown(progress))
 
 
-def _order(call: Call) -> "Order":
+def _order(call: Call) -> "CutoverRequest":
     # Imported here: only guests need it.
-    from svcmesh.migration.cutover.request import Order
+    from svcmesh.migration.cutover.request import CutoverRequest
 
     check_datacenter(call)
-    return Order(
+    return CutoverRequest(
         secret_in(call.request.headers, call.params),
         is_dry="dry-run" in call.params,
         without=tuple(call.params.get("without", ())),
@@ -74,14 +80,14 @@ def _order(call: Call) -> "Order":
     )
 
 
-async def follow(calls: "MoveCalls | None", call: Call) -> Response:
+async def follow(calls: "CutoverRpc | None", call: Call) -> Response:
     """What is new since `seen` lines."""
     check_datacenter(call)
     progress = await _asked(_required(calls).follow(call.rest, _number(call, "seen")))
     return await json_response(call, _shown(progress))
 
 
-async def offer(calls: "MoveCalls | None", call: Call) -> Response:
+async def offer(calls: "CutoverRpc | None", call: Call) -> Response:
     """What there is for the host of a Consul server: `node`, which `has` the state of an edition.
 
     It is answered as soon as there is something else, and after a moment in any case.
@@ -106,14 +112,14 @@ async def offer(calls: "MoveCalls | None", call: Call) -> Response:
     )
 
 
-async def state(calls: "MoveCalls | None", call: Call) -> Response:
+async def state(calls: "CutoverRpc | None", call: Call) -> Response:
     """A piece of that, from `offset` on; nothing at the end."""
     reading = _required(calls).read_state(_number(call, "edition"), _number(call, "offset"))
     headers = {**BASE_HEADERS, "Content-Type": "application/octet-stream"}
     return Response(await _asked(reading), headers)
 
 
-async def force(calls: "MoveCalls | None", call: Call) -> Response:
+async def force(calls: "CutoverRpc | None", call: Call) -> Response:
     """Have Consul's store count for all who wait, while svcmesh's servers cannot say it."""
     if not _required(calls).force():
         raise ApiError(409, NOBODY_WAITS)
@@ -139,7 +145,7 @@ def _number(call: Call, name: str) -> int:
         raise ApiError(400, f"{name}: {error}") from None
 
 
-def _required(calls: "MoveCalls | None") -> "MoveCalls":
+def _required(calls: "CutoverRpc | None") -> "CutoverRpc":
     if calls is None:
         raise ApiError(400, NO_GUEST)
     return calls

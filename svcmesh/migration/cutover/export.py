@@ -13,7 +13,7 @@ from typing import BinaryIO, Final
 import msgspec
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import Rights
+from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.records import ANONYMOUS, Token
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.threads import in_thread
@@ -24,13 +24,13 @@ from svcmesh.migration.cutover.consul import (
     check_reads_all,
 )
 from svcmesh.migration.cutover.non_kv_records import read_others
-from svcmesh.migration.cutover.request import Surroundings
-from svcmesh.migration.cutover.rollback_records import Leftovers
+from svcmesh.migration.cutover.request import CutoverContext
+from svcmesh.migration.cutover.rollback_records import RollbackRecords
 from svcmesh.migration.snapshot import writing
 from svcmesh.migration.snapshot.acl import BOOTSTRAP
 from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.store.state import Row
-from svcmesh.store.state.acl_component import AccessPart
+from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.records import MODIFY_INDEX
 
 TABLES: Final = (
@@ -44,7 +44,7 @@ Span = tuple[int, int]
 """From one byte of a file to another."""
 
 
-class Composed(Struct):
+class ExportedState(Struct):
     """A file without a name; to be closed by whoever has it."""
 
     file: BinaryIO
@@ -86,7 +86,7 @@ class KeysAhead:
 class OwnStore:
     """Asked as Consul's servers are (`others.Reads`)."""
 
-    def __init__(self, agent: Surroundings, token: str) -> None:
+    def __init__(self, agent: CutoverContext, token: str) -> None:
         self._read, self._token = agent.read, token
 
     async def get(self, path: str, *_: str, at: str = "") -> Read:
@@ -101,27 +101,29 @@ class OwnStore:
         return Read(msgspec.json.decode(response.body), 0)
 
 
-async def compose_keys(agent: Surroundings, ahead: KeysAhead) -> Composed:
+async def compose_keys(agent: CutoverContext, ahead: KeysAhead) -> ExportedState:
     """Put all keys together; what is written meanwhile may be among them or not."""
     await agent.server.consensus.whole()
     file = await in_thread(partial(_write, ahead.pack(_rows(agent))))
-    return Composed(file, file.tell())
+    return ExportedState(file, file.tell())
 
 
-def _rows(agent: Surroundings) -> Iterator[Row]:
+def _rows(agent: CutoverContext) -> Iterator[Row]:
     """All keys as they are now, for another thread."""
     parts = agent.server.state.keys.walk().parts()
     return chain.from_iterable(agent.server.consensus.on_loop.parts(parts))
 
 
-async def compose(agent: Surroundings, left: Leftovers, token: str, ahead: KeysAhead) -> Composed:
+async def compose(
+    agent: CutoverContext, left: RollbackRecords, token: str, ahead: KeysAhead
+) -> ExportedState:
     """Put everything together but the keys that have not changed since.
 
     Raises:
         SvcmeshError: Something cannot be read; `token` may do too little.
     """
     server, config = agent.server, agent.config()
-    state, access = server.state, server.state.part(AccessPart)
+    state, access = server.state, server.state.part(AclComponent)
     has_tokens = any(isinstance(one, Token) and one.id != ANONYMOUS for one in access.every())
     if has_tokens and not config.acl.enabled:
         raise SvcmeshError(
@@ -130,7 +132,7 @@ async def compose(agent: Surroundings, left: Leftovers, token: str, ahead: KeysA
         )
     if has_tokens:
         secret, wall_ms = token or config.acl.tokens.default, time.time_ns() // 1_000_000
-        check_reads_all(access.rights_of(secret, wall_ms=wall_ms) or Rights(()))
+        check_reads_all(access.rights_of(secret, wall_ms=wall_ms) or Authorizer(()))
     store = OwnStore(agent, token)
     others = await read_others(store, {}, datacenter=config.datacenter, at="")
     # Agents count the changes of what they know by themselves, those without a disk from the clock.
@@ -151,7 +153,7 @@ async def compose(agent: Surroundings, left: Leftovers, token: str, ahead: KeysA
         after,
     )
     file = await in_thread(partial(_write, records))
-    return Composed(file, file.tell(), index, gone)
+    return ExportedState(file, file.tell(), index, gone)
 
 
 def _write(records: Iterable[bytes]) -> BinaryIO:

@@ -10,8 +10,8 @@ from svcmesh.migration.cutover.consul import ConsulCluster
 from svcmesh.migration.host.events import (
     HOST_EVENT,
     STORE_EVENT,
-    StoreSays,
-    StoreWord,
+    StoreEvent,
+    StoreEventType,
     pack,
     speaker_untrusted,
 )
@@ -38,22 +38,22 @@ class ConsulHosts:
             new = (one for one in self._events.recent(HOST_EVENT) if one.id not in before)
             return any(speaker_untrusted(one.payload) == node for one in new)
 
-        word = StoreSays(StoreWord.WHO)
+        word = StoreEvent(StoreEventType.WHO)
         return {*nodes} - await self._left(word, nodes, waits, within_s=ANSWER_S)
 
     async def end_followers(self, *, attempt: int, leader: str, followers: Collection[str]) -> None:
         """Return when all but the leader have ended."""
-        word = StoreSays(StoreWord.END, attempt, leader)
+        word = StoreEvent(StoreEventType.END, attempt, leader)
         await self._left(word, followers, self._consul.has_ended)
 
     async def end_all(self, servers: Collection[str]) -> set[str]:
         """Our store counts: return when all have ended, or it takes too long; who has not."""
-        word = StoreSays(StoreWord.MOVED)
+        word = StoreEvent(StoreEventType.MOVED)
         return await self._left(word, servers, self._consul.has_ended, within_s=OVER_S)
 
     async def _left(
         self,
-        word: StoreSays,
+        word: StoreEvent,
         nodes: Collection[str],
         is_done: Callable[[str], Awaitable[bool]],
         *,
@@ -70,10 +70,10 @@ class ConsulHosts:
             left = {node for node in sorted(left) if not await is_done(node)}
         return left
 
-    def _say(self, word: StoreSays) -> None:
+    def _say(self, word: StoreEvent) -> None:
         self._events.fire(STORE_EVENT, pack(word))
 
 
 def say_moved(events: UserEvents) -> None:
     """Tell the commands that wait that our store counts."""
-    events.fire(STORE_EVENT, pack(StoreSays(StoreWord.MOVED)))
+    events.fire(STORE_EVENT, pack(StoreEvent(StoreEventType.MOVED)))

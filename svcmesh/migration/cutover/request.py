@@ -17,15 +17,15 @@ from svcmesh.lib.loop.events import is_set_within
 from svcmesh.migration.cutover.consul import ConsulCluster
 from svcmesh.migration.cutover.survey import AgentReport
 from svcmesh.net.http.messages import Response
-from svcmesh.net.rpc import DialRules
+from svcmesh.net.rpc import OutgoingTlsPolicy
 from svcmesh.store.cutover.attempt import Attempt
-from svcmesh.store.cutover.cutover_state import Word
+from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.cutover.driver import Stores, carry_out
-from svcmesh.store.cutover.pause_tracker import Attendance
+from svcmesh.store.cutover.pause_tracker import PauseTracker
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandKind
-from svcmesh.store.state.cutover_component import CountingPart, Phase
+from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
 
 logger = logging.getLogger("store")
 
@@ -37,7 +37,7 @@ BACK: Final = "back-"
 """Begins the id of a report of the way back."""
 
 
-class Order(Struct, frozen=True):
+class CutoverRequest(Struct, frozen=True):
     """What is to be done."""
 
     token: str
@@ -54,7 +54,7 @@ class Order(Struct, frozen=True):
     """Kinds of Consul's records to leave out."""
 
 
-class Report(Struct):
+class CutoverStatus(Struct):
     """How an attempt to move the store goes."""
 
     id: str = field(default_factory=lambda: str(uuid4()))
@@ -83,18 +83,18 @@ class Report(Struct):
             await is_set_within(self.news, NEWS_S)
 
 
-class Surroundings(Struct, frozen=True):
+class CutoverContext(Struct, frozen=True):
     """What of the agent it works with."""
 
     config: Callable[[], AgentConfig]
     server: StoreServer
-    attendance: Attendance
+    attendance: PauseTracker
     catalog: Catalog
     events: UserEvents
     members: Callable[[], Sequence[Member]]
-    rules: Callable[[], DialRules]
+    rules: Callable[[], OutgoingTlsPolicy]
     """How Consul's servers are asked that have TLS ..."""
-    call_rules: Callable[[], DialRules]
+    call_rules: Callable[[], OutgoingTlsPolicy]
     """... and how they are called, as by each other."""
     read: Callable[[str, str], Awaitable[Response]]
     """Answers a GET by what this agent has, given path and query, and a token."""
@@ -112,17 +112,17 @@ class Surroundings(Struct, frozen=True):
 class Group:
     """Our servers, as their leader sees them."""
 
-    def __init__(self, agent: Surroundings) -> None:
+    def __init__(self, agent: CutoverContext) -> None:
         self._server, self._attendance = agent.server, agent.attendance
 
-    def said(self) -> Word:
+    def said(self) -> CutoverState:
         """Whose store counts, by the log; see `holding.Log`."""
         if not self._server.consensus.is_leader:
             raise NoLeaderError
-        counting = self._server.state.part(CountingPart)
-        return Word(counting.edition, counting.phase)
+        counting = self._server.state.part(CutoverComponent)
+        return CutoverState(counting.edition, counting.phase)
 
-    async def say(self, phase: Phase, *, seen: Word) -> None:
+    async def say(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
         """Have another phase follow a word; see `holding.Log`."""
         await self.do(CommandKind.COUNTS_SET, [seen.edition, phase.value])
 

@@ -20,18 +20,18 @@ from gossip.serf.events import MemberStatus
 from svcmesh.errors import SvcmeshError
 from svcmesh.migration.coexistence.consul_rpc import have_vote
 from svcmesh.migration.cutover.consul import ConsulError
-from svcmesh.migration.cutover.export import Composed, KeysAhead, compose, compose_keys
+from svcmesh.migration.cutover.export import ExportedState, KeysAhead, compose, compose_keys
 from svcmesh.migration.cutover.preflight import guests_of, missing_to_return, unknown
-from svcmesh.migration.cutover.request import Group, Order, Report, Surroundings
-from svcmesh.migration.cutover.rollback_records import Leftovers
-from svcmesh.migration.cutover.rollback_transfer import Offer, Offering
+from svcmesh.migration.cutover.request import CutoverContext, CutoverRequest, CutoverStatus, Group
+from svcmesh.migration.cutover.rollback_records import RollbackRecords
+from svcmesh.migration.cutover.rollback_transfer import RollbackState, RollbackTransfer
 from svcmesh.raft.types import ServerId
 from svcmesh.store.cutover.attempt import BACK, PROGRESS_S, Attempt, Step
-from svcmesh.store.cutover.cutover_state import Word
+from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandKind
-from svcmesh.store.state.cutover_component import CountingPart, Phase
-from svcmesh.store.state.mesh_component import MeshPart
+from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
+from svcmesh.store.state.mesh_component import MeshComponent
 
 logger = logging.getLogger("store")
 
@@ -47,29 +47,29 @@ MESH_CHANGED: Final = (
 )
 
 
-class Return:
+class StoreRollback:
     """One attempt to give the store back to Consul's servers."""
 
     def __init__(
         self,
-        agent: Surroundings,
-        offering: Offering,
-        order: Order,
+        agent: CutoverContext,
+        offering: RollbackTransfer,
+        order: CutoverRequest,
         is_holding: asyncio.Event,
     ) -> None:
         """`is_holding` is set while it runs, so that nobody gives it up."""
         self._agent, self._offering, self._order = agent, offering, order
         self._is_holding = is_holding
         self._group = Group(agent)
-        self._counting = agent.server.state.part(CountingPart)
-        self._left = Leftovers(0, (), ())
+        self._counting = agent.server.state.part(CutoverComponent)
+        self._left = RollbackRecords(0, (), ())
         self._ahead, self._came = KeysAhead(), time.time_ns() // 1_000_000
         """Keys that come before requests wait, and by which edition."""
         self._to: list[str] = []
         """The nodes of Consul's servers."""
         self._time = asyncio.get_running_loop().time
 
-    async def run(self, report: Report) -> None:
+    async def run(self, report: CutoverStatus) -> None:
         """Do it.
 
         Raises:
@@ -78,10 +78,10 @@ class Return:
         if self._order.is_undone:
             await self._undo(report)
             return
-        if self._group.said().phase is not Phase.SVCMESH:
+        if self._group.said().phase is not CutoverPhase.SVCMESH:
             report.say(BACK_ALREADY)
             return
-        self._left = Leftovers.unpack(self._counting.left)
+        self._left = RollbackRecords.unpack(self._counting.left)
         self._to = [one.node for one in self._left.voters if one.node not in self._order.without]
         await self._offering.wait_for(self._to)
         if missing := self._missing():
@@ -106,7 +106,9 @@ class Return:
         await self._take_votes()
         try:
             async with asyncio.timeout(patience_s):
-                await self._offering.bring(keys, Offer(self._came, keys.size_bytes), self._to)
+                await self._offering.bring(
+                    keys, RollbackState(self._came, keys.size_bytes), self._to
+                )
             # The rest is read again, and each host puts both together.
             await self._switch(patience_s)
         except TimeoutError:
@@ -125,14 +127,14 @@ class Return:
         Raises:
             NoLeaderError: It leads from now on.
         """
-        if self._counting.phase is Phase.SVCMESH:
+        if self._counting.phase is CutoverPhase.SVCMESH:
             consensus, (going, staying) = self._agent.server.consensus, self._votes()
             if consensus.id in going and any(map(consensus.transfer, staying)):
                 raise NoLeaderError
 
     def _votes(self) -> tuple[set[ServerId], list[ServerId]]:
         """Which of our servers go back with Consul's, and who votes without them."""
-        without, left = self._order.without, Leftovers.unpack(self._counting.left)
+        without, left = self._order.without, RollbackRecords.unpack(self._counting.left)
         going = {ServerId(one.id) for one in left.voters if one.node not in without}
         members, voters = self._agent.members(), self._agent.server.consensus.raft.members.voters
         alive = {one.tags.get("id") for one in members if one.status is MemberStatus.ALIVE}
@@ -148,10 +150,10 @@ class Return:
             except TimeoutError:
                 raise SvcmeshError(f"svcmesh's servers did not agree. {BACK.stays}") from None
 
-    async def _undo(self, report: Report) -> None:
+    async def _undo(self, report: CutoverStatus) -> None:
         """Go on with what was closed here, which nobody else has gone on with."""
         said, consul = self._group.said(), self._agent.consul(self._order.token)
-        if said.phase is not Phase.RETURNED:
+        if said.phase is not CutoverPhase.RETURNED:
             raise SvcmeshError("the store has not gone back to Consul: there is nothing to undo")
         try:
             if await consul.has_leader():
@@ -166,10 +168,10 @@ class Return:
                 ) from error
         finally:
             consul.close()
-        await self._group.say(Phase.SVCMESH, seen=said)
+        await self._group.say(CutoverPhase.SVCMESH, seen=said)
         report.say("svcmesh's store counts again, as it was")
 
-    async def _compose(self) -> Composed:
+    async def _compose(self) -> ExportedState:
         return await compose(self._agent, self._left, self._order.token, self._ahead)
 
     async def _have_elected(self) -> None:
@@ -197,7 +199,7 @@ class Return:
         nodes = [one.node for one in self._left.voters] + [one.name for one in members]
         missing = [*self._agent.server.group.apart, *unknown(without, nodes)]
         missing += missing_to_return(members, without, self._to, waiting)
-        if state.part(MeshPart).index > state.moved_index and not self._order.is_sure:
+        if state.part(MeshComponent).index > state.moved_index and not self._order.is_sure:
             missing.append(MESH_CHANGED)
         return missing
 
@@ -210,9 +212,9 @@ class Return:
 
     # -- as `Stores` of `holding.py` ------------------------------------------------------------
 
-    async def take_over(self, *, seen: Word) -> None:
+    async def take_over(self, *, seen: CutoverState) -> None:
         """Have Consul's store count."""
-        await self._group.say(Phase.RETURNED, seen=seen)
+        await self._group.say(CutoverPhase.RETURNED, seen=seen)
 
     async def close(self) -> None:
         """Take no writes any more, whoever sends them."""
@@ -223,4 +225,4 @@ class Return:
         rest, left = await self._compose(), self._left
         voters = tuple(one for one in left.voters if one.node in self._to)
         about = self._counting.edition, rest.size_bytes, rest.index, left.term, voters
-        await self._offering.bring(rest, Offer(*about, self._came, rest.gone), self._to)
+        await self._offering.bring(rest, RollbackState(*about, self._came, rest.gone), self._to)

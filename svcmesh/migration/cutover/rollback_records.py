@@ -38,7 +38,7 @@ class Voter(Struct, frozen=True):
     """Of its Raft."""
 
 
-class Leftovers(Struct, frozen=True):
+class RollbackRecords(Struct, frozen=True):
     """All of it."""
 
     term: int
@@ -66,7 +66,7 @@ class Leftovers(Struct, frozen=True):
         return msgspec.msgpack.encode(self)
 
     @classmethod
-    def unpack(cls, packed: bytes) -> "Leftovers":
+    def unpack(cls, packed: bytes) -> "RollbackRecords":
         """Read it.
 
         Raises:

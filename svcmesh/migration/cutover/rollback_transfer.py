@@ -2,7 +2,7 @@
 
 There `svcmesh migrate host -back` waits. It asks again and again whether there is something for it,
 by way of the agent of ours that its host still has, and says each time what it has put onto the
-disk of Consul's server. `Return` in `rollback.py` offers a state, and waits until all have it.
+disk of Consul's server. `StoreRollback` in `rollback.py` offers a state, and waits until all have it.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from msgspec import Struct
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.disk.reading import read_at
 from svcmesh.lib.loop.events import is_set_within
-from svcmesh.migration.cutover.export import Composed, Span
+from svcmesh.migration.cutover.export import ExportedState, Span
 from svcmesh.migration.cutover.rollback_records import Voter
 
 PIECE_BYTES: Final = 1024 * 1024
@@ -25,7 +25,7 @@ HERE_S: Final = 5.0
 """Who has not asked for so long does not wait any more."""
 
 
-class Offer(Struct, frozen=True):
+class RollbackState(Struct, frozen=True):
     """What there is for who waits."""
 
     edition: int = 0
@@ -41,7 +41,7 @@ class Offer(Struct, frozen=True):
     """... and what of them does not count any more."""
 
 
-NOTHING: Final = Offer()
+NOTHING: Final = RollbackState()
 
 
 class _Host(Struct):
@@ -52,13 +52,13 @@ class _Host(Struct):
     """... and of the one that it was told of. It says nothing while it takes that."""
 
 
-class Offering:
+class RollbackTransfer:
     """On the server that leads ours."""
 
     def __init__(self) -> None:
         self._hosts: dict[str, _Host] = {}
         self._offer = NOTHING
-        self._composed: Composed | None = None
+        self._composed: ExportedState | None = None
         self._offered, self._heard = asyncio.Event(), asyncio.Event()
 
     def close(self) -> None:
@@ -83,7 +83,7 @@ class Offering:
         now = self._time()
         return {node for node, one in self._hosts.items() if now < one.heard_at + HERE_S}
 
-    async def ask(self, node: str, has: int) -> Offer:
+    async def ask(self, node: str, has: int) -> RollbackState:
         """Answer a host that has the state of this edition on its disk; soon, if there is none."""
         self._hosts[node] = _Host(self._time(), has)
         self._heard.set()
@@ -103,7 +103,9 @@ class Offering:
             raise SvcmeshError("this state is not offered any more: another attempt has begun")
         return await read_at(composed.file, offset, PIECE_BYTES)
 
-    async def bring(self, composed: Composed, offer: Offer, to: Collection[str]) -> None:
+    async def bring(
+        self, composed: ExportedState, offer: RollbackState, to: Collection[str]
+    ) -> None:
         """Return when all these hosts have a state on their disks, which is ours from now on.
 
         Raises:

@@ -12,13 +12,13 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.migration.cutover.coordinator import Mover
-from svcmesh.migration.cutover.request import Order, Report
-from svcmesh.migration.cutover.rollback_transfer import Offer
+from svcmesh.migration.cutover.coordinator import CutoverCoordinator
+from svcmesh.migration.cutover.request import CutoverRequest, CutoverStatus
+from svcmesh.migration.cutover.rollback_transfer import RollbackState
 from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
 from svcmesh.store.forwarding.forwarder import REFUSED, Forwarder, for_rpc
-from svcmesh.store.forwarding.leader_wait import Patience
+from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.results import NoLeaderError
 
 METHOD: Final = "store.move"
@@ -45,23 +45,23 @@ class Host(Struct, frozen=True):
     """The edition of the state that is on the disk of Consul's server."""
 
 
-class MoveCalls:
+class CutoverRpc:
     """On every agent; `mover` is a server's."""
 
     def __init__(
         self,
         forwarder: Forwarder,
-        mover: Mover | None,
+        mover: CutoverCoordinator | None,
         force: Callable[[], bool],
         missing: Callable[[], Awaitable[str | None]],
     ) -> None:
         """`missing`: why nobody leads, if that is known."""
         self._forwarder, self._mover, self._missing = forwarder, mover, missing
-        self._patience = Patience()
+        self._patience = LeaderWaitPolicy()
         self.force = force
         """Has Consul's store count for all who wait, without our servers; False: nobody waits."""
 
-    async def begin(self, order: Order) -> Progress:
+    async def begin(self, order: CutoverRequest) -> Progress:
         """Have the leader begin.
 
         Raises:
@@ -82,17 +82,17 @@ class MoveCalls:
         """
         return await self._ask(METHOD, "follow", (move_id, seen), Progress)
 
-    async def begin_return(self, order: Order) -> Progress:
+    async def begin_return(self, order: CutoverRequest) -> Progress:
         """Have the leader begin the way back; raises as `begin`."""
         return await self._ask(BACK_METHOD, "begin", order, Progress)
 
-    async def ask_for_state(self, host: Host) -> Offer:
+    async def ask_for_state(self, host: Host) -> RollbackState:
         """What there is for a host of Consul's servers.
 
         Raises:
             SvcmeshError: Nobody leads.
         """
-        return await self._ask(BACK_METHOD, "wait", host, Offer)
+        return await self._ask(BACK_METHOD, "wait", host, RollbackState)
 
     async def read_state(self, edition: int, offset: int) -> bytes:
         """A piece of what is offered; empty: there is no more.
@@ -129,7 +129,7 @@ class MoveCalls:
         return await self._handle(METHOD, body)
 
     async def handle_back(self, body: Body, _: float) -> object:
-        """`store.return`: [verb, body, hops]; answers a `Progress`, an `Offer` or bytes."""
+        """`store.return`: [verb, body, hops]; answers a `Progress`, an `RollbackState` or bytes."""
         return await self._handle(BACK_METHOD, body)
 
     async def _handle(self, method: str, body: Body) -> object:
@@ -142,7 +142,7 @@ class MoveCalls:
             raise RpcError(REFUSED, str(error)) from error
 
 
-async def _serve(mover: Mover, method: str, verb: str, body: object) -> object:
+async def _serve(mover: CutoverCoordinator, method: str, verb: str, body: object) -> object:
     """Answer as the leader.
 
     Raises:
@@ -151,7 +151,7 @@ async def _serve(mover: Mover, method: str, verb: str, body: object) -> object:
     """
     match method, verb:
         case "store.move", "begin":
-            return await _news(mover.begin(read_untrusted(body, Order, method)), 0)
+            return await _news(mover.begin(read_untrusted(body, CutoverRequest, method)), 0)
         case "store.move", "follow":
             move_id, seen = read_untrusted(body, tuple[str, int], method)
             report = mover.find(move_id)
@@ -159,7 +159,7 @@ async def _serve(mover: Mover, method: str, verb: str, body: object) -> object:
         case "store.return", _ if not mover.leads:
             raise NoLeaderError
         case "store.return", "begin":
-            return await _news(mover.begin_return(read_untrusted(body, Order, method)), 0)
+            return await _news(mover.begin_return(read_untrusted(body, CutoverRequest, method)), 0)
         case "store.return", "wait":
             host = read_untrusted(body, Host, method)
             return await mover.offering.ask(host.node, host.has)
@@ -169,7 +169,7 @@ async def _serve(mover: Mover, method: str, verb: str, body: object) -> object:
             raise RpcError(REFUSED, f"{method}: nobody knows {verb!r:.40}")
 
 
-async def _news(report: Report, seen: int) -> Progress:
+async def _news(report: CutoverStatus, seen: int) -> Progress:
     """What is new of a move, as soon as there is something."""
     await report.wait_for_news(seen)
     return Progress(report.id, report.lines[seen:], report.is_over, report.failure)

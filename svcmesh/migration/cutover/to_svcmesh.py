@@ -19,14 +19,14 @@ from svcmesh.migration.cutover.preflight import (
     missing_servers,
     unknown,
 )
-from svcmesh.migration.cutover.request import Group, Order, Report, Surroundings
+from svcmesh.migration.cutover.request import CutoverContext, CutoverRequest, CutoverStatus, Group
 from svcmesh.migration.cutover.rollback_records import Voter
 from svcmesh.migration.cutover.survey import cutover_risks
 from svcmesh.store.cutover.attempt import Attempt
-from svcmesh.store.cutover.cutover_state import Word
-from svcmesh.store.forwarding.restore import Restoration
+from svcmesh.store.cutover.cutover_state import CutoverState
+from svcmesh.store.forwarding.restore import SnapshotRestore
 from svcmesh.store.state import CommandKind
-from svcmesh.store.state.cutover_component import Phase
+from svcmesh.store.state.cutover_component import CutoverPhase
 
 PASSES_MAX: Final = 10
 """While all goes on, changes are followed so often ..."""
@@ -35,15 +35,15 @@ SHORTER: Final = 0.8
 MOVED_ALREADY: Final = "The store has moved already"
 
 
-class Move:
+class StoreCutover:
     """One attempt to move the store from Consul's servers to ours."""
 
     def __init__(
         self,
-        agent: Surroundings,
+        agent: CutoverContext,
         consul: ConsulCluster,
-        order: Order,
-        report: Report,
+        order: CutoverRequest,
+        report: CutoverStatus,
         is_holding: asyncio.Event,
     ) -> None:
         self._agent, self._consul, self._order = agent, consul, order
@@ -52,7 +52,7 @@ class Move:
         self._hosts = ConsulHosts(agent.events, consul)
         self._copy = Copy(
             consul,
-            Restoration(self._group.do),
+            SnapshotRestore(self._group.do),
             agent.catalog,
             datacenter=agent.config().datacenter,
             agents=lambda: {name.lower() for name in guests_of(agent.members(), ())},
@@ -73,7 +73,7 @@ class Move:
         Raises:
             SvcmeshError: Why the store is where it was.
         """
-        if self._group.said().phase is Phase.SVCMESH:
+        if self._group.said().phase is CutoverPhase.SVCMESH:
             self._report.say(MOVED_ALREADY)
             return
         await self._consul.look()
@@ -94,7 +94,7 @@ class Move:
     async def _drop_copy(self) -> None:
         """Leave nothing in the servers' memory that nobody will take over."""
         with suppress(SvcmeshError):
-            await Restoration(self._group.do).begin()
+            await SnapshotRestore(self._group.do).begin()
 
     async def _missing(self) -> list[str]:
         members, order = self._agent.members(), self._order
@@ -156,7 +156,7 @@ class Move:
 
     # -- as `Stores` of `holding.py` ------------------------------------------------------------
 
-    async def take_over(self, *, seen: Word) -> None:
+    async def take_over(self, *, seen: CutoverState) -> None:
         """Have our store count."""
         if self._is_single:
             # Consul's store cannot be closed: who has come meanwhile might still write there.

@@ -31,7 +31,7 @@ STORE_EVENT: Final = "svcmesh-store"
 HOST_EVENT: Final = "svcmesh-host"
 
 
-class StoreWord(StrEnum):
+class StoreEventType(StrEnum):
     """What the servers say that move the store."""
 
     WHO = "who"
@@ -39,34 +39,34 @@ class StoreWord(StrEnum):
     MOVED = "moved"
 
 
-class HostWord(StrEnum):
+class HostEventType(StrEnum):
     """What a waiting command says."""
 
     WAITS = "waits"
 
 
-class StoreSays(Struct, frozen=True):
+class StoreEvent(Struct, frozen=True):
     """The payload of `STORE_EVENT`."""
 
-    say: StoreWord
+    say: StoreEventType
     attempt: int = 0
     """With `end`: the edition of the word by which requests began to wait."""
     leader: str = ""
     """With `end`: the node of the Consul server that ends last, as it leads."""
 
 
-class HostSays(Struct, frozen=True):
+class HostEvent(Struct, frozen=True):
     """The payload of `HOST_EVENT`."""
 
-    say: HostWord
+    say: HostEventType
     node: str
     """Of the Consul server."""
 
 
-T = TypeVar("T", StoreSays, HostSays)
+T = TypeVar("T", StoreEvent, HostEvent)
 
 
-def pack(word: StoreSays | HostSays) -> bytes:
+def pack(word: StoreEvent | HostEvent) -> bytes:
     """Write the payload of an event."""
     return msgspec.json.encode(word)
 
@@ -83,6 +83,6 @@ def unpack_untrusted(payload: bytes, form: type[T]) -> T:
 def speaker_untrusted(payload: bytes) -> str:
     """The node where a command says that it waits; empty: that is something else."""
     try:
-        return unpack_untrusted(payload, HostSays).node
+        return unpack_untrusted(payload, HostEvent).node
     except DecodeError:
         return ""

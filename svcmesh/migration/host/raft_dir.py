@@ -40,7 +40,7 @@ class RaftState(Struct, frozen=True):
     """Addresses by id, of all servers."""
 
 
-class RaftFolder:
+class RaftDir:
     """That of one server.
 
     | called | the server would start with |

@@ -25,7 +25,7 @@ _KNOWN: Final = (Alias, Maintenance, Ttl)
 """Checks whose state Consul's agent knows without a run, or is told by `check/update`."""
 
 
-class Told(Struct, frozen=True):
+class ReplayRequest(Struct, frozen=True):
     """One PUT to Consul's agent."""
 
     path: str
@@ -42,7 +42,9 @@ class Told(Struct, frozen=True):
         return f"{self.path} {self.body['ID']}" if self.body and "ID" in self.body else self.path
 
 
-def changes_since(consul: ConsulState, kept: KeptState, *, now_utc: float) -> Iterator[Told]:
+def changes_since(
+    consul: ConsulState, kept: KeptState, *, now_utc: float
+) -> Iterator[ReplayRequest]:
     """What makes of `consul`, which its agent has on disk, what our agent has `kept`."""
     states = {state.check_id: state for state in kept.last_states}
     services = {one.id: one for one in kept.services}
@@ -54,11 +56,13 @@ def changes_since(consul: ConsulState, kept: KeptState, *, now_utc: float) -> It
     for service_id in sorted(gone):
         if service_id in made and service_id.removesuffix(SIDECAR) in gone:
             continue  # It goes with its service.
-        yield Told(f"service/deregister/{path_segment(service_id)}")
+        yield ReplayRequest(f"service/deregister/{path_segment(service_id)}")
     for check_id, check in old_checks.items():
         # Those of services that have gone go with them.
         if check_id not in checks and check.service_id not in gone:
-            yield _maintenance(check, "false") or Told(f"check/deregister/{path_segment(check_id)}")
+            yield _maintenance(check, "false") or ReplayRequest(
+                f"check/deregister/{path_segment(check_id)}"
+            )
     with_service = set[str]()
 
     def described(service: ServiceDefinition) -> dict[str, object]:
@@ -79,7 +83,7 @@ def changes_since(consul: ConsulState, kept: KeptState, *, now_utc: float) -> It
             # Together, so that it goes with its service at Consul's agent, too.
             sidecar = {key: one for key, one in described(beside).items() if key not in _MADE}
             body["Connect"] = {"SidecarService": sidecar}
-        yield Told("service/register", body, token=service.token)
+        yield ReplayRequest("service/register", body, token=service.token)
     for check_id, check in checks.items():
         old = old_checks.get(check_id)
         is_same = old is not None and check == replace(old, status=check.status)
@@ -87,7 +91,7 @@ def changes_since(consul: ConsulState, kept: KeptState, *, now_utc: float) -> It
         is_well = check.status is not HealthStatus.CRITICAL and not isinstance(check.source, _KNOWN)
         if check_id in with_service or (is_same and not (is_well and check_id in states)):
             continue
-        yield _maintenance(check, "true") or Told(
+        yield _maintenance(check, "true") or ReplayRequest(
             "check/register", check_to_json(check), token=check.token, is_needed=not is_same
         )
     for state in kept.last_states:
@@ -96,17 +100,19 @@ def changes_since(consul: ConsulState, kept: KeptState, *, now_utc: float) -> It
         is_ttl = isinstance(source, Ttl) or (source is None and not state.boot)
         if is_ttl and state.expires_utc > now_utc:
             body = {"Status": state.status.value, "Output": state.output}
-            yield Told(f"check/update/{path_segment(state.check_id)}", body, is_needed=False)
+            yield ReplayRequest(
+                f"check/update/{path_segment(state.check_id)}", body, is_needed=False
+            )
 
 
 def _as_last_seen(check: CheckDefinition, state: LastState | None) -> CheckDefinition:
     return check if state is None else replace(check, status=state.status)
 
 
-def _maintenance(check: CheckDefinition, enable: str) -> Told | None:
+def _maintenance(check: CheckDefinition, enable: str) -> ReplayRequest | None:
     """How maintenance mode is begun or ended, if the check is one."""
     if not isinstance(check.source, Maintenance):
         return None
     of_service = f"service/maintenance/{path_segment(check.service_id)}"
     query = (("enable", enable), ("reason", check.notes))
-    return Told(of_service if check.service_id else "maintenance", query=query)
+    return ReplayRequest(of_service if check.service_id else "maintenance", query=query)

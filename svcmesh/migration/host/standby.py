@@ -37,7 +37,7 @@ def takes_over(config: AgentConfig) -> bool:
     return not Handover(config.data_dir).is_over
 
 
-class Successor:
+class StandbyAgent:
     """Takes the place of Consul's agent on this host: `wait`, then `take`."""
 
     def __init__(self, config: AgentConfig, data_dir: DataDir) -> None:

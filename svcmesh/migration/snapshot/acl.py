@@ -18,7 +18,12 @@ from svcmesh.acl.records import (
     Token,
 )
 from svcmesh.acl.rules import RulesError, translate_rules
-from svcmesh.migration.snapshot.builder import ACCESS, AUTH_METHODS, Collected, UnfitError
+from svcmesh.migration.snapshot.builder import (
+    ACCESS,
+    AUTH_METHODS,
+    StateBuilder,
+    UnsupportedRecordError,
+)
 from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.migration.snapshot.oidc import OIDC, advice, check_rules, jwt_config
 from svcmesh.migration.snapshot.stream import Fields, Raw, RawRecord, moment_ns, texts
@@ -34,7 +39,7 @@ SERVICE_TEMPLATE, NODE_TEMPLATE = "builtin/service", "builtin/node"
 class Reader:
     """Takes records; what belongs to a way to log in that is not built is sorted out at the end."""
 
-    def __init__(self, into: Collected) -> None:
+    def __init__(self, into: StateBuilder) -> None:
         self._into = into
         self._methods: dict[str, str] = {}
         """Names of auth methods, by those in lower case."""
@@ -103,7 +108,7 @@ class Reader:
         self._into.access[:] = kept
         for name, why in self._unbuilt.items():
             what = f"auth method {name!r:.100} with {logins[name]} tokens of its logins: {why}"
-            self._into.refuse(UnfitError(AUTH_METHODS, what))
+            self._into.refuse(UnsupportedRecordError(AUTH_METHODS, what))
 
     def _token(self, one: Fields, raw: Raw, indexes: tuple[int, int]) -> Token:
         # The leader of a Consul that has just been upgraded may not have named it yet.
@@ -142,7 +147,7 @@ class Reader:
             if (policy := policy_of(each, indexes)) is None:
                 name = each["TemplateName"]
                 what = f"{holder} has the templated policy {name!r:.60}: give it a policy instead"
-                raise UnfitError(ACCESS, what)
+                raise UnsupportedRecordError(ACCESS, what)
             if policy.id not in self._of_templates:
                 self._of_templates.add(policy.id)
                 self._into.access.append(policy)
@@ -177,7 +182,7 @@ class Reader:
 def _binding_rule(one: Fields, indexes: tuple[int, int]) -> BindingRule:
     if one["BindType"] not in BIND_TYPES:
         what = f"binding rule {one['ID']} has the type {one['BindType']!r:.40}, which is not built"
-        raise UnfitError(AUTH_METHODS, what)
+        raise UnsupportedRecordError(AUTH_METHODS, what)
     about = one["AuthMethod"], one["BindType"], one["BindName"], one["Selector"]
     return BindingRule(one["ID"].lower(), *about, one["Description"], *indexes)
 
@@ -188,7 +193,7 @@ def _own_policy(accessor: str, rules: str, indexes: tuple[int, int]) -> Policy:
     try:
         text = translate_rules(rules)
     except RulesError as error:
-        raise UnfitError(ACCESS, f"token {accessor}: {error}") from error
+        raise UnsupportedRecordError(ACCESS, f"token {accessor}: {error}") from error
     about = "Rules of a token from before Consul 1.4"
     return Policy(str(uuid5(NAMESPACE_OID, name)), name, about, text, (), *indexes)
 

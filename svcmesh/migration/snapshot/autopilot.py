@@ -3,7 +3,7 @@
 from typing import Final
 
 from svcmesh.lib.golang.formats import duration_string
-from svcmesh.migration.snapshot.builder import Collected
+from svcmesh.migration.snapshot.builder import StateBuilder
 from svcmesh.migration.snapshot.stream import RawRecord, texts
 from svcmesh.store.state.autopilot_component import AUTOPILOT_UNSET
 
@@ -24,7 +24,7 @@ DURATIONS: Final = {
 class Reader:
     """Takes the one record there is."""
 
-    def __init__(self, into: Collected) -> None:
+    def __init__(self, into: StateBuilder) -> None:
         self._into = into
 
     def take(self, record: RawRecord) -> None:

@@ -28,7 +28,7 @@ SKIPPABLE: Final = (TENANTS, PEERS, UNKNOWN, KEYS, NODES, QUERIES, AUTH_METHODS,
 """What `-skip` takes: of each, only those records are left out that would be refused."""
 
 
-class UnfitError(SvcmeshError):
+class UnsupportedRecordError(SvcmeshError):
     """A record has no counterpart here: the whole is refused, unless it is to be left out."""
 
     def __init__(self, kind: str, what: str) -> None:
@@ -36,7 +36,7 @@ class UnfitError(SvcmeshError):
         self.kind = kind
 
 
-class Collected:
+class StateBuilder:
     """The parts of a new state."""
 
     def __init__(
@@ -66,7 +66,7 @@ class Collected:
         self._refused: dict[str, list[str]] = {}
         self._counts: Counter[str] = Counter()
 
-    def refuse(self, error: UnfitError) -> None:
+    def refuse(self, error: UnsupportedRecordError) -> None:
         """Note what has no counterpart."""
         if error.kind in self._skipped:
             return
@@ -87,13 +87,13 @@ class Collected:
 class RecordReader(Protocol):
     """Takes the records of one kind; each module of one has a `Reader`."""
 
-    def __init__(self, into: Collected) -> None: ...
+    def __init__(self, into: StateBuilder) -> None: ...
 
     def take(self, record: RawRecord) -> None:
         """Take one.
 
         Raises:
-            UnfitError: It has no counterpart.
+            UnsupportedRecordError: It has no counterpart.
             ValueError, TypeError, KeyError, AttributeError: It is none.
         """
 

@@ -17,9 +17,9 @@ from svcmesh.migration.snapshot.builder import (
     SKIPPABLE,
     TENANTS,
     UNKNOWN,
-    Collected,
     RecordReader,
-    UnfitError,
+    StateBuilder,
+    UnsupportedRecordError,
 )
 from svcmesh.migration.snapshot.kinds import HEADER, SKIPPED, TAKEN, WITHOUT_PLACE, RecordType
 from svcmesh.migration.snapshot.stream import RawRecord, read_untrusted
@@ -60,7 +60,7 @@ def convert_untrusted(
     Args:
         given: The snapshot.
         skipped: Kinds of records to leave out.
-        agents: As `Collected` has it.
+        agents: As `StateBuilder` has it.
         note: Told what will not be as it was, in sentences.
 
     Raises:
@@ -71,7 +71,7 @@ def convert_untrusted(
         raise ArchiveError(f"cannot skip {unknown[0]!r:.60}: expected {', '.join(SKIPPABLE)}")
     keys = tempfile.TemporaryFile()  # noqa: SIM115  # closed with what is returned
     try:
-        into = Collected(keys, skipped, agents)
+        into = StateBuilder(keys, skipped, agents)
         index = max(given.meta.index, collect_untrusted(read_untrusted(given.file()), into))
         head = pack(state_head(into, index))
     except MISSHAPEN as error:
@@ -86,7 +86,7 @@ def convert_untrusted(
     return SnapshotArchive(meta, keys, head=head)
 
 
-def collect_untrusted(records: Iterable[RawRecord], into: Collected) -> int:
+def collect_untrusted(records: Iterable[RawRecord], into: StateBuilder) -> int:
     """Give every record to its reader; the index of the state, 0 without its header.
 
     Raises:
@@ -97,13 +97,15 @@ def collect_untrusted(records: Iterable[RawRecord], into: Collected) -> int:
     except DecodeError as error:
         raise _unreadable(error) from error
     if len(into.external) > ReplicaConfig().external_records_max:
-        into.refuse(UnfitError(NODES, "there are more nodes, services and checks than allowed"))
+        into.refuse(
+            UnsupportedRecordError(NODES, "there are more nodes, services and checks than allowed")
+        )
     if (problem := into.problem()) is not None:
         raise ArchiveError(f"the snapshot cannot be restored as it is: {problem}")
     return index
 
 
-def _collect(records: Iterable[RawRecord], into: Collected) -> int:
+def _collect(records: Iterable[RawRecord], into: StateBuilder) -> int:
     index, readers = 0, dict[str, RecordReader]()
     for record in records:
         kind = record.type
@@ -118,8 +120,8 @@ def _collect(records: Iterable[RawRecord], into: Collected) -> int:
                 index = int(record.value[b"LastIndex"])
             elif kind not in SKIPPED and kind not in WITHOUT_PLACE:
                 what = f"a record of type {kind}, which this release does not know"
-                raise UnfitError(UNKNOWN, what)
-        except UnfitError as error:
+                raise UnsupportedRecordError(UNKNOWN, what)
+        except UnsupportedRecordError as error:
             into.refuse(error)
         except MISSHAPEN as error:
             raise _misshapen(f"a record of type {kind}", error) from error
@@ -155,13 +157,15 @@ def _check_owner(record: RawRecord) -> None:
         for field, what in TENANTS_OF.items():
             if part.get(field) not in NO_TENANT:
                 tenant = part[field].decode("utf-8", "replace")
-                raise UnfitError(TENANTS, f"a record of the {what} {tenant!r:.60}")
+                raise UnsupportedRecordError(TENANTS, f"a record of the {what} {tenant!r:.60}")
         if part.get(b"PeerName"):
             peer = part[b"PeerName"].decode("utf-8", "replace")
-            raise UnfitError(PEERS, f"a record that was imported from the peer {peer!r:.60}")
+            raise UnsupportedRecordError(
+                PEERS, f"a record that was imported from the peer {peer!r:.60}"
+            )
 
 
-def state_head(into: Collected, index: int) -> dict[str, Any]:
+def state_head(into: StateBuilder, index: int) -> dict[str, Any]:
     """As a state of ours begins."""
     head = {
         "format": FORMAT,

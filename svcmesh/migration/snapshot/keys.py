@@ -3,7 +3,7 @@
 There may be very many: they go to a file as rows of the new state, a part at a time.
 """
 
-from svcmesh.migration.snapshot.builder import KEYS, Collected, UnfitError
+from svcmesh.migration.snapshot.builder import KEYS, StateBuilder, UnsupportedRecordError
 from svcmesh.migration.snapshot.stream import RawRecord
 from svcmesh.net.rpc.packing import has_raw_text, pack
 from svcmesh.store.state.records import VALUE_BYTES_MAX, Row
@@ -13,7 +13,7 @@ from svcmesh.store.state.snapshot import ENTRIES, PART_BYTES, ROWS_PER_PART
 class Reader:
     """Writes rows in the order of the file, which is that of the keys."""
 
-    def __init__(self, into: Collected) -> None:
+    def __init__(self, into: StateBuilder) -> None:
         self._into = into
         self._rows: list[Row] = []
         self._bytes = 0
@@ -25,7 +25,7 @@ class Reader:
         name = key.decode("utf-8", "surrogateescape")
         if len(value) > VALUE_BYTES_MAX:
             size = f"{len(value)} bytes, and {VALUE_BYTES_MAX} are allowed"
-            raise UnfitError(KEYS, f"the value of the key {name!r:.100} has {size}")
+            raise UnsupportedRecordError(KEYS, f"the value of the key {name!r:.100} has {size}")
         if not (name.isascii() or self._into.has_raw_names):
             self._into.has_raw_names = has_raw_text(name)
         holder = session.decode() if session else ""

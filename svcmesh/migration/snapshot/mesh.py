@@ -10,9 +10,9 @@ from svcmesh.errors import IntentionError
 from svcmesh.lib.golang.formats import parse_duration
 from svcmesh.lib.golang.json_fields import FieldError, JsonFields
 from svcmesh.mesh.entries import as_kept
-from svcmesh.mesh.records import SETTINGS, Authority, Intention, Root
+from svcmesh.mesh.records import SETTINGS, CertificateAuthority, Intention, Root
 from svcmesh.mesh.table import MeshTable
-from svcmesh.migration.snapshot.builder import MESH, Collected, UnfitError
+from svcmesh.migration.snapshot.builder import MESH, StateBuilder, UnsupportedRecordError
 from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.migration.snapshot.stream import Fields, RawRecord, moment_ns, texts
 from svcmesh.services.definitions.config_entries import KINDS, parse_entry
@@ -21,7 +21,7 @@ from svcmesh.services.definitions.config_entries import KINDS, parse_entry
 class Reader:
     """Takes records; the authority is put together at the end."""
 
-    def __init__(self, into: Collected) -> None:
+    def __init__(self, into: StateBuilder) -> None:
         self._into = into
         self._roots: list[tuple[bool, Root]] = []
         """Each with whether it signs."""
@@ -64,7 +64,9 @@ class Reader:
         roots = tuple(root for _, root in self._roots)
         key = self._keys.get(roots[0].certificate.strip(), "")
         if key:
-            authority = Authority(self._cluster_id, roots, key, self._settings, *self._indexes)
+            authority = CertificateAuthority(
+                self._cluster_id, roots, key, self._settings, *self._indexes
+            )
             self._into.mesh.append(authority)
 
     def _root(self, one: Fields, raw: Any) -> Root:  # noqa: ANN401 -- msgpack
@@ -95,7 +97,7 @@ class Reader:
             entry = parse_entry(JsonFields(one))
         except (FieldError, IntentionError) as error:
             what = f"config entry {kind}/{one['Name']!r:.100}: {error}"
-            raise UnfitError(MESH, what) from error
+            raise UnsupportedRecordError(MESH, what) from error
         ids = {source["Name"]: source.get("LegacyID") for source in one.get("Sources") or ()}
         for record in as_kept(entry, MeshTable(), now_ns=time.time_ns())[0]:
             indexes = {"create_index": one["CreateIndex"], "modify_index": one["ModifyIndex"]}

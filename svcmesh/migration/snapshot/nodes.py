@@ -13,7 +13,7 @@ from svcmesh.catalog.replica.bodies import body_key, replication_problem
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.lib.golang.formats import duration_string
 from svcmesh.lib.golang.json_fields import FieldError, JsonFields
-from svcmesh.migration.snapshot.builder import NODES, Collected, UnfitError
+from svcmesh.migration.snapshot.builder import NODES, StateBuilder, UnsupportedRecordError
 from svcmesh.migration.snapshot.stream import Fields, Raw, RawRecord, texts
 from svcmesh.services.definitions.external import (
     RegistrationError,
@@ -40,7 +40,7 @@ DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfte
 class Reader:
     """Collects by node, since only the last record may tell that it is a member."""
 
-    def __init__(self, into: Collected) -> None:
+    def __init__(self, into: StateBuilder) -> None:
         self._into = into
         self._nodes: dict[str, list[Raw]] = {}
         self._members: set[str] = set()
@@ -72,7 +72,7 @@ class Reader:
                         raise RegistrationError(f"a record {problem}")
                 except (FieldError, RegistrationError) as error:
                     what = f"node {_name(one)!r:.100}: {error}"
-                    self._into.refuse(UnfitError(NODES, what))
+                    self._into.refuse(UnsupportedRecordError(NODES, what))
                 else:
                     self._into.external[body_key(record, node=name)] = record
 

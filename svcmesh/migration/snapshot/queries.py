@@ -6,7 +6,7 @@ from svcmesh.acl.records import Token
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.lib.golang.json_fields import FieldError
-from svcmesh.migration.snapshot.builder import QUERIES, Collected, UnfitError
+from svcmesh.migration.snapshot.builder import QUERIES, StateBuilder, UnsupportedRecordError
 from svcmesh.migration.snapshot.stream import RawRecord, given, texts
 from svcmesh.queries.definition import QueryError, check_query, check_template, parse_query
 from svcmesh.queries.prepared import BY_ACCESSOR
@@ -17,7 +17,7 @@ FIELDS = ("Name", "Session", "Token", "DNS", "Template", "Service")
 class Reader:
     """Takes queries, and names their tokens once all are known."""
 
-    def __init__(self, into: Collected) -> None:
+    def __init__(self, into: StateBuilder) -> None:
         self._into = into
         self._queries: list[QueryRecord] = []
 
@@ -32,7 +32,9 @@ class Reader:
             check_template(query)
         except (FieldError, QueryError) as error:
             name = one["Name"] or one["ID"]
-            raise UnfitError(QUERIES, f"prepared query {name!r:.100}: {error}") from error
+            raise UnsupportedRecordError(
+                QUERIES, f"prepared query {name!r:.100}: {error}"
+            ) from error
         self._queries.append(query)
 
     def finish(self) -> None:

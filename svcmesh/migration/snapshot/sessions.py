@@ -1,6 +1,6 @@
 """Sessions, by the same ids. How much of a TTL is left is not in the file: it begins anew."""
 
-from svcmesh.migration.snapshot.builder import Collected
+from svcmesh.migration.snapshot.builder import StateBuilder
 from svcmesh.migration.snapshot.stream import RawRecord, texts
 from svcmesh.store.state.records import Session
 
@@ -8,7 +8,7 @@ from svcmesh.store.state.records import Session
 class Reader:
     """Takes sessions."""
 
-    def __init__(self, into: Collected) -> None:
+    def __init__(self, into: StateBuilder) -> None:
         self._sessions = into.sessions
 
     def take(self, record: RawRecord) -> None:

@@ -16,7 +16,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from svcmesh.net.http.cache import KeptAnswer, Question, Source, Topics
+from svcmesh.net.http.cache import CachedResponse, Question, Source, Topics
 from svcmesh.net.http.messages import Pending, Request
 
 WAKE_BATCH: Final = 50
@@ -25,7 +25,7 @@ WAKE_BATCH: Final = 50
 SLICE_S: Final = 0.004
 """How long answers are written before the event loop gets its turn."""
 
-ReadyFor = Callable[[Question], KeptAnswer | None]
+ReadyFor = Callable[[Question], CachedResponse | None]
 
 _TIMERS: Final = Context()
 """For all timers: else each would have one of its own."""
@@ -95,7 +95,7 @@ class _Group(Struct, eq=False):
             self.forget(self)
 
 
-class WaitingQueries:
+class BlockingQueries:
     """All that wait for a change of one source."""
 
     def __init__(self, source: Source, ready_for: ReadyFor) -> None:

@@ -6,7 +6,7 @@ from typing import Final
 
 import orjson
 
-from svcmesh.lib.golang.json_fields import Form, JsonFields, with_marks
+from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields, with_marks
 from svcmesh.net.http.messages import ApiError, Request
 
 DECODE_FAILED: Final = "Request decode failed"
@@ -34,7 +34,7 @@ async def read_fields(request: Request, *, failed: str = DECODE_FAILED) -> JsonF
     Raises:
         ApiError, FieldError: It is none.
     """
-    return JsonFields(await read_json(request, failed=failed), Form(failed=failed))
+    return JsonFields(await read_json(request, failed=failed), DecodeOptions(failed=failed))
 
 
 def _first_value(body: bytes, words: str, problem: str) -> object:

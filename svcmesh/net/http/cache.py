@@ -43,7 +43,7 @@ class Source(Protocol):
         """Forget a watch; one that has fired already is fine."""
 
 
-class KeptAnswer(Struct):
+class CachedResponse(Struct):
     """An answer and what it was made from."""
 
     topics: Topics
@@ -54,17 +54,17 @@ class KeptAnswer(Struct):
     """The index of the whole source when the answer was known to hold."""
 
 
-class KeptAnswers:
+class ResponseCache:
     """Answers by question, `KEPT_BYTES_MAX` at most; the least recently used go first."""
 
     def __init__(self, source: Source) -> None:
         self.recalled = 0
         """How often."""
         self._source = source
-        self._answers: OrderedDict[Question, KeptAnswer] = OrderedDict()
+        self._answers: OrderedDict[Question, CachedResponse] = OrderedDict()
         self._size_bytes = 0
 
-    def get(self, question: Question) -> KeptAnswer | None:
+    def get(self, question: Question) -> CachedResponse | None:
         """The answer, if what it was made from has not changed."""
         kept = self._answers.get(question)
         if kept is None:
@@ -88,7 +88,7 @@ class KeptAnswers:
         self.recalled += 1
         return kept.response
 
-    def put(self, question: Question, answer: KeptAnswer) -> None:
+    def put(self, question: Question, answer: CachedResponse) -> None:
         """Keep an answer, unless it is too large."""
         size_bytes = len(answer.response.body)
         if size_bytes > BODY_BYTES_MAX:

@@ -37,7 +37,7 @@ from svcmesh.net.http.messages import (
     for_log,
 )
 from svcmesh.net.http.reader import Asked, NoRequestError, RequestReader
-from svcmesh.net.http.states import ANSWERING, RECEIVING, Answering, Event, Receiving
+from svcmesh.net.http.states import ANSWERING, RECEIVING, Event, ReceiveState, ResponseState
 from svcmesh.net.http.writing import head_of
 
 logger = logging.getLogger("http")
@@ -48,7 +48,7 @@ PIECE_BYTES: Final = 512 * 1024
 TURN: Final = 16
 """Pipelined requests that are begun before other connections get their turn."""
 
-READY, DROPPED = Answering.READY, Receiving.DROPPED
+READY, DROPPED = ResponseState.READY, ReceiveState.DROPPED
 """Looked at with every request: a member of an enumeration takes longer to find."""
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
@@ -57,7 +57,7 @@ Recall = Callable[[Asked], Response | None]
 """The answer to a GET, if it is as the last time."""
 
 
-class Shared:
+class ServerContext:
     """What the connections of a server have in common."""
 
     def __init__(
@@ -92,7 +92,7 @@ class Connection(asyncio.Protocol):
         "_turn", "_unsent_bytes", "answering", "receiving",
     )  # fmt: skip
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: ServerContext) -> None:
         self._shared, self._loop = shared, asyncio.get_running_loop()
         self._transport: asyncio.Transport
         self._receiver: asyncio.Transport
@@ -102,8 +102,8 @@ class Connection(asyncio.Protocol):
         """Counts against the bounds; None: not, or no more."""
         self._quiet_since = shared.now
         """When the client sent or read something, or began the head that it is sending."""
-        self.receiving = Receiving.READ
-        self.answering = Answering.READY
+        self.receiving = ReceiveState.READ
+        self.answering = ResponseState.READY
         self._line: deque[Request] = deque()
         self._turn = TURN
         self._current: Request | None = None
@@ -170,13 +170,13 @@ class Connection(asyncio.Protocol):
         try:
             reader.feed(data)
         except NoRequestError as error:
-            if self.answering is not Answering.OVER:
+            if self.answering is not ResponseState.OVER:
                 logger.debug("no HTTP request: from=%s error=%s", self._client, error.__cause__)
                 if error.status is HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE:
                     self._shared.bounds.refused["refused.head"] += 1
                 self._refuse(error.status)
         if reader.incoming is not None and reader.incoming.ahead_bytes > BODY_AHEAD_BYTES_MAX:
-            self._receive(Receiving.HELD)
+            self._receive(ReceiveState.HELD)
 
     def pause_writing(self) -> None:
         """The client is slow: nothing more is written."""
@@ -211,7 +211,7 @@ class Connection(asyncio.Protocol):
         if unsent_bytes != self._unsent_bytes:
             self._unsent_bytes, self._quiet_since = unsent_bytes, now
         if unsent_bytes or (
-            self._reader.incoming is not None and self.receiving is not Receiving.HELD
+            self._reader.incoming is not None and self.receiving is not ReceiveState.HELD
         ):
             most_s, reason = STALL_S, "stalled"
         elif self._reader.url:
@@ -240,19 +240,19 @@ class Connection(asyncio.Protocol):
             self._current.expects_invitation = False
             self._transport.write(_CONTINUE)
         if not self._line:
-            self._receive(Receiving.READ)
+            self._receive(ReceiveState.READ)
 
     # -- states -----------------------------------------------------------------------------
 
     def _note(self, event: Event) -> None:
         self.answering = ANSWERING[self.answering, event]
 
-    def _receive(self, wanted: Receiving) -> None:
+    def _receive(self, wanted: ReceiveState) -> None:
         """Do something else with what is received, if that can still be."""
         if wanted in RECEIVING[self.receiving]:
-            if wanted is Receiving.HELD:
+            if wanted is ReceiveState.HELD:
                 self._transport.pause_reading()
-            elif self.receiving is Receiving.HELD:
+            elif self.receiving is ReceiveState.HELD:
                 self._transport.resume_reading()
             self.receiving = wanted
 
@@ -270,7 +270,7 @@ class Connection(asyncio.Protocol):
         return True
 
     def _put_in_line(self, request: Request) -> None:
-        if self.answering is Answering.OVER:
+        if self.answering is ResponseState.OVER:
             return
         if self._current is None and not self._line and not self._is_unread and self._turn:
             self._turn -= 1
@@ -289,7 +289,7 @@ class Connection(asyncio.Protocol):
                 break
             self._turn -= 1
             self._begin(self._line.popleft())
-        wanted = Receiving.HELD if self._line else Receiving.READ
+        wanted = ReceiveState.HELD if self._line else ReceiveState.READ
         if wanted is not self.receiving:
             self._receive(wanted)
 
@@ -356,7 +356,7 @@ class Connection(asyncio.Protocol):
 
     def _write(self, request: Request, response: Response) -> None:
         head = response.head or self._make_head(response)
-        if self.answering is Answering.LAST or request.is_open or not request.is_plain:
+        if self.answering is ResponseState.LAST or request.is_open or not request.is_plain:
             body = response.body if request.method != "HEAD" else b""
             self._transport.write(b"%s\r\n%s" % (self._dated(request, head), body))
         else:
@@ -405,7 +405,7 @@ class Connection(asyncio.Protocol):
         """The head with what is of this moment and this connection."""
         if request.is_open and not _may_be_skipped(request):
             request.keeps_alive = False
-        if self.answering is Answering.LAST or not request.keeps_alive:
+        if self.answering is ResponseState.LAST or not request.keeps_alive:
             return b"%s%sConnection: close\r\n" % (head, self._shared.date)
         if request.is_old:
             return b"%s%sConnection: keep-alive\r\n" % (head, self._shared.date)
@@ -419,7 +419,7 @@ class Connection(asyncio.Protocol):
         if not request.keeps_alive:
             self._note(Event.ENDED)
         self.answering = ANSWERING[self.answering, Event.ANSWERED]
-        if self.answering is Answering.OVER:
+        if self.answering is ResponseState.OVER:
             self._hang_up(is_sending=request.is_open)
 
     def _refuse(self, status: HTTPStatus, text: str = "") -> None:
@@ -427,7 +427,7 @@ class Connection(asyncio.Protocol):
         if self._current is not None and self._current is not self._reader.incoming:
             # Not before the answer that is under way.
             self._note(Event.ENDED)
-            self._receive(Receiving.DROPPED)
+            self._receive(ReceiveState.DROPPED)
             return
         self._note(Event.CUT)
         if self._task is not None:
@@ -440,7 +440,7 @@ class Connection(asyncio.Protocol):
 
     def _hang_up(self, *, is_sending: bool) -> None:
         """Close; a client that is still sending would lose the answer if that came at once."""
-        self._receive(Receiving.DROPPED)
+        self._receive(ReceiveState.DROPPED)
         self._line.clear()
         if is_sending and self._transport.can_write_eof():
             self._transport.write_eof()

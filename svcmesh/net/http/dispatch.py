@@ -23,7 +23,14 @@ from svcmesh.net.http.messages import (
     awaited,
     for_log,
 )
-from svcmesh.net.http.routing import Call, NotAddedError, Parts, Route, Router, split_target
+from svcmesh.net.http.routing import (
+    NotAddedError,
+    Parts,
+    RequestContext,
+    Route,
+    Router,
+    split_target,
+)
 
 logger = logging.getLogger("http")
 
@@ -93,7 +100,7 @@ class Dispatcher(Generic[Parts]):
             if method != "GET":
                 request.body_bytes_max = route.body_max(self._parts)
             handler = route.handler if params or not request.is_ordinary else route.plain_handler
-            answer = handler(Call(self._parts, request, route, rest, params))
+            answer = handler(RequestContext(self._parts, request, route, rest, params))
         except NotAddedError as error:
             return self._answer_then(request, error.add)
         except Exception as error:

@@ -50,7 +50,7 @@ class Rows(Struct, frozen=True):
     """With it the answer is an object: `head`, and the rows under this name."""
 
 
-class Lengthy(Struct, frozen=True):
+class IncrementalJson(Struct, frozen=True):
     """Another value to send that is long in the making."""
 
     make: Callable[[], Generator[None, None, object]]
@@ -113,7 +113,7 @@ def encode(
     fragments: Fragments | None = None,
 ) -> Steps:
     """The steps to the JSON of an answer; `is_exact` as `json_bytes` has it."""
-    if isinstance(value, Lengthy):
+    if isinstance(value, IncrementalJson):
         value = yield from value.make()
     if isinstance(value, Rows):
         to_json = partial(json_bytes, is_exact=True) if is_exact else json_bytes
@@ -122,7 +122,7 @@ def encode(
 
 
 def encode_short(value: object, *, pretty: bool = False, is_exact: bool = False) -> bytes:
-    """The JSON of a value that is neither `Rows` nor `Lengthy`."""
+    """The JSON of a value that is neither `Rows` nor `IncrementalJson`."""
     body = json_bytes(value, is_exact=is_exact)
     return prettify(body) if pretty else body
 

@@ -56,7 +56,7 @@ class Stream(Struct, frozen=True):
     """Of all pieces; None: nobody knows yet."""
 
 
-class Line(Protocol):
+class ClientConnection(Protocol):
     """The client's connection, as its request sees it."""
 
     def want_body(self) -> None:
@@ -89,7 +89,7 @@ class Request(Struct, eq=False):
     """By name in lower case; the first of several with one name."""
     remote: str = ""
     """The address of who has connected; empty: nobody has by TCP."""
-    line: Line | None = None
+    line: ClientConnection | None = None
     body: bytes | None = None
     """All of it, once it was asked for."""
     is_ordinary: bool = False

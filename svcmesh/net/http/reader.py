@@ -21,7 +21,7 @@ from httptools import (
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.http.limits import BODY_AHEAD_BYTES_MAX, HEAD_BYTES_MAX
-from svcmesh.net.http.messages import Line, Request, accepts_gzip
+from svcmesh.net.http.messages import ClientConnection, Request, accepts_gzip
 
 KNOWN: Final = ("accept-encoding", "host", "x-consul-token")
 """Fields that `recall` and whoever asks it look at."""
@@ -54,7 +54,7 @@ class RequestReader:
 
     def __init__(
         self,
-        line: Line,
+        line: ClientConnection,
         remote: str,
         *,
         begin: Callable[[Request], None],

@@ -11,9 +11,9 @@ from svcmesh.net.http.encoding import (
     JSON_HEADERS,
     compress,
 )
-from svcmesh.net.http.lists import Lengthy, Rows, encode, encode_short
+from svcmesh.net.http.lists import IncrementalJson, Rows, encode, encode_short
 from svcmesh.net.http.messages import Response
-from svcmesh.net.http.routing import Call
+from svcmesh.net.http.routing import RequestContext
 
 COMPRESS_INLINE_BYTES_MAX: Final = 128 * 1024
 """Larger bodies are compressed on a thread."""
@@ -21,7 +21,10 @@ _GZIP: Final = {"Content-Encoding": "gzip"}
 
 
 async def json_response(
-    call: Call[Any], value: object, headers: Mapping[str, str] | None = None, status: int = 200
+    call: RequestContext[Any],
+    value: object,
+    headers: Mapping[str, str] | None = None,
+    status: int = 200,
 ) -> Response:
     """A value as JSON; `headers` are sent besides those of every such answer."""
     body, dressed = await dress(call, value, {**JSON_HEADERS, **(headers or {})})
@@ -34,11 +37,11 @@ def empty_response() -> Response:
 
 
 async def dress(
-    call: Call[Any], value: object, headers: dict[str, str]
+    call: RequestContext[Any], value: object, headers: dict[str, str]
 ) -> tuple[bytes, dict[str, str]]:
     """The body for a JSON value or `Rows`, as the client wants it, and the headers with it."""
     pretty, is_exact = "pretty" in call.params, "exact" in call.params
-    if isinstance(value, Rows | Lengthy):
+    if isinstance(value, Rows | IncrementalJson):
         body = await in_turns(encode(value, pretty=pretty, is_exact=is_exact))
     else:
         body = encode_short(value, pretty=pretty, is_exact=is_exact)
@@ -46,14 +49,14 @@ async def dress(
     return body, {**headers, **more}
 
 
-def packed(call: Call[Any], body: bytes) -> tuple[bytes, Mapping[str, str]]:
+def packed(call: RequestContext[Any], body: bytes) -> tuple[bytes, Mapping[str, str]]:
     """A body compressed, if the client takes that and it pays, and the headers that say so."""
     if len(body) < COMPRESS_BYTES_MIN or not call.request.takes_gzip:
         return body, {}
     return compress(body), _GZIP
 
 
-async def packed_long(call: Call[Any], body: bytes) -> tuple[bytes, Mapping[str, str]]:
+async def packed_long(call: RequestContext[Any], body: bytes) -> tuple[bytes, Mapping[str, str]]:
     """The same for a body that may be long."""
     if len(body) <= COMPRESS_INLINE_BYTES_MAX or not call.request.takes_gzip:
         return packed(call, body)

@@ -31,7 +31,7 @@ Parts = TypeVar("Parts")
 """What handlers work with; nothing is known of it here."""
 
 
-class Call(Struct, Generic[Parts], eq=False):
+class RequestContext(Struct, Generic[Parts], eq=False):
     """One request on its way to a handler."""
 
     parts: Parts
@@ -51,7 +51,7 @@ class Call(Struct, Generic[Parts], eq=False):
         return values[0] if values else None
 
 
-Handler = Callable[[Call[Parts]], Answer | Awaitable[Answer]]
+Handler = Callable[[RequestContext[Parts]], Answer | Awaitable[Answer]]
 
 
 class Route(Struct, Generic[Parts], frozen=True):

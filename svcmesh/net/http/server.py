@@ -12,7 +12,7 @@ from typing import Final
 from svcmesh.errors import ConfigError
 from svcmesh.lib.loop.accepting import stop_accepting, take_connections
 from svcmesh.lib.loop.ticks import next_tick_at
-from svcmesh.net.http.connection import Connection, Recall, Shared
+from svcmesh.net.http.connection import Connection, Recall, ServerContext
 from svcmesh.net.http.limits import BACKLOG, LOOK_S, LOOKED_AT_MAX, SHUTDOWN_S, ConnectionBounds
 from svcmesh.net.http.listeners import (
     Listen,
@@ -61,7 +61,9 @@ class HttpServer:
             tls: For addresses that have it.
             handshake_timeout_s: Of TLS.
         """
-        self._shared = Shared(handle, recall, minded, hosts, bounds, headers, has_tokens=has_tokens)
+        self._shared = ServerContext(
+            handle, recall, minded, hosts, bounds, headers, has_tokens=has_tokens
+        )
         self._connect = partial(Connection, self._shared)
         self._unix_sockets = unix_sockets
         self._tls, self._handshake_timeout_s = tls, handshake_timeout_s

@@ -17,7 +17,7 @@ KEPT_MAX: Final = 16
 T = TypeVar("T")
 
 
-class SharedWork(Generic[T]):
+class SingleFlight(Generic[T]):
     """Results by question, as long as they are made from the same source."""
 
     def __init__(self) -> None:

@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import Final
 
 
-class Answering(StrEnum):
+class ResponseState(StrEnum):
     """How far the server is with the requests."""
 
     READY = "ready"
@@ -36,21 +36,21 @@ class Event(StrEnum):
     """There is nobody to answer, or nothing more to say."""
 
 
-ANSWERING: Final[Mapping[tuple[Answering, Event], Answering]] = {
-    (Answering.READY, Event.BEGUN): Answering.BUSY,
-    (Answering.READY, Event.ENDED): Answering.ENDING,
-    (Answering.BUSY, Event.ANSWERED): Answering.READY,
-    (Answering.BUSY, Event.ENDED): Answering.LAST,
-    (Answering.ENDING, Event.BEGUN): Answering.LAST,
-    (Answering.ENDING, Event.ENDED): Answering.ENDING,
-    (Answering.LAST, Event.ANSWERED): Answering.OVER,
-    (Answering.LAST, Event.ENDED): Answering.LAST,
-    (Answering.OVER, Event.ENDED): Answering.OVER,
-    **{(state, Event.CUT): Answering.OVER for state in Answering},
+ANSWERING: Final[Mapping[tuple[ResponseState, Event], ResponseState]] = {
+    (ResponseState.READY, Event.BEGUN): ResponseState.BUSY,
+    (ResponseState.READY, Event.ENDED): ResponseState.ENDING,
+    (ResponseState.BUSY, Event.ANSWERED): ResponseState.READY,
+    (ResponseState.BUSY, Event.ENDED): ResponseState.LAST,
+    (ResponseState.ENDING, Event.BEGUN): ResponseState.LAST,
+    (ResponseState.ENDING, Event.ENDED): ResponseState.ENDING,
+    (ResponseState.LAST, Event.ANSWERED): ResponseState.OVER,
+    (ResponseState.LAST, Event.ENDED): ResponseState.LAST,
+    (ResponseState.OVER, Event.ENDED): ResponseState.OVER,
+    **{(state, Event.CUT): ResponseState.OVER for state in ResponseState},
 }
 
 
-class Receiving(StrEnum):
+class ReceiveState(StrEnum):
     """What becomes of what the client sends."""
 
     READ = "read"
@@ -60,9 +60,9 @@ class Receiving(StrEnum):
     """It is read, so that the client can go on to its answer, and thrown away."""
 
 
-RECEIVING: Final[Mapping[Receiving, frozenset[Receiving]]] = {
-    Receiving.READ: frozenset({Receiving.HELD, Receiving.DROPPED}),
-    Receiving.HELD: frozenset({Receiving.READ, Receiving.DROPPED}),
-    Receiving.DROPPED: frozenset(),
+RECEIVING: Final[Mapping[ReceiveState, frozenset[ReceiveState]]] = {
+    ReceiveState.READ: frozenset({ReceiveState.HELD, ReceiveState.DROPPED}),
+    ReceiveState.HELD: frozenset({ReceiveState.READ, ReceiveState.DROPPED}),
+    ReceiveState.DROPPED: frozenset(),
 }
 """What may follow."""

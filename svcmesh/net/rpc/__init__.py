@@ -33,20 +33,20 @@ from svcmesh.net.rpc.errors import (
 )
 from svcmesh.net.rpc.frames import Body
 from svcmesh.net.rpc.pool import Address, RpcPool
-from svcmesh.net.rpc.security import AcceptRules, DialRules
+from svcmesh.net.rpc.security import IncomingTlsPolicy, OutgoingTlsPolicy
 from svcmesh.net.rpc.server import Callers, RpcServer
 from svcmesh.net.rpc.serving import Methods, seconds_untrusted
 
 __all__ = [
-    "AcceptRules",
     "Address",
     "Body",
     "Bounds",
     "Callers",
     "Connection",
-    "DialRules",
+    "IncomingTlsPolicy",
     "Methods",
     "OutcomeUnknownError",
+    "OutgoingTlsPolicy",
     "RpcClosedError",
     "RpcError",
     "RpcPool",

@@ -35,10 +35,10 @@ from svcmesh.net.rpc.frames import (
     LENGTH,
     LONG_BYTES,
     Body,
+    ControlMessage,
     FrameBuffer,
     FrameError,
     Kind,
-    Word,
     is_answer,
     is_long,
     pack_about,
@@ -46,7 +46,7 @@ from svcmesh.net.rpc.frames import (
     unpack_in_steps,
     unpack_untrusted,
 )
-from svcmesh.net.rpc.outgoing import WaitingCalls
+from svcmesh.net.rpc.outgoing import PendingCalls
 from svcmesh.net.rpc.packing import pack
 from svcmesh.net.rpc.security import HUNG_UP
 from svcmesh.net.rpc.serving import DEADLINE_S_MAX, NO_METHODS, Methods, ServedCalls
@@ -147,7 +147,7 @@ class Connection(asyncio.Protocol):
         self._containers_max = None if dialled else bounds.call_containers_max
         self._unwritten: list[bytes] = []
         self._unwritten_bytes = self._written_bytes = 0
-        self._waiting = WaitingCalls(
+        self._waiting = PendingCalls(
             bounds.waiting_max, self._counters, on_ended=self._close_when_idle
         )
         self._served = ServedCalls(
@@ -225,7 +225,7 @@ class Connection(asyncio.Protocol):
     def prove(self, answer: Callable[[str], str]) -> None:
         """Answer the peer's challenge, if there was one, once it is ready."""
         if self._challenge:
-            self._say(Word.SERVER, answer(self._challenge))
+            self._say(ControlMessage.SERVER, answer(self._challenge))
 
     # -- calling ----------------------------------------------------------------------------------
 
@@ -259,7 +259,7 @@ class Connection(asyncio.Protocol):
         call_id = self._waiting.add(done, method, timeout_s)
         token = TOKEN.get() or ""
         if token != self._told_token and self._tells_tokens:
-            self._say(Word.TOKEN, token)
+            self._say(ControlMessage.TOKEN, token)
             self._told_token = token
         try:
             self._send([Kind.CALL, call_id, method, body, int(timeout_s * 1000)])
@@ -300,7 +300,7 @@ class Connection(asyncio.Protocol):
             self._become(State.ENDING)
             self._close_when_idle()
         elif self._become(State.LEAVING):
-            self._say(Word.LEAVING)
+            self._say(ControlMessage.LEAVING)
             self._bound("leaving", LEAVING_S, self._stop_reading)
 
     def _stop_reading(self) -> None:
@@ -441,9 +441,9 @@ class Connection(asyncio.Protocol):
         self._on_made(self, transport)
         transport.set_write_buffer_limits(high=bounds.paused_bytes, low=bounds.paused_bytes // 4)
         if not self._dialled:
-            self._say(Word.READY, self._challenge)
+            self._say(ControlMessage.READY, self._challenge)
         elif transport.get_extra_info("sslcontext") is None:
-            self._say(Word.HELLO)
+            self._say(ControlMessage.HELLO)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Over: whoever waits for an answer is told."""
@@ -530,24 +530,24 @@ class Connection(asyncio.Protocol):
 
     def _hear(self, word: str, text: str) -> None:
         match word:
-            case Word.READY if self.state is State.GREETING:
+            case ControlMessage.READY if self.state is State.GREETING:
                 self._become(State.OPEN)
                 self._challenge = text
                 self._greeted.set_result(None)
-            case Word.TOKEN:
+            case ControlMessage.TOKEN:
                 self._served.token = text
-            case Word.SERVER if any(
+            case ControlMessage.SERVER if any(
                 compare_digest(text.encode(errors="surrogateescape"), proof.encode())
                 for proof in self._proofs(self._challenge)
             ):
                 self._served.is_server = True
-            case Word.REFUSED:
+            case ControlMessage.REFUSED:
                 # It ends up in logs.
                 said = "".join(one if one.isprintable() else "?" for one in text[:REASON_SHOWN_MAX])
                 self._refuse(RpcRefusedError(f'it refused us: "{said}"'))
                 self._become(State.ENDING)
                 self.close()
-            case Word.LEAVING:
+            case ControlMessage.LEAVING:
                 self.leave()
             case _:
                 # A hello, and what later releases may say.

@@ -39,7 +39,7 @@ class Kind:
     ABOUT: Final = 4
 
 
-class Word:
+class ControlMessage:
     """What is said about the connection itself."""
 
     HELLO: Final = "hello"
@@ -102,7 +102,7 @@ def pack_about(word: str, text: str = "") -> bytes:
 
 def refusal_frame(text: str) -> bytes:
     """Give the bytes that tell somebody who is not let in why."""
-    packed = pack_about(Word.REFUSED, text)
+    packed = pack_about(ControlMessage.REFUSED, text)
     return LENGTH.pack(len(packed)) + packed
 
 

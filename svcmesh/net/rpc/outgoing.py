@@ -25,7 +25,7 @@ class _Waiting(NamedTuple):
     method: str
 
 
-class WaitingCalls:
+class PendingCalls:
     """At most `count_max` calls that wait; each is answered, fails or passes its deadline."""
 
     def __init__(

@@ -11,9 +11,9 @@ from svcmesh.lib.loop.callbacks import Done, seen
 from svcmesh.net.rpc.connection import Bounds, Connection
 from svcmesh.net.rpc.errors import RpcRefusedError
 from svcmesh.net.rpc.frames import Body
-from svcmesh.net.rpc.security import DialRules, Refusal, dns_names
+from svcmesh.net.rpc.security import ConnectionRejection, OutgoingTlsPolicy, dns_names
 from svcmesh.net.rpc.sockets import keep_alive
-from svcmesh.net.rpc.throttled_log import Remarks
+from svcmesh.net.rpc.throttled_log import ThrottledLog
 
 DIAL_TIMEOUT_S: Final = 1.0
 REDIAL_S: Final = 0.25
@@ -33,11 +33,13 @@ another one must not be taken for one of ours, whatever gossip says of its addre
 class RpcPool:
     """One connection for each server."""
 
-    def __init__(self, *, bounds: Bounds | None = None, rules: DialRules | None = None) -> None:
+    def __init__(
+        self, *, bounds: Bounds | None = None, rules: OutgoingTlsPolicy | None = None
+    ) -> None:
         self.counters: Counter[str] = Counter()
         self._bounds = bounds
-        self._rules = rules or DialRules()
-        self._remarks = Remarks(asyncio.get_running_loop().time)
+        self._rules = rules or OutgoingTlsPolicy()
+        self._remarks = ThrottledLog(asyncio.get_running_loop().time)
         self._open: dict[Peer, Connection] = {}
         """Those that calls go to."""
         self._made: dict[Connection, Peer] = {}
@@ -139,7 +141,7 @@ class RpcPool:
         """Return when a connection has ended."""
         await self._loss.wait()
 
-    def reconfigure(self, rules: DialRules) -> None:
+    def reconfigure(self, rules: OutgoingTlsPolicy) -> None:
         """Dial by other rules from now on; connections by the former ones end with their calls."""
         if rules == self._rules:
             return
@@ -196,7 +198,7 @@ class RpcPool:
             self._dialling.pop(peer, None)
             self.counters["dropped.notes"] += len(self._notes.pop(peer, ()))
 
-    async def _connected(self, peer: Peer, rules: DialRules) -> Connection:
+    async def _connected(self, peer: Peer, rules: OutgoingTlsPolicy) -> Connection:
         """Connect, and wait until both sides are content.
 
         Raises:
@@ -230,7 +232,7 @@ class RpcPool:
             found = dns_names(transport.get_extra_info("peercert"))
             if names and set(names).isdisjoint(found):
                 text = f"its certificate is for {', '.join(found)}, not for {' or '.join(names)}"
-                raise self._not_trusted(to, Refusal("wrong-name", text))
+                raise self._not_trusted(to, ConnectionRejection("wrong-name", text))
             try:
                 await connection.ready()
             except (RpcRefusedError, OSError) as error:
@@ -244,7 +246,7 @@ class RpcPool:
             raise
         return connection
 
-    def _not_trusted(self, to: Address, why: Refusal) -> RpcRefusedError:
+    def _not_trusted(self, to: Address, why: ConnectionRejection) -> RpcRefusedError:
         self.counters[f"not_connected.{why.reason}"] += 1
         where = join_host_port(*to)
         self._remarks.warn(where, why.reason, f"no connection to {where}: {why.text}")

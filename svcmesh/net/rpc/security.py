@@ -18,7 +18,7 @@ TLS_RECORD: Final = 0x16
 HUNG_UP: Final = "it hung up before it was ready"
 
 
-class AcceptRules(Struct, frozen=True, kw_only=True):
+class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
     """What is asked of whoever connects to us."""
 
     tls: ssl.SSLContext | None = None
@@ -34,7 +34,7 @@ class AcceptRules(Struct, frozen=True, kw_only=True):
     per_address_max: int = 100
     """Connections from one IP address."""
 
-    def has_tls_of(self, other: "AcceptRules") -> bool:
+    def has_tls_of(self, other: "IncomingTlsPolicy") -> bool:
         """Whether who was let in by the other rules need not come in anew."""
         return (self.tls, self.requires_tls, self.server_names) == (
             other.tls,
@@ -43,7 +43,7 @@ class AcceptRules(Struct, frozen=True, kw_only=True):
         )
 
 
-class DialRules(Struct, frozen=True, kw_only=True):
+class OutgoingTlsPolicy(Struct, frozen=True, kw_only=True):
     """How we connect to others."""
 
     tls: ssl.SSLContext | None = None
@@ -64,22 +64,24 @@ class DialRules(Struct, frozen=True, kw_only=True):
         """Names of which a server of a data center must have one; empty: any will do."""
         return server_names(datacenter or self.datacenter, self.domains)
 
-    def refusal(self, error: Exception, *, now_utc: float) -> "Refusal":
+    def refusal(self, error: Exception, *, now_utc: float) -> "ConnectionRejection":
         """Why a peer that had answered did not take us, or we not it.
 
         Of a certificate that it does not accept it mostly says nothing, but hangs up.
         """
         if isinstance(error, RpcRefusedError):
-            found = Refusal("refused-by-peer", str(error))
+            found = ConnectionRejection("refused-by-peer", str(error))
         elif self.tls is None:
-            found = Refusal("refused-by-peer", HUNG_UP)
+            found = ConnectionRejection("refused-by-peer", HUNG_UP)
         else:
             found = refusal_of(error)
         if self.tls is None or (found.reason != "hung-up" and found.text != HUNG_UP):
             return found
         if now_utc >= self.expires_utc:
-            return Refusal("own-expired", "our certificate has expired")
-        return Refusal(found.reason, f"{found.text}: does it not accept our certificate?")
+            return ConnectionRejection("own-expired", "our certificate has expired")
+        return ConnectionRejection(
+            found.reason, f"{found.text}: does it not accept our certificate?"
+        )
 
 
 def server_names(datacenter: str, domains: tuple[str, ...]) -> tuple[str, ...]:
@@ -96,7 +98,7 @@ def dns_names(certificate: Mapping[str, Any] | None) -> tuple[str, ...]:
     return tuple(value.lower() for kind, value in found if kind == "DNS")
 
 
-class Refusal(Struct, frozen=True):
+class ConnectionRejection(Struct, frozen=True):
     """Why a connection did not come about: a word for counters, a sentence for people."""
 
     reason: str
@@ -134,22 +136,24 @@ _REASONS: Final = {
 """By OpenSSL's reasons."""
 
 
-def refusal_of(error: Exception) -> Refusal:
+def refusal_of(error: Exception) -> ConnectionRejection:
     """Say why a handshake failed, about the peer (`it`)."""
     match error:
         case ssl.SSLCertVerificationError():
             reason, text = _VERIFY_REASONS.get(
                 error.verify_code, ("bad-certificate", "its certificate is not good")
             )
-            return Refusal(reason, f"{text} ({error.verify_message})")
+            return ConnectionRejection(reason, f"{text} ({error.verify_message})")
         case ssl.SSLError():
             known = _REASONS.get(error.reason or "")
             if known is not None:
-                return Refusal(*known)
-            return Refusal("tls-error", f"TLS: {error.reason or error}")
+                return ConnectionRejection(*known)
+            return ConnectionRejection("tls-error", f"TLS: {error.reason or error}")
         case ConnectionAbortedError() | TimeoutError():
-            return Refusal("handshake-timeout", "it did not finish the handshake in time")
+            return ConnectionRejection(
+                "handshake-timeout", "it did not finish the handshake in time"
+            )
         case ConnectionError():
-            return Refusal("hung-up", "it hung up during the handshake")
+            return ConnectionRejection("hung-up", "it hung up during the handshake")
         case _:
-            return Refusal("tls-error", str(error) or type(error).__name__)
+            return ConnectionRejection("tls-error", str(error) or type(error).__name__)

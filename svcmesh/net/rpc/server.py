@@ -17,10 +17,16 @@ from msgspec import Struct
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc.connection import Bounds, Connection
 from svcmesh.net.rpc.frames import refusal_frame
-from svcmesh.net.rpc.security import TLS_RECORD, AcceptRules, Refusal, dns_names, refusal_of
+from svcmesh.net.rpc.security import (
+    TLS_RECORD,
+    ConnectionRejection,
+    IncomingTlsPolicy,
+    dns_names,
+    refusal_of,
+)
 from svcmesh.net.rpc.serving import Methods
 from svcmesh.net.rpc.sockets import keep_alive
-from svcmesh.net.rpc.throttled_log import Remarks
+from svcmesh.net.rpc.throttled_log import ThrottledLog
 
 CONNECTIONS_MAX: Final = 8192
 HELD_BYTES_MAX: Final = 256 * 1024 * 1024
@@ -48,14 +54,14 @@ class RpcServer:
         methods: Methods,
         *,
         bounds: Bounds | None = None,
-        rules: AcceptRules | None = None,
+        rules: IncomingTlsPolicy | None = None,
         held_bytes_max: int = HELD_BYTES_MAX,
     ) -> None:
         self.counters: Counter[str] = Counter()
         self._methods, self._bounds = methods, bounds or Bounds()
-        self._rules = rules or AcceptRules()
+        self._rules = rules or IncomingTlsPolicy()
         self._held_bytes_max = held_bytes_max
-        self._remarks = Remarks(asyncio.get_running_loop().time)
+        self._remarks = ThrottledLog(asyncio.get_running_loop().time)
         self._listener: socket.socket | None = None
         self._by_address: Counter[str] = Counter()
         """Connections, those in their handshake included."""
@@ -86,7 +92,7 @@ class RpcServer:
         name: tuple[str, int] = listener.getsockname()[:2]
         return name
 
-    def reconfigure(self, rules: AcceptRules) -> None:
+    def reconfigure(self, rules: IncomingTlsPolicy) -> None:
         """Go by other rules, and ask everybody who came in by the former ones to come in anew.
 
         Peers without encryption are asked too where that is refused from now on; what they have
@@ -156,12 +162,14 @@ class RpcServer:
             self._arriving.add(sock)
             self._tasks.spawn(self._let_in(sock, host))
 
-    def _full(self, host: str) -> Refusal | None:
+    def _full(self, host: str) -> ConnectionRejection | None:
         if self._by_address.total() >= CONNECTIONS_MAX:
-            return Refusal("connections", f"there are {CONNECTIONS_MAX} connections already")
+            return ConnectionRejection(
+                "connections", f"there are {CONNECTIONS_MAX} connections already"
+            )
         most = self._rules.per_address_max
         if self._by_address[host] >= most:
-            return Refusal(
+            return ConnectionRejection(
                 "connections-of-address",
                 f"it has {most} connections already (limits.rpc_max_conns_per_client)",
             )
@@ -225,7 +233,9 @@ class RpcServer:
             if not is_made:
                 self._forget_address(host)
 
-    async def _first_byte(self, sock: socket.socket, host: str, rules: AcceptRules) -> int | None:
+    async def _first_byte(
+        self, sock: socket.socket, host: str, rules: IncomingTlsPolicy
+    ) -> int | None:
         """The peer's first byte, left where it is; None when the peer was turned away."""
         try:
             async with asyncio.timeout(rules.handshake_timeout_s):
@@ -243,17 +253,21 @@ class RpcServer:
             self._turn_away(
                 sock,
                 host,
-                Refusal("tls-unknown", "it speaks TLS, and we have no cert_file and key_file"),
+                ConnectionRejection(
+                    "tls-unknown", "it speaks TLS, and we have no cert_file and key_file"
+                ),
             )
         elif first != TLS_RECORD and rules.requires_tls:
             self._turn_away(
-                sock, host, Refusal("not-encrypted", "it does not speak TLS (verify_incoming)")
+                sock,
+                host,
+                ConnectionRejection("not-encrypted", "it does not speak TLS (verify_incoming)"),
             )
         else:
             return first
         return None
 
-    def _turn_away(self, sock: socket.socket, host: str, why: Refusal) -> None:
+    def _turn_away(self, sock: socket.socket, host: str, why: ConnectionRejection) -> None:
         """Say why, in the clear, and hang up."""
         self._refused(host, why)
         with suppress(OSError):
@@ -264,7 +278,7 @@ class RpcServer:
             sock.send(refusal_frame(why.text))
         sock.close()
 
-    def _refused(self, host: str, why: Refusal) -> None:
+    def _refused(self, host: str, why: ConnectionRejection) -> None:
         self.counters[f"refused.{why.reason}"] += 1
         self._remarks.warn(host, why.reason, f"refused a connection from {host}: {why.text}")
 

@@ -15,7 +15,7 @@ LINES_MAX: Final = 60
 """In `REPEAT_S`, whatever they are about: addresses are cheap. The others are counted."""
 
 
-class Remarks:
+class ThrottledLog:
     """Warnings by what they are about; one is written again after a minute, with a count.
 
     `clock` gives monotonic seconds.

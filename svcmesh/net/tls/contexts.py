@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from svcmesh.errors import ConfigError
 from svcmesh.lib.disk.config_dir import files_of
 from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
-from svcmesh.net.rpc import AcceptRules, Callers, DialRules
+from svcmesh.net.rpc import Callers, IncomingTlsPolicy, OutgoingTlsPolicy
 from svcmesh.net.rpc.security import server_names
 from svcmesh.net.tls.certificate import Certificate
 from svcmesh.net.tls.settings import TlsProfile, TlsSettings
@@ -94,11 +94,11 @@ class TlsMaterial:
         self._warn()
         return True
 
-    def accept_rules(self) -> AcceptRules:
+    def accept_rules(self) -> IncomingTlsPolicy:
         """How servers let in other agents."""
         settings = self._settings
         is_checked = settings.internal_rpc.verify_incoming and settings.verify_server_hostname
-        return AcceptRules(
+        return IncomingTlsPolicy(
             tls=self._contexts.incoming,
             requires_tls=settings.internal_rpc.verify_incoming,
             server_names=server_names(settings.datacenter, settings.domains) if is_checked else (),
@@ -106,10 +106,10 @@ class TlsMaterial:
             per_address_max=settings.rpc_max_conns_per_client or sys.maxsize,
         )
 
-    def dial_rules(self) -> DialRules:
+    def dial_rules(self) -> OutgoingTlsPolicy:
         """How this agent connects to servers."""
         settings = self._settings
-        return DialRules(
+        return OutgoingTlsPolicy(
             tls=self._contexts.outgoing,
             datacenter=settings.datacenter,
             domains=settings.domains if settings.verify_server_hostname else (),
@@ -123,7 +123,7 @@ class TlsMaterial:
             ),
         )
 
-    def consul_rules(self) -> DialRules:
+    def consul_rules(self) -> OutgoingTlsPolicy:
         """How servers of Consul's are asked by HTTPS."""
         contexts = self._contexts
         return replace(self.dial_rules(), tls=contexts.consul, shared_tls=contexts.consul_shared)
@@ -269,7 +269,7 @@ class _Files:
         tls = self._tls
         context = ssl.SSLContext(protocol)
         context.minimum_version = MINIMUM_VERSIONS[tls.min_version]
-        # Names are looked at by who knows them (`DialRules`).
+        # Names are looked at by who knows them (`OutgoingTlsPolicy`).
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED if verifies else ssl.CERT_NONE
         # As in Go, whatever stands in ca_file is trusted, also what is not signed by itself.

@@ -9,7 +9,7 @@ from typing import Final
 from gossip import LoopMonitor
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.loop.tasks import end_all
-from svcmesh.lib.loop.timer import Alarm
+from svcmesh.lib.loop.timer import DeadlineTimer
 from svcmesh.services.checks.table import (
     LATE_S,
     CancelProbe,
@@ -47,7 +47,7 @@ class CheckRunner:
         self.table = table
         self._on_fact = on_fact
         self._loop = asyncio.get_running_loop()
-        self._alarm = Alarm(self._on_timer)
+        self._alarm = DeadlineTimer(self._on_timer)
         self._dialer = Dialer(docker_socket=docker_socket)
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._pause_count = 0

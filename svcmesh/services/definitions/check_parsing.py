@@ -8,7 +8,7 @@ from typing import Final
 
 from svcmesh.catalog.records import HealthStatus, ServiceRecord
 from svcmesh.lib.golang.formats import duration_string
-from svcmesh.lib.golang.json_fields import Form, JsonFields, is_empty
+from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields, is_empty
 from svcmesh.lib.golang.strings import valid_utf8
 from svcmesh.services.definitions.checks import (
     DEREGISTER_S_MIN,
@@ -46,12 +46,12 @@ _STATUSES: Final = frozenset(HealthStatus)
 
 
 def parse_check_definition(obj: object, *, where: str, strict: bool) -> CheckDefinition:
-    """Read a decoded JSON value as a check that stands alone; see `Form` for the arguments.
+    """Read a decoded JSON value as a check that stands alone; see `DecodeOptions` for the arguments.
 
     Raises:
         FieldError: It is none, or asks for what is not built.
     """
-    fields = JsonFields(obj, Form(where, takes_snake_case=True, is_strict=strict))
+    fields = JsonFields(obj, DecodeOptions(where, takes_snake_case=True, is_strict=strict))
     check_id, name = fields.string("ID"), fields.string("Name")
     return _definition(
         fields,

@@ -12,7 +12,7 @@ from msgspec.structs import asdict, replace
 from dnsserver.addresses import spell_address
 from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord, ServiceRecord
 from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
-from svcmesh.lib.golang.json_fields import Form, JsonFields
+from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.probes.tcp import SidecarProbe, TcpProbe
 
@@ -24,7 +24,7 @@ UPSTREAM_KINDS: Final = ("service", "prepared_query")
 LISTENING: Final = "Connect Sidecar Listening"
 LISTENING_RETRY_S: Final = 1.0
 """Callers find a sidecar as soon as it listens."""
-SAID: Final = Form(failed="Connect.SidecarService", takes_snake_case=True)
+SAID: Final = DecodeOptions(failed="Connect.SidecarService", takes_snake_case=True)
 """What a service says of its sidecar, in a request or in a file."""
 
 

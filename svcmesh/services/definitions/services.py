@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from dnsserver.addresses import spell_address
 from svcmesh.catalog.records import MeshServiceRecord, ServiceRecord, TaggedAddress
 from svcmesh.errors import beyond
-from svcmesh.lib.golang.json_fields import Form, JsonFields, is_empty
+from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields, is_empty
 from svcmesh.services.definitions.check_parsing import (
     CHECKS_MAX,
     DURATIONS,
@@ -113,12 +113,12 @@ class CheckIds:
 
 
 def parse_service_definition(obj: object, *, where: str, strict: bool) -> ServiceDefinition:
-    """Read a decoded JSON value as a service definition; see `Form` for the arguments.
+    """Read a decoded JSON value as a service definition; see `DecodeOptions` for the arguments.
 
     Raises:
         FieldError: It is not one, or asks for what is not built.
     """
-    form = Form(where, takes_snake_case=True, is_strict=strict)
+    form = DecodeOptions(where, takes_snake_case=True, is_strict=strict)
     fields = JsonFields(obj, form)
     is_native, sidecar = read_connect(fields)
     token = fields.string("Token")

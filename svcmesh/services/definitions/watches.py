@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from svcmesh.errors import ConfigError
-from svcmesh.lib.golang.json_fields import Form, JsonFields
+from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.lib.golang.urls import key_path, path_segment
 
 Json = Any
@@ -54,7 +54,7 @@ class Parameters(Struct, frozen=True):
         return str(self.values.get(name, ""))
 
 
-class WatchQuestion(Struct, frozen=True):
+class WatchRequest(Struct, frozen=True):
     """A request to the API that is repeated to notice changes."""
 
     path: str
@@ -85,7 +85,7 @@ class WatchDefinition(Struct, frozen=True):
     """One of an agent's own watches, valid."""
 
     type: str
-    question: "WatchQuestion"
+    question: "WatchRequest"
     handler: ScriptHandler | HttpHandler
 
 
@@ -95,7 +95,7 @@ def parse_watch_definition(obj: object, *, where: str) -> WatchDefinition:
     Raises:
         ConfigError: It is none.
     """
-    fields = JsonFields(obj, Form(where))
+    fields = JsonFields(obj, DecodeOptions(where))
     kind, command = fields.string("type"), fields.string("handler")
     datacenter, token = fields.string("datacenter"), fields.string("token")
     args, handler_type = fields.strings("args"), fields.string("handler_type") or "script"
@@ -130,7 +130,7 @@ def parse_watch_definition(obj: object, *, where: str) -> WatchDefinition:
     return WatchDefinition(kind, replace(asked, query=query), handler)
 
 
-def question(kind: str, parameters: Parameters) -> WatchQuestion:
+def question(kind: str, parameters: Parameters) -> WatchRequest:
     """The question of one type.
 
     Raises:
@@ -148,21 +148,21 @@ def question(kind: str, parameters: Parameters) -> WatchQuestion:
     return made
 
 
-def _key(parameters: Parameters) -> WatchQuestion:
+def _key(parameters: Parameters) -> WatchRequest:
     key = parameters.text("key")
     if not key:
         raise ConfigError("Must specify a single key to watch")
-    return WatchQuestion(key_path(key), shape=_shape_pair)
+    return WatchRequest(key_path(key), shape=_shape_pair)
 
 
-def _key_prefix(parameters: Parameters) -> WatchQuestion:
+def _key_prefix(parameters: Parameters) -> WatchRequest:
     prefix = parameters.text("prefix")
     if not prefix:
         raise ConfigError("Must specify a single prefix to watch")
-    return WatchQuestion(key_path(prefix), (("recurse", ""),), _shape_pairs)
+    return WatchRequest(key_path(prefix), (("recurse", ""),), _shape_pairs)
 
 
-def _service(parameters: Parameters) -> WatchQuestion:
+def _service(parameters: Parameters) -> WatchRequest:
     service = parameters.text("service")
     if not service:
         raise ConfigError("Must specify a single service to watch")
@@ -171,12 +171,10 @@ def _service(parameters: Parameters) -> WatchQuestion:
     query = [("tag", tag) for tag in tags]
     if parameters.values.get("passingonly"):
         query.append(("passing", "1"))
-    return WatchQuestion(
-        f"/v1/health/service/{path_segment(service)}", tuple(query), _shape_entries
-    )
+    return WatchRequest(f"/v1/health/service/{path_segment(service)}", tuple(query), _shape_entries)
 
 
-def _checks(parameters: Parameters) -> WatchQuestion:
+def _checks(parameters: Parameters) -> WatchRequest:
     service, state = parameters.text("service"), parameters.text("state")
     if service and state:
         raise ConfigError("Cannot specify service and state")
@@ -184,19 +182,19 @@ def _checks(parameters: Parameters) -> WatchQuestion:
         path = f"/v1/health/checks/{path_segment(service)}"
     else:
         path = f"/v1/health/state/{path_segment(state or 'any')}"
-    return WatchQuestion(path, shape=_shape_checks)
+    return WatchRequest(path, shape=_shape_checks)
 
 
-def _event(parameters: Parameters) -> WatchQuestion:
+def _event(parameters: Parameters) -> WatchRequest:
     name = parameters.text("name")
-    return WatchQuestion("/v1/event/list", (("name", name),) if name else (), is_event=True)
+    return WatchRequest("/v1/event/list", (("name", name),) if name else (), is_event=True)
 
 
-_TYPES: Final[Mapping[str, tuple[frozenset[str], Callable[[Parameters], WatchQuestion]]]] = {
+_TYPES: Final[Mapping[str, tuple[frozenset[str], Callable[[Parameters], WatchRequest]]]] = {
     "key": (frozenset({"key"}), _key),
     "keyprefix": (frozenset({"prefix"}), _key_prefix),
-    "services": (frozenset(), lambda _: WatchQuestion("/v1/catalog/services")),
-    "nodes": (frozenset(), lambda _: WatchQuestion("/v1/catalog/nodes")),
+    "services": (frozenset(), lambda _: WatchRequest("/v1/catalog/services")),
+    "nodes": (frozenset(), lambda _: WatchRequest("/v1/catalog/nodes")),
     "service": (frozenset({"service", "tag", "passingonly"}), _service),
     "checks": (frozenset({"service", "state"}), _checks),
     "event": (frozenset({"name"}), _event),

@@ -13,7 +13,7 @@ from msgspec import Struct
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.golang.urls import ascii_host, check_url, escaped_path, escaped_query
 from svcmesh.lib.redaction import redact_url
-from svcmesh.net.http_response import AnswerReader, NoAnswerError
+from svcmesh.net.http_response import NoAnswerError, ResponseReader
 from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.kind import Header, ProbeContext, ProbeResult
 
@@ -87,7 +87,7 @@ async def probe_http(target: HttpTarget, context: ProbeContext) -> ProbeResult:
 
 
 def _result(
-    method: str, shown_url: str, answer: AnswerReader, output_bytes_max: int
+    method: str, shown_url: str, answer: ResponseReader, output_bytes_max: int
 ) -> ProbeResult:
     status = HealthStatus.CRITICAL
     if 200 <= answer.status < 300:
@@ -178,7 +178,7 @@ def _header_lines(header: Header, verb: str, shown: str) -> Iterable[str]:
 
 async def _exchange(
     request: _Request, body: bytes, target: HttpTarget, context: ProbeContext, body_until: float
-) -> AnswerReader:
+) -> ResponseReader:
     tls = None
     if request.uses_tls:
         tls = await context.dialer.tls_context(skip_verify=target.tls_skip_verify)
@@ -204,8 +204,8 @@ class _Exchange(asyncio.Protocol):
 
     def __init__(self, request: bytes, *, is_head: bool, body_until: float) -> None:
         self._loop = asyncio.get_running_loop()
-        self.done: asyncio.Future[AnswerReader] = self._loop.create_future()
-        self._request, self._answer = request, AnswerReader(is_head=is_head, is_lenient=True)
+        self.done: asyncio.Future[ResponseReader] = self._loop.create_future()
+        self._request, self._answer = request, ResponseReader(is_head=is_head, is_lenient=True)
         self._body_until = body_until
         self._patience: asyncio.TimerHandle | None = None
 

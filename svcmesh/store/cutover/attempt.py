@@ -15,8 +15,8 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from svcmesh.lib.phrases import first_of
-from svcmesh.store.cutover.cutover_state import Word
-from svcmesh.store.state.cutover_component import Phase
+from svcmesh.store.cutover.cutover_state import CutoverState
+from svcmesh.store.state.cutover_component import CutoverPhase
 
 HELD_S: Final = 2.0
 """Within this time all guests must have said that they let requests wait."""
@@ -40,11 +40,11 @@ class Step(Enum):
 class Way(NamedTuple):
     """From which store to which."""
 
-    held: Phase
+    held: CutoverPhase
     """Said while all wait."""
-    new: Phase
+    new: CutoverPhase
     """Said in the end ..."""
-    old: Phase
+    old: CutoverPhase
     """... or, if it is given up."""
     words: Mapping[Step, str]
     """What takes too long, for messages."""
@@ -66,9 +66,9 @@ _ASKING: Final = {
     Step.GIVE_UP: "giving up",
 }
 THERE: Final = Way(
-    Phase.MOVING,
-    Phase.SVCMESH,
-    Phase.CONSUL,
+    CutoverPhase.MOVING,
+    CutoverPhase.SVCMESH,
+    CutoverPhase.CONSUL,
     {
         **_ASKING,
         Step.CLOSE: "ending Consul's servers",
@@ -79,9 +79,9 @@ THERE: Final = Way(
 )
 """From Consul's store to ours."""
 BACK: Final = Way(
-    Phase.RETURNING,
-    Phase.RETURNED,
-    Phase.SVCMESH,
+    CutoverPhase.RETURNING,
+    CutoverPhase.RETURNED,
+    CutoverPhase.SVCMESH,
     {
         **_ASKING,
         Step.CLOSE: "closing svcmesh's store",
@@ -99,7 +99,7 @@ class Attempt:
     def __init__(
         self,
         guests: Iterable[str],
-        seen: Word,
+        seen: CutoverState,
         *,
         now: float,
         way: Way = THERE,
@@ -132,7 +132,7 @@ class Attempt:
         """Of the word that requests are to wait."""
         return self._seen.edition + 1
 
-    def next_step(self, said: Word, *, now: float) -> Step:
+    def next_step(self, said: CutoverState, *, now: float) -> Step:
         """What is next; `said`: what the log says now."""
         if said.edition > self.edition:
             if said.phase is not self.way.new:

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from svcmesh.store.state.cutover_component import Phase
+from svcmesh.store.state.cutover_component import CutoverPhase
 
 COUNTS_TAG: Final = "counts"
 """Of a guest, in gossip: the last word that it knows."""
@@ -12,18 +12,18 @@ COUNTS_FILE: Final = "counts"
 EDITION_DIGITS: Final = 9
 
 
-class Word(NamedTuple):
+class CutoverState(NamedTuple):
     """A later one has a higher edition."""
 
     edition: int = 0
-    phase: Phase = Phase.UNSAID
+    phase: CutoverPhase = CutoverPhase.UNSAID
 
     def pack(self) -> str:
         """Write it, for a tag or a file."""
         return f"{self.edition}:{self.phase}"
 
     @classmethod
-    def unpack(cls, text: str) -> "Word":
+    def unpack(cls, text: str) -> "CutoverState":
         """Read it.
 
         Raises:
@@ -32,10 +32,10 @@ class Word(NamedTuple):
         edition, _, phase = text.partition(":")
         if not (edition.isascii() and edition.isdecimal() and len(edition) <= EDITION_DIGITS):
             raise ValueError(f"expected EDITION:PHASE, got {text!r:.60}")
-        return cls(int(edition), Phase(phase))
+        return cls(int(edition), CutoverPhase(phase))
 
     @classmethod
-    def of(cls, tags: Mapping[str, str]) -> "Word":
+    def of(cls, tags: Mapping[str, str]) -> "CutoverState":
         """What a member says, who may be anybody: nothing, if it is none."""
         try:
             return cls.unpack(tags.get(COUNTS_TAG, ""))
@@ -43,6 +43,6 @@ class Word(NamedTuple):
             return cls()
 
 
-NOTHING_SAID: Final = Word()
-JUST_STARTED: Final = Word(0, Phase.MOVING)
+NOTHING_SAID: Final = CutoverState()
+JUST_STARTED: Final = CutoverState(0, CutoverPhase.MOVING)
 """Nobody ever says it: to who claims to know it, whatever our log says is news."""

@@ -5,9 +5,9 @@ from typing import Final, Protocol
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.store.cutover.attempt import BACK, THERE, Attempt, Step
-from svcmesh.store.cutover.cutover_state import Word
+from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state.cutover_component import Phase
+from svcmesh.store.state.cutover_component import CutoverPhase
 
 LOOK_S: Final = 0.02
 """Between two looks while there is nothing to do."""
@@ -18,14 +18,14 @@ RETRY_S: Final = 0.1
 class Log(Protocol):
     """That of our servers, as their leader sees it."""
 
-    def said(self) -> Word:
+    def said(self) -> CutoverState:
         """Whose store counts, by the log.
 
         Raises:
             NoLeaderError: We do not lead, or do not know any more that we do.
         """
 
-    async def say(self, phase: Phase, *, seen: Word) -> None:
+    async def say(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
         """Have another phase follow a word.
 
         Raises:
@@ -50,7 +50,7 @@ class Stores(Protocol):
             SvcmeshError: Not all of it could be read.
         """
 
-    async def take_over(self, *, seen: Word) -> None:
+    async def take_over(self, *, seen: CutoverState) -> None:
         """Have the new store count, with all that was read of the old one; raises as `Log.say`."""
 
 

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Final
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted
-from svcmesh.store.cutover.cutover_state import Word
+from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.forwarding.forwarder import REFUSED, Forwarder, for_rpc
 from svcmesh.store.forwarding.local_reads import be_fresh, wait_for_news
-from svcmesh.store.results import ReadMode
+from svcmesh.store.results import ConsistencyMode
 from svcmesh.store.state import CommandKind
 from svcmesh.store.state.component import COUNTS
-from svcmesh.store.state.cutover_component import HELD, NEXT, CountingPart, Phase
+from svcmesh.store.state.cutover_component import HELD, NEXT, CutoverComponent, CutoverPhase
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
@@ -26,7 +26,7 @@ WAIT_S: Final = 10.0
 TIMEOUT_S: Final = WAIT_S + 3.0
 
 
-class Attendance:
+class PauseTracker:
     """Asks on every agent; as the leader, has what guests have said."""
 
     def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
@@ -35,7 +35,9 @@ class Attendance:
         self.on_held: Callable[[str, int], None] = lambda _guest, _edition: None
         """Told which guest lets requests wait, and as of which edition."""
 
-    async def ask(self, guest: str, known: Word, *, is_held: bool, hops: int = 0) -> Word:
+    async def ask(
+        self, guest: str, known: CutoverState, *, is_held: bool, hops: int = 0
+    ) -> CutoverState:
         """The word of our log, as soon as it is another than `known`; after a while in any case.
 
         `is_held`: requests wait at the guest as `known` says, and none is under way at Consul.
@@ -51,16 +53,16 @@ class Attendance:
             METHOD, guest, known.pack(), is_held, hops=hops, timeout_s=TIMEOUT_S
         )
         try:
-            return Word.unpack(str(told))
+            return CutoverState.unpack(str(told))
         except ValueError as error:
             raise SvcmeshError(f"a server answered with something else: {error}") from error
 
     async def _answer(
-        self, server: "StoreServer", guest: str, known: Word, *, is_held: bool
-    ) -> Word:
-        await be_fresh(server, ReadMode.DEFAULT)
-        counting = server.state.part(CountingPart)
-        if known.phase is Phase.FORCED and known.edition > counting.edition:
+        self, server: "StoreServer", guest: str, known: CutoverState, *, is_held: bool
+    ) -> CutoverState:
+        await be_fresh(server, ConsistencyMode.DEFAULT)
+        counting = server.state.part(CutoverComponent)
+        if known.phase is CutoverPhase.FORCED and known.edition > counting.edition:
             await self._obey(server, counting)
         if is_held:
             self.on_held(guest, known.edition)
@@ -70,14 +72,14 @@ class Attendance:
         return _said(counting)
 
     @staticmethod
-    async def _obey(server: "StoreServer", counting: CountingPart) -> None:
+    async def _obey(server: "StoreServer", counting: CutoverComponent) -> None:
         """A person has said that Consul's store counts, while nobody could have it in our log.
 
         Raises:
             NoLeaderError, OutcomeUnknownError: Whoever leads is asked again.
         """
-        if Phase.FORCED in NEXT[counting.phase]:
-            body = [counting.edition, Phase.FORCED.value]
+        if CutoverPhase.FORCED in NEXT[counting.phase]:
+            body = [counting.edition, CutoverPhase.FORCED.value]
             # Refused: somebody else has just done it.
             await server.commands.propose(CommandKind.COUNTS_SET, body)
 
@@ -85,11 +87,11 @@ class Attendance:
         """`counts.attend`: [guest, word, whether requests wait, hops]; answers a word."""
         guest, text, is_held, hops = read_call_untrusted(body, tuple[str, str, bool, int], METHOD)
         try:
-            known = Word.unpack(text)
+            known = CutoverState.unpack(text)
         except ValueError as error:
             raise RpcError(REFUSED, f"{METHOD}: {error}") from error
         return (await for_rpc(self.ask(guest, known, is_held=is_held, hops=hops))).pack()
 
 
-def _said(counting: CountingPart) -> Word:
-    return Word(counting.edition, counting.phase)
+def _said(counting: CutoverComponent) -> CutoverState:
+    return CutoverState(counting.edition, counting.phase)

@@ -9,10 +9,10 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from svcmesh.store.forwarding.forwarder import Forwarder
-from svcmesh.store.forwarding.leader_wait import Patience
+from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.local_reads import wait_for_news
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import ACCESS, AccessPart
+from svcmesh.store.state import ACCESS, AclComponent
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
@@ -21,19 +21,19 @@ TIMEOUT_S = 10.0
 """For an answer, besides what the request itself wants to wait."""
 
 
-class AccessStore:
+class AclStore:
     """What one agent has of it: the records if it leads, else the way to who does."""
 
     def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
         self._forwarder, self._server = forwarder, server
-        self._patience = Patience()
+        self._patience = LeaderWaitPolicy()
 
     @property
     def is_here(self) -> bool:
         """Whether we lead."""
         return self._server is not None and self._server.consensus.is_leader
 
-    async def read(self, *, index: int = 0, wait_s: float = 0.0) -> AccessPart:
+    async def read(self, *, index: int = 0, wait_s: float = 0.0) -> AclComponent:
         """All records as they are now; with `index` not before one changes, or `wait_s` is over.
 
         Raises:
@@ -47,7 +47,7 @@ class AccessStore:
             lambda part: not max(1, part.index) <= index <= state.index, wait_s=wait_s
         )
 
-    async def wait(self, is_news: Callable[[AccessPart], bool], *, wait_s: float) -> AccessPart:
+    async def wait(self, is_news: Callable[[AclComponent], bool], *, wait_s: float) -> AclComponent:
         """All records as they are when `is_news` says so, or when `wait_s` is over.
 
         Raises:
@@ -55,7 +55,7 @@ class AccessStore:
         """
         if self._server is None:
             raise NoLeaderError
-        part = self._server.state.part(AccessPart)
+        part = self._server.state.part(AclComponent)
         await wait_for_news(self._server, ACCESS, lambda: is_news(part), wait_s)
         return part
 

@@ -2,8 +2,8 @@
 
 from functools import partial
 
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights
-from svcmesh.acl.rpc_methods import Caller, Handler, Judged
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
+from svcmesh.acl.rpc_methods import Caller, Handler, SelfAuthorizing
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import Body, RpcError
 from svcmesh.store.forwarding.batches import unpack_write_untrusted
@@ -17,19 +17,19 @@ from svcmesh.store.forwarding.permissions import (
 from svcmesh.store.state import CommandKind, StoreState
 
 
-def judged_queries(handler: Handler) -> Judged:
+def judged_queries(handler: Handler) -> SelfAuthorizing:
     """`store.query`, as `handler` answers it."""
-    return Judged(partial(_query, handler))
+    return SelfAuthorizing(partial(_query, handler))
 
 
-def judged_writes(handler: Handler, state: StoreState) -> Judged:
+def judged_writes(handler: Handler, state: StoreState) -> SelfAuthorizing:
     """`store.writes`: each is judged by itself."""
-    return Judged(partial(_write, handler, state))
+    return SelfAuthorizing(partial(_write, handler, state))
 
 
-def judged_renewals(handler: Handler, state: StoreState) -> Judged:
+def judged_renewals(handler: Handler, state: StoreState) -> SelfAuthorizing:
     """`session.renew`, for who may write the session of a node."""
-    return Judged(partial(_renew, handler, state))
+    return SelfAuthorizing(partial(_renew, handler, state))
 
 
 async def _query(handler: Handler, caller: Caller, body: Body, timeout_s: float) -> Body:
@@ -45,7 +45,7 @@ async def _query(handler: Handler, caller: Caller, body: Body, timeout_s: float)
     return [index, await seen(rights, name, value), *more]
 
 
-def _first_missing(rights: Rights, name: str, arguments: list[Body]) -> Need | None:
+def _first_missing(rights: Authorizer, name: str, arguments: list[Body]) -> RequiredAccess | None:
     try:
         return missing_for_query(rights, name, arguments)
     except (LookupError, TypeError, ValueError) as error:
@@ -78,7 +78,7 @@ async def _write(
     return [refused.get(number) or next(rest) for number in range(len(writes))]
 
 
-async def _seen_verdict(rights: Rights, kind: CommandKind, verdict: Body) -> Body:
+async def _seen_verdict(rights: Authorizer, kind: CommandKind, verdict: Body) -> Body:
     match verdict:
         case ["ok", value] if kind is CommandKind.TRANSACTION:
             return ["ok", await seen(rights, TRANSACTION, value)]
@@ -94,5 +94,7 @@ async def _renew(
     if isinstance(body, list) and body and isinstance(body[0], str):
         session = state.sessions.get(body[0])
     if session is not None:
-        caller.check(rights.missing(Need(Resource.SESSION, Access.WRITE, session.node)))
+        caller.check(
+            rights.missing(RequiredAccess(Resource.SESSION, AccessLevel.WRITE, session.node))
+        )
     return await handler(body, timeout_s)

@@ -14,7 +14,7 @@ from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc import OutcomeUnknownError
 from svcmesh.net.rpc.packing import pack, unpack_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
-from svcmesh.store.forwarding.leader_wait import ASK_AGAIN_S, Patience
+from svcmesh.store.forwarding.leader_wait import ASK_AGAIN_S, LeaderWaitPolicy
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandAnswer, CommandKind
 
@@ -82,7 +82,7 @@ class WriteBatches:
         self,
         pass_on: Callable[[list[PackedWrite]], Awaitable[list[Any]]],
         begin: Callable[[list[PackedWrite], Done], bool],
-        patience: Patience,
+        patience: LeaderWaitPolicy,
     ) -> None:
         self._pass_on, self._begin, self._patience = pass_on, begin, patience
         self._loop = asyncio.get_running_loop()

@@ -30,9 +30,9 @@ from svcmesh.store.forwarding.forwarder import (
     Forwarder,
     for_rpc,
 )
-from svcmesh.store.forwarding.leader_wait import Patience
+from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.local_reads import LocalReads, be_fresh
-from svcmesh.store.results import NoLeaderError, QueryAnswer, ReadMode, StoreError
+from svcmesh.store.results import ConsistencyMode, NoLeaderError, ReadResult, StoreError
 from svcmesh.store.state import CommandAnswer, CommandKind, KeySpace
 from svcmesh.store.state.queries import QUERIES
 
@@ -56,7 +56,7 @@ class StoreClient:
         self._reads = None if server is None else LocalReads(server)
         self._loop = asyncio.get_running_loop()
         self._lags_until = 0.0
-        self._patience = Patience(
+        self._patience = LeaderWaitPolicy(
             has_leader=lambda: server is not None and server.consensus.leader is not None
         )
         self._batches = WriteBatches(
@@ -91,10 +91,10 @@ class StoreClient:
         self,
         name: str,
         *arguments: object,
-        mode: ReadMode = ReadMode.DEFAULT,
+        mode: ConsistencyMode = ConsistencyMode.DEFAULT,
         index: int = 0,
         wait_s: float = 0.0,
-    ) -> QueryAnswer:
+    ) -> ReadResult:
         """Ask; with `index` not before that has changed, or `wait_s` is over.
 
         Asked while one leader follows another, it waits for the next.
@@ -107,21 +107,21 @@ class StoreClient:
             return answer
         ends_at = self._loop.time() + wait_s
 
-        def ask() -> Awaitable[QueryAnswer]:
+        def ask() -> Awaitable[ReadResult]:
             left_s = max(0.0, ends_at - self._loop.time())
             return self.serve_query(name, arguments, mode=mode, index=index, wait_s=left_s)
 
-        return await self._patience.ask(ask, shows_leader=mode is not ReadMode.STALE)
+        return await self._patience.ask(ask, shows_leader=mode is not ConsistencyMode.STALE)
 
     def _answer_at_once(
-        self, name: str, arguments: Sequence[Any], mode: ReadMode
-    ) -> QueryAnswer | None:
+        self, name: str, arguments: Sequence[Any], mode: ConsistencyMode
+    ) -> ReadResult | None:
         """The answer if it is short, and what is here as fresh as it has to be."""
-        if self._reads is None or mode is ReadMode.CONSISTENT:
+        if self._reads is None or mode is ConsistencyMode.CONSISTENT:
             return None
-        if mode is ReadMode.STALE and not self._is_loaded:
+        if mode is ConsistencyMode.STALE and not self._is_loaded:
             return None
-        if mode is ReadMode.DEFAULT:
+        if mode is ConsistencyMode.DEFAULT:
             if not self.is_fresh:
                 return None
             self._patience.note_leader()
@@ -237,9 +237,9 @@ class StoreClient:
         return True
 
     async def serve_query(
-        self, name: str, arguments: Sequence[Any], *, mode: ReadMode, index: int, wait_s: float,
+        self, name: str, arguments: Sequence[Any], *, mode: ConsistencyMode, index: int, wait_s: float,
         hops: int = 0,
-    ) -> QueryAnswer:  # fmt: skip
+    ) -> ReadResult:  # fmt: skip
         """Answer here, or pass on.
 
         Raises:
@@ -253,7 +253,8 @@ class StoreClient:
             server is not None
             and self._reads is not None
             and (
-                (mode is ReadMode.STALE and server.is_loaded) or self._reads_here(server.consensus)
+                (mode is ConsistencyMode.STALE and server.is_loaded)
+                or self._reads_here(server.consensus)
             )
         ):
             consensus = server.consensus
@@ -276,7 +277,7 @@ class StoreClient:
         )
         match packed:
             case [int() as at, value, bool() as has_leader, int() as contact_ms]:
-                return QueryAnswer(at, value, has_leader, contact_ms, asked.name)
+                return ReadResult(at, value, has_leader, contact_ms, asked.name)
             case _:
                 raise StoreError("a server answered a query with something else")
 
@@ -294,7 +295,7 @@ class StoreClient:
         """
         server = self._server
         if server is not None and server.consensus.is_leader:
-            await be_fresh(server, ReadMode.DEFAULT)
+            await be_fresh(server, ConsistencyMode.DEFAULT)
             session = server.keeper.renew(session_id)
             return None if session is None else session.pack()
         packed: list[Any] | None = await self._forwarder.call(
@@ -357,7 +358,7 @@ class StoreClient:
         return await for_rpc(self.serve_renew(session_id, hops=hops))
 
 
-_Query: Final = tuple[str, list[Any], ReadMode, int, float, int]
+_Query: Final = tuple[str, list[Any], ConsistencyMode, int, float, int]
 
 
 def _value(answer: CommandAnswer) -> Any:  # noqa: ANN401 -- the command's answer

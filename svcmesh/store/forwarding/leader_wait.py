@@ -24,7 +24,7 @@ PAUSE_S: Final = 1.0
 """Whoever waits asks again sooner: after a longer pause nobody has waited, and one may have led."""
 
 
-class Patience:
+class LeaderWaitPolicy:
     """One agent's. Only what has certainly not happened may be tried again."""
 
     def __init__(

@@ -19,9 +19,9 @@ from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import in_turns
 from svcmesh.lib.loop.watches import Watch
 from svcmesh.net.rpc.packing import pack
-from svcmesh.store.results import NoLeaderError, QueryAnswer, ReadMode, StoreError
+from svcmesh.store.results import ConsistencyMode, NoLeaderError, ReadResult, StoreError
 from svcmesh.store.state import CommandError, Topic
-from svcmesh.store.state.queries import Found, StoreQuery
+from svcmesh.store.state.queries import StateQueryResult, StoreQuery
 from svcmesh.store.state.steps import Steps
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ TOLD_PER_PASS: Final = 20
 class _Question(Struct, frozen=True):
     query: StoreQuery
     arguments: Sequence[Any]
-    mode: ReadMode
+    mode: ConsistencyMode
     key: bytes
     """The same for all who ask the same, and want it as fresh."""
 
@@ -45,7 +45,7 @@ class _Group(Struct, eq=False):
     """Who waits for the next change of one thing."""
 
     question: _Question
-    waiting: dict["asyncio.Future[Found]", None] = field(default_factory=dict)
+    waiting: dict["asyncio.Future[StateQueryResult]", None] = field(default_factory=dict)
     watch: Watch[Topic] | None = None
 
 
@@ -55,14 +55,14 @@ class LocalReads:
     def __init__(self, server: "StoreServer") -> None:
         self._server = server
         self._groups: dict[bytes, _Group] = {}
-        self._making: dict[bytes, asyncio.Task[Found]] = {}
+        self._making: dict[bytes, asyncio.Task[StateQueryResult]] = {}
         """Long answers. What they are about has not changed since they were begun."""
         self._tasks = BackgroundTasks()
 
     async def answer(
         self, name: str, query: StoreQuery, arguments: Sequence[Any], *,
-        mode: ReadMode, index: int, wait_s: float,
-    ) -> QueryAnswer:  # fmt: skip
+        mode: ConsistencyMode, index: int, wait_s: float,
+    ) -> ReadResult:  # fmt: skip
         """Answer; with `index` not before that has changed, or `wait_s` is over.
 
         Raises:
@@ -75,7 +75,7 @@ class LocalReads:
         if index > self._server.state.index:
             # Another server has told more than we know yet: nobody is to go back for that.
             with suppress(NoLeaderError):
-                await be_fresh(self._server, ReadMode.DEFAULT)
+                await be_fresh(self._server, ConsistencyMode.DEFAULT)
         if index and wait_s > 0:
             found = await self._find_news(question, index, wait_s)
         else:
@@ -83,8 +83,8 @@ class LocalReads:
         return self._described(found, mode)
 
     def answer_at_once(
-        self, query: StoreQuery, arguments: Sequence[Any], mode: ReadMode
-    ) -> QueryAnswer | None:
+        self, query: StoreQuery, arguments: Sequence[Any], mode: ConsistencyMode
+    ) -> ReadResult | None:
         """Answer with what is here; None: that is long in the making, or half applied.
 
         Raises:
@@ -93,43 +93,47 @@ class LocalReads:
         if not self._server.consensus.is_whole:
             return None
         found = self._begin(query, arguments)
-        return self._described(found, mode) if isinstance(found, Found) else None
+        return self._described(found, mode) if isinstance(found, StateQueryResult) else None
 
-    def _described(self, found: Found, mode: ReadMode) -> QueryAnswer:
+    def _described(self, found: StateQueryResult, mode: ConsistencyMode) -> ReadResult:
         index, value, consensus = max(1, found.index), found.value, self._server.consensus
-        if mode is not ReadMode.STALE or consensus.is_leader:
-            return QueryAnswer(index, value)
+        if mode is not ConsistencyMode.STALE or consensus.is_leader:
+            return ReadResult(index, value)
         has_leader = consensus.leader is not None
-        return QueryAnswer(index, value, has_leader, consensus.last_contact_ms)
+        return ReadResult(index, value, has_leader, consensus.last_contact_ms)
 
     # -- finding --------------------------------------------------------------------------------
 
-    async def _find(self, question: _Question) -> Found:
+    async def _find(self, question: _Question) -> StateQueryResult:
         await self._server.consensus.whole()
         making = self._making.get(question.key)
         if making is None:
             found = self._begin(question.query, question.arguments)
-            if isinstance(found, Found):
+            if isinstance(found, StateQueryResult):
                 return found
             making = self._make(question, found)
         # The others still want it when this client hangs up.
         return await asyncio.shield(making)
 
-    def _begin(self, query: StoreQuery, arguments: Sequence[Any]) -> Found | Steps[Found]:
+    def _begin(
+        self, query: StoreQuery, arguments: Sequence[Any]
+    ) -> StateQueryResult | Steps[StateQueryResult]:
         """A short answer, or the rest of the steps to one."""
         try:
             found = query.begin(self._server.state, *arguments)
-            if not isinstance(found, Found):
+            if not isinstance(found, StateQueryResult):
                 for _ in range(SHORT_STEPS):
                     next(found)
         except CommandError as error:
             raise StoreError(str(error)) from error
         except StopIteration as end:
-            short: Found = end.value
+            short: StateQueryResult = end.value
             return short
         return found
 
-    def _make(self, question: _Question, steps: Steps[Found]) -> "asyncio.Task[Found]":
+    def _make(
+        self, question: _Question, steps: Steps[StateQueryResult]
+    ) -> "asyncio.Task[StateQueryResult]":
         key, store = question.key, self._server.state
         making = self._making[key] = asyncio.create_task(
             in_turns(steps, before=self._server.consensus.whole)
@@ -139,7 +143,7 @@ class LocalReads:
             if self._making.get(key) is making:
                 del self._making[key]
 
-        def end(_: "asyncio.Task[Found]") -> None:
+        def end(_: "asyncio.Task[StateQueryResult]") -> None:
             store.cancel_watch(watch)
             forget()
 
@@ -150,7 +154,7 @@ class LocalReads:
 
     # -- waiting --------------------------------------------------------------------------------
 
-    async def _find_news(self, question: _Question, index: int, wait_s: float) -> Found:
+    async def _find_news(self, question: _Question, index: int, wait_s: float) -> StateQueryResult:
         """What is found when it is news to who has seen `index`, or after `wait_s`."""
         store = self._server.state
         try:
@@ -162,7 +166,7 @@ class LocalReads:
                     else:
                         steps = question.query.index(store, *question.arguments)
                         at = await in_turns(steps, before=self._server.consensus.whole)
-                        found = Found(at, None)
+                        found = StateQueryResult(at, None)
                     if not self._is_known(found, index):
                         break
                     found = await self._next(question)
@@ -172,11 +176,11 @@ class LocalReads:
             await be_fresh(self._server, question.mode)
         return await self._find(question)
 
-    def _is_known(self, found: Found, index: int) -> bool:
+    def _is_known(self, found: StateQueryResult, index: int) -> bool:
         # An index above ours is of another store, or of another time: it says nothing.
         return max(1, found.index) <= index <= max(1, self._server.state.index)
 
-    async def _next(self, question: _Question) -> Found:
+    async def _next(self, question: _Question) -> StateQueryResult:
         """What is found after the next change.
 
         There is no turn of the loop between the look at the state before and this.
@@ -186,7 +190,7 @@ class LocalReads:
             group = self._groups[question.key] = _Group(question)
             topics = question.query.topics(*question.arguments)
             group.watch = self._server.state.watch(topics, partial(self._on_change, group))
-        waiting: asyncio.Future[Found] = asyncio.get_running_loop().create_future()
+        waiting: asyncio.Future[StateQueryResult] = asyncio.get_running_loop().create_future()
         group.waiting[waiting] = None
         try:
             return await waiting
@@ -209,7 +213,7 @@ class LocalReads:
         self._tasks.spawn(self._tell(group))
 
     async def _tell(self, group: _Group) -> None:
-        found: Found | SvcmeshError
+        found: StateQueryResult | SvcmeshError
         try:
             await be_fresh(self._server, group.question.mode)
             found = await self._find(group.question)
@@ -221,7 +225,7 @@ class LocalReads:
                 await asyncio.sleep(0)
 
 
-async def be_fresh(server: "StoreServer", mode: ReadMode) -> None:
+async def be_fresh(server: "StoreServer", mode: ConsistencyMode) -> None:
     """Wait until what is here is as fresh as a read wants it.
 
     A stale read is treated as a default read until the state is loaded. Otherwise it would report
@@ -230,12 +234,12 @@ async def be_fresh(server: "StoreServer", mode: ReadMode) -> None:
     Raises:
         NoLeaderError: Nobody can say that it is.
     """
-    if mode is ReadMode.STALE and server.is_loaded:
+    if mode is ConsistencyMode.STALE and server.is_loaded:
         return
     consensus = server.consensus
     if consensus.is_leader:
         await server.keeper.settle()
-    by_lease = mode is not ReadMode.CONSISTENT
+    by_lease = mode is not ConsistencyMode.CONSISTENT
     if not by_lease or not consensus.has_lease:
         await consensus.barrier(by_lease=by_lease)
 
@@ -253,7 +257,7 @@ async def wait_for_news(
     def watch(on_change: Callable[[], None]) -> Callable[[], object]:
         return partial(state.cancel_watch, state.watch((topic,), on_change))
 
-    await be_fresh(server, ReadMode.DEFAULT)
+    await be_fresh(server, ConsistencyMode.DEFAULT)
     if not is_news():
         await holds_within(is_news, wait_s, watch)
-        await be_fresh(server, ReadMode.DEFAULT)
+        await be_fresh(server, ConsistencyMode.DEFAULT)

@@ -8,10 +8,10 @@ from svcmesh.mesh.records import Key, Record, pack_records
 from svcmesh.mesh.state import MeshUnknownError
 from svcmesh.mesh.table import MeshTable
 from svcmesh.store.forwarding.client import StoreClient
-from svcmesh.store.forwarding.leader_wait import Patience
+from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.local_reads import be_fresh, wait_for_news
-from svcmesh.store.results import NoLeaderError, ReadMode
-from svcmesh.store.state import MESH, CommandKind, MeshPart
+from svcmesh.store.results import ConsistencyMode, NoLeaderError
+from svcmesh.store.state import MESH, CommandKind, MeshComponent
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
@@ -22,8 +22,8 @@ class StoredMesh:
 
     def __init__(self, server: "StoreServer", client: StoreClient) -> None:
         self._server, self._client = server, client
-        self._part = server.state.part(MeshPart)
-        self._patience = Patience()
+        self._part = server.state.part(MeshComponent)
+        self._patience = LeaderWaitPolicy()
 
     @property
     def table(self) -> MeshTable:
@@ -49,7 +49,7 @@ class StoredMesh:
         """
         if not self._server.is_loaded:
             try:
-                await self._patience.ask(partial(be_fresh, self._server, ReadMode.STALE))
+                await self._patience.ask(partial(be_fresh, self._server, ConsistencyMode.STALE))
             except NoLeaderError as error:
                 text = f"this server has not loaded the service mesh configuration yet: {error}"
                 raise MeshUnknownError(text) from error

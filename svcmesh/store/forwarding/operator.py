@@ -10,21 +10,21 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import strict
 from svcmesh.acl.rpc_methods import takes
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.errors import StorageError, SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.net.rpc import Body, OutcomeUnknownError
 from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.raft.types import Membership, ServerId
 from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc
-from svcmesh.store.forwarding.leader_wait import Patience
-from svcmesh.store.results import ReadMode, StoreError
+from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
+from svcmesh.store.results import ConsistencyMode, StoreError
 
 if TYPE_CHECKING:
-    from svcmesh.store.server.cluster import ServerGroup
+    from svcmesh.store.server.cluster import RaftCluster
 
 METHOD: Final = "raft.operate"
 TIMEOUT_S: Final = 10.0
@@ -33,15 +33,19 @@ POLL_S: Final = 0.02
 Facts = dict[str, Any]
 
 
-def missing_to_operate(rights: Rights, body: Body) -> Need | None:
+def missing_to_operate(rights: Authorizer, body: Body) -> RequiredAccess | None:
     """What is not allowed of a call; how the servers do may also be asked by every agent."""
     verb = body[0] if isinstance(body, list) and body else None
     # Before access control is enforced, many agents have no token.
-    is_agent = rights is not strict(rights) or rights.allows_some(Resource.NODE, Access.WRITE, "")
+    is_agent = rights is not strict(rights) or rights.allows_some(
+        Resource.NODE, AccessLevel.WRITE, ""
+    )
     if verb == "health" and is_agent:
         return None
     is_read = verb in ("configuration", "health")
-    return takes(Resource.OPERATOR, Access.READ if is_read else Access.WRITE)(rights, body)
+    return takes(Resource.OPERATOR, AccessLevel.READ if is_read else AccessLevel.WRITE)(
+        rights, body
+    )
 
 
 class GroupOperator:
@@ -50,14 +54,14 @@ class GroupOperator:
     def __init__(
         self,
         forwarder: Forwarder,
-        group: "ServerGroup | None",
+        group: "RaftCluster | None",
         known_servers: Callable[[], Sequence[KnownServer]],
     ) -> None:
         self._forwarder, self._group = forwarder, group
-        self._patience = Patience()
+        self._patience = LeaderWaitPolicy()
         self._known_servers = known_servers
 
-    async def configuration(self, mode: ReadMode) -> Facts:
+    async def configuration(self, mode: ConsistencyMode) -> Facts:
         """The members of the group; see `_configuration`.
 
         Raises:
@@ -124,7 +128,7 @@ class GroupOperator:
 
     async def _ask(self, verb: str, *arguments: str, hops: int = 0) -> Facts:
         group = self._group
-        is_stale = arguments == (ReadMode.STALE.value,)
+        is_stale = arguments == (ConsistencyMode.STALE.value,)
         if group is not None and verb == "health" and (group.is_apart or group.is_leaderless):
             # There is no leader to say so.
             return self._health(group)
@@ -158,7 +162,7 @@ class GroupOperator:
 
     # -- on a server ----------------------------------------------------------------------------
 
-    def _configuration(self, group: "ServerGroup") -> Facts:
+    def _configuration(self, group: "RaftCluster") -> Facts:
         raft, known = group.raft, self._known()
         servers = [
             {
@@ -172,7 +176,7 @@ class GroupOperator:
         ]
         return {"servers": servers, "index": raft.log.members_index}
 
-    def _health(self, group: "ServerGroup") -> Facts:
+    def _health(self, group: "RaftCluster") -> Facts:
         raft, known, problems = group.raft, self._known(), group.problems
         servers = [
             self._server_health(group, server, known.get(server)) for server in raft.members.servers
@@ -187,7 +191,7 @@ class GroupOperator:
         }
 
     def _server_health(
-        self, group: "ServerGroup", server: ServerId, known: KnownServer | None
+        self, group: "RaftCluster", server: ServerId, known: KnownServer | None
     ) -> Facts:
         raft, settings = group.raft, group.settings
         is_own = server == group.id
@@ -208,14 +212,14 @@ class GroupOperator:
             "last_index": match,
             "is_healthy": (
                 known is not None
-                and known.presence is Presence.ALIVE
+                and known.presence is ServerLiveness.ALIVE
                 and contact_s <= threshold_s
                 and raft.log.last_index - match <= settings.max_trailing_logs
             ),
             "stable_since": stable_since.strftime("%Y-%m-%dT%H:%M:%SZ"),
         }
 
-    async def _remove(self, group: "ServerGroup", kind: str, value: str) -> Facts:
+    async def _remove(self, group: "RaftCluster", kind: str, value: str) -> Facts:
         raft, known = group.raft, self._known()
         members = raft.members
         wanted = next(
@@ -239,10 +243,10 @@ class GroupOperator:
             raise OutcomeUnknownError("the change is not confirmed yet")
         return {}
 
-    async def _transfer(self, group: "ServerGroup", to: str) -> Facts:
+    async def _transfer(self, group: "RaftCluster", to: str) -> Facts:
         raft = group.raft
         others = [server for server in raft.members.voters if server != group.id]
-        alive = {s.id for s in self._known_servers() if s.presence is Presence.ALIVE}
+        alive = {s.id for s in self._known_servers() if s.presence is ServerLiveness.ALIVE}
         if not to:
             others = [server for server in others if server in alive]
             if not others:

@@ -7,12 +7,18 @@ from collections.abc import Callable, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights, TreeNeed
+from svcmesh.acl.authorizer import (
+    AccessLevel,
+    Authorizer,
+    RequiredAccess,
+    RequiredPrefixAccess,
+    Resource,
+)
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.store.state import WRITES, CommandKind
 from svcmesh.store.state.sessions import SessionTable
 
-READ, WRITE = Access.READ, Access.WRITE
+READ, WRITE = AccessLevel.READ, AccessLevel.WRITE
 KEY, SESSION = Resource.KEY, Resource.SESSION
 
 TRANSACTION: Final = "txn.read"
@@ -28,59 +34,61 @@ _TREE_WRITES: Final = frozenset({CommandKind.DELETE_TREE, CommandKind.SEQUENCE})
 
 
 def missing_for_write(
-    rights: Rights, kind: CommandKind, body: Sequence[Any], sessions: SessionTable
-) -> Need | None:
+    rights: Authorizer, kind: CommandKind, body: Sequence[Any], sessions: SessionTable
+) -> RequiredAccess | None:
     """What is not allowed of a command; None: all of it is."""
     if kind in _KEY_WRITES:
-        return rights.missing(Need(KEY, WRITE, body[0]))
+        return rights.missing(RequiredAccess(KEY, WRITE, body[0]))
     if kind in _TREE_WRITES:
-        return rights.missing(TreeNeed(KEY, WRITE, body[0]))
+        return rights.missing(RequiredPrefixAccess(KEY, WRITE, body[0]))
     match kind:
         case CommandKind.TRANSACTION:
             found = (_missing_operation(rights, verb, key) for verb, key, *_ in body)
             return next(filter(None, found), None)
         case CommandKind.SESSION_CREATE:
-            return rights.missing(Need(SESSION, WRITE, body[_SESSION_NODE]))
+            return rights.missing(RequiredAccess(SESSION, WRITE, body[_SESSION_NODE]))
         case CommandKind.SESSION_DESTROY:
             session = sessions.get(body[0])
-            return session and rights.missing(Need(SESSION, WRITE, session.node))
+            return session and rights.missing(RequiredAccess(SESSION, WRITE, session.node))
         case CommandKind.AUTOPILOT_SET:
-            return rights.missing(Need(Resource.OPERATOR, WRITE))
+            return rights.missing(RequiredAccess(Resource.OPERATOR, WRITE))
         case _:
             # Snapshots, and access control itself.
-            return rights.missing(Need(Resource.ACL, WRITE))
+            return rights.missing(RequiredAccess(Resource.ACL, WRITE))
 
 
-def _missing_operation(rights: Rights, verb: str, key: str) -> Need | None:
+def _missing_operation(rights: Authorizer, verb: str, key: str) -> RequiredAccess | None:
     match verb:
         case "get-tree":
             return None  # `seen`
         case "delete-tree":
-            return rights.missing(TreeNeed(KEY, WRITE, key))
+            return rights.missing(RequiredPrefixAccess(KEY, WRITE, key))
         case _:
-            return rights.missing(Need(KEY, WRITE if verb in WRITES else READ, key))
+            return rights.missing(RequiredAccess(KEY, WRITE if verb in WRITES else READ, key))
 
 
-def missing_for_query(rights: Rights, name: str, arguments: Sequence[Any]) -> Need | None:
+def missing_for_query(
+    rights: Authorizer, name: str, arguments: Sequence[Any]
+) -> RequiredAccess | None:
     """What is not allowed of a question; None: all, or its answer is to be filtered by `seen`."""
     match name, arguments:
         case ("kv.get" | "kv.revisions", [key]) | ("kv.at" | "kv.changes", [key, _, True]):
-            return rights.missing(Need(KEY, READ, key))
+            return rights.missing(RequiredAccess(KEY, READ, key))
         case "kv.listed", [prefix, True]:
             # A folder tells of all that is in it.
-            return rights.missing(TreeNeed(KEY, READ, prefix))
+            return rights.missing(RequiredPrefixAccess(KEY, READ, prefix))
         case "autopilot.get", _:
-            return rights.missing(Need(Resource.OPERATOR, READ))
+            return rights.missing(RequiredAccess(Resource.OPERATOR, READ))
         case "txn.read", [operations]:
             found = (_missing_operation(rights, verb, key) for verb, key, *_ in operations)
             return next(filter(None, found), None)
         case _ if name in _SEEN:
             return None
         case _:
-            return rights.missing(Need(Resource.ACL, WRITE))
+            return rights.missing(RequiredAccess(Resource.ACL, WRITE))
 
 
-async def seen(rights: Rights, name: str, value: Any) -> Any:  # noqa: ANN401 -- what msgpack carries
+async def seen(rights: Authorizer, name: str, value: Any) -> Any:  # noqa: ANN401 -- what msgpack carries
     """The answer to a question without what may not be read."""
     match name, value:
         case ("kv.at" | "kv.changes", [floor, rows]):
@@ -95,7 +103,7 @@ async def seen(rights: Rights, name: str, value: Any) -> Any:  # noqa: ANN401 --
             return value
 
 
-async def _seen_rows(rights: Rights, name: str, rows: list[Any]) -> list[Any]:
+async def _seen_rows(rights: Authorizer, name: str, rows: list[Any]) -> list[Any]:
     resource, name_of = _SEEN[name]
     if rights.reads_all(resource):
         return rows

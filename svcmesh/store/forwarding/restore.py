@@ -19,7 +19,7 @@ one batch, which keeps their order (`batches.py`)."""
 Write = Callable[[CommandKind, list[object]], Awaitable[Any]]
 
 
-class Restoration:
+class SnapshotRestore:
     """`begin`, and then all of the state; whoever has it in force names it by `id`."""
 
     def __init__(self, write: Write) -> None:

@@ -9,20 +9,20 @@ from typing import TYPE_CHECKING, Final, assert_never
 
 from msgspec import Struct, to_builtins
 
-from svcmesh.acl.authorizer import EVERYTHING, Access, Resource, Rights
+from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource
 from svcmesh.acl.records import AuthMethod, BindingRule, Policy, Role, Token, kind_of
-from svcmesh.acl.result_filter import Sight
-from svcmesh.acl.rpc_methods import Caller, Judged, Offer, Offers
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.acl.rpc_methods import Caller, Offers, RpcMethod, SelfAuthorizing
 from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.time_slicing import in_turns
-from svcmesh.lib.ranking import SHOWN_MAX, Best
+from svcmesh.lib.ranking import SHOWN_MAX, TopMatches
 from svcmesh.lib.search_terms import WHOLE, WITHIN, place_in
 from svcmesh.net.rpc import Body
 from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
 from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc
 from svcmesh.store.forwarding.local_reads import be_fresh
-from svcmesh.store.results import ReadMode, StoreError
-from svcmesh.store.state import AccessPart, StoreState
+from svcmesh.store.results import ConsistencyMode, StoreError
+from svcmesh.store.state import AclComponent, StoreState
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
@@ -35,7 +35,7 @@ BYTES_PER_STEP: Final = 256 * 1024
 ROWS_PER_STEP: Final = 100
 
 
-class Asked(Struct, frozen=True, array_like=True):
+class SearchRequest(Struct, frozen=True, array_like=True):
     """What a server is asked for."""
 
     texts: tuple[str, ...]
@@ -75,9 +75,9 @@ class StoreSearch:
     @property
     def methods(self) -> Offers:
         """What other agents may call: of a server."""
-        return {FIND: Offer(self._handle, Judged(self._handle_judged))}
+        return {FIND: RpcMethod(self._handle, SelfAuthorizing(self._handle_judged))}
 
-    async def find(self, asked: Asked, rights: Rights) -> StoreFound:
+    async def find(self, asked: SearchRequest, rights: Authorizer) -> StoreFound:
         """What there is for who has these rights.
 
         Raises:
@@ -92,9 +92,11 @@ class StoreSearch:
             raise StoreError(f"a server found something of no form: {error}") from error
         return found
 
-    async def _find(self, server: "StoreServer", asked: Asked, rights: Rights) -> StoreFound:
-        await be_fresh(server, ReadMode.STALE)
-        best: Best[StoreMatch] = Best(asked.most)
+    async def _find(
+        self, server: "StoreServer", asked: SearchRequest, rights: Authorizer
+    ) -> StoreFound:
+        await be_fresh(server, ConsistencyMode.STALE)
+        best: TopMatches[StoreMatch] = TopMatches(asked.most)
         steps = search(server.state, asked, rights, best)
         await in_turns(steps, before=server.consensus.whole)
         return StoreFound([match for _, _, match in best.ranked()], best.totals)
@@ -105,17 +107,17 @@ class StoreSearch:
     async def _handle_judged(self, caller: Caller, body: Body, _: float) -> Body:
         return await self._answer(body, await caller.rights())
 
-    async def _answer(self, body: Body, rights: Rights) -> Body:
-        asked: Asked = read_call_untrusted(body, Asked, FIND)
+    async def _answer(self, body: Body, rights: Authorizer) -> Body:
+        asked: SearchRequest = read_call_untrusted(body, SearchRequest, FIND)
         assert self._server is not None
         return to_builtins(await for_rpc(self._find(self._server, asked, rights)))
 
 
 def search(
-    store: StoreState, asked: Asked, rights: Rights, best: Best[StoreMatch]
+    store: StoreState, asked: SearchRequest, rights: Authorizer, best: TopMatches[StoreMatch]
 ) -> Generator[None, None, None]:
     """Look at everything, in short steps."""
-    texts, sight = asked.texts, Sight(rights)
+    texts, sight = asked.texts, ResultFilter(rights)
     if not texts or not 0 < asked.most <= SHOWN_MAX:
         return
     sees_key = _sees_key(sight, rights, takes_list=asked.takes_list)
@@ -129,10 +131,10 @@ def search(
             best.add("session", rank, name, match)
         if count % ROWS_PER_STEP == 0:
             yield
-    if not rights.allows(Resource.ACL, Access.READ):
+    if not rights.allows(Resource.ACL, AccessLevel.READ):
         return
     fields: tuple[str, ...]
-    for count, record in enumerate(store.part(AccessPart).every()):
+    for count, record in enumerate(store.part(AclComponent).every()):
         match record:
             case Policy() | Role():
                 fields = record.name, record.id, record.description
@@ -151,14 +153,19 @@ def search(
             yield
 
 
-def _sees_key(sight: Sight, rights: Rights, *, takes_list: bool) -> Callable[[str], bool]:
+def _sees_key(
+    sight: ResultFilter, rights: Authorizer, *, takes_list: bool
+) -> Callable[[str], bool]:
     if takes_list:
-        return lambda key: rights.allows(Resource.KEY, Access.LIST, key)
+        return lambda key: rights.allows(Resource.KEY, AccessLevel.LIST, key)
     return sight.named(Resource.KEY, str) or (lambda _: True)
 
 
 def _keys(
-    store: StoreState, asked: Asked, sees: Callable[[str], bool], best: Best[StoreMatch]
+    store: StoreState,
+    asked: SearchRequest,
+    sees: Callable[[str], bool],
+    best: TopMatches[StoreMatch],
 ) -> Generator[None, None, None]:
     texts = asked.texts
     sought = [text.encode(errors="surrogateescape") for text in texts]

@@ -39,8 +39,8 @@ from svcmesh.store.forwarding import external_records
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import REFUSED, for_rpc
 from svcmesh.store.forwarding.restore import PIECE_BYTES as RESTORED_PIECE_BYTES
-from svcmesh.store.forwarding.restore import Restoration
-from svcmesh.store.results import NoLeaderError, ReadMode, SavedSnapshot, StoreError
+from svcmesh.store.forwarding.restore import SnapshotRestore
+from svcmesh.store.results import ConsistencyMode, NoLeaderError, SavedSnapshot, StoreError
 from svcmesh.store.state import CommandKind
 from svcmesh.store.state.machine import RESTORED_INDEX_MAX
 
@@ -104,7 +104,7 @@ class SnapshotService:
         self._taking_effect: set[asyncio.Task[None]] = set()
         """Restored ones, on their way into the store and the catalog."""
 
-    async def save(self, mode: ReadMode) -> SavedSnapshot:
+    async def save(self, mode: ConsistencyMode) -> SavedSnapshot:
         """Everything as it is now, as a file in pieces; `pieces` is to be closed.
 
         Raises:
@@ -113,7 +113,7 @@ class SnapshotService:
         """
         own = self._server
         if own is not None and (
-            (mode is ReadMode.STALE and own.is_loaded) or own.consensus.is_leader
+            (mode is ConsistencyMode.STALE and own.is_loaded) or own.consensus.is_leader
         ):
             file, found = await self._make(mode)
             return _saved(found, _pieces(file))
@@ -188,7 +188,7 @@ class SnapshotService:
             OSError: The disk refuses.
         """
         for _ in range(TRANSFERS_MAX):
-            restoration = Restoration(self._service.write)
+            restoration = SnapshotRestore(self._service.write)
             with suppress(OutcomeUnknownError):
                 await restoration.begin()
                 await restoration.add(archive.state(RESTORED_PIECE_BYTES))
@@ -199,14 +199,14 @@ class SnapshotService:
 
     # -- on a server ----------------------------------------------------------------------------
 
-    async def _make(self, mode: ReadMode) -> tuple[BinaryIO, dict[str, Any]]:
+    async def _make(self, mode: ConsistencyMode) -> tuple[BinaryIO, dict[str, Any]]:
         """A file of what is applied here, and what to say of it."""
         server = self._server
-        if server is None or (mode is not ReadMode.STALE and not server.consensus.is_leader):
+        if server is None or (mode is not ConsistencyMode.STALE and not server.consensus.is_leader):
             raise NoLeaderError
         consensus, state = server.consensus, server.state
         external = await external_records.pack(self._catalog.external_records())
-        if mode is not ReadMode.STALE or not server.is_loaded:
+        if mode is not ConsistencyMode.STALE or not server.is_loaded:
             await consensus.barrier()
         await consensus.whole()
         meta = consensus.raft.snapshot_meta(consensus.applied)
@@ -250,7 +250,7 @@ class SnapshotService:
 
     async def handle_open(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not looked at yet
         """`snapshot.open`: mode; [id, size] and more of a new file."""
-        mode = read_call_untrusted(body, ReadMode, OPEN)
+        mode = read_call_untrusted(body, ConsistencyMode, OPEN)
         if len(self._held) + self._making >= OPEN_MAX:
             raise RpcError(REFUSED, "too many snapshots are being saved at once")
         self._making += 1
@@ -294,10 +294,10 @@ class SnapshotService:
 
     # -- on another agent -------------------------------------------------------------------------
 
-    async def _open(self, mode: ReadMode) -> tuple[KnownServer, Any]:
+    async def _open(self, mode: ConsistencyMode) -> tuple[KnownServer, Any]:
         """Create a snapshot on the leader, or if it may be stale on the first server that can."""
         servers = self._servers()
-        if mode is not ReadMode.STALE:
+        if mode is not ConsistencyMode.STALE:
             leader = await self._find_leader()
             servers = [server for server in servers if server.id == leader]
         for server in servers:

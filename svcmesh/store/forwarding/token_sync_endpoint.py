@@ -8,13 +8,13 @@ from collections import deque
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from svcmesh.acl.authorizer import Need, Rights
+from svcmesh.acl.authorizer import Authorizer, RequiredAccess
 from svcmesh.acl.denials import strict
 from svcmesh.acl.records import ANONYMOUS, Policy, Record, Role, Token
-from svcmesh.acl.resolver import NotKnownNowError
-from svcmesh.acl.rpc_methods import Offer, Offers, takes_node
+from svcmesh.acl.resolver import AclUnavailableError
+from svcmesh.acl.rpc_methods import Offers, RpcMethod, takes_node
 from svcmesh.acl.token_cache import pack_rules
-from svcmesh.acl.token_sync import METHOD, WAIT_S, Edition, News, Told, hash_of, is_random
+from svcmesh.acl.token_sync import METHOD, WAIT_S, Edition, TokenUpdate, Told, hash_of, is_random
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import in_turns
 from svcmesh.net.rpc import Body, RpcError
@@ -23,8 +23,8 @@ from svcmesh.store.forwarding.batches import NO_LEADER
 from svcmesh.store.forwarding.forwarder import REFUSED
 from svcmesh.store.forwarding.local_reads import be_fresh
 from svcmesh.store.forwarding.tokens import left_ms
-from svcmesh.store.results import NoLeaderError, ReadMode
-from svcmesh.store.state import AccessPart
+from svcmesh.store.results import ConsistencyMode, NoLeaderError
+from svcmesh.store.state import AclComponent
 from svcmesh.store.state.acl_component import Changed
 
 if TYPE_CHECKING:
@@ -57,16 +57,16 @@ class _Waiting(NamedTuple):
     reply: Reply
 
 
-def missing_to_follow(rights: Rights, body: Body) -> Need | None:
+def missing_to_follow(rights: Authorizer, body: Body) -> RequiredAccess | None:
     # Also while nobody is refused: it is about access control itself.
     return takes_node(strict(rights), body)
 
 
-class BookOffer:
+class TokenSyncEndpoint:
     """What one server says of it."""
 
     def __init__(self, server: "StoreServer") -> None:
-        self._server, self._part = server, server.state.part(AccessPart)
+        self._server, self._part = server, server.state.part(AclComponent)
         self._loop = asyncio.get_running_loop()
         self._answers: dict[Edition, asyncio.Task[bytes]] = {}
         """By what is known to who asks."""
@@ -79,7 +79,7 @@ class BookOffer:
     @property
     def methods(self) -> Offers:
         """What other agents may call."""
-        return {METHOD: Offer(self._handle, missing_to_follow, self.begin)}
+        return {METHOD: RpcMethod(self._handle, missing_to_follow, self.begin)}
 
     async def close(self) -> None:
         """Tell nobody any more."""
@@ -111,9 +111,9 @@ class BookOffer:
         if is_unknown or not self._server.consensus.has_caught_up:
             # It may be we who do not know yet.
             try:
-                await be_fresh(self._server, ReadMode.DEFAULT)
+                await be_fresh(self._server, ConsistencyMode.DEFAULT)
             except NoLeaderError as error:
-                raise RpcError(NO_LEADER, str(NotKnownNowError())) from error
+                raise RpcError(NO_LEADER, str(AclUnavailableError())) from error
         return await self._answer(edition)
 
     async def _tell(self) -> None:
@@ -132,7 +132,7 @@ class BookOffer:
                     if is_led:
                         reply(await self._answer(edition))
                     else:
-                        reply(RpcError(NO_LEADER, str(NotKnownNowError())))
+                        reply(RpcError(NO_LEADER, str(AclUnavailableError())))
                     told += 1
                     if told % TOLD_PER_PASS == 0:
                         await asyncio.sleep(0)
@@ -208,7 +208,7 @@ class BookOffer:
             gone.discard(token.id)
             which = rules.setdefault(packed[source], len(rules))
             told.append((hash_of(token.secret), token.id, which, left_ms(token.expires_ns_utc)))
-        return News(edition, changed is None, [*rules], told, sorted(gone)).pack()
+        return TokenUpdate(edition, changed is None, [*rules], told, sorted(gone)).pack()
 
 
 def _edition_untrusted(body: Body) -> Edition | None:

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from msgspec import Meta
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import ANONYMOUS, Token
-from svcmesh.acl.resolver import Bearer, NotKnownNowError
-from svcmesh.acl.rpc_methods import Callers, Offer, Offers, takes
+from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
+from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod, takes
 from svcmesh.acl.token_cache import ACCESSOR, METHOD, SECRETS, pack_rules
 from svcmesh.acl.token_sync import is_random
 from svcmesh.net.rpc import Body, RpcError
@@ -17,8 +17,8 @@ from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.raft.types import EntryKind
 from svcmesh.store.forwarding.local_reads import be_fresh, wait_for_news
-from svcmesh.store.results import NoLeaderError, ReadMode
-from svcmesh.store.state import ACCESS, AccessPart
+from svcmesh.store.results import ConsistencyMode, NoLeaderError
+from svcmesh.store.state import ACCESS, AclComponent
 from svcmesh.store.state.uncommitted_acls import access_ahead
 
 if TYPE_CHECKING:
@@ -42,12 +42,12 @@ class StoredTokens:
     def __init__(self, server: "StoreServer", is_named: Callable[[str], bool]) -> None:
         """`is_named`: whether a prepared query names the token with this accessor."""
         self._server, self._is_named = server, is_named
-        self._part = server.state.part(AccessPart)
+        self._part = server.state.part(AclComponent)
         self._version = 0
         """Of the state that `_known` is from."""
-        self._known: dict[str, tuple[Bearer, int]] = {}
+        self._known: dict[str, tuple[ResolvedToken, int]] = {}
         """Those that were asked for since the last change, and when their tokens expire."""
-        self._recalled: AccessPart | None = None
+        self._recalled: AclComponent | None = None
         """What `recall` goes by ..."""
         self._recalled_by: object = None
         """... and the state and log that it was made of."""
@@ -57,11 +57,11 @@ class StoredTokens:
         """What other agents may call."""
         return {
             # By a secret, or an accessor that a prepared query names.
-            METHOD: Offer(self._handle, Callers.ALL),
-            SECRETS: Offer(self._tell_secrets, takes(Resource.ACL, Access.WRITE)),
+            METHOD: RpcMethod(self._handle, AllowedCallers.ALL),
+            SECRETS: RpcMethod(self._tell_secrets, takes(Resource.ACL, AccessLevel.WRITE)),
         }
 
-    def known(self, secret: str) -> Bearer | None:
+    def known(self, secret: str) -> ResolvedToken | None:
         """Resolve a token from the local state. Return None if the leader must be asked."""
         bearer = self._applied(secret)
         consensus = self._server.consensus
@@ -75,7 +75,7 @@ class StoredTokens:
         is_current = logged is not None and [*logged.rights.rules()] == [*bearer.rights.rules()]
         return bearer if is_current else None
 
-    def _applied(self, secret: str) -> Bearer | None:
+    def _applied(self, secret: str) -> ResolvedToken | None:
         if self._version != self._part.version:
             self._version, self._known = self._part.version, {}
         wall_ns = time.time_ns()
@@ -87,11 +87,11 @@ class StoredTokens:
         rights = self._part.rights_of(secret, wall_ms=wall_ms)
         if token is None or rights is None:
             return None
-        bearer = Bearer(token.id, rights)
+        bearer = ResolvedToken(token.id, rights)
         self._known[secret] = bearer, token.expires_ns_utc
         return bearer
 
-    def recall(self, secret: str) -> Bearer | None:
+    def recall(self, secret: str) -> ResolvedToken | None:
         """Who it is by all that is on this server's disk, while nobody leads.
 
         That may be old: a token that was revoked elsewhere is still in it. So it is good for
@@ -99,7 +99,7 @@ class StoredTokens:
         """
         return self._logged(secret) if self._server.group.is_leaderless else None
 
-    def _logged(self, secret: str) -> Bearer | None:
+    def _logged(self, secret: str) -> ResolvedToken | None:
         """Resolve a token as if the whole log on disk were applied."""
         consensus = self._server.consensus
         log = consensus.raft.log
@@ -114,7 +114,7 @@ class StoredTokens:
         wall_ms = time.time_ns() // 1_000_000
         token = self._recalled.token(secret, wall_ms=wall_ms)
         rights = self._recalled.rights_of(secret, wall_ms=wall_ms)
-        return None if token is None or rights is None else Bearer(token.id, rights)
+        return None if token is None or rights is None else ResolvedToken(token.id, rights)
 
     def author(self) -> str:
         """The accessor of the token that something is done for now; empty: for none."""
@@ -122,7 +122,7 @@ class StoredTokens:
         bearer = self.known(secret) if secret else None
         return "" if bearer is None else bearer.accessor
 
-    def known_accessor(self, accessor: str) -> Bearer | None:
+    def known_accessor(self, accessor: str) -> ResolvedToken | None:
         """The same for a token that is known by its accessor."""
         token = self._part.get(Token, accessor)
         return None if token is None else self.known(token.secret)
@@ -141,9 +141,9 @@ class StoredTokens:
         """Return the secrets of the tokens that exist, by accessor.
 
         Raises:
-            NotKnownNowError: The state is not loaded, and there is no leader.
+            AclUnavailableError: The state is not loaded, and there is no leader.
         """
-        await self._be_fresh(ReadMode.STALE)
+        await self._be_fresh(ConsistencyMode.STALE)
         return {one: secret for one in accessors if (secret := self.secret_of(one)) is not None}
 
     def guessable(self) -> list[str]:
@@ -154,11 +154,11 @@ class StoredTokens:
             if token.id != ANONYMOUS and not is_random(token.secret)
         ]
 
-    async def find(self, secret: str) -> Bearer | None:
+    async def find(self, secret: str) -> ResolvedToken | None:
         """Who it is by what the leader knows: a token may be newer than what is here.
 
         Raises:
-            NotKnownNowError: Nobody leads, or the group is about to make this token.
+            AclUnavailableError: Nobody leads, or the group is about to make this token.
         """
         keeper = self._server.tokens
         try:
@@ -166,28 +166,28 @@ class StoredTokens:
                 self._server, ACCESS, lambda: not keeper.will_make(secret), MAKING_S
             )
         except NoLeaderError as error:
-            raise NotKnownNowError from error
+            raise AclUnavailableError from error
         if keeper.will_make(secret):
-            raise NotKnownNowError
+            raise AclUnavailableError
         return self._applied(secret)
 
-    async def find_accessor(self, accessor: str) -> Bearer | None:
+    async def find_accessor(self, accessor: str) -> ResolvedToken | None:
         """The same for a token that is known by its accessor.
 
         Raises:
-            NotKnownNowError: Nobody leads.
+            AclUnavailableError: Nobody leads.
         """
         if (bearer := self.known_accessor(accessor)) is not None:
             return bearer
-        await self._be_fresh(ReadMode.DEFAULT)
+        await self._be_fresh(ConsistencyMode.DEFAULT)
         token = self._part.get(Token, accessor)
         return None if token is None else self._applied(token.secret)
 
-    async def _be_fresh(self, mode: ReadMode) -> None:
+    async def _be_fresh(self, mode: ConsistencyMode) -> None:
         try:
             await be_fresh(self._server, mode)
         except NoLeaderError as error:
-            raise NotKnownNowError from error
+            raise AclUnavailableError from error
 
     async def _handle(self, body: Body, _: float) -> Body:
         """`acl.bearer`: see `acl/token_cache.py`."""
@@ -202,7 +202,7 @@ class StoredTokens:
                 bearer = await self.find_accessor(which)
             else:
                 bearer = self.known(which) or await self.find(which)
-        except NotKnownNowError as error:
+        except AclUnavailableError as error:
             raise RpcError(NOT_KNOWN, str(error)) from error
         token = None if bearer is None else self._part.get(Token, bearer.accessor)
         if bearer is None or token is None:
@@ -214,6 +214,6 @@ class StoredTokens:
         accessors = read_call_untrusted(body, list[str], SECRETS)
         try:
             secrets = await self.find_secrets(accessors)
-        except NotKnownNowError as error:
+        except AclUnavailableError as error:
             raise RpcError(NOT_KNOWN, str(error)) from error
         return [secrets.get(one) for one in accessors]

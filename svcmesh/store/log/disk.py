@@ -47,7 +47,7 @@ from svcmesh.raft.types import (
     SnapshotMeta,
     Term,
 )
-from svcmesh.store.log.snapshot_format import SealedSnapshot, sealed, sealed_in_memory
+from svcmesh.store.log.snapshot_format import SnapshotFile, sealed, sealed_in_memory
 
 LOG_HEADER: Final = b"svcmesh raft log 1\n"
 FRAME_BYTES_MAX: Final = 256 * 1024 * 1024
@@ -306,7 +306,7 @@ class RaftDisk:
         except OSError as error:
             raise StorageError(f"cannot write {self._snapshot}: {error.strerror}") from error
 
-    def open_snapshot(self) -> SealedSnapshot:
+    def open_snapshot(self) -> SnapshotFile:
         """The latest snapshot, to be read and closed.
 
         Raises:
@@ -318,7 +318,7 @@ class RaftDisk:
         except OSError as error:
             raise StorageError(f"cannot read {self._snapshot}: {error.strerror}") from error
         try:
-            return SealedSnapshot(file)
+            return SnapshotFile(file)
         except DecodeError as error:
             file.close()
             raise self.corrupt_snapshot(error) from error
@@ -368,7 +368,7 @@ class MemoryDisk:
         """Keep it in memory."""
         self._content = b"".join(sealed(meta, state))
 
-    def open_snapshot(self) -> SealedSnapshot:
+    def open_snapshot(self) -> SnapshotFile:
         """The latest one.
 
         Raises:

@@ -16,7 +16,7 @@ from svcmesh.errors import DecodeError, StorageError
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.raft.types import ServerId, SnapshotMeta, Term
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk
-from svcmesh.store.log.snapshot_format import SealedSnapshot, nameless_file
+from svcmesh.store.log.snapshot_format import SnapshotFile, nameless_file
 from svcmesh.store.log.writer import RaftWriter
 
 logger = logging.getLogger("raft")
@@ -32,13 +32,13 @@ class Incoming(Struct):
     file: BinaryIO
     size_bytes: int = 0
 
-    async def load(self, load: Callable[[Iterable[bytes]], Any]) -> tuple[SealedSnapshot, Any]:
+    async def load(self, load: Callable[[Iterable[bytes]], Any]) -> tuple[SnapshotFile, Any]:
         """The whole snapshot, and what a state machine's `load` makes of it, on a thread.
 
         Raises:
             DecodeError: It is none, or damaged.
         """
-        snapshot = SealedSnapshot(self.file)
+        snapshot = SnapshotFile(self.file)
         return snapshot, await in_thread(lambda: load(snapshot.state()))
 
 

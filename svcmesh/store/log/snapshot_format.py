@@ -13,7 +13,7 @@ from typing import BinaryIO, Final
 import msgpack
 
 from svcmesh.errors import DecodeError
-from svcmesh.raft.cluster_meta import NAMELESS, Charter
+from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta
 from svcmesh.raft.types import LogIndex, Membership, SnapshotMeta, Term
 
 HEADER: Final = b"svcmesh raft snapshot 1\n"
@@ -24,7 +24,7 @@ _DIGEST_BYTES: Final = 32
 _LENGTH: Final = struct.Struct(">I")
 
 
-class SealedSnapshot:
+class SnapshotFile:
     """A sealed snapshot in a file, from which it is read; closes it in the end."""
 
     def __init__(self, file: BinaryIO) -> None:
@@ -53,13 +53,13 @@ class SealedSnapshot:
                 LogIndex(int(index)),
                 Term(int(term)),
                 Membership.decode_untrusted(members),
-                *map(Charter.decode_untrusted, charter),
+                *map(ClusterMeta.decode_untrusted, charter),
             )
         except (ValueError, TypeError, OverflowError, msgpack.UnpackException) as error:
             raise DecodeError("raft-snapshot", str(error)) from error
         self._digest = hashlib.sha256(header + packed)
 
-    def __enter__(self) -> "SealedSnapshot":
+    def __enter__(self) -> "SnapshotFile":
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -106,13 +106,13 @@ def sealed(meta: SnapshotMeta, state: Iterable[bytes]) -> Iterator[bytes]:
     yield digest.digest()
 
 
-def sealed_in_memory(content: bytes) -> SealedSnapshot:
+def sealed_in_memory(content: bytes) -> SnapshotFile:
     """Open a snapshot that is no file.
 
     Raises:
         DecodeError: It is none.
     """
-    return SealedSnapshot(io.BytesIO(content))
+    return SnapshotFile(io.BytesIO(content))
 
 
 def nameless_file() -> BinaryIO:

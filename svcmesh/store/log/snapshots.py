@@ -18,7 +18,7 @@ from svcmesh.raft.machine import Raft
 from svcmesh.raft.types import LogIndex, SnapshotMeta
 from svcmesh.store.log.disk import CHUNK_BYTES, MemoryDisk, RaftDisk
 from svcmesh.store.log.on_loop import OnLoop
-from svcmesh.store.log.snapshot_format import SealedSnapshot, nameless_file, sealed
+from svcmesh.store.log.snapshot_format import SnapshotFile, nameless_file, sealed
 from svcmesh.store.log.writer import RaftWriter
 from svcmesh.store.results import NoLeaderError
 
@@ -192,7 +192,7 @@ class SnapshotMaker:
             return index, False
         return index, True
 
-    def _open(self) -> SealedSnapshot:
+    def _open(self) -> SnapshotFile:
         """The latest snapshot; on a thread. One is made if there is none with the group's name.
 
         Whoever is asked for one has nothing of the log then.
@@ -206,7 +206,7 @@ class SnapshotMaker:
         file = nameless_file()
         for part in sealed(meta, self._on_loop.parts(parts)):
             file.write(part)
-        return SealedSnapshot(file)
+        return SnapshotFile(file)
 
 
 def trailing_entries(log: RaftLog, index: LogIndex) -> int:

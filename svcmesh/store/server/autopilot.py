@@ -9,7 +9,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import format_duration, parse_duration
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.membership_rules import AutopilotSettings
-from svcmesh.store.state import AUTOPILOT_UNSET, AutopilotPart, CommandKind, StoreState
+from svcmesh.store.state import AUTOPILOT_UNSET, AutopilotComponent, CommandKind, StoreState
 
 logger = logging.getLogger("raft")
 
@@ -59,7 +59,7 @@ class InitialAutopilot:
         if self._settings == AutopilotSettings():
             # A store without any has these.
             return
-        while self._store.part(AutopilotPart).index == AUTOPILOT_UNSET:
+        while self._store.part(AutopilotComponent).index == AUTOPILOT_UNSET:
             # With a lease all that earlier leaders have written is applied here.
             if self._consensus.has_lease:
                 await self._write()

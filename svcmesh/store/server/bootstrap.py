@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from svcmesh.raft.cluster_meta import Charter, GroupId
+from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
 from svcmesh.raft.machine import Raft
 from svcmesh.raft.types import (
     EntryKind,
@@ -19,7 +19,7 @@ FIRST_TERM = Term(1)
 
 
 def founding_log(
-    own_id: ServerId, charter: Charter
+    own_id: ServerId, charter: ClusterMeta
 ) -> tuple[HardState, SnapshotMeta, list[LogEntry]]:
     """The beginning of a group of one.
 

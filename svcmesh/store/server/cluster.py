@@ -11,25 +11,25 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import STATE_WITHOUT_GROUP, StoreTag
 from svcmesh.errors import StorageError
 from svcmesh.net.rpc import RpcPool
-from svcmesh.raft.cluster_meta import Charter
+from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.machine import Raft
 from svcmesh.raft.types import Membership, ServerId
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.autopilot import unpack_settings
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.membership_rules import AutopilotSettings
-from svcmesh.store.server.mismatch_monitor import GroupWatch, unfounded
-from svcmesh.store.server.no_leader import Outlook
-from svcmesh.store.server.peer_discovery import Lookout
+from svcmesh.store.server.mismatch_monitor import MismatchMonitor, unfounded
+from svcmesh.store.server.no_leader import NoLeaderDiagnosis
+from svcmesh.store.server.peer_discovery import PeerDiscovery
 from svcmesh.store.server.peers_file import PeersFile
-from svcmesh.store.server.reconciler import Caretaker, Found
+from svcmesh.store.server.reconciler import Bootstrap, MembershipReconciler
 from svcmesh.store.server.recovery import Recovery, draw_group
-from svcmesh.store.server.status import RPC_FAILURES, Standing, ask_standing
-from svcmesh.store.state import AutopilotPart, StoreState
+from svcmesh.store.server.status import RPC_FAILURES, ServerStatus, ask_standing
+from svcmesh.store.state import AutopilotComponent, StoreState
 from svcmesh.store.state.cluster_version import LATEST
 
 logger = logging.getLogger("raft")
@@ -49,7 +49,7 @@ LOOK_AROUND_S: Final = 5.0
 NO_PART: Final = "this server takes no part in the store until its disk can be written"
 
 
-class ServerGroup:
+class RaftCluster:
     """Looks after the group on one server, from `run` on."""
 
     def __init__(
@@ -84,8 +84,10 @@ class ServerGroup:
         self.consensus, self.store = consensus, store
         self._pool, self._servers = pool, servers
         self._has_searched, self._announce = has_searched, announce
-        self._lookout = Lookout(consensus, pool, servers, hears_most=hears_most, folder=folder)
-        self._outlook: Outlook | None = None
+        self._lookout = PeerDiscovery(
+            consensus, pool, servers, hears_most=hears_most, folder=folder
+        )
+        self._outlook: NoLeaderDiagnosis | None = None
         """What has become of our group, while it has no leader here."""
         self._looked_around_at = self._asked_before_at = -inf
         self._led_before: set[str] = set()
@@ -99,8 +101,8 @@ class ServerGroup:
         )
         self._announced: StoreTag | None = None
         self._loop = asyncio.get_running_loop()
-        self._caretaker = Caretaker(consensus.id, expects=expects, draw_group=draw_group)
-        self._watch, self._newest = GroupWatch(), NewestLeads(consensus, pool)
+        self._caretaker = MembershipReconciler(consensus.id, expects=expects, draw_group=draw_group)
+        self._watch, self._newest = MismatchMonitor(), NewestLeads(consensus, pool)
         self._led_at = self._loop.time()
         """When there was a leader last."""
 
@@ -149,7 +151,7 @@ class ServerGroup:
     @property
     def settings(self) -> AutopilotSettings:
         """The operator's, as the store has them."""
-        return unpack_settings(self.store.part(AutopilotPart).settings)
+        return unpack_settings(self.store.part(AutopilotComponent).settings)
 
     async def run(self) -> None:
         """Do what is to be done, until cancelled."""
@@ -194,7 +196,7 @@ class ServerGroup:
         is_without = consensus.has_state and consensus.leader is None
         return is_without and self._leaderless_s > ELECTION_S
 
-    async def look_around(self) -> Outlook:
+    async def look_around(self) -> NoLeaderDiagnosis:
         """See what has become of our group, which has no leader here."""
         self._looked_around_at = self._loop.time()
         found = await self._lookout.look()
@@ -236,11 +238,11 @@ class ServerGroup:
         # What is refused is due again at the next look.
         with suppress(NoLeaderError):
             match step:
-                case Found(charter):
+                case Bootstrap(charter):
                     await self.consensus.found(charter)
                 case Membership():
                     self.consensus.change_members(step)
-                case Charter():
+                case ClusterMeta():
                     self.consensus.amend(step)
                 case None:
                     return False
@@ -265,7 +267,7 @@ class ServerGroup:
         asked = [
             one
             for one in servers
-            if one.store.group in own.former and one.presence is Presence.ALIVE
+            if one.store.group in own.former and one.presence is ServerLiveness.ALIVE
         ]
         if self._loop.time() - self._asked_before_at > LOOK_AROUND_S:
             self._asked_before_at = self._loop.time()
@@ -273,7 +275,7 @@ class ServerGroup:
             self._led_before = {
                 server.id
                 for server, answer in zip(asked, answers, strict=True)
-                if isinstance(answer, Standing) and answer.leader
+                if isinstance(answer, ServerStatus) and answer.leader
             }
 
     def _measure_contact(self) -> None:
@@ -284,7 +286,7 @@ class ServerGroup:
 
     async def _ask(self, server: KnownServer) -> None:
         answer = await ask_standing(self._pool, server.address)
-        standing = answer if isinstance(answer, Standing) else None
+        standing = answer if isinstance(answer, ServerStatus) else None
         self._caretaker.note(ServerId(server.id), standing, now=self._loop.time())
 
     def _tell(self) -> StoreTag:
@@ -328,7 +330,9 @@ class NewestLeads:
             return
         voters = self._consensus.raft.members.voters
         alive = {
-            one.id: one for one in servers if one.id in voters and one.presence is Presence.ALIVE
+            one.id: one
+            for one in servers
+            if one.id in voters and one.presence is ServerLiveness.ALIVE
         }
         older = alive.get(leader)
         newest = [id_ for id_, one in alive.items() if one.store.reads >= self._reads]

@@ -4,8 +4,8 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from svcmesh.lib.loop.bounded_dict import Lately
-from svcmesh.raft.cluster_meta import Charter
+from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
+from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.effects import RoleChanged, StrangerHeard
 from svcmesh.raft.types import Membership, ServerId
 
@@ -15,7 +15,7 @@ STRANGER_S: Final = 60.0
 """A server whose messages are not taken is named once in this time."""
 
 
-class GroupLog:
+class ClusterLogger:
     """Writes a line for every change of leader or members, and for who is not heard."""
 
     def __init__(
@@ -24,7 +24,7 @@ class GroupLog:
         """`members` are those in force now; `name_of` may give the id of a server without one."""
         self._id, self._members, self._name_of = own_id, members, name_of
         self._leader: ServerId | None = None
-        self._strangers = Lately(STRANGER_S)
+        self._strangers = RepeatSuppressor(STRANGER_S)
 
     def note_role(self, change: RoleChanged) -> None:
         """Somebody leads, or nobody does any more."""
@@ -38,7 +38,7 @@ class GroupLog:
         else:
             logger.info("%s leads: term=%d", self._name_of(change.leader), change.term)
 
-    def note_stranger(self, heard: StrangerHeard, own: Charter, *, now: float) -> None:
+    def note_stranger(self, heard: StrangerHeard, own: ClusterMeta, *, now: float) -> None:
         """Somebody who is not of our group has sent us something that was not taken."""
         if not self._strangers.is_due(heard.sender, now=now):
             return

@@ -14,10 +14,10 @@ The leader keeps others out (`reconciler.py`), clients and servers say so (`mism
 from enum import Enum, auto
 
 from svcmesh.cluster.lan.tags import STATE_WITHOUT_GROUP, StoreTag
-from svcmesh.raft.cluster_meta import NAMELESS, Charter, GroupId
+from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta, GroupId
 
 
-class Kinship(Enum):
+class ClusterMismatch(Enum):
     """Why a server is not in our group, and cannot come as it is."""
 
     OLDER_RELEASE = auto()
@@ -34,7 +34,7 @@ class Kinship(Enum):
     """Its group has nothing to do with ours."""
 
 
-def kinship(own: Charter, state: Charter | None, reads: int) -> Kinship | None:
+def kinship(own: ClusterMeta, state: ClusterMeta | None, reads: int) -> ClusterMismatch | None:
     """Why a server is apart from our group; None: it is not, or need not be.
 
     Args:
@@ -43,25 +43,25 @@ def kinship(own: Charter, state: Charter | None, reads: int) -> Kinship | None:
         reads: The level that its release can read.
     """
     found = None if state is None else _between(own, state)
-    return found or (Kinship.OLDER_RELEASE if reads < own.level else None)
+    return found or (ClusterMismatch.OLDER_RELEASE if reads < own.level else None)
 
 
-def _between(own: Charter, other: Charter) -> Kinship | None:
+def _between(own: ClusterMeta, other: ClusterMeta) -> ClusterMismatch | None:
     if other.group == own.group:
         return None
     if not other.level:
-        return Kinship.NAMELESS if own.level else None
+        return ClusterMismatch.NAMELESS if own.level else None
     if not own.group:
-        return Kinship.WE_ARE_NAMELESS
+        return ClusterMismatch.WE_ARE_NAMELESS
     if other.group in own.former:
-        return Kinship.PREDECESSOR
-    return Kinship.SUCCESSOR if own.group in other.former else Kinship.STRANGER
+        return ClusterMismatch.PREDECESSOR
+    return ClusterMismatch.SUCCESSOR if own.group in other.former else ClusterMismatch.STRANGER
 
 
-def state_told(tag: StoreTag) -> Charter | None:
+def state_told(tag: StoreTag) -> ClusterMeta | None:
     """What a server has, by what it says of itself in gossip."""
     if not tag.group:
         return None
     if tag.group == STATE_WITHOUT_GROUP:
         return NAMELESS
-    return Charter(GroupId(tag.group), 1, tuple(map(GroupId, tag.former)))
+    return ClusterMeta(GroupId(tag.group), 1, tuple(map(GroupId, tag.former)))

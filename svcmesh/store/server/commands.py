@@ -13,7 +13,7 @@ from svcmesh.store.state.cluster_version import (
     MARKS,
     NOVELTIES,
     SEQUENCE_PRUNING,
-    Novelty,
+    VersionedFeature,
     new_in,
     refusal,
 )
@@ -43,7 +43,7 @@ class Commands:
         consensus: Consensus,
         state: StoreState,
         servers: Callable[[], Iterable[KnownServer]],
-        novelties: Sequence[Novelty] = NOVELTIES,
+        novelties: Sequence[VersionedFeature] = NOVELTIES,
     ) -> None:
         """`servers` are those of the data center: who cannot read a command is named."""
         self._consensus, self._state = consensus, state

@@ -18,7 +18,7 @@ from svcmesh.errors import DecodeError, StorageError
 from svcmesh.lib.loop.callbacks import Done, awaited, settle
 from svcmesh.lib.loop.gc_tuning import paused
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.raft.cluster_meta import NAMELESS, Charter, GroupId, Heading
+from svcmesh.raft.cluster_meta import NAMELESS, ClusterHeader, ClusterMeta, GroupId
 from svcmesh.raft.config import RaftConfig
 from svcmesh.raft.effects import (
     Committed,
@@ -55,8 +55,8 @@ from svcmesh.store.log.writer import RaftWriter
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.applying import Applier, StateMachine
 from svcmesh.store.server.bootstrap import founding_log, successor
-from svcmesh.store.server.cluster_log import GroupLog
-from svcmesh.store.server.metrics import Measures, Sample
+from svcmesh.store.server.cluster_log import ClusterLogger
+from svcmesh.store.server.metrics import RaftMetrics, Sample
 from svcmesh.store.server.proposals import Proposals
 from svcmesh.store.server.read_index import ReadRounds
 from svcmesh.store.state.cluster_version import LATEST
@@ -73,7 +73,7 @@ NOTHING: Final = SnapshotMeta(LogIndex(0), Term(0), Membership(()))
 class Transport(SnapshotParts, Protocol):
     """How servers are reached."""
 
-    def send(self, to: ServerId, message: Message, heading: Heading | None) -> None:
+    def send(self, to: ServerId, message: Message, heading: ClusterHeader | None) -> None:
         """Send, or lose, a message with its heading."""
 
 
@@ -124,7 +124,7 @@ class Consensus:
         self._machine, self._disk, self._transport = machine, disk, transport
         self._on_role = on_role
         self._has_led, self._led_until = False, -inf
-        self.measures = Measures(sample)
+        self.measures = RaftMetrics(sample)
         self._loop = asyncio.get_running_loop()
         loaded = disk.load()
         for warning in loaded.warnings:
@@ -155,7 +155,7 @@ class Consensus:
             on_applied=self._proposals.note_applied,
             on_slice=self._make_snapshot_if_due,
         )
-        self._log = GroupLog(own_id, self.raft.members, name_of)
+        self._log = ClusterLogger(own_id, self.raft.members, name_of)
         self._timer: asyncio.TimerHandle | None = None
         self._writer = RaftWriter(
             disk,
@@ -202,7 +202,7 @@ class Consensus:
 
     # -- life -----------------------------------------------------------------------------------
 
-    async def found(self, charter: Charter = NAMELESS) -> None:
+    async def found(self, charter: ClusterMeta = NAMELESS) -> None:
         """Begin a new group of one, ourselves. Only for a server that has no state.
 
         Raises:
@@ -425,7 +425,7 @@ class Consensus:
             raise NoLeaderError(result.leader)
         return result.why if isinstance(result, Busy) else None
 
-    def amend(self, charter: Charter) -> str | None:
+    def amend(self, charter: ClusterMeta) -> str | None:
         """Give the group a name, or raise its level; why not, or None.
 
         Raises:
@@ -456,7 +456,7 @@ class Consensus:
             raise NoLeaderError
 
     def handle_message(
-        self, sender: ServerId, message: Message, heading: Heading | None = None
+        self, sender: ServerId, message: Message, heading: ClusterHeader | None = None
     ) -> None:
         """Take a message from another server."""
         if isinstance(message, ReadRequest) and self.is_leader and not self._readiness.is_settled:
@@ -465,13 +465,13 @@ class Consensus:
             self._take(sender, message, heading)
 
     async def _settle_first(
-        self, sender: ServerId, message: ReadRequest, heading: Heading | None
+        self, sender: ServerId, message: ReadRequest, heading: ClusterHeader | None
     ) -> None:
         """A follower's read sees what a read here would see."""
         await self._readiness.settle()
         self._take(sender, message, heading)
 
-    def _take(self, sender: ServerId, message: Message, heading: Heading | None) -> None:
+    def _take(self, sender: ServerId, message: Message, heading: ClusterHeader | None) -> None:
         if self.takes_part and not self._is_beginning_anew:
             self._act(self.raft.handle_message(sender, message, heading, now=self._loop.time()))
 
@@ -483,7 +483,7 @@ class Consensus:
         part: bytes,
         *,
         is_last: bool,
-        heading: Heading | None = None,
+        heading: ClusterHeader | None = None,
     ) -> bool:
         """Take a part of a snapshot; False when it is not for us or does not fit those before."""
         is_ours, effects = self.raft.takes_snapshot(sender, heading)

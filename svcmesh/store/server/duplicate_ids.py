@@ -28,7 +28,7 @@ Claim = tuple[bool, bool, int]
 """Whether it takes part, whether it has a leader, how early it was started: the greater stays."""
 
 
-class Twins:
+class DuplicateIdDetector:
     """What one server does about others with its id."""
 
     def __init__(self, consensus: Consensus, pool: RpcPool, tasks: BackgroundTasks) -> None:

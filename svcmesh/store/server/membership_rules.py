@@ -9,12 +9,12 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from svcmesh.cluster.lan.servers import Presence
-from svcmesh.raft.cluster_meta import Charter, GroupId
+from svcmesh.cluster.lan.servers import ServerLiveness
+from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
 from svcmesh.raft.types import LogIndex, Membership, ServerId
 
 
-def next_charter(own: Charter, reads: Iterable[int], new_group: GroupId) -> Charter | None:
+def next_charter(own: ClusterMeta, reads: Iterable[int], new_group: GroupId) -> ClusterMeta | None:
     """The charter that the leader should give the group next; None: this one is right.
 
     Args:
@@ -65,7 +65,7 @@ def may_found(own_id: ServerId, expects: int, alive: Sequence[Candidate]) -> boo
 def next_members(
     members: Membership,
     own_id: ServerId,
-    presence: Mapping[ServerId, Presence],
+    presence: Mapping[ServerId, ServerLiveness],
     stable_s: Mapping[ServerId, float],
     lag: Mapping[ServerId, int | None],
     settings: AutopilotSettings,
@@ -91,7 +91,7 @@ def next_members(
     """
     voters, learners = set(members.voters), set(members.learners)
     for server in members.servers:
-        if presence.get(server, Presence.LEFT) is Presence.LEFT and server != own_id:
+        if presence.get(server, ServerLiveness.LEFT) is ServerLiveness.LEFT and server != own_id:
             # It said so, or was removed by the operator: it does not count any more.
             return Membership.of(voters - {server}, learners - {server})
     dead = _removable(members, presence, settings)
@@ -104,23 +104,23 @@ def next_members(
         return Membership.of(voters, learners - {server})
     for server in sorted(learners.difference(voteless)):
         behind = lag.get(server)
-        is_alive = presence.get(server) is Presence.ALIVE
+        is_alive = presence.get(server) is ServerLiveness.ALIVE
         is_stable = is_forming or stable_s.get(server, 0.0) >= settings.server_stabilization_s
         is_close = behind is not None and behind <= settings.max_trailing_logs
         if is_alive and is_stable and is_close:
             return Membership.of(voters | {server}, learners - {server})
     for server, status in sorted(presence.items()):
         is_new = server not in members.servers and server not in outsiders
-        if status is Presence.ALIVE and is_new:
+        if status is ServerLiveness.ALIVE and is_new:
             return Membership.of(voters, learners | {server})
     return None
 
 
 def _removable(
-    members: Membership, presence: Mapping[ServerId, Presence], settings: AutopilotSettings
+    members: Membership, presence: Mapping[ServerId, ServerLiveness], settings: AutopilotSettings
 ) -> ServerId | None:
     """A dead server that the others do without: fewer than half of the voters may be dead."""
-    dead = [s for s in members.servers if presence.get(s) is Presence.FAILED]
+    dead = [s for s in members.servers if presence.get(s) is ServerLiveness.FAILED]
     if not dead or not settings.cleanup_dead_servers:
         return None
     dead_voters = [server for server in dead if server in members.voters]

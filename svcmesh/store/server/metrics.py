@@ -10,7 +10,7 @@ Sample = Callable[[str, float], None]
 """Takes a metric's name, and milliseconds."""
 
 
-class Measures:
+class RaftMetrics:
     """One server's, since its start. `now` is monotonic seconds."""
 
     def __init__(self, sample: Sample) -> None:

@@ -11,10 +11,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
-from svcmesh.lib.loop.bounded_dict import Lately
-from svcmesh.raft.cluster_meta import Charter
-from svcmesh.store.server.cluster_mismatch import Kinship, kinship, state_told
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
+from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
+from svcmesh.raft.cluster_meta import ClusterMeta
+from svcmesh.store.server.cluster_mismatch import ClusterMismatch, kinship, state_told
 
 logger = logging.getLogger("raft")
 
@@ -58,29 +58,29 @@ BOTH_LIVE: Final = (
     "stop it, move the folder raft in its data directory away, and start it again"
 )
 APART: Final = {
-    Kinship.OLDER_RELEASE: (
+    ClusterMismatch.OLDER_RELEASE: (
         "{names}: this release cannot read what the group's log has by now. Upgrade it, and it is "
         "taken in"
     ),
-    Kinship.NAMELESS: (
+    ClusterMismatch.NAMELESS: (
         "{names}: what its store has is from before this group had a name, so it is kept out. If "
         f"it belongs here, {START_OVER}"
     ),
-    Kinship.PREDECESSOR: (
+    ClusterMismatch.PREDECESSOR: (
         "{names}: this group has gone on without it, from what was left, so it is kept out. "
         f"To have it back, {START_OVER}"
     ),
-    Kinship.STRANGER: (
+    ClusterMismatch.STRANGER: (
         "{names}: a server of another group is in this data center. Each group keeps a store of "
         "its own, and takes no new servers while the other is there. If it was joined by mistake, "
         "run svcmesh leave on it, and take this cluster out of its retry_join. If it is to belong "
         f"to this group, give up what its store has: {START_OVER}"
     ),
-    Kinship.WE_ARE_NAMELESS: (
+    ClusterMismatch.WE_ARE_NAMELESS: (
         "this server is kept out of the group of {names}: what its store has is from before that "
         f"group had a name. If it belongs there, {START_OVER}"
     ),
-    Kinship.SUCCESSOR: (
+    ClusterMismatch.SUCCESSOR: (
         "this server is kept out: the group has gone on without it, from what was left, with "
         f"{{names}}. To have it back, {START_OVER}"
     ),
@@ -88,7 +88,7 @@ APART: Final = {
 """What to do about servers that are apart from our group; {names} are theirs."""
 
 
-class GroupWatch:
+class MismatchMonitor:
     """What one server notices, and when it says so in the log."""
 
     def __init__(self) -> None:
@@ -96,7 +96,7 @@ class GroupWatch:
         """What is wrong now, in sentences."""
         self._since: dict[tuple[str, str], float] = {}
         """What is wrong, and with which server."""
-        self._said = Lately(REPEAT_S)
+        self._said = RepeatSuppressor(REPEAT_S)
 
     def say(self, problem: str, *, now: float) -> None:
         """Log a problem, unless that was done not long ago."""
@@ -106,7 +106,7 @@ class GroupWatch:
     def look(
         self,
         own_id: str,
-        own: Charter | None,
+        own: ClusterMeta | None,
         servers: Iterable[KnownServer],
         *,
         led: Collection[str] = (),
@@ -130,11 +130,11 @@ def unfounded(servers: Iterable[KnownServer]) -> str | None:
     """Why there is no store in a data center yet; None: there is, was, or will be in a moment."""
     expecting: dict[int, list[str]] = {}
     for server in servers:
-        if server.presence is Presence.LEFT:
+        if server.presence is ServerLiveness.LEFT:
             continue
         if server.store.group or not server.store.reads:  # those of 0.1.0 do not say
             return None
-        if server.presence is Presence.ALIVE:
+        if server.presence is ServerLiveness.ALIVE:
             expecting.setdefault(server.expects, []).append(server.name)
     has_servers = bool(expecting)
     expecting.pop(0, None)
@@ -159,7 +159,7 @@ def problems_of(followed: Sequence[KnownServer], servers: Sequence[KnownServer])
         alive = [
             server.name
             for server in servers
-            if server.presence is Presence.ALIVE and server.store.group
+            if server.presence is ServerLiveness.ALIVE and server.store.group
         ]
         return [ALL_FAILED.format(names=", ".join(sorted(alive)))] if alive else []
     followed_group = state_told(followed[0].store)
@@ -172,16 +172,16 @@ def problems_of(followed: Sequence[KnownServer], servers: Sequence[KnownServer])
 
 
 def _found(
-    own_id: str, own: Charter, servers: Iterable[KnownServer], led: Collection[str]
+    own_id: str, own: ClusterMeta, servers: Iterable[KnownServer], led: Collection[str]
 ) -> Iterator[tuple[str, str]]:
     """What is wrong with which server."""
     for server in servers:
-        if server.id == own_id or server.presence is not Presence.ALIVE:
+        if server.id == own_id or server.presence is not ServerLiveness.ALIVE:
             continue
         kin = kinship(own, state_told(server.store), server.store.reads)
         # Whose group has a leader has not been left behind.
-        lives_on = (kin is Kinship.SUCCESSOR and own_id in led) or (
-            kin is Kinship.PREDECESSOR and server.id in led
+        lives_on = (kin is ClusterMismatch.SUCCESSOR and own_id in led) or (
+            kin is ClusterMismatch.PREDECESSOR and server.id in led
         )
         if kin is not None:
             yield BOTH_LIVE if lives_on else APART[kin], server.name

@@ -12,14 +12,14 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import STATE_WITHOUT_GROUP
-from svcmesh.raft.cluster_meta import Charter
+from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.types import ServerId
-from svcmesh.store.server.status import LogEnd, Silence, Standing
+from svcmesh.store.server.status import LogEnd, ServerStatus, StatusUnavailable
 
 
-class Fate(Enum):
+class NoLeaderCause(Enum):
     """What has become of the group."""
 
     LED = "it has a leader, which this server does not hear"
@@ -30,18 +30,18 @@ class Fate(Enum):
     DOWN = "a majority is down"
 
 
-class Sighting(Struct, frozen=True):
+class PeerObservation(Struct, frozen=True):
     """One of the other servers of a group, as it is seen from here."""
 
     server: KnownServer
-    answer: Standing | Silence
+    answer: ServerStatus | StatusUnavailable
     """What it says on its port for calls."""
 
-    def is_here_for(self, own: Charter) -> bool:
+    def is_here_for(self, own: ClusterMeta) -> bool:
         """Whether it is alive and has what our group has."""
-        if isinstance(self.answer, Standing):
+        if isinstance(self.answer, ServerStatus):
             return self.answer.has_state and self.answer.charter.group == own.group
-        if self.server.presence is not Presence.ALIVE and not self.answer.listens:
+        if self.server.presence is not ServerLiveness.ALIVE and not self.answer.listens:
             return False
         tag = self.server.store
         # A release without the tag may have anything.
@@ -50,30 +50,35 @@ class Sighting(Struct, frozen=True):
     def may_be_here(self, *, hears_most: bool) -> bool:
         """Whether it is found on no way, and nobody can tell that it is down."""
         return (
-            isinstance(self.answer, Silence)
+            isinstance(self.answer, StatusUnavailable)
             and self.answer.listens is None
-            and self.server.presence is Presence.FAILED
+            and self.server.presence is ServerLiveness.FAILED
             and not hears_most
         )
 
 
-class Outlook(Struct, frozen=True):
+class NoLeaderDiagnosis(Struct, frozen=True):
     """Why an agent has no leader to ask."""
 
-    fate: Fate
+    fate: NoLeaderCause
     why: str
     """What is seen."""
     advice: str
     """What to do, in whole sentences."""
     cause: str = ""
     """Why this agent does not reach others that are alive, or may be."""
-    rest: tuple[Sighting, ...] = ()
+    rest: tuple[PeerObservation, ...] = ()
     """Who is alive of the group besides this server."""
 
     @property
     def may_be_well_elsewhere(self) -> bool:
         """Whether it may be only from here that the store cannot be used."""
-        return self.fate in (Fate.LED, Fate.CUT_OFF, Fate.OUTSIDE, Fate.UNCERTAIN)
+        return self.fate in (
+            NoLeaderCause.LED,
+            NoLeaderCause.CUT_OFF,
+            NoLeaderCause.OUTSIDE,
+            NoLeaderCause.UNCERTAIN,
+        )
 
     @property
     def text(self) -> str:
@@ -98,12 +103,12 @@ RECOVER: Final = (
 
 def outlook(
     own_id: ServerId,
-    own: Charter,
+    own: ClusterMeta,
     wanted: int,
-    others: Sequence[Sighting],
+    others: Sequence[PeerObservation],
     *,
     hears_most: bool,
-) -> Outlook:
+) -> NoLeaderDiagnosis:
     """What has become of the group.
 
     Args:
@@ -115,52 +120,54 @@ def outlook(
     """
     if len(others) < wanted:
         why = "this server does not know who belongs to its group"
-        return Outlook(Fate.OUTSIDE, why, TOLD)
+        return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, why, TOLD)
     here = tuple(one for one in others if one.is_here_for(own))
     missing = [one for one in others if one not in here]
-    cause = "; ".join(one.answer.why for one in here if isinstance(one.answer, Silence))
+    cause = "; ".join(one.answer.why for one in here if isinstance(one.answer, StatusUnavailable))
     if (leader := _leader(own_id, here, others)) is not None:
         why = cause or "is this server's port for calls open to it, and its certificate accepted?"
         why = f"{leader} leads the group, and this server does not hear it: {why}"
-        return Outlook(Fate.LED, why, RETURNS, cause, here)
+        return NoLeaderDiagnosis(NoLeaderCause.LED, why, RETURNS, cause, here)
     if len(here) >= wanted:
         if cause:
             why = f"this server has no part in its group, though {_alive(here)}: {cause}"
-            return Outlook(Fate.CUT_OFF, why, RETURNS, cause, here)
+            return NoLeaderDiagnosis(NoLeaderCause.CUT_OFF, why, RETURNS, cause, here)
         why = f", though {_alive(here)}, and with this server a majority" if here else " yet"
-        return Outlook(Fate.UNDECIDED, f"nobody leads{why}", SEE_LOGS, rest=here)
+        return NoLeaderDiagnosis(NoLeaderCause.UNDECIDED, f"nobody leads{why}", SEE_LOGS, rest=here)
     doubtful = [one for one in missing if one.may_be_here(hears_most=hears_most)]
     if len(here) + len(doubtful) >= wanted:
         return uncertain([one.server.name for one in missing], here)
     why = f"nobody leads, as {_silent([one.server.name for one in missing])}"
-    return Outlook(Fate.DOWN, why, RECOVER, rest=here)
+    return NoLeaderDiagnosis(NoLeaderCause.DOWN, why, RECOVER, rest=here)
 
 
-def uncertain(missing: Sequence[str], rest: tuple[Sighting, ...] = ()) -> Outlook:
+def uncertain(missing: Sequence[str], rest: tuple[PeerObservation, ...] = ()) -> NoLeaderDiagnosis:
     """Servers are silent, and nobody else is there who would know of them."""
     cause = _silent(missing)
     why = f"{cause}, and no other agent can tell whether they are down or this one is cut off"
-    return Outlook(Fate.UNCERTAIN, why, REACH, cause, rest)
+    return NoLeaderDiagnosis(NoLeaderCause.UNCERTAIN, why, REACH, cause, rest)
 
 
-def renamed(former: ServerId) -> Outlook:
+def renamed(former: ServerId) -> NoLeaderDiagnosis:
     """The group waits for this server, and knows it by the id that it had."""
     why = f"this server has lost its node id, by which its group knows it: {former}"
     advice = "Write that into the file node-id of its data directory, and restart it."
-    return Outlook(Fate.OUTSIDE, why, f"{advice} Nothing is lost.")
+    return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, why, f"{advice} Nothing is lost.")
 
 
-def _leader(own_id: ServerId, here: Iterable[Sighting], others: Iterable[Sighting]) -> str | None:
+def _leader(
+    own_id: ServerId, here: Iterable[PeerObservation], others: Iterable[PeerObservation]
+) -> str | None:
     """The name of whom another server of the group takes for its leader."""
     names = {one.server.id: one.server.name for one in others}
-    led = (one.answer.leader for one in here if isinstance(one.answer, Standing))
+    led = (one.answer.leader for one in here if isinstance(one.answer, ServerStatus))
     return next((names.get(id_, id_) for id_ in led if id_ and id_ != own_id), None)
 
 
-def further(own_end: LogEnd, rest: Iterable[Sighting]) -> str | None:
+def further(own_end: LogEnd, rest: Iterable[PeerObservation]) -> str | None:
     """Whose log goes further than ours, or may: there is more to go on with; None: nobody's."""
     for one in rest:
-        if isinstance(one.answer, Silence):
+        if isinstance(one.answer, StatusUnavailable):
             return (
                 f"{one.server.name} is alive and may have more than this server, but cannot be "
                 f"asked: {one.answer.why}"
@@ -170,7 +177,7 @@ def further(own_end: LogEnd, rest: Iterable[Sighting]) -> str | None:
     return None
 
 
-def _names(servers: Iterable[Sighting]) -> str:
+def _names(servers: Iterable[PeerObservation]) -> str:
     return ", ".join(sorted(one.server.name for one in servers))
 
 
@@ -178,5 +185,5 @@ def _silent(names: Sequence[str]) -> str:
     return f"{', '.join(sorted(names))} {'do' if len(names) > 1 else 'does'} not answer"
 
 
-def _alive(servers: Sequence[Sighting]) -> str:
+def _alive(servers: Sequence[PeerObservation]) -> str:
     return f"{_names(servers)} {'are' if len(servers) > 1 else 'is'} alive"

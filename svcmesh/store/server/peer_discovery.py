@@ -13,15 +13,15 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.lib.disk.durable import replace_file
 from svcmesh.lib.files import STATE_FILE, read_limited
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.net.rpc import Address, RpcPool
 from svcmesh.raft.types import ServerId
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.no_leader import Outlook, Sighting, outlook, renamed
-from svcmesh.store.server.status import Silence, ask_standing
+from svcmesh.store.server.no_leader import NoLeaderDiagnosis, PeerObservation, outlook, renamed
+from svcmesh.store.server.status import StatusUnavailable, ask_standing
 
 logger = logging.getLogger("raft")
 
@@ -39,7 +39,7 @@ class _Place(Struct, frozen=True):
 _PLACES: Final = msgspec.json.Decoder(list[_Place])
 
 
-class Lookout:
+class PeerDiscovery:
     """One server's."""
 
     def __init__(
@@ -79,7 +79,7 @@ class Lookout:
             except OSError as error:
                 logger.debug("%s cannot be written: %s", path, error)  # doctor looks at the disk
 
-    async def look(self) -> Outlook:
+    async def look(self) -> NoLeaderDiagnosis:
         """What has become of our group."""
         raft = self._consensus.raft
         members = raft.members
@@ -99,15 +99,15 @@ class Lookout:
         places = (self._places.get(id_) for id_ in raft.members.voters)
         return next((ServerId(one.id) for one in places if one and one.name == own.name), None)
 
-    async def _see(self, id_: ServerId) -> Sighting:
+    async def _see(self, id_: ServerId) -> PeerObservation:
         known = next((one for one in self._servers() if one.id == id_), None)
         if known is None:
             place = self._places.get(id_)
             if place is None:
-                unknown = KnownServer(id_, id_, ("", 0), 0, Presence.FAILED)
-                return Sighting(unknown, Silence("nobody knows its address"))
-            known = KnownServer(id_, place.name, place.address, 0, Presence.FAILED)
-        return Sighting(known, await ask_standing(self._pool, known.address))
+                unknown = KnownServer(id_, id_, ("", 0), 0, ServerLiveness.FAILED)
+                return PeerObservation(unknown, StatusUnavailable("nobody knows its address"))
+            known = KnownServer(id_, place.name, place.address, 0, ServerLiveness.FAILED)
+        return PeerObservation(known, await ask_standing(self._pool, known.address))
 
 
 def _load(path: Path) -> dict[ServerId, _Place]:

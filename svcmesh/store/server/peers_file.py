@@ -19,9 +19,9 @@ from svcmesh.errors import StorageError
 from svcmesh.lib.files import CONFIG_FILE, read_limited
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.json_text import parse_json
-from svcmesh.raft.cluster_meta import Charter
+from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.types import Membership, ServerId
-from svcmesh.store.server.status import LogEnd, Standing
+from svcmesh.store.server.status import LogEnd, ServerStatus
 
 FILE: Final = "peers.json"
 
@@ -98,8 +98,8 @@ class PeersFile:
 def verdict(
     own_id: ServerId,
     own_end: LogEnd,
-    own: Charter,
-    others: Mapping[ServerId, Standing | None],
+    own: ClusterMeta,
+    others: Mapping[ServerId, ServerStatus | None],
 ) -> Verdict:
     """What we do, given what the others that are listed say; None: one does not answer."""
     known = [other for other in others.values() if other is not None]

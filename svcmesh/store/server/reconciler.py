@@ -10,12 +10,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
-from svcmesh.raft.cluster_meta import Charter, GroupId
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
+from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
 from svcmesh.raft.effects import Role
 from svcmesh.raft.machine import Raft
 from svcmesh.raft.types import Membership, ServerId
-from svcmesh.store.server.cluster_mismatch import Kinship, kinship, state_told
+from svcmesh.store.server.cluster_mismatch import ClusterMismatch, kinship, state_told
 from svcmesh.store.server.membership_rules import (
     AutopilotSettings,
     Candidate,
@@ -24,7 +24,7 @@ from svcmesh.store.server.membership_rules import (
     next_charter,
     next_members,
 )
-from svcmesh.store.server.status import Standing
+from svcmesh.store.server.status import ServerStatus
 from svcmesh.store.state.cluster_version import LATEST
 
 SILENT_S: Final = 0.5
@@ -41,16 +41,16 @@ RESTART_S: Final = 30.0
 """Who has left may be on its way back with a later release: the group's name waits for it."""
 
 
-class Found(Struct, frozen=True):
+class Bootstrap(Struct, frozen=True):
     """Found a group."""
 
-    charter: Charter
+    charter: ClusterMeta
 
 
-Step = Found | Membership | Charter
+Step = Bootstrap | Membership | ClusterMeta
 
 
-class Caretaker:
+class MembershipReconciler:
     """Looks after the group on one server. `now` is monotonic seconds."""
 
     def __init__(
@@ -69,7 +69,7 @@ class Caretaker:
         self._alive_since: dict[ServerId, float] = {}
         self._failed_since: dict[ServerId, float] = {}
         self._left_since: dict[ServerId, float] = {}
-        self._standings: dict[ServerId, tuple[Standing | None, float]] = {}
+        self._standings: dict[ServerId, tuple[ServerStatus | None, float]] = {}
         self._voteless: frozenset[ServerId] = frozenset()
         self._voteless_until = 0.0
 
@@ -78,9 +78,9 @@ class Caretaker:
     def see(self, servers: Iterable[KnownServer], *, now: float) -> None:
         """Take what gossip says of all server agents, ourselves included."""
         self._now, self._known = now, {ServerId(server.id): server for server in servers}
-        self._alive_since = self._since(Presence.ALIVE, self._alive_since, now)
-        self._failed_since = self._since(Presence.FAILED, self._failed_since, now)
-        self._left_since = self._since(Presence.LEFT, self._left_since, now)
+        self._alive_since = self._since(ServerLiveness.ALIVE, self._alive_since, now)
+        self._failed_since = self._since(ServerLiveness.FAILED, self._failed_since, now)
+        self._left_since = self._since(ServerLiveness.LEFT, self._left_since, now)
         self._standings = {
             id_: (standing, at)
             for id_, (standing, at) in self._standings.items()
@@ -88,7 +88,7 @@ class Caretaker:
         }
 
     def _since(
-        self, presence: Presence, before: Mapping[ServerId, float], now: float
+        self, presence: ServerLiveness, before: Mapping[ServerId, float], now: float
     ) -> dict[ServerId, float]:
         return {
             id_: before.get(id_, now)
@@ -115,7 +115,7 @@ class Caretaker:
             wanted = set()
         return [self._known[id_] for id_ in sorted(wanted - {self._id} - set(self._standings))]
 
-    def note(self, server: ServerId, standing: Standing | None, *, now: float) -> None:
+    def note(self, server: ServerId, standing: ServerStatus | None, *, now: float) -> None:
         """A server has said what state it has; None: it cannot be asked."""
         self._standings[server] = (standing, now)
 
@@ -149,14 +149,15 @@ class Caretaker:
             present |= {id_ for id_, at in self._failed_since.items() if self._now - at < FAILED_S}
         tags = [self._known[id_].store for id_ in present]
         return any(
-            kinship(raft.charter, state_told(tag), tag.reads) is Kinship.STRANGER for tag in tags
+            kinship(raft.charter, state_told(tag), tag.reads) is ClusterMismatch.STRANGER
+            for tag in tags
         )
 
     def _is_forming(self, raft: Raft) -> bool:
         """Whether fewer servers than expected are members as yet."""
         return len(raft.members.voters) < max(self._expects, 1)
 
-    def _standing(self, server: ServerId) -> Standing | None:
+    def _standing(self, server: ServerId) -> ServerStatus | None:
         return self._standings.get(server, (None, 0.0))[0]
 
     def take_votes(self, servers: Iterable[ServerId], *, now: float) -> None:
@@ -174,7 +175,7 @@ class Caretaker:
         """
         if raft.log.is_blank:
             if raft.leader is None and has_searched and self._may_found() and self._all_blank():
-                return Found(self._founding_charter())
+                return Bootstrap(self._founding_charter())
             return None
         if raft.role is not Role.LEADER:
             return None
@@ -197,9 +198,9 @@ class Caretaker:
         standings = [self._standing(id_) for id_ in self._alive_since if id_ != self._id]
         return all(standing is not None and not standing.has_state for standing in standings)
 
-    def _founding_charter(self) -> Charter:
+    def _founding_charter(self) -> ClusterMeta:
         level = min(self._levels_of_all())
-        return Charter(self._draw_group(), level) if level else Charter()
+        return ClusterMeta(self._draw_group(), level) if level else ClusterMeta()
 
     def _levels_of_all(self) -> list[int]:
         return [
@@ -207,7 +208,7 @@ class Caretaker:
             *(
                 server.store.reads
                 for server in self._known.values()
-                if server.id != self._id and server.presence is not Presence.LEFT
+                if server.id != self._id and server.presence is not ServerLiveness.LEFT
             ),
         ]
 
@@ -231,14 +232,14 @@ class Caretaker:
             voteless=self._voteless if now < self._voteless_until else (),
         )
 
-    def _presence(self, raft: Raft, server: ServerId, *, now: float) -> Presence:
+    def _presence(self, raft: Raft, server: ServerId, *, now: float) -> ServerLiveness:
         """What gossip says of a server; but who answers its leader has not failed."""
         known, heard_at = self._known.get(server), raft.heard_at(server)
-        if known is not None and known.presence is not Presence.FAILED:
+        if known is not None and known.presence is not ServerLiveness.FAILED:
             return known.presence
         if heard_at is not None and now - heard_at < HEARD_S:
-            return Presence.ALIVE
-        return Presence.LEFT if known is None else known.presence
+            return ServerLiveness.ALIVE
+        return ServerLiveness.LEFT if known is None else known.presence
 
     def _blank(self, raft: Raft) -> list[ServerId]:
         """Who has said that it has no state, and has not answered as a member since."""
@@ -250,7 +251,7 @@ class Caretaker:
             and said_at > (raft.heard_at(id_) or -inf)
         ]
 
-    def _next_charter(self, raft: Raft, *, now: float) -> Charter | None:
+    def _next_charter(self, raft: Raft, *, now: float) -> ClusterMeta | None:
         strangers = self.outsiders(raft)
         reads = [self._reads] + [
             server.store.reads

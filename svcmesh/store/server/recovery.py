@@ -7,17 +7,17 @@ from collections.abc import Callable, Sequence
 from secrets import token_hex
 from typing import Final
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import STATE_WITHOUT_GROUP
 from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.cluster_meta import GroupId
 from svcmesh.raft.types import ServerId
 from svcmesh.store.results import StoreError
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.no_leader import Fate, further
-from svcmesh.store.server.peer_discovery import Lookout
+from svcmesh.store.server.no_leader import NoLeaderCause, further
+from svcmesh.store.server.peer_discovery import PeerDiscovery
 from svcmesh.store.server.peers_file import PeersFile, Verdict, verdict
-from svcmesh.store.server.status import Standing, ask_standing
+from svcmesh.store.server.status import ServerStatus, ask_standing
 
 logger = logging.getLogger("raft")
 
@@ -42,7 +42,7 @@ class Recovery:
         consensus: Consensus,
         pool: RpcPool,
         file: PeersFile | None,
-        lookout: Lookout,
+        lookout: PeerDiscovery,
         *,
         has_searched: Callable[[], bool],
     ) -> None:
@@ -71,10 +71,10 @@ class Recovery:
         if gone_on := self._gone_on(servers):
             raise StoreError(f"the group has gone on already, with {', '.join(gone_on)}")
         found = await self._lookout.look()
-        if found.fate is Fate.UNCERTAIN:
+        if found.fate is NoLeaderCause.UNCERTAIN:
             content = json.dumps([{"id": consensus.id}])
             raise StoreError(f"{found.why}. {found.advice} {BY_FILE.format(content=content)}")
-        if found.fate is not Fate.DOWN:
+        if found.fate is not NoLeaderCause.DOWN:
             raise StoreError(f"nothing has to be recovered: {found.text}")
         log = consensus.raft.log
         if (why_not := further((log.last_term, log.last_index), found.rest)) is not None:
@@ -91,7 +91,7 @@ class Recovery:
         return sorted(
             one.name
             for one in servers
-            if one.presence is not Presence.LEFT
+            if one.presence is not ServerLiveness.LEFT
             and one.id != self._consensus.id
             and (
                 (own and own in one.store.former)
@@ -127,14 +127,14 @@ class Recovery:
                 f"that is alive: list it too, or remove the file. {found.text}"
             )
             return
-        if found.fate is not Fate.DOWN and not self._has_searched():
+        if found.fate is not NoLeaderCause.DOWN and not self._has_searched():
             self._say("raft/peers.json waits until the other servers were looked for")
             return
         answers = await asyncio.gather(
             *(ask_standing(self._pool, server.address) for server in listed.values())
         )
         others = {
-            id_: answer if isinstance(answer, Standing) else None
+            id_: answer if isinstance(answer, ServerStatus) else None
             for id_, answer in zip(listed, answers, strict=True)
         }
         log, charter = consensus.raft.log, consensus.raft.charter

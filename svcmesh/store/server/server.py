@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import Access
+from svcmesh.acl.authorizer import AccessLevel
 from svcmesh.catalog.view.topics import node_checks_topic, node_topic
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.servers import Servers
@@ -16,24 +16,24 @@ from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc import Body, RpcError, RpcPool
-from svcmesh.raft.cluster_meta import Heading
+from svcmesh.raft.cluster_meta import ClusterHeader
 from svcmesh.raft.codec import unpack_message_untrusted
 from svcmesh.raft.effects import RoleChanged
 from svcmesh.raft.types import ServerId, Term
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk
 from svcmesh.store.server.autopilot import InitialAutopilot
-from svcmesh.store.server.cluster import ServerGroup
+from svcmesh.store.server.cluster import RaftCluster
 from svcmesh.store.server.commands import Commands
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.duplicate_ids import Twins
+from svcmesh.store.server.duplicate_ids import DuplicateIdDetector
 from svcmesh.store.server.membership_rules import AutopilotSettings
 from svcmesh.store.server.metrics import Sample
 from svcmesh.store.server.recovery import Recovery
-from svcmesh.store.server.session_expiry import SessionKeeper, Wellness
-from svcmesh.store.server.token_manager import TokenKeeper
+from svcmesh.store.server.session_expiry import SessionHealthChecker, SessionInvalidator
+from svcmesh.store.server.token_manager import TokenManager
 from svcmesh.store.server.transport import SNAPSHOT, PeerTransport
-from svcmesh.store.state import AccessPart, StoreState
-from svcmesh.store.state.cutover_component import CountingPart, Phase
+from svcmesh.store.state import AclComponent, StoreState
+from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
 
 LAST_ANSWERS_S: Final = 0.25
 """What a leader that has a successor gets to answer what it was asked."""
@@ -48,7 +48,7 @@ class ServerSettings(Struct, frozen=True):
     """Where the log is; None: in memory."""
     autopilot: AutopilotSettings
     """What a new group begins with."""
-    default_access: Access = Access.DENY
+    default_access: AccessLevel = AccessLevel.DENY
     """What tokens may do where no rule says anything."""
     management_secret: str = ""
     """Of a token that may do everything, which we make as the leader; empty: we make none."""
@@ -83,8 +83,8 @@ class StoreServer:
         """The last that we took for the leader; there may be none now."""
         self._tasks = BackgroundTasks()
         self.state = StoreState()
-        self.state.part(AccessPart).judge_as(view.datacenter, settings.default_access)
-        self._cutover = self.state.part(CountingPart)
+        self.state.part(AclComponent).judge_as(view.datacenter, settings.default_access)
+        self._cutover = self.state.part(CutoverComponent)
         folder = settings.data_dir
         self.consensus = Consensus(
             own_id,
@@ -96,10 +96,10 @@ class StoreServer:
             sample=settings.sample,
         )
         self.commands = Commands(self.consensus, self.state, servers.known)
-        self.keeper = SessionKeeper(
+        self.keeper = SessionInvalidator(
             self.consensus,
             self.state,
-            wellness=Wellness(
+            wellness=SessionHealthChecker(
                 view.node,
                 lambda name: view.topic_index((node_topic(name), node_checks_topic(name))),
                 settings.silent_s,
@@ -108,14 +108,14 @@ class StoreServer:
             propose=self.commands.propose,
         )
         self.consensus.require(self.keeper)
-        self.tokens = TokenKeeper(
+        self.tokens = TokenManager(
             self.consensus,
             self.state,
             self.commands.propose,
             management_secret=settings.management_secret,
         )
-        self.twins = Twins(self.consensus, calls, self._tasks)
-        self.group = ServerGroup(
+        self.twins = DuplicateIdDetector(self.consensus, calls, self._tasks)
+        self.group = RaftCluster(
             self.consensus,
             self.state,
             calls,
@@ -137,7 +137,7 @@ class StoreServer:
 
         During a cutover from Consul, other agents may already use data that has not arrived here.
         """
-        return self.consensus.has_caught_up and self._cutover.phase is not Phase.MOVING
+        return self.consensus.has_caught_up and self._cutover.phase is not CutoverPhase.MOVING
 
     def start(self) -> None:
         """Look after the group and its sessions."""
@@ -226,5 +226,5 @@ class GroupMethods:
         }
 
 
-def _heading_untrusted(more: Sequence[object]) -> Heading | None:
-    return Heading.unpack_untrusted(more[0]) if more else None
+def _heading_untrusted(more: Sequence[object]) -> ClusterHeader | None:
+    return ClusterHeader.unpack_untrusted(more[0]) if more else None

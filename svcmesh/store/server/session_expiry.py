@@ -23,7 +23,7 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import parse_duration
-from svcmesh.lib.loop.time_slicing import Slices
+from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.raft.types import Term
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.state import CommandKind, Session, StoreState
@@ -44,7 +44,7 @@ class Verdict(Enum):
     """One has never been here."""
 
 
-class Wellness:
+class SessionHealthChecker:
     """Judges sessions by the catalog, and remembers what it has seen of them."""
 
     def __init__(
@@ -147,7 +147,7 @@ def _lifetime_s(session: Session) -> float:
     return TTL_MULTIPLIER * _seconds(session.ttl)
 
 
-class SessionKeeper:
+class SessionInvalidator:
     """Ends sessions on the server that leads, from `run` on.
 
     `wellness` says what the catalog has of a session's node and checks; that can change only with
@@ -159,7 +159,7 @@ class SessionKeeper:
         consensus: Consensus,
         store: StoreState,
         *,
-        wellness: Wellness,
+        wellness: SessionHealthChecker,
         catalog_index: Callable[[], int],
         propose: Callable[[CommandKind, list[Any]], Awaitable[object]],
     ) -> None:
@@ -242,7 +242,7 @@ class SessionKeeper:
             # Most changes are of nodes that have no session.
             by_node = self._store.sessions.by_node()
             stamps = {node: self._wellness.stamp(node) for node in by_node}
-            unwell, slices = list[str](), Slices()
+            unwell, slices = list[str](), TimeSlicer()
             for node, sessions in by_node.items():
                 for session in sessions if stamps[node] != self._judged_at.get(node) else ():
                     if self._note_verdict(session) is Verdict.UNWELL:

@@ -15,7 +15,7 @@ from svcmesh.net.rpc import (
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.raft.cluster_meta import NAMELESS, Charter
+from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta
 
 logger = logging.getLogger("raft")
 
@@ -29,11 +29,11 @@ LogEnd = tuple[int, int]
 """Term and index of the last entry: the greater, the further (thesis, 3.6.1)."""
 
 
-class Standing(Struct, frozen=True):
+class ServerStatus(Struct, frozen=True):
     """Where a server stands."""
 
     has_state: bool
-    charter: Charter = NAMELESS
+    charter: ClusterMeta = NAMELESS
     end: LogEnd = (0, 0)
     leader: str = ""
     """The id of whom it takes for the leader; empty: nobody."""
@@ -41,12 +41,12 @@ class Standing(Struct, frozen=True):
     """Whether an operator has given up other servers there (`peers_file.py`)."""
 
     @property
-    def state(self) -> Charter | None:
+    def state(self) -> ClusterMeta | None:
         """Of which group its state is; None: it has none."""
         return self.charter if self.has_state else None
 
 
-class Silence(Struct, frozen=True):
+class StatusUnavailable(Struct, frozen=True):
     """It does not say."""
 
     why: str
@@ -56,7 +56,7 @@ class Silence(Struct, frozen=True):
     """A word for why the two do not trust each other (`rpc/security.py`)."""
 
 
-async def ask_standing(pool: RpcPool, address: Address) -> Standing | Silence:
+async def ask_standing(pool: RpcPool, address: Address) -> ServerStatus | StatusUnavailable:
     """Where the server at an address stands (`handle_status`), or why it does not say."""
     try:
         status = await pool.call(address, STATUS, None, timeout_s=ASK_TIMEOUT_S)
@@ -64,18 +64,18 @@ async def ask_standing(pool: RpcPool, address: Address) -> Standing | Silence:
     except (*RPC_FAILURES, DecodeError) as error:
         logger.debug("%s cannot be asked: %s", join_host_port(*address), error)
         listens, reason = getattr(error, "listens", None), getattr(error, "reason", "")
-        return Silence(str(error), listens, reason)
+        return StatusUnavailable(str(error), listens, reason)
 
 
-def _standing_untrusted(status: Any) -> Standing:  # noqa: ANN401 -- not looked at yet
+def _standing_untrusted(status: Any) -> ServerStatus:  # noqa: ANN401 -- not looked at yet
     """Read what `handle_status` of this or another release says."""
     match status:
         case {"has_state": bool() as has_state, **more}:
             packed, leader = more.get("charter"), more.get("leader")
             end = more.get("last_term"), more.get("last_index")
-            return Standing(
+            return ServerStatus(
                 has_state,
-                Charter.decode_untrusted(packed) if isinstance(packed, bytes) else NAMELESS,
+                ClusterMeta.decode_untrusted(packed) if isinstance(packed, bytes) else NAMELESS,
                 end if _is_log_end(end) else (0, 0),
                 leader if isinstance(leader, str) else "",
                 more.get("has_peers_file") is True,

@@ -13,9 +13,9 @@ from svcmesh.acl.token_sync import NOTHING
 from svcmesh.errors import SvcmeshError
 from svcmesh.raft.types import Term
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.state import AccessPart, CommandAnswer, CommandKind, StoreState
+from svcmesh.store.state import AclComponent, CommandAnswer, CommandKind, StoreState
 from svcmesh.store.state.cluster_version import MADE
-from svcmesh.store.state.initial_tokens_component import MadePart, digest_of
+from svcmesh.store.state.initial_tokens_component import InitialTokensComponent, digest_of
 
 logger = logging.getLogger("acl")
 
@@ -29,7 +29,7 @@ ENDING_MAX: Final = 1000
 """Tokens that are ended at a time."""
 
 
-class TokenKeeper:
+class TokenManager:
     """Looks after tokens on the server that leads, from `run` on."""
 
     def __init__(
@@ -42,7 +42,7 @@ class TokenKeeper:
     ) -> None:
         """`management_secret` is that of the configured token; empty: none is."""
         self._consensus, self._store, self._propose = consensus, store, propose
-        self._access = store.part(AccessPart)
+        self._access = store.part(AclComponent)
         self._secret = management_secret
         self._made_in = Term(0)
         """The leadership in which we have seen to the configured token."""
@@ -76,7 +76,7 @@ class TokenKeeper:
 
     async def _make_configured(self) -> None:
         """Have the configured token there, unless it was and somebody has deleted it."""
-        made, raft = self._store.part(MadePart), self._consensus.raft
+        made, raft = self._store.part(InitialTokensComponent), self._consensus.raft
         if not self._secret:
             return
         if self._made_in != raft.term:
@@ -86,7 +86,7 @@ class TokenKeeper:
         if raft.charter.level >= MADE and not made.has(self._secret):
             await self._do(CommandKind.ACCESS_MADE, [digest_of(self._secret)])
 
-    async def _make(self, part: AccessPart, *, was_there: bool) -> None:
+    async def _make(self, part: AclComponent, *, was_there: bool) -> None:
         now_ns = time.time_ns()
         if part.token(self._secret, wall_ms=now_ns // 1_000_000) is not None:
             return

@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable
 
 from svcmesh.net.rpc import Address, RpcPool
-from svcmesh.raft.cluster_meta import Heading
+from svcmesh.raft.cluster_meta import ClusterHeader
 from svcmesh.raft.codec import pack_message
 from svcmesh.raft.effects import SendSnapshot
 from svcmesh.raft.messages import Message
@@ -26,7 +26,7 @@ class PeerTransport:
     ) -> None:
         self._id, self._pool, self._address_of = own_id, pool, address_of
 
-    def send(self, to: ServerId, message: Message, heading: Heading | None) -> None:
+    def send(self, to: ServerId, message: Message, heading: ClusterHeader | None) -> None:
         """Send, or lose, a message with its heading."""
         address = self._address_of(to)
         if address is not None:
@@ -53,6 +53,6 @@ class PeerTransport:
         return answer is True
 
 
-def packed_heading(heading: Heading | None) -> list[object]:
+def packed_heading(heading: ClusterHeader | None) -> list[object]:
     """As the end of a body; a message of a nameless group has none."""
     return [] if heading is None else [heading.pack()]

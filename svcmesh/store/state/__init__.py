@@ -1,12 +1,12 @@
 """The state machine on top of Raft: the public names."""
 
-from svcmesh.store.state.acl_component import AccessPart
-from svcmesh.store.state.autopilot_component import AUTOPILOT_UNSET, AutopilotPart
+from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.autopilot_component import AUTOPILOT_UNSET, AutopilotComponent
 from svcmesh.store.state.commands import CommandAnswer, CommandError, CommandKind, encode_command
 from svcmesh.store.state.component import ACCESS, MESH, SESSIONS, Topic
 from svcmesh.store.state.keys import CompactedError, KeySpace
 from svcmesh.store.state.machine import StoreState
-from svcmesh.store.state.mesh_component import MeshPart
+from svcmesh.store.state.mesh_component import MeshComponent
 from svcmesh.store.state.records import VALUE_BYTES_MAX, KvEntry, Row, Session
 from svcmesh.store.state.snapshot import LoadedState, StateLoader
 from svcmesh.store.state.spans import folded
@@ -19,8 +19,8 @@ __all__ = [
     "SESSIONS",
     "VALUE_BYTES_MAX",
     "WRITES",
-    "AccessPart",
-    "AutopilotPart",
+    "AclComponent",
+    "AutopilotComponent",
     "CommandAnswer",
     "CommandError",
     "CommandKind",
@@ -28,7 +28,7 @@ __all__ = [
     "KeySpace",
     "KvEntry",
     "LoadedState",
-    "MeshPart",
+    "MeshComponent",
     "Row",
     "Session",
     "StateLoader",

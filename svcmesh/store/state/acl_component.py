@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import Access, Resource, Rights, Rule
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource, Rule
 from svcmesh.acl.records import (
     ANONYMOUS,
     ANONYMOUS_SECRET,
@@ -28,10 +28,10 @@ from svcmesh.acl.records import (
 )
 from svcmesh.acl.rules import RulesError, node_rules, parse_policy, service_rules
 from svcmesh.acl.token_sync import Edition
-from svcmesh.lib.loop.bounded_dict import Latest
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.store.state.cluster_version import ACCESS_KEY
 from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
-from svcmesh.store.state.component import ACCESS, Apply, Head, Shared
+from svcmesh.store.state.component import ACCESS, Apply, Head, SharedState
 from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.sessions import SessionTable
 
@@ -84,7 +84,7 @@ _BUILT_IN: Final[tuple[Record, ...]] = (
     ),
 )
 
-_NOTHING: Final = tuple(Rule(resource, "", True, Access.DENY) for resource in Resource)
+_NOTHING: Final = tuple(Rule(resource, "", True, AccessLevel.DENY) for resource in Resource)
 
 R = TypeVar("R", Policy, Role, Token, AuthMethod, BindingRule)
 N = TypeVar("N", Policy, Role, AuthMethod)
@@ -146,12 +146,12 @@ class LoadedAccess(Struct):
 _FROZEN: Final = msgspec.msgpack.Decoder(Frozen)
 
 
-class AccessPart:
+class AclComponent:
     """All policies, roles, tokens, auth methods and binding rules, by kind and id."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         self._fire = shared.fire
-        self._datacenter, self._default = "", Access.DENY
+        self._datacenter, self._default = "", AccessLevel.DENY
         self.version = 0
         """Rises with every change, also by a restored snapshot, which may have our `index`."""
         self._begin(None)
@@ -166,7 +166,7 @@ class AccessPart:
         """Of the last change of what other data centers copy."""
         self.bootstrap_index = about.bootstrap_index
         """When the first management token was made, or the last by a reset; 0: there was none."""
-        self._changes: Latest[Edition, list[Changed]] = Latest(CHANGES_MAX)
+        self._changes: BoundedDict[Edition, list[Changed]] = BoundedDict(CHANGES_MAX)
         """By the edition that came of them; first, where we began."""
         self._changes[self.edition] = []
         self._urgent_index = about.index
@@ -175,17 +175,17 @@ class AccessPart:
         self._records, self._by_secret = self._all.tables, self._all.by_secret
         self._rules: dict[str, tuple[Rule, ...] | None] = {}
         """Of policies that somebody has asked for, by id; None: the text cannot be read."""
-        self._rights: dict[str, Rights] = {}
+        self._rights: dict[str, Authorizer] = {}
         """Of tokens, by accessor, as long as no policy or role is another."""
 
-    def judge_as(self, datacenter: str, default: Access) -> None:
+    def judge_as(self, datacenter: str, default: AccessLevel) -> None:
         """Say where we are, and what is allowed without a rule: the log says neither."""
         self._datacenter, self._default = datacenter.lower(), default
         self._rights.clear()
 
-    def copy(self) -> "AccessPart":
+    def copy(self) -> "AclComponent":
         """The same records, which nobody watches."""
-        copy = AccessPart(Shared(KeySpace(), SessionTable(), lambda _: None))
+        copy = AclComponent(SharedState(KeySpace(), SessionTable(), lambda _: None))
         copy.take(self.head())
         copy.judge_as(self._datacenter, self._default)
         return copy
@@ -202,14 +202,16 @@ class AccessPart:
         """Whether there has been a management token."""
         return self.bootstrap_index > 0
 
-    def rights_of(self, secret: str, *, wall_ms: int) -> Rights | None:
+    def rights_of(self, secret: str, *, wall_ms: int) -> Authorizer | None:
         """What the bearer of a secret may do; None: there is no such token, or it has expired."""
         token = self.token(secret, wall_ms=wall_ms)
         if token is None:
             return None
         rights = self._rights.get(token.id)
         if rights is None:
-            rights = self._rights[token.id] = Rights(self.rules_of(token), default=self._default)
+            rights = self._rights[token.id] = Authorizer(
+                self.rules_of(token), default=self._default
+            )
         return rights
 
     def token(self, secret: str, *, wall_ms: int) -> Token | None:

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from svcmesh.store.state.commands import CommandKind, Decoded
-from svcmesh.store.state.component import Apply, Head, Shared
+from svcmesh.store.state.component import Apply, Head, SharedState
 
 AUTOPILOT_DEFAULTS: Final[dict[str, Any]] = {
     "cleanup_dead_servers": True,
@@ -21,10 +21,10 @@ AUTOPILOT_UNSET: Final = 1
 """The index of settings that nobody has written yet."""
 
 
-class AutopilotPart:
+class AutopilotComponent:
     """All settings, and when they were written."""
 
-    def __init__(self, _: Shared) -> None:
+    def __init__(self, _: SharedState) -> None:
         self.settings = dict(AUTOPILOT_DEFAULTS)
         self.index = AUTOPILOT_UNSET
 

@@ -50,7 +50,7 @@ Test = Callable[[CommandKind | None, Any], bool]
 """Whether a command, given by its kind and body, has something; or a question, without a kind."""
 
 
-class Novelty(NamedTuple):
+class VersionedFeature(NamedTuple):
     """Something that came with a level."""
 
     level: int
@@ -78,7 +78,7 @@ _WITH_VALUE: Final = frozenset(
 )
 
 
-def _has_large_value(kind: CommandKind | None, body: Any) -> bool:  # noqa: ANN401 -- as in `Novelty`
+def _has_large_value(kind: CommandKind | None, body: Any) -> bool:  # noqa: ANN401 -- as in `VersionedFeature`
     if kind in _WITH_VALUE:
         return any(map(_is_large, body[1:2]))
     if kind is CommandKind.TRANSACTION:
@@ -94,7 +94,7 @@ def _is(*kinds: CommandKind, restores: str = "") -> Test:
     """Whether a command is one of these, or restores a snapshot with this key in its head."""
     packed = pack(restores) if restores else None
 
-    def is_in(kind: CommandKind | None, body: Any) -> bool:  # noqa: ANN401 -- as in `Novelty`
+    def is_in(kind: CommandKind | None, body: Any) -> bool:  # noqa: ANN401 -- as in `VersionedFeature`
         if packed is not None and kind is CommandKind.RESTORE_PART:
             return any(isinstance(field, bytes) and packed in field for field in body)
         return kind in kinds
@@ -104,9 +104,9 @@ def _is(*kinds: CommandKind, restores: str = "") -> Test:
 
 _restores_raw_names: Final = _is(restores=RAW_NAMES_KEY)
 
-NOVELTIES: Final[tuple[Novelty, ...]] = (
-    Novelty(LARGE_VALUES, "a value of more than 512 KiB", _has_large_value),
-    Novelty(
+NOVELTIES: Final[tuple[VersionedFeature, ...]] = (
+    VersionedFeature(LARGE_VALUES, "a value of more than 512 KiB", _has_large_value),
+    VersionedFeature(
         ACCESS,
         "access control",
         _is(
@@ -116,26 +116,30 @@ NOVELTIES: Final[tuple[Novelty, ...]] = (
             restores=ACCESS_KEY,
         ),
     ),
-    Novelty(
+    VersionedFeature(
         MADE,
         "tokens that stay deleted though the configuration has them",
         _is(CommandKind.ACCESS_MADE, restores=MADE_KEY),
     ),
-    Novelty(ABOVE, "a snapshot whose indexes are above those here", _is(CommandKind.RESTORE_ABOVE)),
-    Novelty(ABOVE, "the end of a session that came with a snapshot", _is(CommandKind.SESSION_LOSE)),
-    Novelty(MARKS, "a snapshot that says when keys were changed", _is(restores=MARKS_KEY)),
-    Novelty(MESH, "the service mesh", _is(CommandKind.MESH_CHANGE, restores=MESH_KEY)),
-    Novelty(
+    VersionedFeature(
+        ABOVE, "a snapshot whose indexes are above those here", _is(CommandKind.RESTORE_ABOVE)
+    ),
+    VersionedFeature(
+        ABOVE, "the end of a session that came with a snapshot", _is(CommandKind.SESSION_LOSE)
+    ),
+    VersionedFeature(MARKS, "a snapshot that says when keys were changed", _is(restores=MARKS_KEY)),
+    VersionedFeature(MESH, "the service mesh", _is(CommandKind.MESH_CHANGE, restores=MESH_KEY)),
+    VersionedFeature(
         MOVING,
         "taking the place of Consul's store",
         _is(CommandKind.COUNTS_SET, CommandKind.RESTORE_MOVED),
     ),
-    Novelty(
+    VersionedFeature(
         RAW_NAMES,
         "a name that is no UTF-8",
         lambda kind, body: _restores_raw_names(kind, body) or has_raw_text(body),
     ),
-    Novelty(
+    VersionedFeature(
         SEQUENCE_PRUNING,
         "a high-water mark for sequential keys",
         _is(CommandKind.PRUNE_SEQUENCES, restores=SEQUENCE_FLOOR_KEY),
@@ -144,13 +148,15 @@ NOVELTIES: Final[tuple[Novelty, ...]] = (
 
 
 def new_in(
-    kind: CommandKind | None, body: object, novelties: Sequence[Novelty] = NOVELTIES
-) -> list[Novelty]:
+    kind: CommandKind | None, body: object, novelties: Sequence[VersionedFeature] = NOVELTIES
+) -> list[VersionedFeature]:
     """What a command has that not every release knows: nothing, mostly."""
     return [one for one in novelties if one.is_in(kind, body)]
 
 
-def refusal(new: Sequence[Novelty], *, level: int | None, reads: Mapping[str, int]) -> str | None:
+def refusal(
+    new: Sequence[VersionedFeature], *, level: int | None, reads: Mapping[str, int]
+) -> str | None:
     """Why a command with this in it cannot be in the log of a group of this level; None: it can.
 
     `reads` is the level that each server's release can read, by name; without a `level` the lowest

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from msgspec import Struct, field
 
 from svcmesh.store.state.commands import CommandKind, Decoded
-from svcmesh.store.state.key_audit import Marks
+from svcmesh.store.state.key_audit import KeyAudit
 from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.sessions import SessionTable
 
@@ -43,20 +43,20 @@ MESH: Final = Topic("mesh", "")
 """Any change of the service mesh."""
 
 
-class Shared(Struct):
+class SharedState(Struct):
     """What more than one part needs. A restored snapshot brings other keys."""
 
     keys: KeySpace
     sessions: SessionTable
     fire: Callable[[Iterable[Topic]], None]
     """Wakes who waits for one of these."""
-    marks: Marks = field(default_factory=Marks)
+    marks: KeyAudit = field(default_factory=KeyAudit)
 
 
-class Part(Protocol):
+class StateComponent(Protocol):
     """One subject of the state."""
 
-    def __init__(self, shared: Shared) -> None: ...
+    def __init__(self, shared: SharedState) -> None: ...
 
     @property
     def commands(self) -> Mapping[CommandKind, Apply]:

@@ -2,23 +2,23 @@
 
 from typing import Final
 
-from svcmesh.store.state.acl_component import AccessPart
-from svcmesh.store.state.autopilot_component import AutopilotPart
-from svcmesh.store.state.component import Head, Part
-from svcmesh.store.state.cutover_component import CountingPart
-from svcmesh.store.state.initial_tokens_component import MadePart
-from svcmesh.store.state.key_component import KeyPart
-from svcmesh.store.state.mesh_component import MeshPart
-from svcmesh.store.state.session_component import SessionPart
+from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.autopilot_component import AutopilotComponent
+from svcmesh.store.state.component import Head, StateComponent
+from svcmesh.store.state.cutover_component import CutoverComponent
+from svcmesh.store.state.initial_tokens_component import InitialTokensComponent
+from svcmesh.store.state.key_component import KeyComponent
+from svcmesh.store.state.mesh_component import MeshComponent
+from svcmesh.store.state.session_component import SessionComponent
 
-PARTS: Final[tuple[type[Part], ...]] = (
-    KeyPart,
-    SessionPart,
-    AutopilotPart,
-    AccessPart,
-    MadePart,
-    CountingPart,
-    MeshPart,
+PARTS: Final[tuple[type[StateComponent], ...]] = (
+    KeyComponent,
+    SessionComponent,
+    AutopilotComponent,
+    AclComponent,
+    InitialTokensComponent,
+    CutoverComponent,
+    MeshComponent,
 )
 """A new subject of the state is a line here."""
 

@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
-from svcmesh.store.state.component import COUNTS, Apply, Head, Shared
+from svcmesh.store.state.component import COUNTS, Apply, Head, SharedState
 
 COUNTS_KEY: Final = "counts"
 """In the head of a snapshot: edition, phase, and whether it is closed."""
@@ -24,7 +24,7 @@ OWN_KEYS: Final = frozenset({COUNTS_KEY, LEFT_KEY})
 CLOSED: Final = "this store is closed, since Consul's takes its place again"
 
 
-class Phase(StrEnum):
+class CutoverPhase(StrEnum):
     """Whose store counts."""
 
     UNSAID = ""
@@ -41,17 +41,23 @@ class Phase(StrEnum):
     """Consul's, as a person has said while our servers could not. It becomes one of those here."""
 
 
-HELD: Final = frozenset({Phase.MOVING, Phase.RETURNING})
+HELD: Final = frozenset({CutoverPhase.MOVING, CutoverPhase.RETURNING})
 """While one of these is said requests wait."""
-CONSULS: Final = frozenset({Phase.UNSAID, Phase.CONSUL, Phase.RETURNED, Phase.FORCED})
+CONSULS: Final = frozenset(
+    {CutoverPhase.UNSAID, CutoverPhase.CONSUL, CutoverPhase.RETURNED, CutoverPhase.FORCED}
+)
 """By these Consul's store counts for a guest."""
-NEXT: Final[Mapping[Phase, frozenset[Phase]]] = {
-    Phase.UNSAID: frozenset({Phase.MOVING}),
-    Phase.CONSUL: frozenset({Phase.MOVING}),
-    Phase.MOVING: frozenset({Phase.CONSUL, Phase.SVCMESH, Phase.FORCED}),
-    Phase.SVCMESH: frozenset({Phase.RETURNING, Phase.FORCED}),
-    Phase.RETURNING: frozenset({Phase.SVCMESH, Phase.RETURNED, Phase.FORCED}),
-    Phase.RETURNED: frozenset({Phase.MOVING, Phase.SVCMESH}),
+NEXT: Final[Mapping[CutoverPhase, frozenset[CutoverPhase]]] = {
+    CutoverPhase.UNSAID: frozenset({CutoverPhase.MOVING}),
+    CutoverPhase.CONSUL: frozenset({CutoverPhase.MOVING}),
+    CutoverPhase.MOVING: frozenset(
+        {CutoverPhase.CONSUL, CutoverPhase.SVCMESH, CutoverPhase.FORCED}
+    ),
+    CutoverPhase.SVCMESH: frozenset({CutoverPhase.RETURNING, CutoverPhase.FORCED}),
+    CutoverPhase.RETURNING: frozenset(
+        {CutoverPhase.SVCMESH, CutoverPhase.RETURNED, CutoverPhase.FORCED}
+    ),
+    CutoverPhase.RETURNED: frozenset({CutoverPhase.MOVING, CutoverPhase.SVCMESH}),
 }
 """What may follow. `SVCMESH` comes with the state that Consul's store had last, or with what was
 closed here: Consul's servers may not have gone on with it."""
@@ -69,12 +75,12 @@ WRITES: Final = frozenset(
 end as well."""
 
 
-class CountingPart:
+class CutoverComponent:
     """The phase, and how many there have been."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         self._fire = shared.fire
-        self.edition, self.phase = 0, Phase.UNSAID
+        self.edition, self.phase = 0, CutoverPhase.UNSAID
         self.is_closed = False
         """Whether no `WRITES` are taken. Consul's store counts only when this one is closed, if
         this one ever did."""
@@ -86,7 +92,7 @@ class CountingPart:
         """To go on to the next phase."""
         return {CommandKind.COUNTS_SET: self._set, CommandKind.COUNTS_CLOSE: self._close}
 
-    def check(self, edition: int, phase: Phase) -> None:
+    def check(self, edition: int, phase: CutoverPhase) -> None:
         """Refuse a change that was decided on something else than there is.
 
         Raises:
@@ -97,30 +103,30 @@ class CountingPart:
         if phase not in NEXT[self.phase]:
             raise CommandError(f"{phase} cannot follow {self.phase or 'unsaid'}")
 
-    def go_on(self, phase: Phase) -> int:
+    def go_on(self, phase: CutoverPhase) -> int:
         """Take the next phase; its edition."""
-        if phase is Phase.SVCMESH:
+        if phase is CutoverPhase.SVCMESH:
             self.is_closed = False
         elif phase not in HELD:
-            self.is_closed = self.is_closed or self.phase is not Phase.MOVING
-            phase = Phase.RETURNED if self.is_closed else Phase.CONSUL
+            self.is_closed = self.is_closed or self.phase is not CutoverPhase.MOVING
+            phase = CutoverPhase.RETURNED if self.is_closed else CutoverPhase.CONSUL
         self.edition, self.phase = self.edition + 1, phase
         self._fire((COUNTS,))
         return self.edition
 
     def _set(self, body: Decoded, _: int, __: int) -> int:
         edition, name = body
-        phase = Phase(name)
+        phase = CutoverPhase(name)
         self.check(edition, phase)
-        if phase is Phase.SVCMESH and self.phase is Phase.MOVING:
+        if phase is CutoverPhase.SVCMESH and self.phase is CutoverPhase.MOVING:
             raise CommandError("a store counts together with what it has taken over")
-        if phase is Phase.RETURNED and not self.is_closed:
+        if phase is CutoverPhase.RETURNED and not self.is_closed:
             raise CommandError("this store still takes writes, and would lose them")
         return self.go_on(phase)
 
     def _close(self, body: Decoded, _: int, __: int) -> bool:
         (edition,) = body
-        if edition != self.edition or self.phase is not Phase.RETURNING:
+        if edition != self.edition or self.phase is not CutoverPhase.RETURNING:
             raise CommandError("a store is closed only while all wait for Consul's")
         self.is_closed = True
         return True
@@ -137,7 +143,7 @@ class CountingPart:
         """A number and a phase, and some bytes."""
         match head.get(COUNTS_KEY, [0, "", False]):
             case [int() as edition, str() as phase, bool()] if edition >= 0:
-                Phase(phase)
+                CutoverPhase(phase)
             case _:
                 raise ValueError(f"{COUNTS_KEY}: expected an edition and a phase")
         if not isinstance(head.get(LEFT_KEY, b""), bytes):
@@ -145,6 +151,6 @@ class CountingPart:
 
     def take(self, head: Head) -> None:
         """Take them over."""
-        edition, phase, self.is_closed = head.get(COUNTS_KEY, (0, Phase.UNSAID, False))
-        self.edition, self.phase = edition, Phase(phase)
+        edition, phase, self.is_closed = head.get(COUNTS_KEY, (0, CutoverPhase.UNSAID, False))
+        self.edition, self.phase = edition, CutoverPhase(phase)
         self.left = head.get(LEFT_KEY, b"")

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from svcmesh.store.state.key_audit import Marks
+from svcmesh.store.state.key_audit import KeyAudit
 from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.records import KvEntry
 from svcmesh.store.state.steps import Steps
@@ -39,7 +39,7 @@ def folder_of(name: str, prefix: str) -> str:
 
 
 def find_listed(
-    keys: KeySpace, marks: Marks, prefix: str, *, is_folded: bool
+    keys: KeySpace, marks: KeyAudit, prefix: str, *, is_folded: bool
 ) -> Steps[list[Listed]]:
     """All that begins so, by name; with `is_folded` what is in folders counts as one.
 

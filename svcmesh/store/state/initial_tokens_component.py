@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from svcmesh.store.state.cluster_version import MADE_KEY
 from svcmesh.store.state.commands import CommandKind, Decoded
-from svcmesh.store.state.component import Apply, Head, Shared
+from svcmesh.store.state.component import Apply, Head, SharedState
 
 DIGESTS_MAX: Final = 100
 """The latest are remembered."""
@@ -20,10 +20,10 @@ def digest_of(secret: str) -> str:
     return sha256(secret.encode()).hexdigest()
 
 
-class MadePart:
+class InitialTokensComponent:
     """Digests of their secrets, the latest last."""
 
-    def __init__(self, _: Shared) -> None:
+    def __init__(self, _: SharedState) -> None:
         self._digests: tuple[str, ...] = ()
 
     def has(self, secret: str) -> bool:

@@ -20,7 +20,7 @@ ENTRIES_AFTER_SKIP: Final = 4
 """In the next part, and twice as many in each one after it: another skip may follow soon."""
 
 
-class Walk:
+class SnapshotIterator:
     """One walk over the entries of a table, in order. The owner tells it of changes."""
 
     def __init__(self, entries: RowTable, span: Span, *, skips: bool = False) -> None:

@@ -20,7 +20,7 @@ Mark = tuple[str, int, int, str]
 (ms); the accessor of the token, which may be empty."""
 
 
-class Marks:
+class KeyAudit:
     """By key for what keys are now, and by index for what they were."""
 
     def __init__(self) -> None:

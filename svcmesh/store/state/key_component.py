@@ -4,17 +4,17 @@ from collections.abc import Mapping
 from typing import Any
 
 from svcmesh.store.state.commands import CommandKind, Decoded
-from svcmesh.store.state.component import Apply, Head, Shared
+from svcmesh.store.state.component import Apply, Head, SharedState
 from svcmesh.store.state.locking import KeyWriter
 from svcmesh.store.state.sequences import SequenceCounters, sequence_key
 from svcmesh.store.state.steps import Steps
 from svcmesh.store.state.transactions import run_transaction
 
 
-class KeyPart:
+class KeyComponent:
     """Keys are shared; the numbers of sequences are its own."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         self._shared = shared
         self.sequences = SequenceCounters()
 

@@ -16,7 +16,7 @@ from msgspec import Struct
 from sortedcontainers import SortedList
 
 from svcmesh.net.rpc.packing import has_raw_text
-from svcmesh.store.state.iterator import Walk
+from svcmesh.store.state.iterator import SnapshotIterator
 from svcmesh.store.state.prefixes import Counted, PrefixIndexes
 from svcmesh.store.state.records import CREATE_INDEX, MODIFY_INDEX, SESSION, KvEntry, Row
 from svcmesh.store.state.spans import MANY, Span, after, below, folded, prefixes_of
@@ -85,7 +85,7 @@ class KeySpace:
         self._index_before = 0
         self._dropped: _Dropped | None = None
         self._prefixes = PrefixIndexes()
-        self._walks: WeakSet[Walk] = WeakSet()
+        self._walks: WeakSet[SnapshotIterator] = WeakSet()
         self.has_raw_names = False
         """Whether there is or was a key that is no UTF-8, of which history may still know."""
 
@@ -449,9 +449,9 @@ class KeySpace:
         """What holds the entries: who has no more use for a great many lets go part by part."""
         return self._entries.parts()
 
-    def walk(self, prefix: str = "", *, skips: bool = False) -> Walk:
+    def walk(self, prefix: str = "", *, skips: bool = False) -> SnapshotIterator:
         """Begin a walk over the entries of a prefix, which later changes do not touch."""
-        walk = Walk(self._entries, below(prefix), skips=skips)
+        walk = SnapshotIterator(self._entries, below(prefix), skips=skips)
         self._walks.add(walk)
         return walk
 

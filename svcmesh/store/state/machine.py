@@ -20,18 +20,18 @@ from svcmesh.store.state.commands import (
     Decoded,
     decode_command,
 )
-from svcmesh.store.state.component import Apply, Shared, Topic
+from svcmesh.store.state.component import Apply, SharedState, Topic
 from svcmesh.store.state.components import PARTS
 from svcmesh.store.state.cutover_component import (
     CLOSED,
     LEFT_KEY,
     OWN_KEYS,
     WRITES,
-    CountingPart,
-    Phase,
+    CutoverComponent,
+    CutoverPhase,
 )
-from svcmesh.store.state.key_audit import Marks
-from svcmesh.store.state.key_component import KeyPart
+from svcmesh.store.state.key_audit import KeyAudit
+from svcmesh.store.state.key_component import KeyComponent
 from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.sessions import SessionTable
 from svcmesh.store.state.snapshot import (
@@ -73,10 +73,10 @@ class StoreState:
         self._watches: WatchRegistry[Topic] = WatchRegistry()
         self._prefix_lengths: dict[int, int] = {}
         """Lengths of watched prefixes, and how many watches have each."""
-        self._shared = Shared(KeySpace(), SessionTable(), self._watches.fire)
+        self._shared = SharedState(KeySpace(), SessionTable(), self._watches.fire)
         self._parts = [make(self._shared) for make in PARTS]
-        self._counting = self.part(CountingPart)
-        self.sequences = self.part(KeyPart).sequences
+        self._counting = self.part(CutoverComponent)
+        self.sequences = self.part(KeyComponent).sequences
         self._restoring: _Restoration | None = None
         self._author: tuple[int, str] | None = None
         """Of the present command: its time, and whose it is."""
@@ -98,7 +98,7 @@ class StoreState:
         return self._shared.keys
 
     @property
-    def marks(self) -> Marks:
+    def marks(self) -> KeyAudit:
         """When keys were changed, and by whom."""
         return self._shared.marks
 
@@ -315,12 +315,12 @@ class StoreState:
 
     def _restore_moved(self, body: Decoded, index: int, _: int) -> int:
         restore_id, edition = body
-        if self._counting.phase is not Phase.MOVING:
+        if self._counting.phase is not CutoverPhase.MOVING:
             raise CommandError("Consul's store is taken over only while all wait for that")
-        self._counting.check(edition, Phase.SVCMESH)
+        self._counting.check(edition, CutoverPhase.SVCMESH)
         state = self._go_above(restore_id, index)
         self._counting.left = state.head.get(LEFT_KEY, b"")
-        return self._counting.go_on(Phase.SVCMESH)
+        return self._counting.go_on(CutoverPhase.SVCMESH)
 
     def _go_above(self, restore_id: str, index: int) -> LoadedState:
         """Take what was restored, and go on above all its indexes."""

@@ -10,16 +10,16 @@ from svcmesh.mesh.records import Intention, Record, key_of, pack_records, unpack
 from svcmesh.mesh.table import MeshTable
 from svcmesh.store.state.cluster_version import MESH_KEY
 from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
-from svcmesh.store.state.component import MESH, Apply, Head, Shared
+from svcmesh.store.state.component import MESH, Apply, Head, SharedState
 
 _FROZEN: Final = msgspec.msgpack.Decoder(tuple[int, int, bytes])
 """Index and time of the last change, and all records."""
 
 
-class MeshPart:
+class MeshComponent:
     """All records of the mesh."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         self._fire = shared.fire
         self.table = MeshTable()
 

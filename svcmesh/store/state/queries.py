@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from svcmesh.store.state.autopilot_component import AutopilotPart
+from svcmesh.store.state.autopilot_component import AutopilotComponent
 from svcmesh.store.state.commands import CommandError, is_transaction
 from svcmesh.store.state.component import SESSIONS, Topic
 from svcmesh.store.state.folders import find_listed
@@ -23,7 +23,7 @@ REVISIONS_BYTES_MAX: Final = 4 * 1024 * 1024
 """Of all values of one key that are given at once; the latest is always there."""
 
 
-class Found(Struct, frozen=True):
+class StateQueryResult(Struct, frozen=True):
     """One answer, as of now."""
 
     index: int
@@ -37,15 +37,15 @@ class StoreQuery(Struct, frozen=True):
     arguments: tuple[type, ...]
     """Of another agent; nothing else gets to the functions below."""
     topics: Callable[..., tuple[Topic, ...]]
-    begin: Callable[..., Found | Steps[Found]]
+    begin: Callable[..., StateQueryResult | Steps[StateQueryResult]]
     """The answer, or steps to one that may be long."""
     index: Callable[..., Steps[int]] | None = None
     """That of such an answer, for much less than the answer. Who can wait for one needs it."""
 
-    def find(self, store: StoreState, *arguments: object) -> Found:
+    def find(self, store: StoreState, *arguments: object) -> StateQueryResult:
         """The answer, at once."""
         found = self.begin(store, *arguments)
-        return found if isinstance(found, Found) else at_once(found)
+        return found if isinstance(found, StateQueryResult) else at_once(found)
 
     def takes_untrusted(self, arguments: Sequence[object]) -> bool:
         """Whether these are what is asked with; a transaction's operations included."""
@@ -54,12 +54,12 @@ class StoreQuery(Struct, frozen=True):
         )
 
 
-def _get(store: StoreState, key: str) -> Found:
+def _get(store: StoreState, key: str) -> StateQueryResult:
     entry = store.keys.get(key)
-    return Found(store.keys.key_index(key), None if entry is None else entry.pack())
+    return StateQueryResult(store.keys.key_index(key), None if entry is None else entry.pack())
 
 
-def _list(store: StoreState, prefix: str) -> Steps[Found]:
+def _list(store: StoreState, prefix: str) -> Steps[StateQueryResult]:
     keys = store.keys
     index = yield from keys.find_prefix_index(prefix)
     entries: list[Row] = []
@@ -67,19 +67,19 @@ def _list(store: StoreState, prefix: str) -> Steps[Found]:
     for rows in keys.walk(prefix).parts():
         entries += rows
         yield
-    return Found(index, entries)
+    return StateQueryResult(index, entries)
 
 
-def _keys(store: StoreState, prefix: str, separator: str) -> Steps[Found]:
+def _keys(store: StoreState, prefix: str, separator: str) -> Steps[StateQueryResult]:
     keys = store.keys
     index = yield from keys.find_prefix_index(prefix)
-    return Found(index, (yield from keys.find_keys(prefix, separator)))
+    return StateQueryResult(index, (yield from keys.find_keys(prefix, separator)))
 
 
-def _locks(store: StoreState, prefix: str) -> Steps[Found]:
+def _locks(store: StoreState, prefix: str) -> Steps[StateQueryResult]:
     """Who holds what, without the values; with the sessions, among which are those that wait."""
     index = yield from _locks_index(store, prefix)
-    return Found(index, (yield from store.keys.find_locked(prefix)))
+    return StateQueryResult(index, (yield from store.keys.find_locked(prefix)))
 
 
 def _locks_index(store: StoreState, prefix: str) -> Steps[int]:
@@ -91,29 +91,29 @@ def _prefix_index(store: StoreState, prefix: str, *_: str) -> Steps[int]:
     return store.keys.find_prefix_index(prefix)
 
 
-def _at(store: StoreState, prefix: str, revision: int, is_exact: bool) -> Steps[Found]:
+def _at(store: StoreState, prefix: str, revision: int, is_exact: bool) -> Steps[StateQueryResult]:
     """Answers [where history begins, entries], or None in their place for what it forgot."""
     index, floor = min(revision, store.index), store.keys.history_floor
     try:
         entries = yield from store.keys.find_at(revision, prefix, is_exact=is_exact)
     except CompactedError as error:
-        return Found(index, [error.floor, None])
-    return Found(index, [floor, entries])
+        return StateQueryResult(index, [error.floor, None])
+    return StateQueryResult(index, [floor, entries])
 
 
-def _listed(store: StoreState, prefix: str, is_folded: bool) -> Steps[Found]:
+def _listed(store: StoreState, prefix: str, is_folded: bool) -> Steps[StateQueryResult]:
     index = yield from store.keys.find_prefix_index(prefix)
     found = yield from find_listed(store.keys, store.marks, prefix, is_folded=is_folded)
-    return Found(index, found)
+    return StateQueryResult(index, found)
 
 
-def _news(store: StoreState, since_ms: int) -> Steps[Found]:
+def _news(store: StoreState, since_ms: int) -> Steps[StateQueryResult]:
     # What changes meanwhile is news to whoever has this answer.
     index = store.keys.index
-    return Found(index, (yield from find_news(store.keys, store.marks, since_ms)))
+    return StateQueryResult(index, (yield from find_news(store.keys, store.marks, since_ms)))
 
 
-def _revisions(store: StoreState, key: str) -> Found:
+def _revisions(store: StoreState, key: str) -> StateQueryResult:
     """What a key is and was, the latest first: [index, entry or None, time (ms), accessor]."""
     found, size_bytes = list[Any](), 0
     for index, row in store.keys.revisions(key):
@@ -122,30 +122,30 @@ def _revisions(store: StoreState, key: str) -> Found:
             break
         found.append([index, row, *store.marks.find(key, index)])
     # Of a key that is gone, too, this is its own: that of all keys would be news all the time.
-    return Found(found[0][0] if found else store.keys.key_index(key), found)
+    return StateQueryResult(found[0][0] if found else store.keys.key_index(key), found)
 
 
-def _changes(store: StoreState, prefix: str, after: int, is_exact: bool) -> Steps[Found]:
+def _changes(store: StoreState, prefix: str, after: int, is_exact: bool) -> Steps[StateQueryResult]:
     """Answers [where history begins, changes]; None in their place if some may be forgotten."""
     if not after:
-        return Found(store.keys.index, [store.keys.history_floor, []])
+        return StateQueryResult(store.keys.index, [store.keys.history_floor, []])
     try:
         found = yield from store.keys.find_changes(after, prefix, is_exact=is_exact)
     except CompactedError as error:
         # An index above `after`, or a question that waits would go on waiting.
-        return Found(max(store.index, after + 1), [error.floor, None])
+        return StateQueryResult(max(store.index, after + 1), [error.floor, None])
     changes = [[index, key, None if now is None else now.pack()] for index, key, now in found]
-    return Found(found[-1][0] if found else min(after, store.index), [0, changes])
+    return StateQueryResult(found[-1][0] if found else min(after, store.index), [0, changes])
 
 
-def _read_transaction(store: StoreState, operations: list[Any]) -> Steps[Found]:
+def _read_transaction(store: StoreState, operations: list[Any]) -> Steps[StateQueryResult]:
     if any(operation[0] in WRITES for operation in operations):
         raise CommandError("a transaction that writes is no query")
     index = store.index
     found = yield from run_transaction(
         operations, store.keys, store.sessions, index=index, wall_ms=0
     )
-    return Found(index, list(found))
+    return StateQueryResult(index, list(found))
 
 
 def _transaction_topics(operations: list[Any]) -> tuple[Topic, ...]:
@@ -154,26 +154,26 @@ def _transaction_topics(operations: list[Any]) -> tuple[Topic, ...]:
     )
 
 
-def _session(store: StoreState, session_id: str) -> Found:
+def _session(store: StoreState, session_id: str) -> StateQueryResult:
     session = store.sessions.get(session_id)
     if session is None:
-        return Found(max(1, store.sessions.index), None)
-    return Found(session.modify_index, session.pack())
+        return StateQueryResult(max(1, store.sessions.index), None)
+    return StateQueryResult(session.modify_index, session.pack())
 
 
-def _sessions(store: StoreState) -> Found:
+def _sessions(store: StoreState) -> StateQueryResult:
     sessions = [session.pack() for session in store.sessions.all()]
-    return Found(max(1, store.sessions.index), sessions)
+    return StateQueryResult(max(1, store.sessions.index), sessions)
 
 
-def _sessions_of_node(store: StoreState, node: str) -> Found:
+def _sessions_of_node(store: StoreState, node: str) -> StateQueryResult:
     sessions = [session.pack() for session in store.sessions.of_node(node)]
-    return Found(max(1, store.sessions.index), sessions)
+    return StateQueryResult(max(1, store.sessions.index), sessions)
 
 
-def _autopilot(store: StoreState) -> Found:
-    autopilot = store.part(AutopilotPart)
-    return Found(autopilot.index, dict(autopilot.settings))
+def _autopilot(store: StoreState) -> StateQueryResult:
+    autopilot = store.part(AutopilotComponent)
+    return StateQueryResult(autopilot.index, dict(autopilot.settings))
 
 
 QUERIES: Final[dict[str, StoreQuery]] = {

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from svcmesh.store.state.key_audit import Marks
+from svcmesh.store.state.key_audit import KeyAudit
 from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.records import CREATE_INDEX
 from svcmesh.store.state.steps import Steps
@@ -16,7 +16,7 @@ CHANGED: Final = "changed"
 DELETED: Final = "deleted"
 
 
-class KeyNews(NamedTuple):
+class RecentKeys(NamedTuple):
     """What has become of a key."""
 
     key: str
@@ -29,9 +29,9 @@ class KeyNews(NamedTuple):
     """The index of that change."""
 
 
-def find_news(keys: KeySpace, marks: Marks, since_ms: int) -> Steps[list[KeyNews]]:
+def find_news(keys: KeySpace, marks: KeyAudit, since_ms: int) -> Steps[list[RecentKeys]]:
     """The keys that are different from then, as far as anybody remembers, the latest first."""
-    found: list[KeyNews] = []
+    found: list[RecentKeys] = []
     for count, (key, index, changed_ms, accessor) in enumerate(marks.since(since_ms)):
         row = keys.row(key)
         if row is None:
@@ -39,7 +39,7 @@ def find_news(keys: KeySpace, marks: Marks, since_ms: int) -> Steps[list[KeyNews
         else:
             created_ms, _ = marks.find("", row[CREATE_INDEX])
             what = CREATED if created_ms >= since_ms else CHANGED
-        found.append(KeyNews(key, what, changed_ms, accessor, index))
+        found.append(RecentKeys(key, what, changed_ms, accessor, index))
         if len(found) == KEYS_MAX:
             break
         if count % KEYS_PER_STEP == 0:
@@ -51,7 +51,7 @@ def find_news(keys: KeySpace, marks: Marks, since_ms: int) -> Steps[list[KeyNews
         if changed_ms < since_ms or len(found) >= KEYS_MAX:
             break
         if key not in known:
-            found.append(KeyNews(key, DELETED, changed_ms, accessor, index))
+            found.append(RecentKeys(key, DELETED, changed_ms, accessor, index))
         if len(found) % KEYS_PER_STEP == 0:
             yield
     found.sort(key=lambda one: -one.changed_ms)

@@ -4,16 +4,16 @@ from collections.abc import Mapping
 from typing import Any
 
 from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
-from svcmesh.store.state.component import SESSIONS, Apply, Head, Shared, Topic
+from svcmesh.store.state.component import SESSIONS, Apply, Head, SharedState, Topic
 from svcmesh.store.state.records import Session
 from svcmesh.store.state.spans import MANY
 from svcmesh.store.state.steps import Steps
 
 
-class SessionPart:
+class SessionComponent:
     """The commands about sessions. The sessions are shared with other parts."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         self._shared = shared
 
     @property

@@ -22,7 +22,7 @@ from svcmesh.store.state.acl_component import Frozen, LoadedAccess, Records, acc
 from svcmesh.store.state.cluster_version import ACCESS_KEY, RAW_NAMES_KEY
 from svcmesh.store.state.commands import Decoded
 from svcmesh.store.state.components import check_head_untrusted
-from svcmesh.store.state.key_audit import Mark, Marks
+from svcmesh.store.state.key_audit import KeyAudit, Mark
 from svcmesh.store.state.keys import Change, KeySpace
 from svcmesh.store.state.records import MODIFY_INDEX, Row, Session
 
@@ -122,7 +122,7 @@ class LoadedState(Struct, frozen=True):
     head: dict[str, Any]
     sessions: list[Session]
     keys: KeySpace
-    marks: Marks
+    marks: KeyAudit
     restoring: list[bytes]
     highest_index: int
     """Of all that are in it. A key's may be above the head's: earlier releases went on counting
@@ -249,7 +249,7 @@ class StateLoader:
     def __init__(self) -> None:
         self._reader = StateReader()
         self._keys = KeySpace()
-        self._marks = Marks()
+        self._marks = KeyAudit()
         self._restoring: list[bytes] = []
         self._key_index = 0
         """The highest of any key."""

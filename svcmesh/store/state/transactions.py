@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from svcmesh.store.state.commands import CommandError
-from svcmesh.store.state.iterator import Walk
+from svcmesh.store.state.iterator import SnapshotIterator
 from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.locking import KeyWriter
 from svcmesh.store.state.records import KvEntry
@@ -30,7 +30,7 @@ def run_transaction(
     For one that only reads, `index` is not used, and the state may change after the first step.
     """
     run = _Run(keys, sessions, KeyWriter(keys, sessions, index=index, wall_ms=wall_ms), index)
-    found: list[Result | Walk] = []
+    found: list[Result | SnapshotIterator] = []
     problems: Problems = []
     for number, (verb, key, value, flags, expected, session) in enumerate(operations):
         if verb == "delete-tree":
@@ -53,7 +53,7 @@ def run_transaction(
             found.append((entry.pack(), verb == "get"))
     results: list[Result] = []
     for one in found:
-        if not isinstance(one, Walk):
+        if not isinstance(one, SnapshotIterator):
             results.append(one)
             continue
         for rows in one.parts():

@@ -6,7 +6,7 @@ For a server that nobody leads: so it would be if this server went on alone (`se
 from collections.abc import Iterable
 from typing import Final
 
-from svcmesh.store.state.acl_component import AccessPart
+from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import CommandError, CommandKind, decode_command
 
 RESTORES: Final = frozenset(
@@ -16,7 +16,7 @@ _KIND_BYTES: Final = 32
 """Within so many a command says what it is (`encode_command`)."""
 
 
-def access_ahead(part: AccessPart, commands: Iterable[tuple[int, bytes]]) -> AccessPart | None:
+def access_ahead(part: AclComponent, commands: Iterable[tuple[int, bytes]]) -> AclComponent | None:
     """A copy of `part` after `commands`, each with its index.
 
     None when a snapshot is restored among them, which may replace everything.

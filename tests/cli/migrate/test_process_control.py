@@ -7,7 +7,12 @@ from pathlib import Path
 import pytest
 
 from cli.errors import CommandError
-from cli.migrate.process_control import ByCommand, Unit, consul_program, svcmesh_ended
+from cli.migrate.process_control import (
+    CommandController,
+    SystemdUnit,
+    consul_program,
+    svcmesh_ended,
+)
 from svcmesh.lib.disk.data_dir import DataDir, lock_holder
 
 SYSTEMCTL = """#!/bin/sh
@@ -19,9 +24,9 @@ cat {folder}/run/consul.service.d/*.conf >> {folder}/calls 2>/dev/null
 
 
 @pytest.fixture
-def unit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Unit:
+def unit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SystemdUnit:
     stand_in(tmp_path, monkeypatch)
-    return Unit("consul.service", runtime=tmp_path / "run", local=tmp_path / "etc")
+    return SystemdUnit("consul.service", runtime=tmp_path / "run", local=tmp_path / "etc")
 
 
 def stand_in(
@@ -39,7 +44,7 @@ def calls(tmp_path: Path) -> list[str]:
 
 
 def test_a_unit_is_killed_and_nothing_is_tidied_up_before_another_has_its_place(
-    unit: Unit, tmp_path: Path
+    unit: SystemdUnit, tmp_path: Path
 ) -> None:
     unit.end()
     found = calls(tmp_path)
@@ -55,7 +60,7 @@ def test_a_unit_is_killed_and_nothing_is_tidied_up_before_another_has_its_place(
 
 
 def test_a_unit_that_does_not_run_is_not_what_has_to_end(
-    unit: Unit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    unit: SystemdUnit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stand_in(tmp_path, monkeypatch, pid=0)
     with pytest.raises(CommandError, match=r"consul\.service does not run.* -unit"):
@@ -65,7 +70,7 @@ def test_a_unit_that_does_not_run_is_not_what_has_to_end(
 
 @pytest.mark.parametrize("refused", ["nothing", "mask"])
 def test_nobody_starts_a_unit_by_unmasking_it_until_it_is_to_start(
-    unit: Unit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refused: str
+    unit: SystemdUnit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refused: str
 ) -> None:
     stand_in(tmp_path, monkeypatch, refused=refused)
     unit.keep_away(tmp_path / "over")
@@ -80,7 +85,7 @@ def test_nobody_starts_a_unit_by_unmasking_it_until_it_is_to_start(
 
 
 def test_lines_of_shell_do_the_same_and_say_when_they_fail(tmp_path: Path) -> None:
-    program = ByCommand(f"echo ended > {tmp_path}/said", "exit 3")
+    program = CommandController(f"echo ended > {tmp_path}/said", "exit 3")
     program.end()
     assert (tmp_path / "said").read_text() == "ended\n"
     with pytest.raises(CommandError, match="-start: exit status 3"):
@@ -93,7 +98,7 @@ def test_a_line_that_does_not_return_is_not_waited_for_without_end(
 ) -> None:
     monkeypatch.setattr("cli.migrate.process_control.RETURNS_S", 0.1)
     with pytest.raises(CommandError, match="-stop: it has not returned"):
-        ByCommand(line, "true").end()
+        CommandController(line, "true").end()
 
 
 def test_how_consuls_agent_is_ended_is_said_once_and_whole() -> None:

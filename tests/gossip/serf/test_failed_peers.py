@@ -11,7 +11,7 @@ from gossip.serf.failed_peers import (
     EAGERNESS_MAX,
     EAGERNESS_MIN,
     SWEEP_AFTER_S,
-    LostPeers,
+    FailedPeers,
     eagerness,
 )
 from gossip.swim.effects import OpenPushPull
@@ -84,7 +84,7 @@ class TestWhoIsMissed:
         assert peers_of(bench) == {peer(1), peer(2)}
 
     def test_a_name_or_address_that_somebody_has_is_not_missed(self) -> None:
-        lost = LostPeers(size_max=9)
+        lost = FailedPeers(size_max=9)
         lost.lose(*peer(1), now=0.0)
         lost.lose(*peer(2), now=0.0)
         lost.find(name(1), address(7), now=1.0)
@@ -92,7 +92,7 @@ class TestWhoIsMissed:
         assert list(lost) == []
 
     def test_the_book_is_bounded_and_gives_up_the_longest_lost(self) -> None:
-        lost = LostPeers(size_max=3)
+        lost = FailedPeers(size_max=3)
         for number in range(5):
             lost.lose(*peer(number), now=float(number))
         assert [p.name for p in lost] == [name(2), name(3), name(4)]
@@ -121,7 +121,7 @@ class TestDialling:
         cases = ((10, 3600.0, 1.0), (10, 10.0, 20.0), (100, 30.0, 20.0))
         for present, lost_s, per_interval in cases:
             dials, spent_s, rng = 0, 0.0, Random(1)
-            lost = LostPeers(size_max=9)
+            lost = FailedPeers(size_max=9)
             lost.lose(*peer(1), now=0.0)
             while spent_s < 300_000:
                 found, pause_s = lost.plan(present=present, interval_s=30, rng=rng, now=lost_s)
@@ -130,7 +130,7 @@ class TestDialling:
             assert dials * present * 30 / spent_s == pytest.approx(per_interval, rel=0.15)
 
     def test_with_one_that_returns_the_others_of_its_company_are_dialled_once_each(self) -> None:
-        lost = LostPeers(size_max=99)
+        lost = FailedPeers(size_max=99)
         for number in range(1, 30):
             lost.lose(*peer(number), now=1000.0 + number)
         lost.lose(*peer(50), now=0.0)  # long before
@@ -155,7 +155,7 @@ class TestDialling:
         assert self.dials(bench, 60) <= 1
 
     def test_after_a_year_it_is_still_dialled(self) -> None:
-        lost = LostPeers(size_max=9)
+        lost = FailedPeers(size_max=9)
         lost.lose(*peer(1), now=0.0)
         rng, now, found = Random(1), 365 * DAY_S, None
         while found is None and now < 366 * DAY_S:

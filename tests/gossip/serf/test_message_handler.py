@@ -1,7 +1,7 @@
 """User events, queries and relays of others (gossip protocol, 10.1, 10.10 to 10.12, 14.3)."""
 
 from gossip.config import SerfConfig
-from gossip.serf.dedup import EVENTS_BYTES_MAX, EventRing
+from gossip.serf.dedup import EVENTS_BYTES_MAX, EventBuffer
 from gossip.serf.events import UserPayloadReceived
 from gossip.types import LamportTime
 from gossip.wire.messages import (
@@ -125,7 +125,7 @@ class TestUserEvents:
         assert reasons == ["serf-event-slot-full"] * (300 - 256)
 
     def test_remembered_events_are_bounded_and_none_is_taken_twice(self) -> None:
-        ring = EventRing(512)
+        ring = EventBuffer(512)
         clock = LamportTime(511)
         large = [event(1 + n % 500, f"e{n}", bytes(9000)) for n in range(2000)]
         taken = [each for each in large if ring.see(each, clock=clock).is_new]

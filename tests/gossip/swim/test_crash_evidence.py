@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from gossip.config import SwimConfig, lan
 from gossip.serf.events import Effect, MemberFailed
-from gossip.swim.crash_evidence import Refusals, choose_witnesses
+from gossip.swim.crash_evidence import CrashEvidence, choose_witnesses
 from gossip.swim.effects import OpenTcpPing
 from gossip.swim.table import MemberEntry
 from gossip.types import Address, Incarnation, MemberName, MemberState
@@ -254,7 +254,7 @@ def test_evidence_is_complete_exactly_with_our_own_refusal_and_another(
     heard: list[tuple[str, float]],
 ) -> None:
     heard.sort(key=lambda pair: pair[1])
-    refusals = Refusals(MemberName("me"), floor_s=1.5)
+    refusals = CrashEvidence(MemberName("me"), floor_s=1.5)
     for witness, at in heard:
         refusals.note(MemberName(witness), now=at)
     who = {witness for witness, _ in heard}

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from gossip.config import SwimConfig, lan
 from gossip.serf.events import MemberFailed
-from gossip.swim.context import Hearing
+from gossip.swim.context import LastContact
 from tests.gossip.machines import Bench, alive, name, of_type, suspect
 
 QUIET = replace(lan(), crash_evidence=False, own_stalls=False, push_pull_interval_s=0.0)
@@ -89,7 +89,7 @@ def test_without_it_a_late_confirmation_decides_at_once_as_in_memberlist() -> No
 
 
 def test_three_probe_intervals_without_a_message_are_a_silence() -> None:
-    hearing = Hearing(2.0, now=10.0)
+    hearing = LastContact(2.0, now=10.0)
     assert not hearing.is_deaf(16.0)
     assert hearing.is_deaf(16.1)
     assert hearing.hear(16.5) == 6.5

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.acl.agent_tokens import FILE, OwnTokens, TokenKind, TokenReplacedError
+from svcmesh.acl.agent_tokens import FILE, AgentTokenStore, TokenKind, TokenReplacedError
 from svcmesh.config import load_config
 from svcmesh.config.settings.acl import AclConfig
 from svcmesh.errors import StorageError
@@ -35,11 +35,11 @@ def disk(tmp_path: Path) -> Iterator[GroupCommitter]:
 async def test_one_that_was_set_counts_until_the_configured_one_changes(
     disk: GroupCommitter, caplog: pytest.LogCaptureFixture
 ) -> None:
-    own = OwnTokens(configured("old"), disk)
+    own = AgentTokenStore(configured("old"), disk)
     await own.put(TokenKind.AGENT, "set")
     own.reconfigure(configured("old"))
     assert own.agent == "set"
-    own = OwnTokens(configured("old"), disk)
+    own = AgentTokenStore(configured("old"), disk)
     assert own.agent == "set"
     assert "the configured token does not count" in caplog.text
     # Nobody has taken it back by taking it out of the files.
@@ -52,26 +52,26 @@ async def test_one_that_was_set_counts_until_the_configured_one_changes(
 async def test_a_token_that_was_rotated_in_the_files_counts_after_a_restart(
     disk: GroupCommitter,
 ) -> None:
-    await OwnTokens(configured("old"), disk).put(TokenKind.AGENT, "set")
-    own = OwnTokens(configured("rotated"), disk)
+    await AgentTokenStore(configured("old"), disk).put(TokenKind.AGENT, "set")
+    own = AgentTokenStore(configured("rotated"), disk)
     assert own.agent == "rotated"
     keeping = asyncio.create_task(own.keep())
     await until(lambda: disk.data_dir.load(FILE, json.loads) == {})
     keeping.cancel()
     # Even if that is what it was at first.
-    assert OwnTokens(configured("old"), disk).agent == "old"
+    assert AgentTokenStore(configured("old"), disk).agent == "old"
 
 
 def test_one_that_was_set_on_a_full_disk_is_kept_once_there_is_room() -> None:
     async def main() -> None:
         disk = FullDisk(DataDir(None))
-        own = OwnTokens(configured("old"), disk)
+        own = AgentTokenStore(configured("old"), disk)
         keeping = asyncio.create_task(own.keep())
         with pytest.raises(StorageError):
             await own.put(TokenKind.AGENT, "set")
         disk.is_full = False
         await asyncio.sleep(10)
-        assert OwnTokens(configured("old"), disk).agent == "set"
+        assert AgentTokenStore(configured("old"), disk).agent == "set"
         keeping.cancel()
 
     run(main())
@@ -81,14 +81,14 @@ async def test_what_an_earlier_release_has_kept_counts_till_a_reload(
     disk: GroupCommitter, tmp_path: Path
 ) -> None:
     (tmp_path / FILE).write_text(json.dumps({"agent": "set"}))
-    own = OwnTokens(configured("configured"), disk)
+    own = AgentTokenStore(configured("configured"), disk)
     assert own.agent == "set"
     own.reconfigure(configured("rotated"))
     assert own.agent == "rotated"
 
 
 async def test_work_by_a_replaced_token_ends(disk: GroupCommitter) -> None:
-    own = OwnTokens(configured(is_kept=False), disk)
+    own = AgentTokenStore(configured(is_kept=False), disk)
 
     async def work(replacement: str) -> None:
         async with own.in_use():

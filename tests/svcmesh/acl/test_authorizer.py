@@ -4,17 +4,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.acl.authorizer import ALL_READABLE, EVERYTHING, Access, Resource, Rights, Rule
+from svcmesh.acl.authorizer import ALL_READABLE, EVERYTHING, AccessLevel, Authorizer, Resource, Rule
 
 NAMES = st.text("ab/", max_size=4)
 RULES = st.lists(
-    st.builds(Rule, st.just(Resource.KEY), NAMES, st.booleans(), st.sampled_from(Access)),
+    st.builds(Rule, st.just(Resource.KEY), NAMES, st.booleans(), st.sampled_from(AccessLevel)),
     max_size=8,
 )
-DEFAULTS = st.sampled_from([Access.DENY, Access.WRITE])
+DEFAULTS = st.sampled_from([AccessLevel.DENY, AccessLevel.WRITE])
 
 
-def allowed(rules: list[Rule], default: Access, name: str) -> Access:
+def allowed(rules: list[Rule], default: AccessLevel, name: str) -> AccessLevel:
     """Exact before prefix, longer before shorter, then the strictest."""
     matching = [
         rule
@@ -29,43 +29,43 @@ def allowed(rules: list[Rule], default: Access, name: str) -> Access:
 
     closest = max(closeness(rule) for rule in matching)
     said = {rule.access for rule in matching if closeness(rule) == closest}
-    order = (Access.DENY, Access.WRITE, Access.LIST, Access.READ)
+    order = (AccessLevel.DENY, AccessLevel.WRITE, AccessLevel.LIST, AccessLevel.READ)
     return next(access for access in order if access in said)
 
 
-@given(rules=RULES, default=DEFAULTS, name=NAMES, access=st.sampled_from(list(Access)[1:]))
+@given(rules=RULES, default=DEFAULTS, name=NAMES, access=st.sampled_from(list(AccessLevel)[1:]))
 def test_the_closest_rule_decides_and_of_equals_the_strictest(rules, default, name, access):
-    rights = Rights(rules, default=default)
+    rights = Authorizer(rules, default=default)
     assert rights.allows(Resource.KEY, access, name) == (allowed(rules, default, name) >= access)
 
 
 @given(rules=RULES, default=DEFAULTS, prefix=NAMES, rest=NAMES)
 def test_what_is_allowed_for_a_tree_is_allowed_for_each_name_in_it(rules, default, prefix, rest):
-    rights = Rights(rules, default=default)
-    if rights.allows_tree(Resource.KEY, Access.WRITE, prefix):
-        assert rights.allows(Resource.KEY, Access.WRITE, prefix + rest)
+    rights = Authorizer(rules, default=default)
+    if rights.allows_tree(Resource.KEY, AccessLevel.WRITE, prefix):
+        assert rights.allows(Resource.KEY, AccessLevel.WRITE, prefix + rest)
 
 
 @given(one=RULES, other=RULES, default=DEFAULTS)
 def test_two_tokens_share_answers_exactly_when_they_may_read_the_same(one, other, default):
-    first, second = Rights(one, default=default), Rights(other, default=default)
+    first, second = Authorizer(one, default=default), Authorizer(other, default=default)
     # Any difference shows at a rule's name, or right below or beside it.
     names = {"z"} | {rule.name + end for rule in one + other for end in ("", "z")}
     same = all(
-        first.allows(Resource.KEY, Access.READ, name)
-        == second.allows(Resource.KEY, Access.READ, name)
+        first.allows(Resource.KEY, AccessLevel.READ, name)
+        == second.allows(Resource.KEY, AccessLevel.READ, name)
         for name in names
     )
     assert (first.readable(Resource.KEY) == second.readable(Resource.KEY)) == same
 
 
 def test_open_by_default_leaves_access_control_itself_closed():
-    rights = Rights((), default=Access.WRITE)
-    assert rights.allows(Resource.SERVICE, Access.WRITE, "web")
-    assert not rights.allows(Resource.ACL, Access.READ)
+    rights = Authorizer((), default=AccessLevel.WRITE)
+    assert rights.allows(Resource.SERVICE, AccessLevel.WRITE, "web")
+    assert not rights.allows(Resource.ACL, AccessLevel.READ)
 
 
 @pytest.mark.parametrize("resource", Resource)
 def test_with_access_control_off_everybody_may_do_everything(resource):
-    assert EVERYTHING.allows(resource, Access.WRITE, "anything")
+    assert EVERYTHING.allows(resource, AccessLevel.WRITE, "anything")
     assert EVERYTHING.readable(resource) == ALL_READABLE

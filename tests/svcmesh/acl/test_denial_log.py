@@ -4,20 +4,20 @@ import logging
 
 import pytest
 
-from svcmesh.acl.authorizer import Access, Need, Resource
-from svcmesh.acl.denial_log import LINES_MAX, LINES_OF_ONE_MAX, PERIOD_S, Refusals
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
+from svcmesh.acl.denial_log import LINES_MAX, LINES_OF_ONE_MAX, PERIOD_S, DenialLog
 from svcmesh.acl.denials import Denials
 
 
-def key(name: str) -> Need:
-    return Need(Resource.KEY, Access.READ, name)
+def key(name: str) -> RequiredAccess:
+    return RequiredAccess(Resource.KEY, AccessLevel.READ, name)
 
 
 class Traced:
     def __init__(self) -> None:
         self.now = 1000.0
         self.denials = Denials(lambda: self.now)
-        self.subject = Refusals(self.denials, lambda: self.now)
+        self.subject = DenialLog(self.denials, lambda: self.now)
 
     def refuse(self, accessor: str, name: str) -> None:
         self.subject.note(accessor, key(name), "refused GET", f"{accessor} lacks {name}")

@@ -6,12 +6,12 @@ from random import Random
 import pytest
 
 from svcmesh.acl import report_sync, reports
-from svcmesh.acl.agent_tokens import OwnTokens
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights
+from svcmesh.acl.agent_tokens import AgentTokenStore
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import NAME_CHARS_MAX, NAMES_MAX, Denials, missing_rules
-from svcmesh.acl.resolver import Judge
+from svcmesh.acl.resolver import AclResolver
 from svcmesh.acl.rules import parse_policy
-from svcmesh.acl.server_sync import OurServers
+from svcmesh.acl.server_sync import ServerSync
 from svcmesh.config import load_config
 from svcmesh.errors import DecodeError
 from svcmesh.lib.disk.data_dir import DataDir
@@ -19,10 +19,10 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError, RpcPool
 from tests.svcmesh.api.test_permissions import Tokens
 
-WEB = Need(Resource.SERVICE, Access.READ, "web")
+WEB = RequiredAccess(Resource.SERVICE, AccessLevel.READ, "web")
 
 
-def denials(*needs: Need) -> Denials:
+def denials(*needs: RequiredAccess) -> Denials:
     found = Denials(lambda: 7.0)
     for need in needs:
         found.note("a", need)
@@ -35,25 +35,25 @@ def rules(found: Denials) -> list[str]:
 
 def test_the_smallest_rules_are_ready_to_be_put_into_a_policy() -> None:
     found = denials(
-        WEB, WEB._replace(access=Access.WRITE), Need(Resource.KEY, Access.READ, 'a "b"'),
-        Need(Resource.OPERATOR, Access.READ),
+        WEB, WEB._replace(access=AccessLevel.WRITE), RequiredAccess(Resource.KEY, AccessLevel.READ, 'a "b"'),
+        RequiredAccess(Resource.OPERATOR, AccessLevel.READ),
     )  # fmt: skip
     assert rules(found) == [
         'key "a \\"b\\"" { policy = "read" }',
         'operator = "read"',
         'service "web" { policy = "write" }',
     ]
-    rights = Rights(parse_policy("\n".join(rules(found)), policy="p").rules)
-    assert rights.allows(Resource.KEY, Access.READ, 'a "b"')
+    rights = Authorizer(parse_policy("\n".join(rules(found)), policy="p").rules)
+    assert rights.allows(Resource.KEY, AccessLevel.READ, 'a "b"')
 
 
 def test_many_names_become_what_they_begin_with() -> None:
     names = [f"app/{number}" for number in range(NAMES_MAX + 5)]
-    found = denials(*(Need(Resource.KEY, Access.READ, name) for name in names))
+    found = denials(*(RequiredAccess(Resource.KEY, AccessLevel.READ, name) for name in names))
     assert rules(found) == ['key_prefix "app/" { policy = "read" }']
     # Those that begin otherwise have rules of their own, and not one for everything.
     for name in ("job", "app/new", "k1"):
-        found.note("a", Need(Resource.KEY, Access.READ, name))
+        found.note("a", RequiredAccess(Resource.KEY, AccessLevel.READ, name))
     assert [rule.split(" {")[0] for rule in rules(found)] == [
         'key_prefix "app/"', 'key "job"', 'key "k1"',
     ]  # fmt: skip
@@ -68,12 +68,12 @@ def test_a_rule_for_many_names_needs_no_narrower_one_beside_it() -> None:
 
 def test_what_is_missing_already_is_no_news() -> None:
     names = [f"app/{number}" for number in range(NAMES_MAX + 5)]
-    found = denials(*(Need(Resource.KEY, Access.READ, name) for name in names))
+    found = denials(*(RequiredAccess(Resource.KEY, AccessLevel.READ, name) for name in names))
     before = found.version
     for name in ("app/3", "app/new"):
-        found.note("a", Need(Resource.KEY, Access.READ, name))
+        found.note("a", RequiredAccess(Resource.KEY, AccessLevel.READ, name))
     assert (found.version, found.noted) == (before, len(names) + 2)
-    found.note("a", Need(Resource.KEY, Access.READ, "b"))
+    found.note("a", RequiredAccess(Resource.KEY, AccessLevel.READ, "b"))
     assert found.version > before
 
 
@@ -93,9 +93,11 @@ def test_the_report_of_an_earlier_release_is_read() -> None:
 
 
 def test_what_is_allowed_by_now_is_missing_no_more() -> None:
-    found = denials(WEB, WEB._replace(name="db"), Need(Resource.KEY, Access.READ, "app/x"))
+    found = denials(
+        WEB, WEB._replace(name="db"), RequiredAccess(Resource.KEY, AccessLevel.READ, "app/x")
+    )
     found.merge_untrusted([["a", "key", "READ", 1, 1, 1, [["job/", True]]]])
-    given = Rights(parse_policy('service "web" { policy = "read" } key_prefix "job/" '
+    given = Authorizer(parse_policy('service "web" { policy = "read" } key_prefix "job/" '
                                 '{ policy = "read" }', policy="p").rules)  # fmt: skip
     left = [rule.split(" {")[0] for rule, _ in missing_rules(found.by_token()["a"], given)]
     assert left == ['key "app/x"', 'service "db"']
@@ -115,7 +117,9 @@ def test_a_flood_of_names_and_tokens_takes_little_room(monkeypatch: pytest.Monke
     monkeypatch.setattr("svcmesh.acl.denials.DENIALS_MAX", 3)
     found = Denials(lambda: 0.0)
     for number in range(1000):
-        found.note(f"{number % 10}", Need(Resource.KEY, Access.READ, f"{number}" * 1000))
+        found.note(
+            f"{number % 10}", RequiredAccess(Resource.KEY, AccessLevel.READ, f"{number}" * 1000)
+        )
     assert list(found.by_token()) == ["7", "8", "9"]
     assert len(repr(found.pack())) < 3 * NAMES_MAX * (NAME_CHARS_MAX + 100)
 
@@ -127,8 +131,8 @@ async def test_agents_that_are_gone_leave_their_room_to_others(
     now = 0.0
     monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
     disk = GroupCommitter(DataDir(None))
-    tokens = OwnTokens(load_config({"dev": True}, []).acl, disk)
-    servers = OurServers(RpcPool(), tuple, tokens, node_name="s1", rng=Random(1))
+    tokens = AgentTokenStore(load_config({"dev": True}, []).acl, disk)
+    servers = ServerSync(RpcPool(), tuple, tokens, node_name="s1", rng=Random(1))
     subject = reports.DenialReports(denials(), servers, disk, is_lenient=lambda: True)
     tell = subject.methods[reports.METHOD].handler
     await tell(["n1", True, []], 1.0)
@@ -157,30 +161,32 @@ def test_what_is_no_report_is_refused(packed: object) -> None:
 
 
 async def test_nobody_is_refused_before_it_is_enforced() -> None:
-    own = OwnTokens(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
+    own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
     is_lenient = True
-    judge = Judge(
+    judge = AclResolver(
         own, Tokens({"a": "service:r:web"}), node_name="n1", is_lenient=lambda: is_lenient
     )
     for secret in ("a", "unknown"):
         rights = (await judge.find(secret)).rights
-        assert rights.allows(Resource.SERVICE, Access.READ, "web")
-        assert rights.allows(Resource.KEY, Access.WRITE, "k")
+        assert rights.allows(Resource.SERVICE, AccessLevel.READ, "web")
+        assert rights.allows(Resource.KEY, AccessLevel.WRITE, "k")
         # Or a token could be made now that may do everything then.
-        assert not rights.allows(Resource.ACL, Access.READ)
+        assert not rights.allows(Resource.ACL, AccessLevel.READ)
     assert judge.denials.by_token().keys() == {"of-a", "unknown token"}
     for find, known in ((judge.find, "a"), (judge.find_accessor, "of-a")):
-        assert (await find(known)).rights.allows(Resource.KEY, Access.WRITE, "k")
+        assert (await find(known)).rights.allows(Resource.KEY, AccessLevel.WRITE, "k")
         for name in (known, "unknown"):
             assert (await find(name)).rights is (await find(name)).rights
     is_lenient = False
-    assert not (await judge.find("a")).rights.allows(Resource.KEY, Access.WRITE, "k")
+    assert not (await judge.find("a")).rights.allows(Resource.KEY, AccessLevel.WRITE, "k")
 
 
 async def test_what_is_missing_is_noted_again_where_answers_are_kept() -> None:
-    own = OwnTokens(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
+    own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
     is_lenient, told = True, list[int]()
-    judge = Judge(own, Tokens({"anonymous": ""}), node_name="n1", is_lenient=lambda: is_lenient)
+    judge = AclResolver(
+        own, Tokens({"anonymous": ""}), node_name="n1", is_lenient=lambda: is_lenient
+    )
     judge.listen(lambda: told.append(1))
     await judge.look()
     # Answers are kept by this.

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.report_sync import ALIVE_S, AgentReports
-from svcmesh.acl.server_sync import UNTOLD_S, OurServers
+from svcmesh.acl.server_sync import UNTOLD_S, ServerSync
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
@@ -20,8 +20,8 @@ from tests.virtual import run
 def test_what_a_full_disk_has_refused_is_kept_when_there_is_room_without_anything_new() -> None:
     async def main() -> None:
         disk = FullDisk(DataDir(None))
-        tokens = OwnTokens(load_config({"dev": True}, []).acl, disk)
-        servers = OurServers(RpcPool(), tuple, tokens, node_name="n1", rng=Random(1))
+        tokens = AgentTokenStore(load_config({"dev": True}, []).acl, disk)
+        servers = ServerSync(RpcPool(), tuple, tokens, node_name="n1", rng=Random(1))
         reports = AgentReports(servers, disk, method="m", form=tuple[str], file="noted")
         noted = b""
         running = asyncio.create_task(reports.run(lambda: noted, list, lambda: noted))
@@ -56,10 +56,10 @@ def test_a_server_that_takes_no_reports_for_long_is_named_once_an_hour(
 ) -> None:
     async def main() -> None:
         disk = GroupCommitter(DataDir(None))
-        tokens = OwnTokens(load_config({"dev": True}, []).acl, disk)
+        tokens = AgentTokenStore(load_config({"dev": True}, []).acl, disk)
         alive = [(f"10.0.0.{number}", 8300) for number in (1, 2)]
         calls: Any = Deaf()
-        servers = OurServers(calls, lambda: alive, tokens, node_name="n1", rng=Random(1))
+        servers = ServerSync(calls, lambda: alive, tokens, node_name="n1", rng=Random(1))
         reports = AgentReports(servers, disk, method="m", form=tuple[str], file="noted")
         running = asyncio.create_task(reports.run(lambda: 1, list, bytes))
         found = list[int]()

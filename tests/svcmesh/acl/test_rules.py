@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.acl.authorizer import WHOLE, Access, Resource, Rights, Rule
+from svcmesh.acl.authorizer import WHOLE, AccessLevel, Authorizer, Resource, Rule
 from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
 
 NAMES = ("", "a", "ab", "abc", "b", "b/c")
@@ -183,6 +183,6 @@ def test_compiled_rules_agree_with_a_plain_reading_of_the_documentation(
     compiled: list[Rule] = []
     for policy in policies:
         compiled += parse_policy("\n".join(map(as_text, policy))).rules
-    rights = Rights(compiled, default=Access[default.upper()])
-    allowed = rights.allows(Resource(resource), Access[access.upper()], name)
+    rights = Authorizer(compiled, default=AccessLevel[default.upper()])
+    allowed = rights.allows(Resource(resource), AccessLevel[access.upper()], name)
     assert allowed is plainly_allowed(policies, default, resource, name, access)

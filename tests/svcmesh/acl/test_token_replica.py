@@ -14,21 +14,21 @@ from uuid import NAMESPACE_DNS, uuid1, uuid3, uuid5
 import msgpack
 import pytest
 
-from svcmesh.acl.agent_tokens import OwnTokens, TokenKind
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.agent_tokens import AgentTokenStore, TokenKind
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import ANONYMOUS, Policy, Role, Token, encode_record
-from svcmesh.acl.resolver import NotKnownNowError
-from svcmesh.acl.server_sync import OurServers
-from svcmesh.acl.token_cache import AskedTokens, pack_rules
-from svcmesh.acl.token_replica import FILE, SAVE_TIME_S, Book, BookClock
-from svcmesh.acl.token_sync import News, hash_of, is_random
+from svcmesh.acl.resolver import AclUnavailableError
+from svcmesh.acl.server_sync import ServerSync
+from svcmesh.acl.token_cache import TokenCache, pack_rules
+from svcmesh.acl.token_replica import FILE, SAVE_TIME_S, ReplicaClock, TokenReplica
+from svcmesh.acl.token_sync import TokenUpdate, hash_of, is_random
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import TOKEN
-from svcmesh.store.forwarding.token_sync_endpoint import BookOffer
-from svcmesh.store.state import AccessPart, CommandKind, StoreState, encode_command
+from svcmesh.store.forwarding.token_sync_endpoint import TokenSyncEndpoint
+from svcmesh.store.state import AclComponent, CommandKind, StoreState, encode_command
 from tests import virtual
 from tests.patience import until
 from tests.svcmesh.lib.disk.faults import FullDisk
@@ -50,7 +50,7 @@ class Server:
         self.consensus = SimpleNamespace(
             is_leader=False, has_lease=True, leader="s1", has_caught_up=True
         )
-        self.offer = BookOffer(self)
+        self.offer = TokenSyncEndpoint(self)
         self.write(Policy("p", "p", text='key "k" { policy = "read" }'))
 
     def write(self, record: Policy | Token, expected: int = 0) -> None:
@@ -65,17 +65,17 @@ class Server:
         assert verdict == "ok"
         assert value
 
-    async def tell(self, book: Book) -> News:
+    async def tell(self, book: TokenReplica) -> TokenUpdate:
         while True:
             answer = await self.offer.methods["acl.book"].handler(["n1", *book.edition], 1.0)
             await book.take_untrusted(answer)
             await asyncio.sleep(0.001)  # an answer counts for others for a moment
-            if book.edition == self.state.part(AccessPart).edition:
-                return News.unpack_untrusted(answer)
+            if book.edition == self.state.part(AclComponent).edition:
+                return TokenUpdate.unpack_untrusted(answer)
 
 
-def own_tokens() -> OwnTokens:
-    return OwnTokens(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
+def own_tokens() -> AgentTokenStore:
+    return AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
 
 
 def book(
@@ -83,23 +83,23 @@ def book(
     datacenter: str = "dc1",
     calls: Any = None,
     servers: Sequence[tuple[str, int]] = (),
-    tokens: OwnTokens | None = None,
-) -> Book:
-    asked = AskedTokens(
-        calls, lambda: servers, default=Access.DENY, joined=partial(asyncio.sleep, 0)
+    tokens: AgentTokenStore | None = None,
+) -> TokenReplica:
+    asked = TokenCache(
+        calls, lambda: servers, default=AccessLevel.DENY, joined=partial(asyncio.sleep, 0)
     )
     own = tokens or own_tokens()
-    to_servers = OurServers(calls, lambda: servers, own, node_name="n1", rng=Random(1))
-    return Book(asked, to_servers, disk, datacenter=datacenter, default=Access.DENY)
+    to_servers = ServerSync(calls, lambda: servers, own, node_name="n1", rng=Random(1))
+    return TokenReplica(asked, to_servers, disk, datacenter=datacenter, default=AccessLevel.DENY)
 
 
 def run(scenario: Callable[[], Coroutine[None, None, None]]) -> None:
     asyncio.run(scenario())
 
 
-def may_read(known: Book, secret: str) -> bool:
+def may_read(known: TokenReplica, secret: str) -> bool:
     bearer = known.known(secret)
-    return bearer is not None and bearer.rights.allows(Resource.KEY, Access.READ, "k")
+    return bearer is not None and bearer.rights.allows(Resource.KEY, AccessLevel.READ, "k")
 
 
 def test_changes_reach_a_book_and_no_more_than_these() -> None:
@@ -171,12 +171,12 @@ class LaggingServer:
 
     def __init__(self, log: Log) -> None:
         self.log, self.state = log, StoreState()
-        self.offer = BookOffer(SimpleNamespace(state=self.state, consensus=self))
+        self.offer = TokenSyncEndpoint(SimpleNamespace(state=self.state, consensus=self))
 
-    def catch_up(self, count: int = 1000) -> AccessPart:
+    def catch_up(self, count: int = 1000) -> AclComponent:
         for command in self.log.commands[self.state.index :][:count]:
             self.state.apply(self.state.index + 1, command)
-        return self.state.part(AccessPart)
+        return self.state.part(AclComponent)
 
     async def barrier(self, *, by_lease: bool) -> None:
         self.catch_up()
@@ -206,12 +206,14 @@ def test_whoever_tells_it_a_book_comes_to_what_the_servers_have(
             answer = await server.offer.methods["acl.book"].handler(["n1", *before], 1.0)
             await known.take_untrusted(answer)
             await asyncio.sleep(0)
-            part = server.state.part(AccessPart)
+            part = server.state.part(AclComponent)
             assert before <= known.edition == part.edition
             for secret in (SECRET, OTHER):
                 rights = part.rights_of(secret, wall_ms=1)
                 assert (known.known(secret) is None) == (rights is None)
-                is_allowed = rights is not None and rights.allows(Resource.KEY, Access.READ, "k")
+                is_allowed = rights is not None and rights.allows(
+                    Resource.KEY, AccessLevel.READ, "k"
+                )
                 assert may_read(known, secret) == is_allowed
 
     run(scenario)
@@ -240,7 +242,7 @@ def test_a_secret_that_is_given_to_another_token_counts_for_that_one_only() -> N
         server.delete("b")
         server.write(Token("a", SECRET, policies=("p",)))
         await server.tell(known)
-        with pytest.raises(NotKnownNowError):
+        with pytest.raises(AclUnavailableError):
             await known.find_accessor("b")
         server.delete("a")
         await server.tell(known)
@@ -394,7 +396,7 @@ def test_a_secret_that_could_be_guessed_is_in_no_book() -> None:
         server.write(Token("a", CHOSEN, policies=("p",)))
         news = await server.tell(known)
         assert [accessor for _, accessor, _, _ in news.tokens] == [ANONYMOUS]
-        with pytest.raises(NotKnownNowError):
+        with pytest.raises(AclUnavailableError):
             await known.find(CHOSEN)
 
     run(scenario)
@@ -412,7 +414,7 @@ def test_after_a_restart_without_servers_known_tokens_keep_their_rights(tmp_path
         assert (tmp_path / FILE).stat().st_mode & 0o077 == 0
         after = book(disk)
         assert may_read(after, SECRET)
-        with pytest.raises(NotKnownNowError):
+        with pytest.raises(AclUnavailableError):
             await after.find(OTHER)
         assert not (await server.tell(after)).is_whole
         # Rules of the same policies may be others elsewhere.
@@ -429,14 +431,14 @@ def test_after_a_restart_without_servers_known_tokens_keep_their_rights(tmp_path
 
 
 def test_no_clock_revives_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
-    latest = BookClock()() + 3600
-    assert BookClock(latest)() >= latest
+    latest = ReplicaClock()() + 3600
+    assert ReplicaClock(latest)() >= latest
     monkeypatch.setattr("svcmesh.acl.token_replica.time.time", lambda: 0.0)
-    assert BookClock(latest)() >= latest
+    assert ReplicaClock(latest)() >= latest
 
 
 @pytest.mark.parametrize(
-    "answer", [None, [], b"", News((1, 1), True, [], [(b"", "a", 0, 0)], []).pack()]
+    "answer", [None, [], b"", TokenUpdate((1, 1), True, [], [(b"", "a", 0, 0)], []).pack()]
 )
 def test_what_is_no_news_changes_nothing(answer: object) -> None:
     async def scenario() -> None:
@@ -455,8 +457,8 @@ def test_rules_of_a_later_release_are_not_guessed_at() -> None:
         known = book(GroupCommitter(DataDir(None)))
         rules = [msgpack.packb([["mesh", "", False, 3, ""]]), pack_rules(())]
         tokens = [(hash_of(SECRET), "a", 0, 0), (hash_of(OTHER), "b", 1, 0)]
-        await known.take_untrusted(News((1, 1), True, rules, tokens, []).pack())
-        with pytest.raises(NotKnownNowError):
+        await known.take_untrusted(TokenUpdate((1, 1), True, rules, tokens, []).pack())
+        with pytest.raises(AclUnavailableError):
             await known.find(SECRET)
         assert await known.find(OTHER) is not None
 

@@ -6,30 +6,30 @@ from typing import Any
 
 import pytest
 
-from svcmesh.acl.agent_tokens import OwnTokens, TokenKind
-from svcmesh.acl.authorizer import EVERYTHING, Rights
+from svcmesh.acl.agent_tokens import AgentTokenStore, TokenKind
+from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.records import Policy, Record, Role, Token, encode_record
-from svcmesh.acl.resolver import Bearer, Judge
+from svcmesh.acl.resolver import AclResolver, ResolvedToken
 from svcmesh.agent import acl_replication
-from svcmesh.agent.acl_replication import AccessCopier, AccessOffer
+from svcmesh.agent.acl_replication import AclReplicationEndpoint, AclReplicator
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.store.state import ACCESS, AccessPart, CommandKind
+from svcmesh.store.state import ACCESS, AclComponent, CommandKind
 from tests.patience import until
 from tests.svcmesh.api.fake_store import FakeStoreParts
 from tests.svcmesh.api.fakes import config
 from tests.svcmesh.api.test_permissions import Tokens
 
-BEARERS = {"copier": Bearer("c", EVERYTHING), "other": Bearer("o", Rights(()))}
+BEARERS = {"copier": ResolvedToken("c", EVERYTHING), "other": ResolvedToken("o", Authorizer(()))}
 
 
 class Datacenter(FakeStoreParts):
     """One with a server that leads."""
 
     @property
-    def part(self) -> AccessPart:
-        return self.state.part(AccessPart)
+    def part(self) -> AclComponent:
+        return self.state.part(AclComponent)
 
     async def put(self, *records: Record) -> None:
         for record in records:
@@ -37,7 +37,7 @@ class Datacenter(FakeStoreParts):
             seen = 0 if before is None else before.modify_index
             await self.write(CommandKind.ACCESS_SET, [encode_record(record), seen])
 
-    async def wait(self, is_news: Callable[[AccessPart], bool], *, wait_s: float) -> AccessPart:
+    async def wait(self, is_news: Callable[[AclComponent], bool], *, wait_s: float) -> AclComponent:
         while not is_news(self.part):
             changed = asyncio.Event()
             self.state.watch([ACCESS], changed.set)
@@ -48,19 +48,21 @@ class Datacenter(FakeStoreParts):
         return {getattr(one, "name", one.id) for one in self.part.every()}
 
 
-def judge(secret: str = "") -> Judge:
+def judge(secret: str = "") -> AclResolver:
     """Knows two tokens; ours is `secret`."""
     settings = config(hcl=[f'acl {{ tokens {{ replication = "{secret}" }} }}'])
     tokens = Tokens({})
     tokens.bearers = BEARERS
-    return Judge(OwnTokens(settings.acl, GroupCommitter(DataDir(None))), tokens, node_name="n1")
+    return AclResolver(
+        AgentTokenStore(settings.acl, GroupCommitter(DataDir(None))), tokens, node_name="n1"
+    )
 
 
 class Remote:
     """The way to the primary data center, unless that is cut off."""
 
     def __init__(self, primary: Datacenter) -> None:
-        self.methods = AccessOffer(primary, judge()).methods
+        self.methods = AclReplicationEndpoint(primary, judge()).methods
         self.is_cut = False
 
     async def call(self, datacenter: str, method: str, body: Any, **_: object) -> Any:
@@ -78,7 +80,7 @@ async def scenario(secret: str, check: Callable[..., Any]) -> None:
     )  # fmt: skip
     await ours.put(Policy("p9", "rules"), Token("t9", "s9", is_local=True))
     own = judge(secret)
-    copier = AccessCopier(ours, Remote(primary), own, primary="dc1")
+    copier = AclReplicator(ours, Remote(primary), own, primary="dc1")
     copying = asyncio.create_task(copier.run())
     await check(primary, ours, copier, own.tokens)
     copying.cancel()
@@ -86,7 +88,7 @@ async def scenario(secret: str, check: Callable[..., Any]) -> None:
 
 def test_what_counts_everywhere_is_the_same_and_what_is_local_stays() -> None:
     async def check(
-        primary: Datacenter, ours: Datacenter, copier: AccessCopier, _: OwnTokens
+        primary: Datacenter, ours: Datacenter, copier: AclReplicator, _: AgentTokenStore
     ) -> None:
         both = {"global-management", "rules", "ops", "t1", "00000000-0000-0000-0000-000000000002"}
         # The policy of the same name that was here is gone, and with it nothing local.
@@ -116,7 +118,9 @@ def test_nothing_is_lost_while_the_primary_refuses_and_the_reason_is_told(
 ) -> None:
     monkeypatch.setattr(acl_replication, "RETRY_S", 0.01)
 
-    async def check(_: Datacenter, ours: Datacenter, copier: AccessCopier, own: OwnTokens) -> None:
+    async def check(
+        _: Datacenter, ours: Datacenter, copier: AclReplicator, own: AgentTokenStore
+    ) -> None:
         # A server that does not lead will have to copy some day.
         ours.is_here = leads
         await until(lambda: why in copier.status.failure)

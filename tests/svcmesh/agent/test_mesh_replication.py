@@ -3,9 +3,9 @@
 import pytest
 
 from svcmesh.acl.token_sync import NOTHING
-from svcmesh.agent.mesh_replication import COPY, MeshCopier, PrimaryMesh
+from svcmesh.agent.mesh_replication import COPY, MeshReplicator, PrimaryMesh
 from svcmesh.mesh.records import Intention
-from svcmesh.mesh.serving import MeshOffer
+from svcmesh.mesh.serving import MeshEndpoint
 from svcmesh.net.rpc import RpcError
 from tests.svcmesh.agent.test_acl_replication import judge
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
@@ -23,10 +23,10 @@ class Remote:
 
 async def test_intentions_and_roots_are_copied_and_what_is_gone_there_goes_here() -> None:
     first, second = FakeMeshStore(FakeStoreParts()), FakeMeshStore(FakeStoreParts())
-    offer = MeshOffer(first, datacenter="dc1", domains=[], is_enabled=True)
+    offer = MeshEndpoint(first, datacenter="dc1", domains=[], is_enabled=True)
     await first.change([Intention("1", "web", "db", "deny")])
     await second.change([Intention("9", "old", "db", "deny")])
-    copier = MeshCopier(
+    copier = MeshReplicator(
         second, Remote(PrimaryMesh(first, offer, None)), None, primary="dc1", datacenter="dc2"
     )
     edition = await copier._copy(NOTHING)
@@ -43,7 +43,7 @@ async def test_intentions_and_roots_are_copied_and_what_is_gone_there_goes_here(
 
 async def test_an_unknown_token_of_another_data_center_leaves_a_trace() -> None:
     store = FakeMeshStore(FakeStoreParts())
-    offer, guard = MeshOffer(store, datacenter="dc1", domains=[], is_enabled=True), judge()
+    offer, guard = MeshEndpoint(store, datacenter="dc1", domains=[], is_enabled=True), judge()
     with pytest.raises(RpcError, match="ACL not found"):
         await PrimaryMesh(store, offer, guard).methods[COPY](["unknown", *NOTHING], 1.0)
     assert guard.refusals.counted["refused.unknown-token"] == 1

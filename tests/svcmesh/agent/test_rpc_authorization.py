@@ -9,10 +9,10 @@ import msgpack
 import pytest
 
 from svcmesh.acl import reports, token_sync
-from svcmesh.acl.agent_tokens import OwnTokens
-from svcmesh.acl.authorizer import Rights
-from svcmesh.acl.resolver import Bearer, Judge
-from svcmesh.acl.rpc_methods import Callers, Judged, Offer, Offers
+from svcmesh.acl.agent_tokens import AgentTokenStore
+from svcmesh.acl.authorizer import Authorizer
+from svcmesh.acl.resolver import AclResolver, ResolvedToken
+from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod, SelfAuthorizing
 from svcmesh.agent.agent import Agent
 from svcmesh.agent.rpc_authorization import served
 from svcmesh.cluster.wan import wan_client
@@ -49,16 +49,16 @@ class Server:
             assert self.state.apply(index, command)[0] == "ok"
         self.tokens = Tokens(rights)
         config = load_config({"dev": True}, [])
-        own = OwnTokens(config.acl, GroupCommitter(DataDir(None)))
-        self.judge = Judge(own, self.tokens, node_name="n1", is_lenient=lambda: is_lenient)
+        own = AgentTokenStore(config.acl, GroupCommitter(DataDir(None)))
+        self.judge = AclResolver(own, self.tokens, node_name="n1", is_lenient=lambda: is_lenient)
         self.methods = served(
             {
-                forwarder.QUERY: Offer(self.query, judged_queries(self.query)),
-                forwarder.WRITES: Offer(self.write, judged_writes(self.write, self.state)),
-                forwarder.RENEW: Offer(self.answer, judged_renewals(self.answer, self.state)),
-                operator.METHOD: Offer(self.answer, operator.missing_to_operate),
-                reports.METHOD: Offer(self.answer, reports.missing_to_report),
-                token_sync.METHOD: Offer(self.answer, token_sync_endpoint.missing_to_follow),
+                forwarder.QUERY: RpcMethod(self.query, judged_queries(self.query)),
+                forwarder.WRITES: RpcMethod(self.write, judged_writes(self.write, self.state)),
+                forwarder.RENEW: RpcMethod(self.answer, judged_renewals(self.answer, self.state)),
+                operator.METHOD: RpcMethod(self.answer, operator.missing_to_operate),
+                reports.METHOD: RpcMethod(self.answer, reports.missing_to_report),
+                token_sync.METHOD: RpcMethod(self.answer, token_sync_endpoint.missing_to_follow),
             },
             self.judge,
         )
@@ -121,10 +121,10 @@ async def offered() -> Offers:
 async def test_what_is_not_for_everybody_asks_what_the_token_may_do() -> None:
     judged = set()
     for name, offer in (await offered()).items():
-        if isinstance(offer.takes, Judged):
+        if isinstance(offer.takes, SelfAuthorizing):
             judged.add(name)
-        elif not isinstance(offer.takes, Callers):
-            assert offer.takes(Rights(()), []) is not None, name
+        elif not isinstance(offer.takes, AllowedCallers):
+            assert offer.takes(Authorizer(()), []) is not None, name
     # What the latter two ask is tested with what they answer.
     assert judged == {*BODIES, SERVICES, search.FIND}
 
@@ -132,7 +132,7 @@ async def test_what_is_not_for_everybody_asks_what_the_token_may_do() -> None:
 @pytest.mark.parametrize("method", BODIES)
 def test_what_judges_by_itself_asks_for_everything(method: str) -> None:
     server = Server({})
-    server.tokens.bearers["nobody"] = Bearer("nobody", Watchful(()))
+    server.tokens.bearers["nobody"] = ResolvedToken("nobody", Watchful(()))
     for body in BODIES[method]:
         before = Watchful.asked
         answer = None
@@ -190,8 +190,10 @@ def test_an_agent_whose_token_was_revoked_while_it_waited_gets_no_book() -> None
         return True
 
     offers = {
-        token_sync.METHOD: Offer(server.answer, token_sync_endpoint.missing_to_follow, begin),
-        forwarder.WRITES: Offer(server.answer, judged_writes(server.answer, server.state), begin),
+        token_sync.METHOD: RpcMethod(server.answer, token_sync_endpoint.missing_to_follow, begin),
+        forwarder.WRITES: RpcMethod(
+            server.answer, judged_writes(server.answer, server.state), begin
+        ),
     }
     direct = served(offers, server.judge).direct
 
@@ -221,9 +223,9 @@ def test_rights_that_end_while_a_query_waits_end_its_answer() -> None:
     find = server.query
 
     async def wait(body: Any, timeout_s: float) -> Any:
-        server.tokens.bearers["a"] = Bearer("a", Rights(()))
+        server.tokens.bearers["a"] = ResolvedToken("a", Authorizer(()))
         return await find(body, timeout_s)
 
-    server.methods = served({forwarder.QUERY: Offer(wait, judged_queries(wait))}, server.judge)
+    server.methods = served({forwarder.QUERY: RpcMethod(wait, judged_queries(wait))}, server.judge)
     with pytest.raises(RpcError, match="Permission denied"):
         server.call("a", "store.query", query("kv.get", "a/1"))

@@ -3,7 +3,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from svcmesh.agent.persistent_state import StateKeeper
+from svcmesh.agent.persistent_state import StatePersister
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
@@ -25,7 +25,7 @@ class Disk(DataDir):
 
 async def test_only_what_has_changed_is_written() -> None:
     disk = Disk()
-    keeper = StateKeeper(GroupCommitter(disk))
+    keeper = StatePersister(GroupCommitter(disk))
     assert await keeper.keep({"a": b"1", "b": b"1"})
     assert await keeper.keep({"a": b"1", "b": b"1"})
     assert await keeper.keep({"a": b"1", "b": b"2"})
@@ -37,7 +37,7 @@ def test_what_a_full_disk_refused_is_written_when_there_is_room(
 ) -> None:
     async def scenario() -> None:
         disk = Disk()
-        keeper = StateKeeper(GroupCommitter(disk))
+        keeper = StatePersister(GroupCommitter(disk))
         disk.is_full = True
         for _ in range(5):
             assert not await keeper.keep({"a": b"1"})

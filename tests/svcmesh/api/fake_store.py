@@ -5,24 +5,30 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from functools import partial
 from typing import IO, Any
 
-from svcmesh.acl.authorizer import Rights
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.acl.authorizer import Authorizer
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.lib.loop.callbacks import settle
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.time_slicing import in_turns
-from svcmesh.lib.ranking import Best
+from svcmesh.lib.ranking import TopMatches
 from svcmesh.mesh.records import pack_records
 from svcmesh.mesh.table import MeshTable
 from svcmesh.raft.types import ServerId
-from svcmesh.store.forwarding.search import Asked, StoreFound, StoreMatch, search
-from svcmesh.store.results import NoLeaderError, QueryAnswer, ReadMode, SavedSnapshot, StoreError
+from svcmesh.store.forwarding.search import SearchRequest, StoreFound, StoreMatch, search
+from svcmesh.store.results import (
+    ConsistencyMode,
+    NoLeaderError,
+    ReadResult,
+    SavedSnapshot,
+    StoreError,
+)
 from svcmesh.store.state import (
     MESH,
-    AccessPart,
+    AclComponent,
     CommandAnswer,
     CommandKind,
     KeySpace,
-    MeshPart,
+    MeshComponent,
     StoreState,
     encode_command,
 )
@@ -36,7 +42,7 @@ class FakeOperator:
         self.asked: list[tuple[str, ...]] = []
         self.failure: Exception | None = None
 
-    async def configuration(self, mode: ReadMode) -> dict[str, Any]:
+    async def configuration(self, mode: ConsistencyMode) -> dict[str, Any]:
         self._note("configuration", mode.value)
         return {"servers": [_server("a"), _server("b")], "index": 7}
 
@@ -75,11 +81,11 @@ class FakeSnapshots:
     """Gives a file of two pieces, and keeps what it is to restore."""
 
     def __init__(self) -> None:
-        self.modes: list[ReadMode] = []
+        self.modes: list[ConsistencyMode] = []
         self.restored: list[bytes] = []
         self.failure: Exception | None = None
 
-    async def save(self, mode: ReadMode) -> SavedSnapshot:
+    async def save(self, mode: ConsistencyMode) -> SavedSnapshot:
         self.modes.append(mode)
         if self.failure is not None:
             raise self.failure
@@ -111,7 +117,7 @@ class FakeStoreParts:
         self.leader: ServerId | None = None
         self.failure: Exception | None = None
         self.renewed: list[str] = []
-        self.modes: list[ReadMode] = []
+        self.modes: list[ConsistencyMode] = []
         self.is_direct = True
         """Whether it can answer without a task for each."""
         self.apart: list[str] = []
@@ -119,10 +125,10 @@ class FakeStoreParts:
         self.held: list[Callable[[], None]] | None = None
         """What was begun so, if it is to wait until a test calls it."""
 
-    async def read(self, *, index: int = 0, wait_s: float = 0.0) -> AccessPart:
+    async def read(self, *, index: int = 0, wait_s: float = 0.0) -> AclComponent:
         if self.failure is not None:
             raise self.failure
-        return self.state.part(AccessPart)
+        return self.state.part(AclComponent)
 
     def known_servers(self) -> list[KnownServer]:
         return self.servers
@@ -143,7 +149,7 @@ class FakeStoreParts:
     def lead(self, host: str) -> None:
         """Be the server that leads."""
         self.is_server, self.leader = True, ServerId("a")
-        self.servers = [KnownServer("a", "n1", (host, 8300), 1, Presence.ALIVE)]
+        self.servers = [KnownServer("a", "n1", (host, 8300), 1, ServerLiveness.ALIVE)]
 
     async def find_leader(self) -> ServerId | None:
         return self.leader
@@ -171,10 +177,10 @@ class FakeStoreParts:
         self,
         name: str,
         *arguments: object,
-        mode: ReadMode = ReadMode.DEFAULT,
+        mode: ConsistencyMode = ConsistencyMode.DEFAULT,
         index: int = 0,
         wait_s: float = 0.0,
-    ) -> QueryAnswer:
+    ) -> ReadResult:
         if self.failure is not None:
             raise self.failure
         self.modes.append(mode)
@@ -187,7 +193,7 @@ class FakeStoreParts:
             finally:
                 self.state.cancel_watch(watch)
             found = QUERIES[name].find(self.state, *arguments)
-        return QueryAnswer(max(1, found.index), found.value)
+        return ReadResult(max(1, found.index), found.value)
 
     def fresh_soon(self) -> "asyncio.Future[None] | None":
         if not self.is_direct:
@@ -227,10 +233,10 @@ class FakeStoreParts:
         else:
             self.held.append(call)
 
-    async def find(self, asked: Asked, rights: Rights) -> StoreFound:
+    async def find(self, asked: SearchRequest, rights: Authorizer) -> StoreFound:
         if self.failure is not None:
             raise self.failure
-        best: Best[StoreMatch] = Best(asked.most)
+        best: TopMatches[StoreMatch] = TopMatches(asked.most)
         await in_turns(search(self.state, asked, rights, best))
         return StoreFound([match for _, _, match in best.ranked()], best.totals)
 
@@ -250,7 +256,7 @@ class FakeMeshStore:
 
     @property
     def table(self) -> MeshTable:
-        return self._store.state.part(MeshPart).table
+        return self._store.state.part(MeshComponent).table
 
     async def use(self, service: str = "", token: str = "") -> MeshTable:
         return self.table

@@ -20,9 +20,9 @@ from gossip import (
 from gossip.serf.events import Member, MemberStatus
 from gossip.types import Address, Incarnation, MemberName
 from svcmesh.acl.reports import DenialReports
-from svcmesh.acl.resolver import Judge
-from svcmesh.acl.result_filter import Sight
-from svcmesh.acl.server_sync import OurServers
+from svcmesh.acl.resolver import AclResolver
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.acl.server_sync import ServerSync
 from svcmesh.agent.api_extensions import convert_consul_snapshot
 from svcmesh.agent.diagnostics import store_facts
 from svcmesh.api.components import CopyStatus
@@ -43,15 +43,15 @@ from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.reloading import DefinitionChanges, Reload
 from svcmesh.diagnostics.consistency import PeerReport, Report
 from svcmesh.diagnostics.detectors.agent import AgentFacts
-from svcmesh.diagnostics.doctor import Examination, Standing
-from svcmesh.diagnostics.failure_cause import Verdict
+from svcmesh.diagnostics.doctor import DoctorReport, MemberStatusReport
+from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.findings import Facts, Findings
 from svcmesh.diagnostics.instances import Explainer
 from svcmesh.errors import JoinError, NobodyAnsweredError, UnknownMemberError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.mesh import Mesh
-from svcmesh.migration.coexistence.coexistence import Guest
+from svcmesh.migration.coexistence.coexistence import Coexistence
 from svcmesh.net.rpc import Callers
 from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.prepared import PreparedQueries
@@ -85,16 +85,18 @@ def config(**flags: object) -> AgentConfig:
 class FakeInsight:
     """Knows what a test has put there."""
 
-    standings: dict[str, Standing] = field(default_factory=dict)
-    report: Examination = field(default_factory=lambda: Examination(AgentFacts(), "plain text", ()))
+    standings: dict[str, MemberStatusReport] = field(default_factory=dict)
+    report: DoctorReport = field(
+        default_factory=lambda: DoctorReport(AgentFacts(), "plain text", ())
+    )
 
-    async def examine(self) -> Examination:
+    async def examine(self) -> DoctorReport:
         return self.report
 
-    def verdict(self, name: str, sight: Sight) -> Verdict:
-        return Verdict("declared failed by n2")
+    def verdict(self, name: str, sight: ResultFilter) -> FailureCause:
+        return FailureCause("declared failed by n2")
 
-    def why(self, name: str) -> Standing | None:
+    def why(self, name: str) -> MemberStatusReport | None:
         return self.standings.get(name)
 
 
@@ -249,10 +251,10 @@ class FakeAgent:
     joined: list[str] = field(default_factory=list)
     has_left: bool = False
     event_time: int = 0
-    judge: Judge | None = None
+    judge: AclResolver | None = None
     denied: DenialReports | None = None
     reloading: FakeReloading = field(default_factory=FakeReloading)
-    guest: Guest | None = None
+    guest: Coexistence | None = None
     upstream: Upstream | None = None
     convert_snapshot = staticmethod(convert_consul_snapshot)
     copied_access: CopyStatus | None = None
@@ -295,7 +297,7 @@ class FakeAgent:
         )
         self._local: LocalState | None = None
         self.store = FakeStoreParts()
-        servers = OurServers(Any, list, Any, node_name=self.config.node_name, rng=Random())
+        servers = ServerSync(Any, list, Any, node_name=self.config.node_name, rng=Random())
         self.mesh = Mesh(
             FakeMeshStore(self.store),
             servers,

@@ -17,16 +17,16 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from jwt.algorithms import ECAlgorithm
 
-from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.logins import LoginError, identify, read_config
 from svcmesh.acl.records import ANONYMOUS, GLOBAL_MANAGEMENT, Token, encode_record
-from svcmesh.acl.resolver import Bearer, Judge
+from svcmesh.acl.resolver import AclResolver, ResolvedToken
 from svcmesh.api import HttpApi, acl
 from svcmesh.api.acl.issuers import IssuerKeys
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import AccessPart, CommandKind
+from svcmesh.store.state import AclComponent, CommandKind
 from tests.svcmesh.api.client import Answer, Client, run, serving
 from tests.svcmesh.api.fake_store import FakeStoreParts
 from tests.svcmesh.api.fakes import FakeAgent
@@ -42,20 +42,20 @@ class StateTokens:
     def __init__(self, store: Callable[[], FakeStoreParts]) -> None:
         self._store = store
 
-    def known(self, secret: str) -> Bearer | None:
-        part, wall_ms = self._store().state.part(AccessPart), time.time_ns() // 1_000_000
+    def known(self, secret: str) -> ResolvedToken | None:
+        part, wall_ms = self._store().state.part(AclComponent), time.time_ns() // 1_000_000
         token = part.token(secret, wall_ms=wall_ms)
         rights = part.rights_of(secret, wall_ms=wall_ms)
-        return None if token is None or rights is None else Bearer(token.id, rights)
+        return None if token is None or rights is None else ResolvedToken(token.id, rights)
 
-    async def find(self, secret: str) -> Bearer | None:
+    async def find(self, secret: str) -> ResolvedToken | None:
         return self.known(secret)
 
 
 def guarded() -> FakeAgent:
     agent = FakeAgent()
-    own = OwnTokens(agent.config.acl, GroupCommitter(DataDir(None)))
-    agent.judge = Judge(own, StateTokens(lambda: agent.store), node_name="n1")
+    own = AgentTokenStore(agent.config.acl, GroupCommitter(DataDir(None)))
+    agent.judge = AclResolver(own, StateTokens(lambda: agent.store), node_name="n1")
     return agent
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.catalog.records import CheckRecord, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, NodeHealthChanged, OwnNode
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.raft.types import ServerId
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent, member
@@ -182,7 +182,8 @@ async def test_an_agent_that_is_no_server_asks_a_server_who_leads(
 ) -> None:
     agent.table += [member("s1", id="one"), member("s2", id="two", port="8399")]
     agent.store.servers = [
-        KnownServer(name, name, ("127.0.0.9", 8300), 2, Presence.ALIVE) for name in ("one", "two")
+        KnownServer(name, name, ("127.0.0.9", 8300), 2, ServerLiveness.ALIVE)
+        for name in ("one", "two")
     ]
     assert (await client.get("/v1/status/leader")).body == b'""'
     agent.store.leader = ServerId("two")

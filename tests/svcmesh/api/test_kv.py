@@ -11,7 +11,7 @@ from svcmesh.api.components import Call
 from svcmesh.api.kv import SHARED_BYTES_MIN
 from svcmesh.net.http.responses import dress
 from svcmesh.net.rpc import OutcomeUnknownError
-from svcmesh.store.results import NoLeaderError, ReadMode
+from svcmesh.store.results import ConsistencyMode, NoLeaderError
 from svcmesh.store.state import keys
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
@@ -191,13 +191,13 @@ async def test_a_repeated_read_follows_the_key_and_needs_a_leader(
 @pytest.mark.parametrize(
     ("query", "mode"),
     [
-        ("?pretty", ReadMode.DEFAULT),
-        ("?stale", ReadMode.STALE),
-        ("?consistent", ReadMode.CONSISTENT),
+        ("?pretty", ConsistencyMode.DEFAULT),
+        ("?stale", ConsistencyMode.STALE),
+        ("?consistent", ConsistencyMode.CONSISTENT),
     ],
 )
 async def test_a_read_is_as_fresh_as_it_asks(
-    client: Client, agent: FakeAgent, query: str, mode: ReadMode
+    client: Client, agent: FakeAgent, query: str, mode: ConsistencyMode
 ) -> None:
     await client.get(f"/v1/kv/a{query}")
     assert agent.store.modes == [mode]

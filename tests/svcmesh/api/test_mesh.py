@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from svcmesh.mesh.connection_stats import Seen
+from svcmesh.mesh.connection_stats import ConnectionStats
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 
@@ -140,7 +140,7 @@ async def test_a_sidecar_is_found_in_place_of_its_service_and_goes_with_it(clien
 async def test_a_new_intention_can_be_tried_on_the_calls_that_were_seen(
     client: Client, agent: FakeAgent
 ) -> None:
-    agent.mesh.seen.own.note("web", "db", Seen(3, time.time()))
+    agent.mesh.seen.own.note("web", "db", ConnectionStats(3, time.time()))
     (one,) = (await client.get(f"{INTENTIONS}/seen")).json
     assert (one["Source"], one["Destination"], one["Calls"]) == ("web", "db", 3)
     tried = f"{INTENTIONS}/seen?source=*&destination=db&action="
@@ -184,7 +184,7 @@ async def test_denial_applies_to_service_names_in_any_case(
     body = {"Target": "Orders", "ClientCertURI": uri}
     verdict = await client.call("POST", "/v1/agent/connect/authorize", json=body)
     assert verdict.json["Authorized"] is False
-    agent.mesh.seen.own.note("Web", "Orders", Seen(3, time.time()))
+    agent.mesh.seen.own.note("Web", "Orders", ConnectionStats(3, time.time()))
     why = (await client.get(f"{INTENTIONS}/why?source=web&destination=ORDERS")).json
     assert (why["Allowed"], why["Calls"]) == (False, 3)
 

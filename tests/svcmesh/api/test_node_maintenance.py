@@ -6,15 +6,15 @@ import pytest
 
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.changes import NodeHealthChanged
-from svcmesh.cluster.remote_commands.command import UNREACHED, Errand, ErrandError
+from svcmesh.cluster.remote_commands.command import UNREACHED, RemoteCommand, RemoteCommandError
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
 
 
 @pytest.mark.parametrize(("is_alive", "text"), [(True, "unreachable"), (False, "n1 has failed")])
 async def test_error_says_whether_the_node_has_failed(is_alive: bool, text: str) -> None:
-    async def send(_: Errand) -> None:
-        raise ErrandError(UNREACHED, "unreachable")
+    async def send(_: RemoteCommand) -> None:
+        raise RemoteCommandError(UNREACHED, "unreachable")
 
     agent = FakeAgent()
     agent.errands = SimpleNamespace(send=send)

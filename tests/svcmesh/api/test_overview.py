@@ -19,10 +19,10 @@ from svcmesh.catalog.replica.changes import (
     RecordChanged,
 )
 from svcmesh.catalog.replica.peer_consistency import Version
-from svcmesh.cluster.lan.servers import KnownServer, Presence
-from svcmesh.cluster.wan.health import DcStanding
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
+from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.consistency import NamedDifference, PeerReport
-from svcmesh.migration.coexistence.coexistence import Guest
+from svcmesh.migration.coexistence.coexistence import Coexistence
 from svcmesh.raft.types import ServerId
 from tests.svcmesh.api.client import Client, waiting
 from tests.svcmesh.api.fakes import FakeAgent, member
@@ -62,7 +62,7 @@ async def test_of_many_problems_the_worst_are_told_and_all_counted(
 
 
 async def test_servers_without_a_leader_are_a_problem(client: Client, agent: FakeAgent) -> None:
-    server = KnownServer("a", "n1", ("127.0.0.9", 8300), 1, Presence.ALIVE)
+    server = KnownServer("a", "n1", ("127.0.0.9", 8300), 1, ServerLiveness.ALIVE)
     agent.store.servers = [server]
     answer = (await client.get(OVERVIEW)).json
     (problem,) = answer["Problems"]
@@ -73,13 +73,13 @@ async def test_servers_without_a_leader_are_a_problem(client: Client, agent: Fak
 async def test_while_the_store_is_consuls_the_page_shows_no_servers_of_ours(
     client: Client, agent: FakeAgent
 ) -> None:
-    agent.store.servers = [KnownServer("a", "n1", ("127.0.0.9", 8300), 1, Presence.ALIVE)]
+    agent.store.servers = [KnownServer("a", "n1", ("127.0.0.9", 8300), 1, ServerLiveness.ALIVE)]
     guest = SimpleNamespace(
         asks_consul=True,
         is_stranded=False,
         lost_consul=AsyncMock(return_value=None),
     )
-    agent.guest = cast("Guest", guest)
+    agent.guest = cast("Coexistence", guest)
     answer = (await client.get(OVERVIEW)).json
     assert (answer["Store"], answer["Problems"][0]["Severity"]) == (None, "warning")
 
@@ -90,7 +90,7 @@ async def test_agents_and_servers_that_are_not_at_one_are_problems(
     difference = NamedDifference("n3", False, Version(1, 4), Version(1, 9), True, 12.0)
     fresh = PeerReport("n4", False, 1.0, 1.0, 1, (difference,))
     agent.consistency.peers = (PeerReport("n2", False, 12.0, 1.0, 1, (difference,)), fresh)
-    agent.store.servers = [KnownServer("a", "n1", ("127.0.0.9", 8300), 1, Presence.ALIVE)]
+    agent.store.servers = [KnownServer("a", "n1", ("127.0.0.9", 8300), 1, ServerLiveness.ALIVE)]
     agent.store.leader = ServerId("a")
     agent.store.apart = ["n5: a server of another group is in this data center"]
     problems = (await client.get(OVERVIEW)).json["Problems"]
@@ -177,8 +177,8 @@ async def test_a_change_that_is_no_news_makes_no_query_wait_longer_than_it_asked
 async def test_that_distances_change_is_no_news_for_who_waits(
     client: Client, agent: FakeAgent
 ) -> None:
-    def far(ms: float) -> list[DcStanding]:
-        return [DcStanding("dc1", 1, 1, 0.1), DcStanding("dc2", 3, 2, ms)]
+    def far(ms: float) -> list[DcHealth]:
+        return [DcHealth("dc1", 1, 1, 0.1), DcHealth("dc2", 3, 2, ms)]
 
     agent.facts = replace(agent.facts, datacenters=far(20.1))
     index = (await client.get(OVERVIEW)).index

@@ -8,28 +8,33 @@ from collections.abc import Callable, Mapping
 import pytest
 
 from gossip import Coordinate
-from gossip.swim.history import Accusation, Reason, Step
+from gossip.swim.history import Reason, StateChange, Step
 from gossip.types import Incarnation, MemberName
-from svcmesh.acl.agent_tokens import OwnTokens, TokenKind
-from svcmesh.acl.authorizer import Access, Resource, Rights, Rule
+from svcmesh.acl.agent_tokens import AgentTokenStore, TokenKind
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource, Rule
 from svcmesh.acl.denials import missing_rules
-from svcmesh.acl.resolver import Bearer, Judge, NotKnownNowError
-from svcmesh.api.common.authorization import FILTERED_HEADER, Who
+from svcmesh.acl.resolver import AclResolver, AclUnavailableError, ResolvedToken
+from svcmesh.api.common.authorization import FILTERED_HEADER, AuthRequirement
 from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.diagnostics.consistency import PeerReport
 from svcmesh.diagnostics.detectors.agent import AgentFacts
-from svcmesh.diagnostics.doctor import Standing
+from svcmesh.diagnostics.doctor import MemberStatusReport
 from svcmesh.diagnostics.findings import Facts
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.mesh.connection_stats import Seen
+from svcmesh.mesh.connection_stats import ConnectionStats
 from tests.patience import until
 from tests.svcmesh.api.client import Answer, Client, all_endpoints, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
 from tests.svcmesh.api.test_fuzz_routes import ENDLESS, INTENTION, SEEDS
 
-ACCESS = {"r": Access.READ, "l": Access.LIST, "w": Access.WRITE, "-": Access.DENY}
+ACCESS = {
+    "r": AccessLevel.READ,
+    "l": AccessLevel.LIST,
+    "w": AccessLevel.WRITE,
+    "-": AccessLevel.DENY,
+}
 
 
 def rules(text: str) -> list[Rule]:
@@ -47,20 +52,21 @@ class Tokens:
 
     def __init__(self, given: Mapping[str, str], slow: tuple[str, ...] = ()) -> None:
         self.bearers = {
-            secret: Bearer(f"of-{secret}", Rights(rules(text))) for secret, text in given.items()
+            secret: ResolvedToken(f"of-{secret}", Authorizer(rules(text)))
+            for secret, text in given.items()
         }
         self.slow = slow
         self.is_away = False
 
-    def known(self, secret: str) -> Bearer | None:
+    def known(self, secret: str) -> ResolvedToken | None:
         return None if secret in self.slow else self.bearers.get(secret)
 
-    async def find(self, secret: str) -> Bearer | None:
+    async def find(self, secret: str) -> ResolvedToken | None:
         if self.is_away:
-            raise NotKnownNowError
+            raise AclUnavailableError
         return self.bearers.get(secret)
 
-    async def find_accessor(self, accessor: str) -> Bearer | None:
+    async def find_accessor(self, accessor: str) -> ResolvedToken | None:
         return next((one for one in self.bearers.values() if one.accessor == accessor), None)
 
     def secret_of(self, accessor: str) -> str | None:
@@ -68,11 +74,11 @@ class Tokens:
 
 
 def guarded(
-    tokens: object, acl: str = "", recall: Callable[[str], Bearer | None] = lambda _: None
+    tokens: object, acl: str = "", recall: Callable[[str], ResolvedToken | None] = lambda _: None
 ) -> FakeAgent:
     settings = config(hcl=[f"acl {{ {acl} }}"])
-    own = OwnTokens(settings.acl, GroupCommitter(DataDir(None)))
-    return FakeAgent(settings, judge=Judge(own, tokens, node_name="n1", recall=recall))
+    own = AgentTokenStore(settings.acl, GroupCommitter(DataDir(None)))
+    return FakeAgent(settings, judge=AclResolver(own, tokens, node_name="n1", recall=recall))
 
 
 def external(agent: FakeAgent, node: str, *services: str) -> None:
@@ -92,16 +98,16 @@ async def by(client: Client, secret: str, method: str, path: str, body: object =
 # -- all routes -----------------------------------------------------------------------------------
 
 
-class Watchful(Rights):
+class Watchful(Authorizer):
     """Allows nothing, and counts how often it is asked."""
 
     asked = 0
 
-    def allows(self, resource: Resource, access: Access, name: str = "") -> bool:
+    def allows(self, resource: Resource, access: AccessLevel, name: str = "") -> bool:
         type(self).asked += 1
         return False
 
-    def allows_tree(self, resource: Resource, access: Access, prefix: str) -> bool:
+    def allows_tree(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
         return self.allows(resource, access, prefix)
 
 
@@ -113,7 +119,7 @@ QUERY = "?enable=true&text=x&by=source&name=x&source=x&destination=x"
 async def test_every_endpoint_but_the_open_ones_asks_what_the_caller_may_do() -> None:
     all_of = ["agent", "node", "service", "session", "query", "key", "event", "intention"]
     tokens = Tokens({"root": " ".join(f"{one}:w:*" for one in all_of)})
-    tokens.bearers["nobody"] = Bearer("x", Watchful(()))
+    tokens.bearers["nobody"] = ResolvedToken("x", Watchful(()))
     agent = guarded(tokens)
     async with serving(agent) as client:
         external(agent, "x", "x")
@@ -123,7 +129,7 @@ async def test_every_endpoint_but_the_open_ones_asks_what_the_caller_may_do() ->
         agent.changes.note(registered, is_synced=True, now_utc=time.time())
         agent.agent_coordinates["n1"] = Coordinate((0.0,) * 8, 1.0, 0.0, 1e-5)
         agent.coordinates.refresh()
-        agent.mesh.seen.own.note("x", "x", Seen(1, time.time()))
+        agent.mesh.seen.own.note("x", "x", ConnectionStats(1, time.time()))
         await by(client, "root", "PUT", "/v1/kv/x", b"secret-value")
         service = {"ID": "x", "Name": "own", "Check": {"CheckID": "x", "TTL": "9m"}}
         for own in (service, {"ID": "s", "Name": "own"}):
@@ -142,7 +148,7 @@ async def test_every_endpoint_but_the_open_ones_asks_what_the_caller_may_do() ->
             "/v1/connect/intentions/": intention.json["ID"],
         }
         for (method, path), endpoint in sorted(ENDPOINTS.items()):
-            if endpoint.permission.who is not Who.ALLOWED or path in ENDLESS:
+            if endpoint.permission.who is not AuthRequirement.ALLOWED or path in ENDLESS:
                 continue
             rest = next((id_ for start, id_ in ids.items() if path.startswith(start)), "x")
             for seed in SEEDS.get(path, [None]):
@@ -191,7 +197,7 @@ async def test_an_unknown_token_is_refused_and_one_that_nobody_knows_now_is_an_e
 async def test_what_is_on_the_last_servers_disk_lets_in_to_look_around_and_to_recover() -> None:
     tokens = Tokens({})
     tokens.is_away = True
-    root = Bearer("r", Rights(rules("agent:w:* node:w:* key:w:* operator:w acl:w")))
+    root = ResolvedToken("r", Authorizer(rules("agent:w:* node:w:* key:w:* operator:w acl:w")))
     agent = guarded(tokens, recall={"root": root}.get)
     async with serving(agent) as client:
         for method, path, status in (
@@ -346,7 +352,7 @@ async def test_a_waiting_query_is_judged_when_it_answers() -> None:
         waiting = [asyncio.create_task(by(client, one, "GET", target)) for one in "abc"]
         await until(lambda: agent.view.watch_count >= 1)
         await asyncio.sleep(0.05)
-        tokens.bearers["b"] = Bearer("of-b", Rights(()))
+        tokens.bearers["b"] = ResolvedToken("of-b", Authorizer(()))
         del tokens.bearers["c"]
         external(agent, "y")
         a, b, c = await asyncio.gather(*waiting)
@@ -397,7 +403,9 @@ async def test_services_are_not_found_by_metadata_of_nodes_that_are_hidden() -> 
 async def test_names_in_another_letter_case_open_no_door() -> None:
     tokens = Tokens({"a": "node:-:db service:w:*"})
     allowing = guarded(tokens)
-    tokens.bearers["a"] = Bearer("a", Rights(rules("node:-:db"), default=Access.WRITE))
+    tokens.bearers["a"] = ResolvedToken(
+        "a", Authorizer(rules("node:-:db"), default=AccessLevel.WRITE)
+    )
     agent = allowing
     async with serving(agent) as client:
         external(agent, "db", "web")
@@ -479,7 +487,7 @@ async def test_an_agents_own_tokens_are_guarded_before_access_control_is_enforce
     tokens = Tokens({"root": "agent:w:*", "anonymous": ""})
     agent = guarded(tokens)
     own = agent.judge.tokens
-    agent.judge = Judge(own, tokens, node_name="n1", is_lenient=lambda: True)
+    agent.judge = AclResolver(own, tokens, node_name="n1", is_lenient=lambda: True)
     async with serving(agent) as client:
         assert (await client.get("/v1/agent/self")).status == 200
         path, body = "/v1/agent/token/agent_master", {"Token": "mine"}
@@ -528,8 +536,8 @@ async def test_while_no_server_can_judge_doctor_tells_of_the_agent_and_others_na
 
 async def test_who_declared_a_node_failed_is_not_named_to_who_may_not_see_that_one() -> None:
     agent = guarded(Tokens({"some": "node:r:x", "all": "node:r:*"}))
-    step = Accusation(5.0, Step.FAILED, MemberName("payroll"), Reason.TIMEOUT, Incarnation(1))
-    agent.insight.standings["x"] = Standing(None, ((0.0, step),))
+    step = StateChange(5.0, Step.FAILED, MemberName("payroll"), Reason.TIMEOUT, Incarnation(1))
+    agent.insight.standings["x"] = MemberStatusReport(None, ((0.0, step),))
     async with serving(agent) as client:
         for secret, sees in (("some", False), ("all", True)):
             answer = await by(client, secret, "GET", "/v1/agent/why/x")

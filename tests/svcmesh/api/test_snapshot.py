@@ -5,7 +5,7 @@ import pytest
 from svcmesh.api import snapshot
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.store.forwarding.archive import ArchiveError
-from svcmesh.store.results import NoLeaderError, ReadMode
+from svcmesh.store.results import ConsistencyMode, NoLeaderError
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 
@@ -15,7 +15,7 @@ async def test_a_snapshot_is_sent_as_it_comes(client: Client, agent: FakeAgent) 
     assert (answer.status, answer.body, answer.index) == (200, b"onetwo", 7)
     assert answer.headers["Content-Type"] == "application/x-gzip"
     assert answer.headers["X-Consul-LastContact"] == "3"
-    assert agent.store.snapshots.modes == [ReadMode.STALE]
+    assert agent.store.snapshots.modes == [ConsistencyMode.STALE]
     agent.store.snapshots.failure = NoLeaderError()
     answer = await client.get("/v1/snapshot")
     assert (answer.status, answer.text) == (500, "No cluster leader")

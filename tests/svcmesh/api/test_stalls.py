@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from svcmesh.acl.authorizer import Access, Need, Resource
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.denials import Denials
 from svcmesh.acl.reports import Report
 from svcmesh.acl.resolver import UNKNOWN
@@ -16,7 +16,7 @@ from svcmesh.catalog.records import Body, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.catalog.view.change_log import Change, ChangeKind
-from svcmesh.mesh.connection_stats import Seen
+from svcmesh.mesh.connection_stats import ConnectionStats
 from svcmesh.mesh.records import Intention
 from tests.stalls import longest_turn
 from tests.svcmesh.api.client import serving
@@ -49,7 +49,7 @@ def fill(agent: FakeAgent, in_web: int = 3, on_first: int = SERVICES) -> None:
         body = NodeRecord(node, "10.0.0.1", "dc1", meta={"rack": "1"})
         agent.view.apply(added(node, body), *(added(node, one) for one in instances))
     for number in range(CHANGES):
-        agent.mesh.seen.own.note("web", f"s{number}", Seen(1, time.time()))
+        agent.mesh.seen.own.note("web", f"s{number}", ConnectionStats(1, time.time()))
         agent.changes.add(
             Change(time.time(), ChangeKind.HEALTH, f"n{number}", service="web", service_id="1",
                    check_id="c", old="passing", new="critical", text=f"no disk {number}")
@@ -87,7 +87,9 @@ def test_nor_for_a_node_with_many_services() -> None:
 def test_nor_for_what_hundreds_of_agents_have_refused() -> None:
     denials = Denials(lambda: 1.0)
     for number in range(SERVICES):
-        denials.note(UNKNOWN.accessor, Need(Resource.KEY, Access.READ, f"{number % 10}/a"))
+        denials.note(
+            UNKNOWN.accessor, RequiredAccess(Resource.KEY, AccessLevel.READ, f"{number % 10}/a")
+        )
     reports = {node: Report(False, denials.pack()) for node in map("n{}".format, range(NODES))}
 
     async def work(watch: Callable[[], None]) -> None:

@@ -2,12 +2,12 @@
 
 from gossip.driver.diagnosis import Diagnosis
 from gossip.serf.events import MemberStatus
-from gossip.swim.history import Accusation, Reason, Step
+from gossip.swim.history import Reason, StateChange, Step
 from gossip.types import Address, Incarnation, MemberName
 from svcmesh.catalog.records import CheckRecord, NodeId, ServiceRecord
 from svcmesh.catalog.replica.changes import OwnNode
 from svcmesh.diagnostics.detectors.agent import AgentFacts
-from svcmesh.diagnostics.doctor import Examination, MemberReport, Standing
+from svcmesh.diagnostics.doctor import DoctorReport, MemberReport, MemberStatusReport
 from svcmesh.diagnostics.findings import Facts
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent, member
@@ -15,14 +15,14 @@ from tests.svcmesh.api.fakes import FakeAgent, member
 AT_UTC = 1_700_000_000.25
 
 
-def told(step: Step, by: str, reason: Reason | None = None) -> tuple[float, Accusation]:
-    return AT_UTC, Accusation(5.0, step, MemberName(by), reason, Incarnation(7))
+def told(step: Step, by: str, reason: Reason | None = None) -> tuple[float, StateChange]:
+    return AT_UTC, StateChange(5.0, step, MemberName(by), reason, Incarnation(7))
 
 
 async def test_why_tells_the_status_and_each_step_with_its_author_and_reason(
     client: Client, agent: FakeAgent
 ) -> None:
-    agent.insight.standings["n 7"] = Standing(
+    agent.insight.standings["n 7"] = MemberStatusReport(
         member("n 7", MemberStatus.FAILED),
         (told(Step.SUSPECTED, "n3", Reason.REFUSED), told(Step.FAILED, "n4", Reason.TIMEOUT)),
     )
@@ -44,7 +44,9 @@ async def test_why_tells_the_status_and_each_step_with_its_author_and_reason(
 async def test_a_member_that_was_forgotten_still_has_its_timeline(
     client: Client, agent: FakeAgent
 ) -> None:
-    agent.insight.standings["gone"] = Standing(None, (told(Step.LEFT, "gone", Reason.LEAVE),))
+    agent.insight.standings["gone"] = MemberStatusReport(
+        None, (told(Step.LEFT, "gone", Reason.LEAVE),)
+    )
     answer = (await client.get("/v1/agent/why/gone")).json
     assert (answer["Status"], answer["Address"]) == ("forgotten", "")
 
@@ -63,7 +65,7 @@ async def test_the_doctor_reports_each_member_in_milliseconds(
     )
     sick = MemberReport(diagnosis, False, "plain text", ("no answer by TCP: refused",))
     own = AgentFacts(0.0015, -2.5, 1)
-    agent.insight.report = Examination(own, "plain text", (sick,))
+    agent.insight.report = DoctorReport(own, "plain text", (sick,))
     answer = (await client.get("/v1/agent/doctor")).json
     assert answer == {
         "Node": "n1",

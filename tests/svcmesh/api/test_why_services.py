@@ -10,7 +10,7 @@ from svcmesh.catalog.records import (
     ServiceRecord,
 )
 from svcmesh.catalog.replica.changes import ExternalNode, OwnNode, RecordChanged
-from svcmesh.diagnostics.doctor import Standing
+from svcmesh.diagnostics.doctor import MemberStatusReport
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent, member
 
@@ -20,7 +20,7 @@ OWNER = OwnNode(NodeId(NODE_ID))
 async def test_an_instance_is_explained_check_by_check_with_its_member(
     client: Client, agent: FakeAgent
 ) -> None:
-    agent.insight.standings["n1"] = Standing(member("n1"), ())
+    agent.insight.standings["n1"] = MemberStatusReport(member("n1"), ())
     agent.change(OWNER, ServiceRecord("a/b", "web", port=80))
     check = CheckRecord("c", "C", HealthStatus.CRITICAL, "refused", service_id="a/b")
     agent.change(OWNER, check)
@@ -58,7 +58,7 @@ async def test_an_instance_is_explained_check_by_check_with_its_member(
 async def test_what_nobody_has_is_not_found_and_a_node_of_that_name_is_another_question(
     client: Client, agent: FakeAgent
 ) -> None:
-    agent.insight.standings["n1"] = Standing(member("n1"), ())
+    agent.insight.standings["n1"] = MemberStatusReport(member("n1"), ())
     assert (await client.get("/v1/agent/why/service/n1")).status == 404
     assert (await client.get("/v1/agent/why/n1")).json["Status"] == "alive"
 

@@ -5,11 +5,11 @@ from random import Random
 import pytest
 
 from svcmesh.client import LockConfig
-from svcmesh.client.lock_lease import HoldState
+from svcmesh.client.lock_lease import LeaseState
 
 
 def test_it_is_relied_on_for_less_than_its_ttl_from_the_sending_of_the_request() -> None:
-    state = HoldState(20.0, sent_at=100.0, rng=Random(1))
+    state = LeaseState(20.0, sent_at=100.0, rng=Random(1))
     assert 118.0 < state.reliable_until < 120.0
     assert state.renew_at == pytest.approx(100 + 20 / 3)
     state.handle_renewed(sent_at=110.0)
@@ -17,7 +17,7 @@ def test_it_is_relied_on_for_less_than_its_ttl_from_the_sending_of_the_request()
 
 
 def test_failed_renewals_prolong_nothing_and_are_tried_again_before_the_end() -> None:
-    state = HoldState(20.0, sent_at=0.0, rng=Random(1))
+    state = LeaseState(20.0, sent_at=0.0, rng=Random(1))
     end = state.reliable_until
     tries = 0
     while state.renew_at < end:

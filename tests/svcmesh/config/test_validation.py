@@ -1,9 +1,9 @@
 from pathlib import Path
 
-from svcmesh.config.validation import Examination, examine_files
+from svcmesh.config.validation import ValidationReport, examine_files
 
 
-def examined(tmp_path: Path, text: str) -> Examination:
+def examined(tmp_path: Path, text: str) -> ValidationReport:
     (tmp_path / "consul.hcl").write_text(f'bind_addr = "127.0.0.1"\n{text}')
     return examine_files([tmp_path], addresses_of_host=list, host_name=lambda: "n1")
 

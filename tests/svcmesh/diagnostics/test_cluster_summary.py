@@ -2,13 +2,13 @@ import asyncio
 from datetime import UTC, datetime
 
 from svcmesh.acl.authorizer import EVERYTHING
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import CheckRecord, ServiceRecord
 from svcmesh.diagnostics.cluster_summary import count_services, last_backup_utc
 from svcmesh.lib.loop.time_slicing import in_turns
 from tests.svcmesh.diagnostics.world import N1, N2, World
 
-ALL = Sight(EVERYTHING)
+ALL = ResultFilter(EVERYTHING)
 
 
 def test_services_are_counted_with_those_that_are_out() -> None:

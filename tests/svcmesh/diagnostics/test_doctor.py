@@ -7,7 +7,7 @@ from gossip.types import Address, MemberName
 from svcmesh.diagnostics.detectors.agent import AgentFacts
 from svcmesh.diagnostics.doctor import (
     PLAIN,
-    Examination,
+    DoctorReport,
     MemberReport,
     failed_problems,
     fingerprint,
@@ -96,5 +96,5 @@ def test_a_fingerprint_tells_keys_apart_and_does_not_contain_them() -> None:
 def test_a_report_is_healthy_when_nobody_has_a_problem() -> None:
     fine = MemberReport(found(), False, PLAIN, ())
     sick = MemberReport(found(), False, PLAIN, ("slow",))
-    assert Examination(AgentFacts(), PLAIN, (fine,)).is_healthy
-    assert not Examination(AgentFacts(), PLAIN, (fine, sick)).is_healthy
+    assert DoctorReport(AgentFacts(), PLAIN, (fine,)).is_healthy
+    assert not DoctorReport(AgentFacts(), PLAIN, (fine, sick)).is_healthy

@@ -2,10 +2,10 @@
 
 import pytest
 
-from gossip.swim.history import Accusation, Reason, Step
+from gossip.swim.history import Reason, StateChange, Step
 from gossip.types import Incarnation, MemberName
 from svcmesh.acl.authorizer import EVERYTHING
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.failure_cause import verdict_of
 
 SILENT, REFUSED = (Step.SUSPECTED, Reason.TIMEOUT), (Step.CONFIRMED, Reason.REFUSED)
@@ -27,6 +27,6 @@ def test_it_fits_what_others_have_seen(
     steps: list[tuple[Step, Reason | None]], advice: str
 ) -> None:
     seen = [
-        Accusation(0.0, step, MemberName("n2"), reason, Incarnation(1)) for step, reason in steps
+        StateChange(0.0, step, MemberName("n2"), reason, Incarnation(1)) for step, reason in steps
     ]
-    assert advice in verdict_of(seen, Sight(EVERYTHING)).advice
+    assert advice in verdict_of(seen, ResultFilter(EVERYTHING)).advice

@@ -2,29 +2,29 @@
 
 import asyncio
 
-from svcmesh.acl.authorizer import EVERYTHING, Rights
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.acl.rules import parse_policy
-from svcmesh.cluster.lan.servers import KnownServer, Presence
-from svcmesh.diagnostics.detectors.acl import AccessFacts
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
+from svcmesh.diagnostics.detectors.acl import AclFacts
 from svcmesh.diagnostics.detectors.agent import AgentFacts
 from svcmesh.diagnostics.detectors.store import StoreFacts
-from svcmesh.diagnostics.failure_cause import Verdict
+from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.findings import Facts, Findings
-from svcmesh.diagnostics.member_summary import Census
+from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Cause, Problem, Severity, Subject, sentence
 from tests.svcmesh.diagnostics.world import World
 
 SERVERS = [
-    KnownServer("a", "payroll", ("127.0.0.9", 8300), 1, Presence.FAILED),
-    KnownServer("b", "n1", ("127.0.0.9", 8300), 1, Presence.ALIVE),
+    KnownServer("a", "payroll", ("127.0.0.9", 8300), 1, ServerLiveness.FAILED),
+    KnownServer("b", "n1", ("127.0.0.9", 8300), 1, ServerLiveness.ALIVE),
 ]
-CENSUS = Census(builds={"1": ["payroll"], "2": ["n1"]}, unguarded=["payroll"])
+CENSUS = MemberSummary(builds={"1": ["payroll"], "2": ["n1"]}, unguarded=["payroll"])
 EVERY_SUBJECT = Facts(
     node="n1",
     census=CENSUS,
     store=StoreFacts(SERVERS, has_leader=False),
-    access=AccessFacts(census=CENSUS, older_servers=["payroll"]),
+    access=AclFacts(census=CENSUS, older_servers=["payroll"]),
     agent=AgentFacts(clock_drift_s=9.0),
 )
 
@@ -34,9 +34,11 @@ def told(facts: Facts, policy: str | None = None) -> list[Problem]:
         async def gather() -> Facts:
             return facts
 
-        findings = Findings(World().explainer, lambda name, _: Verdict(f"{name} is silent"), gather)
-        rights = EVERYTHING if policy is None else Rights(parse_policy(policy).rules)
-        return await findings.problems(Sight(rights))
+        findings = Findings(
+            World().explainer, lambda name, _: FailureCause(f"{name} is silent"), gather
+        )
+        rights = EVERYTHING if policy is None else Authorizer(parse_policy(policy).rules)
+        return await findings.problems(ResultFilter(rights))
 
     return asyncio.run(ask())
 
@@ -65,11 +67,11 @@ def test_many_readers_share_the_facts_and_who_wants_new_ones_gets_them() -> None
             await asyncio.sleep(0)
             return EVERY_SUBJECT
 
-        findings = Findings(World().explainer, lambda *_: Verdict(""), gather)
+        findings = Findings(World().explainer, lambda *_: FailureCause(""), gather)
         await asyncio.gather(*(findings.all_problems() for _ in range(5)))
         await findings.all_problems()
         assert gathered == 1
-        await findings.problems(Sight(EVERYTHING), age_s_max=0.0)
+        await findings.problems(ResultFilter(EVERYTHING), age_s_max=0.0)
         assert gathered == 2
 
     asyncio.run(ask())

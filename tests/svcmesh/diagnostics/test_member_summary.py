@@ -3,18 +3,18 @@
 from collections.abc import Iterable
 
 from gossip.serf.events import Member, MemberStatus
-from svcmesh.diagnostics.member_summary import Census, take_census
+from svcmesh.diagnostics.member_summary import MemberSummary, take_census
 from tests.svcmesh.api.fakes import member
 
 
-def census(members: Iterable[Member]) -> Census:
+def census(members: Iterable[Member]) -> MemberSummary:
     """All steps of it at once."""
     steps = take_census(members)
     while True:
         try:
             next(steps)
         except StopIteration as end:
-            found: Census = end.value
+            found: MemberSummary = end.value
             return found
 
 
@@ -28,7 +28,7 @@ def test_only_agents_that_are_alive_count() -> None:
             member("gone", MemberStatus.FAILED, svcmesh="1", build="0", acls="0"),
         ]
     )
-    assert found == Census(
+    assert found == MemberSummary(
         builds={"1:x": ["a"], "2:y": ["b", "c"]},
         unguarded=["c"],
         guarded=frozenset("ab"),

@@ -3,7 +3,7 @@
 import asyncio
 
 from svcmesh.acl.authorizer import EVERYTHING
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import (
     Body,
     CheckRecord,
@@ -62,7 +62,7 @@ class World:
         return found
 
     def explain_all(self, name: str) -> list[ExplainedInstance]:
-        return asyncio.run(self.explainer.instances(name, Sight(EVERYTHING)))
+        return asyncio.run(self.explainer.instances(name, ResultFilter(EVERYTHING)))
 
 
 def check(status: str, check_id: str = "service:web-1", **more: str) -> CheckRecord:

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from dnsserver.directory import Directory, ServerAnswer
 from dnsserver.instances import NodeAnswer, ServiceAnswer
-from svcmesh.acl.agent_tokens import OwnTokens
-from svcmesh.acl.authorizer import Access, Need, Resource, Rights, Rule
-from svcmesh.acl.resolver import Judge
+from svcmesh.acl.agent_tokens import AgentTokenStore
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource, Rule
+from svcmesh.acl.resolver import AclResolver
 from svcmesh.catalog.records import (
     Body,
     CheckRecord,
@@ -32,7 +32,7 @@ from svcmesh.catalog.replica.changes import (
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import load_config
 from svcmesh.dns.directory import CatalogDirectory
-from svcmesh.dns.remote_methods import OfferedNames
+from svcmesh.dns.remote_methods import RemoteDnsEndpoint
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc.token_context import TOKEN
@@ -93,20 +93,20 @@ def test_what_is_left_out_can_be_chosen_anew() -> None:
 
 def test_what_may_not_be_read_looks_unknown() -> None:
     view = view_with_web()
-    hidden: list[Need] = []
+    hidden: list[RequiredAccess] = []
     found = CatalogDirectory(
-        view, is_ready=lambda: True, rng=Random(1), rights=Rights(()), on_hidden=hidden.append
+        view, is_ready=lambda: True, rng=Random(1), rights=Authorizer(()), on_hidden=hidden.append
     )
     assert len(found.service("web", None)) == 0
     assert found.node("a") is None
     assert found.node("nobody") is None
     assert [(need.resource, need.name) for need in hidden] == [("service", "web"), ("node", "a")]
     assert found.node_by_address("10.0.0.1") is None
-    service = Rule(Resource.SERVICE, "web", False, Access.READ)
-    found.reconfigure(only_passing=False, rights=Rights((service,)))
+    service = Rule(Resource.SERVICE, "web", False, AccessLevel.READ)
+    found.reconfigure(only_passing=False, rights=Authorizer((service,)))
     assert len(found.service("web", None)) == 0
-    node = Rule(Resource.NODE, "", True, Access.READ)
-    found.reconfigure(only_passing=False, rights=Rights((service, node)))
+    node = Rule(Resource.NODE, "", True, AccessLevel.READ)
+    found.reconfigure(only_passing=False, rights=Authorizer((service, node)))
     assert len(found.service("web", None)) == 1
     assert found.node("a") == NODE_A
 
@@ -229,11 +229,13 @@ def test_what_names_with_dots_end_in_exists_as_long_as_they_do() -> None:
 
 def test_another_data_center_is_told_what_the_caller_may_read() -> None:
     tokens = Tokens({"see": "service:r:* node:r:*", "anonymous": ""})
-    own = OwnTokens(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
+    own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
 
     async def ask(token: str | None) -> tuple[int, bool]:
-        judge = Judge(own, tokens, node_name="n1")
-        names = OfferedNames(view_with_web(), is_ready=lambda: True, rng=Random(1), judge=judge)
+        judge = AclResolver(own, tokens, node_name="n1")
+        names = RemoteDnsEndpoint(
+            view_with_web(), is_ready=lambda: True, rng=Random(1), judge=judge
+        )
         TOKEN.set(token)
         _, found = await names.methods["names.service"](["web", None, "", 0.0], 1.0)
         _, node = await names.methods["names.node"](["a", None, "", 0.0], 1.0)

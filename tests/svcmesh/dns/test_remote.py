@@ -24,7 +24,7 @@ from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.dns import remote, remote_codec
 from svcmesh.dns.remote import RemoteNames
 from svcmesh.dns.remote_codec import NODE, SERVICE
-from svcmesh.dns.remote_methods import OfferedNames
+from svcmesh.dns.remote_methods import RemoteDnsEndpoint
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import TOKEN
@@ -42,7 +42,7 @@ class There:
         self.view.apply(NodeBound(A, "n1", is_alive=True))
         self.service("web-1", tags=("Blue",))
         self.is_ready = True
-        self.names = OfferedNames(self.view, is_ready=lambda: self.is_ready, rng=Random(1))
+        self.names = RemoteDnsEndpoint(self.view, is_ready=lambda: self.is_ready, rng=Random(1))
         self.failure: Exception | None = None
         self.silent = False
         self.calls: list[tuple[str, object]] = []
@@ -387,7 +387,7 @@ def test_a_server_that_is_not_in_sync_leaves_the_answer_to_another() -> None:
 
 def test_a_version_of_another_server_does_not_wait() -> None:
     async def scenario(_: RemoteNames, there: There) -> None:
-        other = OfferedNames(there.view, is_ready=lambda: True, rng=Random(1))
+        other = RemoteDnsEndpoint(there.view, is_ready=lambda: True, rng=Random(1))
         body = ["web", None, "", 0.0]
         version, _instances = await other.methods[SERVICE](body, 1.0)
         answer = await there.call("dc2", SERVICE, ["web", None, version, 600.0], timeout_s=600.0)

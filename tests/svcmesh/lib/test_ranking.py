@@ -1,8 +1,8 @@
-from svcmesh.lib.ranking import Best
+from svcmesh.lib.ranking import TopMatches
 
 
 def test_of_very_many_the_best_are_kept_and_all_counted() -> None:
-    best = Best[int](3)
+    best = TopMatches[int](3)
     for number in range(1000):
         best.add("node", 1 + number % 7, f"n{number}", number)
     assert [thing for _, _, thing in best.ranked()] == [0, 7, 14]
@@ -10,7 +10,7 @@ def test_of_very_many_the_best_are_kept_and_all_counted() -> None:
 
 
 def test_the_kind_of_the_best_comes_first_and_short_names_before_long_ones() -> None:
-    best = Best[str](9)
+    best = TopMatches[str](9)
     for kind, rank, name in (("node", 2, "a"), ("key", 1, "web-10"), ("key", 1, "web-2")):
         best.add(kind, rank, name, name)
     assert [(kind, name) for kind, _, name in best.ranked()] == [

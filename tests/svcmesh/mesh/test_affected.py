@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from svcmesh.lib.loop.watches import Watch, WatchRegistry
-from svcmesh.mesh.affected import Concerns
-from svcmesh.mesh.records import Entry, Intention, Key, Record
+from svcmesh.mesh.affected import AffectedServices
+from svcmesh.mesh.records import ConfigEntry, Intention, Key, Record
 from svcmesh.mesh.table import MeshTable
 
 WEB, ALL = Intention("1", "api", "web", "allow"), Intention("2", "api", "*", "deny")
@@ -40,7 +40,7 @@ class Known:
         (lambda it: it.change(gone=[("intention", "1")]), {"web"}),
         (lambda it: it.change([Intention("3", "api", "other", "deny")]), set()),
         (lambda it: it.change(gone=[("intention", "2")]), {"web", "db"}),
-        (lambda it: it.change([Entry("service-defaults", "db", {})]), {"web", "db"}),
+        (lambda it: it.change([ConfigEntry("service-defaults", "db", {})]), {"web", "db"}),
         (lambda it: it.change([Intention("3", "api", "DB", "deny")]), {"db"}),
         (Known.restore, {"web", "db"}),
     ],
@@ -49,7 +49,7 @@ def test_only_those_are_told_whom_a_change_concerns(
     change: Callable[[Known], None], woken: set[str]
 ) -> None:
     known, found = Known(WEB, ALL), list[str]()
-    concerns = Concerns(known)
+    concerns = AffectedServices(known)
     for service in ("web", "db"):
         concerns.watch(service, lambda it=service: found.append(it))
     change(known)

@@ -19,7 +19,7 @@ from svcmesh.mesh.certificates import (
     sign_leaf,
     with_root,
 )
-from svcmesh.mesh.records import SETTINGS, Authority
+from svcmesh.mesh.records import SETTINGS, CertificateAuthority
 from svcmesh.net.tls.signing import SIGNS, common_name, key_pem, sign
 
 NOW = time.time()
@@ -31,7 +31,7 @@ def authority():
     return make_authority(dict(SETTINGS), now_utc=NOW)
 
 
-def leaf_of(authority: Authority, service: str = "web", life_s: float = 3 * DAY_S):
+def leaf_of(authority: CertificateAuthority, service: str = "web", life_s: float = 3 * DAY_S):
     key = public_key(make_key())
     return sign_leaf(
         authority, service, key,
@@ -134,7 +134,9 @@ def test_dns_names_of_a_service_with_capitals_are_lowercase(authority):
     assert "orders.service.consul" in names.get_values_for_type(x509.DNSName)
 
 
-def with_external_root(authority, *, curve=ec.SECP256R1, serial=7, days=(-1, 365)) -> Authority:
+def with_external_root(
+    authority, *, curve=ec.SECP256R1, serial=7, days=(-1, 365)
+) -> CertificateAuthority:
     key = ec.generate_private_key(curve())
     begins, ends = (datetime.fromtimestamp(NOW + day * DAY_S, UTC) for day in days)
     root = sign(
@@ -147,7 +149,7 @@ def with_external_root(authority, *, curve=ec.SECP256R1, serial=7, days=(-1, 365
 
 def test_external_root_with_a_20_byte_serial_number_can_be_stored(authority):
     changed = with_external_root(authority, serial=2**158 + 2**63 + 5)
-    stored = msgspec.msgpack.decode(msgspec.msgpack.encode(changed), type=Authority)
+    stored = msgspec.msgpack.decode(msgspec.msgpack.encode(changed), type=CertificateAuthority)
     assert stored.roots[0].serial == 2**63 + 5
 
 

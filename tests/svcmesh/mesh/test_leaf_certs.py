@@ -13,9 +13,9 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.certificates import make_authority, make_key
-from svcmesh.mesh.leaf_certs import Leaves
+from svcmesh.mesh.leaf_certs import LeafCertManager
 from svcmesh.mesh.records import SETTINGS, Leaf
-from svcmesh.mesh.serving import MeshOffer
+from svcmesh.mesh.serving import MeshEndpoint
 from svcmesh.mesh.signing import OwnServers
 from svcmesh.net.rpc import RpcError
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
@@ -33,13 +33,13 @@ class Host:
         """How far this host's clock is ahead of the signer's."""
         self._folder = folder
         self._store = FakeMeshStore(FakeStoreParts())
-        self._offer = MeshOffer(self._store, datacenter="dc1", domains=[], is_enabled=True)
+        self._offer = MeshEndpoint(self._store, datacenter="dc1", domains=[], is_enabled=True)
         self.start()
 
     def start(self) -> None:
         self.disk = DataDir(self._folder)
         disk = GroupCommitter(self.disk)
-        self.leaves = Leaves(self._store, disk, self, datacenter="dc1", rng=Random(1))
+        self.leaves = LeafCertManager(self._store, disk, self, datacenter="dc1", rng=Random(1))
 
     def restart(self) -> None:
         self.disk.close()
@@ -125,7 +125,7 @@ async def test_it_goes_when_its_token_is_revoked(host: Host) -> None:
 
 async def test_an_authority_that_came_along_signs_whatever_the_configuration_says() -> None:
     store = FakeMeshStore(FakeStoreParts())
-    offer = MeshOffer(store, datacenter="dc1", domains=[], is_enabled=False)
+    offer = MeshEndpoint(store, datacenter="dc1", domains=[], is_enabled=False)
     own = OwnServers(offer, Any)
     with pytest.raises(SvcmeshError, match="Connect must be enabled"):
         await own.sign("web", make_key(), "", is_for_root=False)

@@ -7,18 +7,18 @@ from typing import Any
 
 import pytest
 
-from svcmesh.acl.agent_tokens import OwnTokens
+from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.report_sync import ALIVE_S
-from svcmesh.acl.server_sync import OurServers
+from svcmesh.acl.server_sync import ServerSync
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh import certificates  # noqa: F401 -- else by a thread, in virtual time
-from svcmesh.mesh.connection_reports import SeenReports
-from svcmesh.mesh.connection_stats import Seen
+from svcmesh.mesh.connection_reports import ConnectionReports
+from svcmesh.mesh.connection_stats import ConnectionStats
 from svcmesh.mesh.records import Intention
-from svcmesh.mesh.replica import MeshCopy
-from svcmesh.mesh.serving import MeshOffer
+from svcmesh.mesh.replica import MeshReplica
+from svcmesh.mesh.serving import MeshEndpoint
 from svcmesh.mesh.state import MeshUnknownError
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
@@ -33,17 +33,17 @@ class World:
 
     def __init__(self) -> None:
         self.store = FakeMeshStore(FakeStoreParts())
-        offer = MeshOffer(self.store, datacenter="dc1", domains=[], is_enabled=True)
+        offer = MeshEndpoint(self.store, datacenter="dc1", domains=[], is_enabled=True)
         self.methods = {name: one.handler for name, one in offer.methods.items()}
         self.refuses = False
         self.asked: list[tuple[str, str | None]] = []
         self.disk = GroupCommitter(DataDir(None))
         self.servers = self.reached_from("n1")
 
-    def reached_from(self, node: str) -> OurServers:
-        tokens = OwnTokens(load_config({"dev": True}, []).acl, self.disk)
+    def reached_from(self, node: str) -> ServerSync:
+        tokens = AgentTokenStore(load_config({"dev": True}, []).acl, self.disk)
         calls: Any = self
-        return OurServers(calls, lambda: [SERVER], tokens, node_name=node, rng=Random(1))
+        return ServerSync(calls, lambda: [SERVER], tokens, node_name=node, rng=Random(1))
 
     async def call(self, server: object, method: str, body: Any, *, timeout_s: float) -> Any:
         assert server == SERVER
@@ -62,7 +62,7 @@ def scene(work: Callable[[World], Coroutine[None, None, None]]) -> None:
 
 def test_a_copy_is_told_every_change_while_one_question_waits() -> None:
     async def work(world: World) -> None:
-        copy = MeshCopy(world.servers, world.disk)
+        copy = MeshReplica(world.servers, world.disk)
         following = asyncio.create_task(copy.run())
         table = await copy.use()
         assert table.authority is not None
@@ -83,7 +83,7 @@ def test_a_copy_is_told_every_change_while_one_question_waits() -> None:
 def test_who_may_not_have_a_copy_is_told_so_without_waiting() -> None:
     async def work(world: World) -> None:
         world.refuses = True
-        copy = MeshCopy(world.servers, world.disk)
+        copy = MeshReplica(world.servers, world.disk)
         following = asyncio.create_task(copy.run())
         with pytest.raises(MeshUnknownError, match="Permission denied"):
             await copy.use()
@@ -95,12 +95,14 @@ def test_who_may_not_have_a_copy_is_told_so_without_waiting() -> None:
 
 def test_what_sidecars_have_seen_is_told_soon_and_again_as_long_as_the_agent_lives() -> None:
     async def work(world: World) -> None:
-        ours, theirs = (SeenReports(world.reached_from(one), world.disk) for one in ("n1", "s1"))
+        ours, theirs = (
+            ConnectionReports(world.reached_from(one), world.disk) for one in ("n1", "s1")
+        )
         world.methods = {name: one.handler for name, one in theirs.methods.items()}
         telling = asyncio.create_task(ours.run())
         await asyncio.sleep(2 * ALIVE_S)
         assert world.asked == []  # There is nothing to tell.
-        ours.own.note("web", "db", Seen(1, 2**31))
+        ours.own.note("web", "db", ConnectionStats(1, 2**31))
         await asyncio.sleep(1.5 * ALIVE_S)
         ((pair, seen),) = (await theirs.all()).since(0.0)
         assert (pair, seen.allowed) == (("web", "db"), 1)

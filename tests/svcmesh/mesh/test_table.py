@@ -2,7 +2,7 @@
 
 import pytest
 
-from svcmesh.mesh.records import Authority, Entry, Intention, key_of
+from svcmesh.mesh.records import CertificateAuthority, ConfigEntry, Intention, key_of
 from svcmesh.mesh.table import MeshTable
 
 
@@ -50,7 +50,7 @@ def test_those_about_a_service_are_listed_in_the_order_in_which_they_decide():
 
 def test_changes_are_told_since_each_edition_that_is_remembered():
     table = MeshTable((1, 10), [intention("a", "b", "deny")])
-    entry = Entry("service-defaults", "web")
+    entry = ConfigEntry("service-defaults", "web")
     table.change((2, 20), [entry], [])
     table.change((3, 30), [], [("intention", "a-b")])
     assert table.changed_since((1, 10)) == {key_of(entry), ("intention", "a-b")}
@@ -61,7 +61,7 @@ def test_changes_are_told_since_each_edition_that_is_remembered():
 
 
 def test_the_key_of_the_authority_is_in_no_text():
-    assert "secret" not in repr(Authority("id", (), "secret"))
+    assert "secret" not in repr(CertificateAuthority("id", (), "secret"))
 
 
 def test_intentions_match_service_names_in_any_case():
@@ -82,7 +82,7 @@ def test_denial_takes_precedence_over_another_spelling_until_it_is_deleted():
 
 
 def test_configuration_entry_applies_to_its_service_in_any_case():
-    entry = Entry("service-defaults", "Orders")
+    entry = ConfigEntry("service-defaults", "Orders")
     table = MeshTable(records=[entry])
     assert table.entry("service-defaults", "orders") == entry
     table.change((1, 1), [], [key_of(entry)])

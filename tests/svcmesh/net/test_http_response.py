@@ -1,12 +1,12 @@
 import pytest
 
-from svcmesh.net.http_response import AnswerReader, NoAnswerError
+from svcmesh.net.http_response import NoAnswerError, ResponseReader
 
 WHOLE = b"HTTP/1.1 200 All Right\r\nX-A: 1\r\nContent-Length: 2\r\n\r\nhi"
 
 
-def read(raw: bytes, *, step: int = 1, is_head: bool = False) -> AnswerReader:
-    reader = AnswerReader(is_head=is_head)
+def read(raw: bytes, *, step: int = 1, is_head: bool = False) -> ResponseReader:
+    reader = ResponseReader(is_head=is_head)
     for at in range(0, len(raw), step):
         reader.feed(raw[at : at + step])
     return reader

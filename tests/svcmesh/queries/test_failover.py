@@ -17,7 +17,7 @@ from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries import failover
 from svcmesh.queries.codec import pack_query
-from svcmesh.queries.execution import Asker, QueryNotFoundError
+from svcmesh.queries.execution import QueryNotFoundError, QuerySource
 from svcmesh.queries.failover import EXECUTE, QueryFailover, QueryResult
 from svcmesh.queries.remote_methods import QueryMethods
 from tests.patience import until
@@ -156,14 +156,14 @@ def test_a_query_with_a_token_fails_over_with_that_one_and_by_a_server() -> None
         agent = guarded(tokens)
         agent.queries.failover = QueryFailover(world, world.places)
         agent.catalog.put_external("", replace(QUERY, token="accessor:of-see"))
-        assert (await agent.queries.execute("q", Asker())).datacenter == "dc2"
+        assert (await agent.queries.execute("q", QuerySource())).datacenter == "dc2"
         assert world.tokens == ["see"]
         tokens.secret_of = lambda _: None
         server = FakeAgent()
         server.change(ExternalNode(""), QUERY)
         add(server, "of-server")
         world.agents["dc1"] = server
-        (row,) = (await agent.queries.execute("q", Asker())).rows
+        (row,) = (await agent.queries.execute("q", QuerySource())).rows
         assert row.node.name == "of-server"
 
     in_loop(work)

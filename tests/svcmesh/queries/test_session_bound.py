@@ -11,7 +11,7 @@ from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.queries import session_bound
 from svcmesh.queries.session_bound import BoundQueries
-from svcmesh.store.results import NoLeaderError, QueryAnswer
+from svcmesh.store.results import NoLeaderError, ReadResult
 from svcmesh.store.state import CommandKind, Session, StoreState, encode_command
 from tests.svcmesh.api.fakes import FakeRecords
 from tests.svcmesh.queries.records import query_record
@@ -33,12 +33,12 @@ class FakeService:
     knows: set[str] = field(default_factory=set)
     failure: Exception | None = None
 
-    async def query(self, name: str, session_id: str) -> QueryAnswer:
+    async def query(self, name: str, session_id: str) -> ReadResult:
         assert name == "session.get"
         if self.failure is not None:
             raise self.failure
         has = session_id in self.knows or self.state.sessions.get(session_id) is not None
-        return QueryAnswer(1, [session_id] if has else None)
+        return ReadResult(1, [session_id] if has else None)
 
     def apply(self, kind: CommandKind, body: list[Any]) -> None:
         index = self.state.index + 1

@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from svcmesh.acl.agent_tokens import OwnTokens
-from svcmesh.acl.resolver import Judge
+from svcmesh.acl.agent_tokens import AgentTokenStore
+from svcmesh.acl.resolver import AclResolver
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.queries.token_accessors import TokenNames
+from svcmesh.queries.token_accessors import TokenAccessorRewriter
 from tests.svcmesh.api.fakes import FakeAgent, FakeRecords
 from tests.svcmesh.api.test_permissions import Tokens
 
@@ -23,10 +23,12 @@ def test_a_secret_in_a_query_becomes_the_accessor_of_its_token(is_lenient: bool)
         for id_, token in (("1", "known"), ("2", "unknown"), ("3", ""), ("4", "accessor:x")):
             query = QueryRecord(id=id_, name=id_, claim=1, service="web", token=token)
             records.put_external("", query)
-        own = OwnTokens(agent.config.acl, GroupCommitter(DataDir(None)))
-        judge = Judge(own, Tokens({"known": ""}), node_name="n1", is_lenient=lambda: is_lenient)
+        own = AgentTokenStore(agent.config.acl, GroupCommitter(DataDir(None)))
+        judge = AclResolver(
+            own, Tokens({"known": ""}), node_name="n1", is_lenient=lambda: is_lenient
+        )
         catalog = SimpleNamespace(view=agent.view, put_external=records.put_external)
-        await TokenNames(catalog, judge, lambda: True).look()
+        await TokenAccessorRewriter(catalog, judge, lambda: True).look()
         return sorted(row.record.token for row in agent.view.queries)
 
     assert asyncio.run(main()) == ["", "accessor:of-known", "accessor:x", "unknown"]

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
-from svcmesh.raft.cluster_meta import Heading
+from svcmesh.raft.cluster_meta import ClusterHeader
 from svcmesh.raft.effects import (
     Committed,
     Effect,
@@ -142,7 +142,7 @@ class SimServer:
             cancel(self._timer)
             self._timer = None
 
-    def receive(self, sender: ServerId, message: Message, heading: Heading | None) -> None:
+    def receive(self, sender: ServerId, message: Message, heading: ClusterHeader | None) -> None:
         if self.raft is None:
             return
         if self.is_paused:

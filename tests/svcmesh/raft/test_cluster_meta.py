@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.errors import DecodeError
-from svcmesh.raft.cluster_meta import NAMELESS, Charter, GroupId, Heading, is_heard
+from svcmesh.raft.cluster_meta import NAMELESS, ClusterHeader, ClusterMeta, GroupId, is_heard
 from svcmesh.raft.types import LogIndex, Membership, ServerId, SnapshotMeta, Term
 from svcmesh.store.log.snapshot_format import sealed, sealed_in_memory
 
@@ -18,43 +18,43 @@ META = SnapshotMeta(LogIndex(7), Term(3), Membership((ServerId("s1"),)))
 @pytest.mark.parametrize(
     ("own", "heading", "heard"),
     [
-        (Charter(G, 1), Heading(G, 1, False), True),
-        (Charter(G, 1), Heading(G, 0, False), True),
-        (Charter(G, 1), Heading(H, 1, False), False),
-        (Charter(G, 1), None, False),
+        (ClusterMeta(G, 1), ClusterHeader(G, 1, False), True),
+        (ClusterMeta(G, 1), ClusterHeader(G, 0, False), True),
+        (ClusterMeta(G, 1), ClusterHeader(H, 1, False), False),
+        (ClusterMeta(G, 1), None, False),
         # While a group gets its name, some have it and others have not; two may be under way.
         (NAMELESS, None, True),
-        (NAMELESS, Heading(G, 0, False), True),
-        (Charter(H, 0), Heading(G, 0, False), True),
-        (Charter(G, 0), None, True),
+        (NAMELESS, ClusterHeader(G, 0, False), True),
+        (ClusterMeta(H, 0), ClusterHeader(G, 0, False), True),
+        (ClusterMeta(G, 0), None, True),
         # From level 1 on everybody has it who belongs there.
-        (NAMELESS, Heading(G, 1, False), False),
-        (Charter(H, 0), Heading(G, 1, False), False),
+        (NAMELESS, ClusterHeader(G, 1, False), False),
+        (ClusterMeta(H, 0), ClusterHeader(G, 1, False), False),
     ],
 )
-def test_who_is_heard(own: Charter, heading: Heading | None, heard: bool) -> None:
+def test_who_is_heard(own: ClusterMeta, heading: ClusterHeader | None, heard: bool) -> None:
     assert is_heard(own, heading) is heard
 
 
 @given(st.binary(max_size=40))
 def test_what_is_no_charter_or_heading_is_refused(data: bytes) -> None:
-    for read in (Charter.decode_untrusted, Heading.unpack_untrusted):
+    for read in (ClusterMeta.decode_untrusted, ClusterHeader.unpack_untrusted):
         with suppress(DecodeError):
             read(data)
 
 
 def test_a_successor_names_the_latest_of_those_before_it() -> None:
-    charter = Charter(GroupId("g0"), 1)
+    charter = ClusterMeta(GroupId("g0"), 1)
     for number in range(1, 12):
         charter = charter.succeeded_by(GroupId(f"g{number}"), level=1)
     assert charter.former[-1] == "g10"
-    assert Charter.decode_untrusted(charter.encode()) == charter
-    assert NAMELESS.succeeded_by(G, level=1) == Charter(G, 1)
+    assert ClusterMeta.decode_untrusted(charter.encode()) == charter
+    assert NAMELESS.succeeded_by(G, level=1) == ClusterMeta(G, 1)
 
 
-@pytest.mark.parametrize("charter", [NAMELESS, Charter(G, 1, (H,))])
+@pytest.mark.parametrize("charter", [NAMELESS, ClusterMeta(G, 1, (H,))])
 def test_a_snapshot_has_the_charter_and_without_one_is_as_releases_before_read_it(
-    charter: Charter,
+    charter: ClusterMeta,
 ) -> None:
     meta = SnapshotMeta(META.index, META.term, META.members, charter)
     content = b"".join(sealed(meta, [b"state"]))

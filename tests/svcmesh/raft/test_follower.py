@@ -2,8 +2,8 @@
 
 import pytest
 
-from svcmesh.raft.candidate import Candidacy
-from svcmesh.raft.follower import Accepted, AskedReads, Following, Refused
+from svcmesh.raft.candidate import CandidateState
+from svcmesh.raft.follower import Accepted, AskedReads, FollowerState, Refused
 from svcmesh.raft.log import RaftLog
 from svcmesh.raft.messages import AppendReply, AppendRequest, ReadRequest, VoteReply
 from svcmesh.raft.types import (
@@ -38,7 +38,7 @@ def log_of(*terms: int, commit: int = 0) -> RaftLog:
 def judged(log: RaftLog, prev_index: int, prev_term: int, *terms: int) -> Accepted | Refused:
     new = entries(prev_index + 1, *terms)
     append = AppendRequest(TERM, LogIndex(prev_index), Term(prev_term), new, LogIndex(0))
-    return Following(TERM, log).judge(append)
+    return FollowerState(TERM, log).judge(append)
 
 
 def reply(*, is_ok: bool, index: int, hint_index: int = 0, hint_term: int = 0) -> AppendReply:
@@ -85,7 +85,7 @@ def test_nothing_committed_is_ever_news(prev_index: int, prev_term: int) -> None
 
 
 def test_only_what_the_leader_has_committed_and_we_have_of_it_is_committed() -> None:
-    following = Following(TERM, log_of(1, 2, 3))
+    following = FollowerState(TERM, log_of(1, 2, 3))
     # Our own entries may be another leader's.
     assert following.committable(LogIndex(3)) == 0
     following.note_matched(LogIndex(2))
@@ -95,7 +95,7 @@ def test_only_what_the_leader_has_committed_and_we_have_of_it_is_committed() -> 
 
 
 def test_votes_of_the_voters_in_this_election_count_once() -> None:
-    candidacy = Candidacy(TERM, is_pre=False, is_transfer=False)
+    candidacy = CandidateState(TERM, is_pre=False, is_transfer=False)
     for voter in (IDS[0], IDS[0], IDS[3], IDS[4]):
         candidacy.add(voter)
     assert not candidacy.is_won(MEMBERS)
@@ -105,7 +105,7 @@ def test_votes_of_the_voters_in_this_election_count_once() -> None:
 
 @pytest.mark.parametrize("is_pre", [False, True])
 def test_a_reply_is_a_vote_in_the_election_that_it_was_asked_for(is_pre: bool) -> None:
-    candidacy = Candidacy(TERM, is_pre=is_pre, is_transfer=False)
+    candidacy = CandidateState(TERM, is_pre=is_pre, is_transfer=False)
     assert candidacy.takes(VoteReply(TERM, True, is_pre))
     assert not candidacy.takes(VoteReply(TERM, False, is_pre))
     assert not candidacy.takes(VoteReply(TERM, True, not is_pre))
@@ -113,7 +113,7 @@ def test_a_reply_is_a_vote_in_the_election_that_it_was_asked_for(is_pre: bool) -
 
 
 def test_the_request_says_how_far_the_log_goes() -> None:
-    ask = Candidacy(TERM, is_pre=True, is_transfer=False).request(log_of(1, 4))
+    ask = CandidateState(TERM, is_pre=True, is_transfer=False).request(log_of(1, 4))
     assert (ask.term, ask.last_index, ask.last_term, ask.is_pre) == (5, 2, 4, True)
 
 

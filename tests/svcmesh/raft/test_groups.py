@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from svcmesh.cluster.lan.cluster_selection import FollowedGroup
+from svcmesh.cluster.lan.cluster_selection import SelectedCluster
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.raft.config import RaftConfig
 from svcmesh.store.state.cluster_version import LATEST
@@ -123,7 +123,7 @@ def from_afar(world: World) -> Callable[[object], bool]:
 
     What it writes must be where it reads, whoever of both is down.
     """
-    followed, tags = FollowedGroup(), dict[str, StoreTag]()
+    followed, tags = SelectedCluster(), dict[str, StoreTag]()
 
     def asks(server: object) -> bool:
         alive = [one for one in world.groups if one.is_running and not one.is_paused]

@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from svcmesh.raft.cluster_meta import Heading
+from svcmesh.raft.cluster_meta import ClusterHeader
 from svcmesh.raft.config import RaftConfig
 from svcmesh.raft.effects import Committed, Effect, Role, Save
-from svcmesh.raft.leader import ConfirmedRead, Leadership
+from svcmesh.raft.leader import ConfirmedRead, LeaderState
 from svcmesh.raft.machine import Raft
 from svcmesh.raft.messages import AppendReply, VoteReply, VoteRequest
 from svcmesh.raft.types import (
@@ -94,11 +94,11 @@ def test_without_pre_vote_a_server_that_returns_deposes_the_leader(
 
 def test_without_the_round_of_heartbeats_a_read_is_stale(monkeypatch: pytest.MonkeyPatch) -> None:
     def at_once(
-        self: Leadership, asker: ServerId, id_: ReadId, *, by_lease: bool, now: float
+        self: LeaderState, asker: ServerId, id_: ReadId, *, by_lease: bool, now: float
     ) -> list[ConfirmedRead]:
         return [(asker, id_, self._log.commit)]
 
-    monkeypatch.setattr(Leadership, "read", at_once)
+    monkeypatch.setattr(LeaderState, "read", at_once)
     assert is_stale_after_a_pause()
     assert is_stale_on_the_small_side(by_lease=False)
 
@@ -111,7 +111,7 @@ def test_with_the_round_of_heartbeats_it_is_not() -> None:
 def test_with_a_lease_that_never_ends_a_follower_reads_what_is_stale(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Leadership, "lease_ends_at", lambda _, now: now + 1.0)
+    monkeypatch.setattr(LeaderState, "lease_ends_at", lambda _, now: now + 1.0)
     assert is_stale_on_the_small_side(by_lease=True)
 
 
@@ -128,8 +128,8 @@ def is_stale_on_the_small_side(*, by_lease: bool) -> bool:
     follower = next(s for s in cluster.running if s is not old)
     cluster.split({old.id, follower.id})
     # They do not notice themselves that they are few.
-    old_quorum = Leadership.has_lost_quorum
-    Leadership.has_lost_quorum = lambda _, __: False
+    old_quorum = LeaderState.has_lost_quorum
+    LeaderState.has_lost_quorum = lambda _, __: False
     try:
         cluster.run_until(lambda: cluster.leader() is not old, within_s=5.0)
         cluster.run(0.5)
@@ -146,7 +146,7 @@ def is_stale_on_the_small_side(*, by_lease: bool) -> bool:
         cluster.run(1.0)
         return answers == [0]
     finally:
-        Leadership.has_lost_quorum = old_quorum
+        LeaderState.has_lost_quorum = old_quorum
 
 
 def is_stale_after_a_pause() -> bool:
@@ -176,11 +176,11 @@ def is_stale_after_a_pause() -> bool:
 def test_counting_entries_of_earlier_terms_commits_one_that_can_still_go(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def counts_all(self: Leadership, saved_index: LogIndex) -> LogIndex:
+    def counts_all(self: LeaderState, saved_index: LogIndex) -> LogIndex:
         index = LogIndex(self._majority(lambda p: p.match, own=saved_index))
         return max(index, self._log.commit)
 
-    monkeypatch.setattr(Leadership, "committable", counts_all)
+    monkeypatch.setattr(LeaderState, "committable", counts_all)
     assert commits_of_figure_8() == [2]
 
 
@@ -240,7 +240,9 @@ def test_a_voter_that_votes_with_an_empty_disk_loses_what_was_acknowledged(
 ) -> None:
     hears = Raft._hears
 
-    def hears_without_being_invited(self: Raft, sender: ServerId, heading: Heading | None) -> bool:
+    def hears_without_being_invited(
+        self: Raft, sender: ServerId, heading: ClusterHeader | None
+    ) -> bool:
         if self.log.is_blank and heading is not None:
             self._invitation = heading
             return True
@@ -254,7 +256,7 @@ def test_a_voter_that_votes_with_an_empty_disk_loses_what_was_acknowledged(
 def test_a_level_that_does_not_wait_for_the_name_on_every_disk_leaves_somebody_behind(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Leadership, "have_all", lambda *_: True)
+    monkeypatch.setattr(LeaderState, "have_all", lambda *_: True)
     with pytest.raises(AssertionError, match="not within the time"):
         away_while_it_is_named(1)
 
@@ -262,6 +264,6 @@ def test_a_level_that_does_not_wait_for_the_name_on_every_disk_leaves_somebody_b
 def test_entries_from_before_the_name_leave_a_newcomer_without_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Leadership, "_is_nameless", lambda *_: False)
+    monkeypatch.setattr(LeaderState, "_is_nameless", lambda *_: False)
     with pytest.raises(AssertionError, match="not within the time"):
         newcomer_stops_halfway(1)

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from copy import deepcopy
 from random import Random
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
-from svcmesh.raft.cluster_meta import NO_GROUP, Charter, GroupId, Heading
+from svcmesh.raft.cluster_meta import NO_GROUP, ClusterHeader, ClusterMeta, GroupId
 from svcmesh.raft.effects import Send, SendSnapshot
 from svcmesh.raft.messages import AppendRequest, Message
 from svcmesh.raft.types import (
@@ -27,8 +27,8 @@ from svcmesh.raft.types import (
 )
 from svcmesh.store.server.bootstrap import founding_log, successor
 from svcmesh.store.server.membership_rules import AutopilotSettings
-from svcmesh.store.server.reconciler import Caretaker, Found, Step
-from svcmesh.store.server.status import Standing
+from svcmesh.store.server.reconciler import Bootstrap, MembershipReconciler, Step
+from svcmesh.store.server.status import ServerStatus
 from svcmesh.store.state.cluster_version import LATEST
 from tests.svcmesh.raft.checkers import SafetyChecker
 from tests.svcmesh.raft.cluster import SimCluster
@@ -95,7 +95,7 @@ class GroupServer(SimServer):
         super().start()
         self.has_left = False
         rng = Random(self._cluster.rng.random())
-        self._caretaker = Caretaker(
+        self._caretaker = MembershipReconciler(
             self.id,
             expects=self.expects,
             draw_group=lambda: GroupId(f"g{rng.getrandbits(64):016x}"),
@@ -127,8 +127,8 @@ class GroupServer(SimServer):
 
     # -- what others see --------------------------------------------------------------------------
 
-    def standing(self) -> Standing:
-        return Standing(not self.machine.log.is_blank, self.machine.charter)
+    def standing(self) -> ServerStatus:
+        return ServerStatus(not self.machine.log.is_blank, self.machine.charter)
 
     def hear_of(self, other: "GroupServer") -> None:
         """Gossip tells of a server, whether it can be reached from here or not."""
@@ -143,9 +143,9 @@ class GroupServer(SimServer):
             other._seen_at[self.id] = now
             other._seen_group[self.id] = self.machine.charter.group
         is_seen = now - other._seen_at.get(self.id, -DETECTION_S) < DETECTION_S
-        presence = Presence.ALIVE if is_seen else Presence.FAILED
+        presence = ServerLiveness.ALIVE if is_seen else ServerLiveness.FAILED
         if self.has_left:
-            presence = Presence.LEFT
+            presence = ServerLiveness.LEFT
         group = other._seen_group.get(self.id, NO_GROUP)
         store = StoreTag(self.reads, group)
         return KnownServer(self.id, self.id, ("", 0), self.expects, presence, store=store)
@@ -174,15 +174,15 @@ class GroupServer(SimServer):
 
     def _do(self, step: Step) -> None:
         match step:
-            case Found(charter):
+            case Bootstrap(charter):
                 self._found(charter)
             case Membership():
                 self.change_members(step)
-            case Charter():
+            case ClusterMeta():
                 _, effects = self.machine.amend(step, now=self.now)
                 self.act(effects)
 
-    def _found(self, charter: Charter) -> None:
+    def _found(self, charter: ClusterMeta) -> None:
         hard_state, meta, entries = founding_log(self.id, charter)
         self.foundings += 1
         self.founder = f"{self.id}.{self.foundings}"
@@ -192,7 +192,7 @@ class GroupServer(SimServer):
 
     # -- what comes from others -------------------------------------------------------------------
 
-    def receive(self, sender: ServerId, message: Message, heading: Heading | None) -> None:
+    def receive(self, sender: ServerId, message: Message, heading: ClusterHeader | None) -> None:
         if not self.reads and (heading is not None or _is_new(message)):
             # As the release that knows of neither.
             members = self._cluster.servers[sender].machine.members if self.is_running else None

@@ -7,12 +7,12 @@ import pytest
 
 from svcmesh.catalog.records import Body, ServiceRecord
 from svcmesh.catalog.replica.codec import encode_envelope
-from svcmesh.catalog.replica.node_records import OwnStore
+from svcmesh.catalog.replica.node_records import NodeRecordStore
 from svcmesh.errors import ConfigError
 from svcmesh.simulate.checkers.catalog import check
 from svcmesh.simulate.network import Link
 from svcmesh.simulate.pool import SimulatedPool
-from svcmesh.simulate.propagation import Spread
+from svcmesh.simulate.propagation import PropagationTracker
 from svcmesh.simulate.replicas import SimulatedCatalog, SimulatedReplica, node_id
 from svcmesh.simulate.results import summarize, to_json
 from svcmesh.simulate.runner import run
@@ -45,7 +45,7 @@ SCENARIO = Scenario(
 
 def pool_of(count: int) -> tuple[SimulatedPool, SimulatedCatalog]:
     pool, views = SimulatedPool(seed=1), Views()
-    catalog = SimulatedCatalog(pool, spread=Spread(pool.clock, views=views))
+    catalog = SimulatedCatalog(pool, spread=PropagationTracker(pool.clock, views=views))
     members = pool.add_stopped(count)
     for member in members:
         views.note_started(views.add(member))
@@ -91,7 +91,7 @@ def read_from_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
 def share_no_logs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         "svcmesh.simulate.replicas.SharedStore",
-        lambda *args, steps, **more: OwnStore(*args, **more),
+        lambda *args, steps, **more: NodeRecordStore(*args, **more),
     )
 
 

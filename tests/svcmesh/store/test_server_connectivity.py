@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.net.rpc import RpcRefusedError
-from svcmesh.store.server_connectivity import CLOSED, SILENT_AFTER, TOLD_AFTER, Contact
+from svcmesh.store.server_connectivity import CLOSED, SILENT_AFTER, TOLD_AFTER, ConnectivityMonitor
 from tests import virtual
 
-SERVERS = [KnownServer(name, name, (name, 8300), 1, Presence.ALIVE) for name in ("a", "b")]
+SERVERS = [KnownServer(name, name, (name, 8300), 1, ServerLiveness.ALIVE) for name in ("a", "b")]
 
 
 class Calls:
@@ -26,7 +26,7 @@ class Calls:
 
 def told(calls: Calls, looks: int, servers: list[KnownServer] = SERVERS) -> str:
     said = [""]
-    contact = Contact(
+    contact = ConnectivityMonitor(
         calls,
         lambda: list(servers),
         announce=said.append,
@@ -73,7 +73,7 @@ def named_at(calls: Lines) -> float:
             if why and not named.done():
                 named.set_result(asyncio.get_running_loop().time())
 
-        contact = Contact(
+        contact = ConnectivityMonitor(
             calls,
             lambda: SERVERS[:1],
             announce=announce,
@@ -112,7 +112,7 @@ def test_it_is_over_with_the_first_answer() -> None:
     said = [""]
 
     async def look() -> None:
-        contact = Contact(
+        contact = ConnectivityMonitor(
             calls,
             lambda: list(SERVERS),
             announce=said.append,

@@ -19,11 +19,11 @@ from svcmesh.raft.types import ServerId
 from svcmesh.store.forwarding.local_reads import LocalReads
 from svcmesh.store.forwarding.restore import PIECE_BYTES
 from svcmesh.store.log.disk import MemoryDisk
-from svcmesh.store.results import QueryAnswer, ReadMode
+from svcmesh.store.results import ConsistencyMode, ReadResult
 from svcmesh.store.server.consensus import Consensus, Transport
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandKind, StoreState, encode_command
-from svcmesh.store.state.acl_component import AccessPart, pack_access
+from svcmesh.store.state.acl_component import AclComponent, pack_access
 from svcmesh.store.state.cluster_version import ACCESS_KEY
 from svcmesh.store.state.queries import QUERIES
 from tests.stalls import longest_turn
@@ -33,7 +33,7 @@ KEYS = 30_000
 LINES_MAX = 50_000
 """Most of these situations are 200,000 and more in one go."""
 
-Ask = Callable[..., Awaitable[QueryAnswer]]
+Ask = Callable[..., Awaitable[ReadResult]]
 
 
 class Server:
@@ -60,9 +60,9 @@ class Server:
             )
         )
 
-    async def ask(self, name: str, *arguments: object, index: int = 0) -> QueryAnswer:
+    async def ask(self, name: str, *arguments: object, index: int = 0) -> ReadResult:
         return await self.reads.answer(
-            name, QUERIES[name], arguments, mode=ReadMode.STALE, index=index, wait_s=60.0
+            name, QUERIES[name], arguments, mode=ConsistencyMode.STALE, index=index, wait_s=60.0
         )
 
     async def do(self, kind: CommandKind, *body: object) -> Any:
@@ -137,7 +137,7 @@ async def restore_many_tokens(server: Server) -> None:
     for start in range(0, len(state), PIECE_BYTES):
         await server.do(CommandKind.RESTORE_PART, "r", state[start : start + PIECE_BYTES])
     await server.do(CommandKind.RESTORE_END, "r")
-    assert server.store.part(AccessPart).token("secret-7", wall_ms=0) is not None
+    assert server.store.part(AclComponent).token("secret-7", wall_ms=0) is not None
 
 
 async def make_lists_of_ones_own(_: Server) -> None:

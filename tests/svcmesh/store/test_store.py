@@ -12,16 +12,16 @@ from hypothesis import strategies as st
 
 from gossip.serf.events import MemberStatus
 from svcmesh.acl.authorizer import EVERYTHING
-from svcmesh.acl.rpc_methods import Offer
+from svcmesh.acl.rpc_methods import RpcMethod
 from svcmesh.acl.token_sync import NOTHING
 from svcmesh.catalog.catalog import Catalog, LocalNode
 from svcmesh.cluster.lan.servers import Servers
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.serving import packed_news
 from svcmesh.net.rpc import RpcError, RpcPool, RpcRefusedError
-from svcmesh.store.forwarding.leader_wait import Patience
-from svcmesh.store.forwarding.search import Asked
-from svcmesh.store.results import ReadMode
+from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
+from svcmesh.store.forwarding.search import SearchRequest
+from svcmesh.store.results import ConsistencyMode
 from svcmesh.store.server.membership_rules import AutopilotSettings
 from svcmesh.store.server.server import ServerSettings
 from svcmesh.store.state import CommandKind, encode_command
@@ -62,7 +62,7 @@ BODIES = st.recursive(LEAVES, lambda inner: st.lists(inner, max_size=7), max_lea
 def test_whatever_a_method_is_called_with_it_answers_or_refuses(bodies: list[object]) -> None:
     async def scenario() -> None:
         store = server_store()
-        calls = [one.handler for one in store.methods.values() if isinstance(one, Offer)]
+        calls = [one.handler for one in store.methods.values() if isinstance(one, RpcMethod)]
         for method in calls:
             for body in bodies:
                 # Nothing is written: whoever waits for the first write does so in vain.
@@ -82,7 +82,7 @@ def test_whoever_watches_an_empty_store_waits_for_the_first_write(
         store = server_store()
         assert store.server is not None
         await store.server.consensus.found()
-        ask = partial(store.service.query, *question, mode=ReadMode.STALE)
+        ask = partial(store.service.query, *question, mode=ConsistencyMode.STALE)
         first = await ask()
         watching = asyncio.ensure_future(ask(index=first.index, wait_s=60.0))
         await asyncio.sleep(0.01)
@@ -96,15 +96,15 @@ def test_whoever_watches_an_empty_store_waits_for_the_first_write(
 
 
 UNLOADED_READS: dict[str, Callable[[Any], Awaitable[object]]] = {
-    "key": lambda store: store.service.query("kv.get", "k", mode=ReadMode.STALE),
+    "key": lambda store: store.service.query("kv.get", "k", mode=ConsistencyMode.STALE),
     "blocking": lambda store: store.service.query(
-        "kv.list", "", mode=ReadMode.STALE, index=9, wait_s=1.0
+        "kv.list", "", mode=ConsistencyMode.STALE, index=9, wait_s=1.0
     ),
-    "session": lambda store: store.service.query("session.get", "id", mode=ReadMode.STALE),
-    "transaction": lambda store: store.service.query("txn.read", [], mode=ReadMode.STALE),
-    "snapshot": lambda store: store.snapshots.save(ReadMode.STALE),
+    "session": lambda store: store.service.query("session.get", "id", mode=ConsistencyMode.STALE),
+    "transaction": lambda store: store.service.query("txn.read", [], mode=ConsistencyMode.STALE),
+    "snapshot": lambda store: store.snapshots.save(ConsistencyMode.STALE),
     "snapshot-rpc": lambda store: store.snapshots.handle_open("stale", 1.0),
-    "search": lambda store: store.search.find(Asked(("k",), 5), EVERYTHING),
+    "search": lambda store: store.search.find(SearchRequest(("k",), 5), EVERYTHING),
     "mesh": lambda store: store.mesh.use(),
     "mesh-replica": lambda store: packed_news(store.mesh, NOTHING),
     "token-secrets": lambda store: store.tokens.find_secrets(["accessor"]),
@@ -116,7 +116,7 @@ UNLOADED_READS: dict[str, Callable[[Any], Awaitable[object]]] = {
 def test_server_rejects_reads_until_its_state_is_loaded(
     read: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Patience, "is_left", lambda _: False)
+    monkeypatch.setattr(LeaderWaitPolicy, "is_left", lambda _: False)
 
     async def scenario() -> None:
         store = server_store()

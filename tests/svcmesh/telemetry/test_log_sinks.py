@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from svcmesh.telemetry import log_sinks
-from svcmesh.telemetry.log_sinks import Outlet, StandardOutput
+from svcmesh.telemetry.log_sinks import AsyncLogSink, StandardOutput
 
 
 class Reader:
@@ -36,15 +36,15 @@ def reader() -> Reader:
 
 
 @pytest.fixture
-def outlet(reader: Reader) -> Iterator[Outlet]:
-    outlet = Outlet(reader)
+def outlet(reader: Reader) -> Iterator[AsyncLogSink]:
+    outlet = AsyncLogSink(reader)
     yield outlet
     reader.reads.set()
     outlet.close()
 
 
 def test_lines_arrive_in_order_and_the_last_ones_before_the_end(
-    reader: Reader, outlet: Outlet
+    reader: Reader, outlet: AsyncLogSink
 ) -> None:
     reader.reads.set()
     for number in range(1000):
@@ -54,7 +54,7 @@ def test_lines_arrive_in_order_and_the_last_ones_before_the_end(
 
 
 def test_who_writes_does_not_wait_for_a_reader_that_stops(
-    monkeypatch: pytest.MonkeyPatch, reader: Reader, outlet: Outlet
+    monkeypatch: pytest.MonkeyPatch, reader: Reader, outlet: AsyncLogSink
 ) -> None:
     monkeypatch.setattr(log_sinks, "WAITING_MAX", 30)
     outlet.say("first")
@@ -70,7 +70,7 @@ def test_who_writes_does_not_wait_for_a_reader_that_stops(
 
 
 def test_lines_that_are_refused_are_counted_where_they_are_missing(
-    reader: Reader, outlet: Outlet
+    reader: Reader, outlet: AsyncLogSink
 ) -> None:
     reader.reads.set()
     reader.refuses = True
@@ -84,7 +84,7 @@ def test_lines_that_are_refused_are_counted_where_they_are_missing(
 
 
 def test_a_process_ends_though_nobody_reads(
-    monkeypatch: pytest.MonkeyPatch, outlet: Outlet
+    monkeypatch: pytest.MonkeyPatch, outlet: AsyncLogSink
 ) -> None:
     monkeypatch.setattr(log_sinks, "FLUSH_S", 0.01)
     outlet.emit(logging.LogRecord("agent", logging.INFO, "", 0, "unheard", None, None))
@@ -97,7 +97,7 @@ def test_standard_output_gets_whole_lines_in_any_script(
 ) -> None:
     with (tmp_path / "out").open("w") as out:
         monkeypatch.setattr("sys.stdout", out)
-        outlet = Outlet(StandardOutput())
+        outlet = AsyncLogSink(StandardOutput())
         outlet.say("gr\u00f6\u00dfe \udcff")
         outlet.close()
     assert (tmp_path / "out").read_text() == "gr\u00f6\u00dfe \\udcff\n"

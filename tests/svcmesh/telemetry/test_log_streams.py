@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from svcmesh.config import load_config
-from svcmesh.telemetry.log_sinks import Outlet, StandardOutput
+from svcmesh.telemetry.log_sinks import AsyncLogSink, StandardOutput
 from svcmesh.telemetry.log_streams import LINES_MAX, LogStream, LogStreams
 from svcmesh.telemetry.logs import set_up_logging
 
@@ -59,7 +59,7 @@ async def test_as_json_the_fields_have_consuls_names() -> None:
 
 def test_a_stream_may_want_more_than_the_log_itself(capfd: pytest.CaptureFixture[str]) -> None:
     async def scenario() -> None:
-        console = Outlet(StandardOutput())
+        console = AsyncLogSink(StandardOutput())
         set_up_logging(load_config({"dev": True, "log-level": "warn"}, []), console)
         logs = LogStreams()
         debug = logs.open("debug", as_json=False, on_overflow=never)

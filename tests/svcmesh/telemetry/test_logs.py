@@ -12,7 +12,7 @@ from svcmesh.config import AgentConfig, load_config
 from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import error_list
 from svcmesh.telemetry import logs
-from svcmesh.telemetry.log_sinks import Outlet
+from svcmesh.telemetry.log_sinks import AsyncLogSink
 from svcmesh.telemetry.logs import LogFiles, Syslog, log_failures, set_up_logging
 
 
@@ -57,7 +57,7 @@ def root_logger() -> Iterator[logging.Logger]:
 
 def test_a_line_has_time_level_component_and_message(root_logger: logging.Logger) -> None:
     out = Lines()
-    set_up_logging(config(), Outlet(out))
+    set_up_logging(config(), AsyncLogSink(out))
     logging.getLogger("agent.serf").warning("member %s failed", "n7")
     assert re.fullmatch(
         r"    \d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z \[WARN\]  agent\.serf: member n7 failed\n",
@@ -67,7 +67,7 @@ def test_a_line_has_time_level_component_and_message(root_logger: logging.Logger
 
 def test_lines_below_the_level_are_left_out(root_logger: logging.Logger) -> None:
     out = Lines()
-    set_up_logging(config(log_level="warn"), Outlet(out))
+    set_up_logging(config(log_level="warn"), AsyncLogSink(out))
     logging.getLogger("agent").info("quiet")
     assert out.text() == ""
 
@@ -76,21 +76,21 @@ def test_control_codes_and_broken_names_of_strangers_are_made_visible(
     root_logger: logging.Logger,
 ) -> None:
     out = Lines()
-    set_up_logging(config(), Outlet(out))
+    set_up_logging(config(), AsyncLogSink(out))
     logging.getLogger("agent").info("member joined: %s", "n\x1b[2J\n\udcff7")
     assert out.text().endswith("member joined: n?[2J??7\n")
 
 
 def test_a_list_of_errors_is_one_line(root_logger: logging.Logger) -> None:
     out = Lines()
-    set_up_logging(config(), Outlet(out))
+    set_up_logging(config(), AsyncLogSink(out))
     logging.getLogger("agent").error("reload: %s", error_list(["no such key", "no number"]))
     assert out.text().endswith("reload: 2 errors occurred: * no such key * no number\n")
 
 
 def test_json_lines_have_consuls_keys(root_logger: logging.Logger) -> None:
     out = Lines()
-    set_up_logging(config(log_json=True), Outlet(out))
+    set_up_logging(config(log_json=True), AsyncLogSink(out))
     logging.getLogger("agent.serf").warning("member %s failed", "n\x1b\udcff7")
     line = json.loads(out.text())
     assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z", line.pop("@timestamp"))
@@ -103,7 +103,7 @@ def test_a_log_file_gets_the_lines_that_standard_output_gets(
     root_logger: logging.Logger, tmp_path: Path
 ) -> None:
     out = Lines()
-    set_up_logging(config(log_file=f"{tmp_path}/agent.txt"), Outlet(out))
+    set_up_logging(config(log_file=f"{tmp_path}/agent.txt"), AsyncLogSink(out))
     logging.getLogger("agent").info("hello")
     assert out.text() != ""
     (path,) = tmp_path.iterdir()
@@ -114,7 +114,7 @@ def test_a_log_file_gets_the_lines_that_standard_output_gets(
 
 def test_a_log_file_that_cannot_be_made_is_refused_by_name(root_logger: logging.Logger) -> None:
     with pytest.raises(ConfigError, match="open /nonexistent/x: No such file"):
-        set_up_logging(config(log_file="/nonexistent/x"), Outlet(Lines()))
+        set_up_logging(config(log_file="/nonexistent/x"), AsyncLogSink(Lines()))
 
 
 def test_a_full_file_is_followed_by_another_and_old_ones_go(tmp_path: Path) -> None:
@@ -180,7 +180,7 @@ def test_a_log_file_that_takes_no_lines_is_told_of(
 ) -> None:
     folder = tmp_path / "log"
     folder.mkdir()
-    set_up_logging(config(log_file=f"{folder}/"), Outlet(Lines()))
+    set_up_logging(config(log_file=f"{folder}/"), AsyncLogSink(Lines()))
     outlet = root_logger.handlers[-1]
     assert log_failures() == {}
     for path in folder.iterdir():
@@ -212,7 +212,7 @@ def test_a_host_without_syslog_is_told_so(
 ) -> None:
     monkeypatch.setattr(logs, "SYSLOG_SOCKET", f"{tmp_path}/none")
     with pytest.raises(ConfigError, match=r"open .*/none: No such file"):
-        set_up_logging(config(syslog=True), Outlet(Lines()))
+        set_up_logging(config(syslog=True), AsyncLogSink(Lines()))
     # As at the end of the process: nothing is left that cannot be closed.
     logging.shutdown()
 
@@ -226,7 +226,7 @@ def test_lines_for_the_journal_carry_their_priority(
         for named, mark in ((f"{now.st_dev}:{now.st_ino}", "<3>"), ("1:2", "")):
             monkeypatch.setenv("JOURNAL_STREAM", named)
             out = Lines()
-            set_up_logging(config(), Outlet(out))
+            set_up_logging(config(), AsyncLogSink(out))
             root_logger.error("it broke")
             (line,) = out.text().splitlines()
             assert line.startswith(f"{mark}    2")

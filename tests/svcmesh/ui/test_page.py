@@ -6,7 +6,7 @@ import re
 import pytest
 
 from svcmesh.net.http.messages import ApiError, Request, Response
-from svcmesh.net.http.routing import Call, Router
+from svcmesh.net.http.routing import RequestContext, Router
 from svcmesh.ui.page import FILES, Page
 
 
@@ -16,7 +16,7 @@ def get(path: str, **headers: str) -> Response:
     request = Request("GET", f"/ui/{path}", fields)
     router = Router[None]()
     router.add("GET", "/ui/", page.answer)
-    return page.answer(Call(None, request, *router.resolve("GET", f"/ui/{path}"), {}))
+    return page.answer(RequestContext(None, request, *router.resolve("GET", f"/ui/{path}"), {}))
 
 
 @pytest.mark.parametrize("place", ["", "dc1/services/web", "dc1/kv/assets/x/edit"])

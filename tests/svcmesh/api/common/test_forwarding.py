@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from svcmesh.acl.authorizer import Rights
-from svcmesh.acl.resolver import Bearer
+from svcmesh.acl.authorizer import Authorizer
+from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.api import HttpApi
 from svcmesh.api.common import forwarding
 from svcmesh.api.common.authorization import FILTERED_HEADER
@@ -372,7 +372,7 @@ async def test_a_revoked_token_gets_nothing_that_was_kept() -> None:
             "MISS",
             "HIT",
         ]
-        tokens.bearers["a"] = Bearer("of-a", Rights(()))
+        tokens.bearers["a"] = ResolvedToken("of-a", Authorizer(()))
         assert (await client.get(path, **headers)).json == []
         del tokens.bearers["a"]
         assert (await client.get(path, **headers)).status == 403

@@ -5,7 +5,7 @@ from svcmesh.catalog.replica.digest import Item
 from svcmesh.catalog.replica.entries import Origin
 from svcmesh.catalog.replica.external import CONTENT
 from svcmesh.catalog.replica.messages import Summary
-from svcmesh.catalog.replica.peer_consistency import Agreements, Difference, Version
+from svcmesh.catalog.replica.peer_consistency import ConsistencyTracker, Difference, Version
 from svcmesh.simulate.network import Link
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Cluster
@@ -18,13 +18,15 @@ def have(through: int, *, epoch: int = 1, hash: int = 0) -> Summary:
     return Summary(False, Origin(NodeId("n1"), epoch), through, 0, hash or through, 0)
 
 
-def compared(subject: Agreements, ours: Summary | None, theirs: Summary | None, now: float) -> None:
+def compared(
+    subject: ConsistencyTracker, ours: Summary | None, theirs: Summary | None, now: float
+) -> None:
     subject.note_different("peer", 1, now=now)
     mine, other = ([one] if one is not None else [] for one in (ours, theirs))
     subject.note_versions("peer", mine, other, now=now)
 
 
-def difference(subject: Agreements) -> Difference:
+def difference(subject: ConsistencyTracker) -> Difference:
     (found,) = subject.peers["peer"].differences.values()
     return found
 
@@ -34,7 +36,7 @@ def always(_: Item, __: Version) -> bool:
 
 
 def test_a_peer_that_agrees_has_no_differences() -> None:
-    subject = Agreements()
+    subject = ConsistencyTracker()
     compared(subject, have(1), have(2), 5.0)
     subject.note_same("peer", now=6.0)
     assert subject.peers["peer"].differences == {}
@@ -44,7 +46,7 @@ def test_a_peer_that_agrees_has_no_differences() -> None:
 
 
 def test_who_has_less_is_behind() -> None:
-    subject = Agreements()
+    subject = ConsistencyTracker()
     compared(subject, have(1), have(2), 5.0)
     assert difference(subject).we_lack
     compared(subject, have(9, epoch=2), have(30, epoch=1), 6.0)
@@ -54,7 +56,7 @@ def test_who_has_less_is_behind() -> None:
 
 
 def test_what_is_missing_ages_until_it_has_arrived_and_not_with_every_new_write() -> None:
-    subject = Agreements()
+    subject = ConsistencyTracker()
     compared(subject, have(1), have(5), 10.0)
     compared(subject, have(3), have(8), 11.0)
     assert (difference(subject).since_at, subject.lag_s(always, now=12.0)) == (10.0, 2.0)
@@ -64,7 +66,7 @@ def test_what_is_missing_ages_until_it_has_arrived_and_not_with_every_new_write(
 
 
 def test_a_peer_that_is_behind_for_long_is_so_since_the_first_time() -> None:
-    subject = Agreements()
+    subject = ConsistencyTracker()
     compared(subject, have(5), have(1), 10.0)
     compared(subject, have(8), have(4), 11.0)
     assert difference(subject).since_at == 10.0
@@ -73,7 +75,7 @@ def test_a_peer_that_is_behind_for_long_is_so_since_the_first_time() -> None:
 
 
 def test_our_lag_counts_only_what_we_still_lack() -> None:
-    subject = Agreements()
+    subject = ConsistencyTracker()
     compared(subject, have(1), have(5), 10.0)
     assert subject.lag_s(lambda item, wanted: item == N1 and wanted == (1, 5), now=12.0) == 2.0
     assert subject.lag_s(lambda *_: False, now=12.0) == 0.0
@@ -82,7 +84,7 @@ def test_our_lag_counts_only_what_we_still_lack() -> None:
 
 
 def test_equal_versions_of_other_content_are_a_difference() -> None:
-    subject = Agreements()
+    subject = ConsistencyTracker()
     compared(subject, have(5, hash=1), have(5, hash=2), 10.0)
     assert subject.lag_s(lambda *_: False, now=12.0) == 2.0
     compared(subject, have(5, hash=2), have(5, hash=2), 13.0)
@@ -90,7 +92,7 @@ def test_equal_versions_of_other_content_are_a_difference() -> None:
 
 
 def test_the_external_records_as_a_whole_are_compared_by_content() -> None:
-    subject = Agreements()
+    subject = ConsistencyTracker()
     ours, theirs = (Summary(True, CONTENT, version, 0, content, 0) for version, content in
                     ((7, 1), (9, 2)))  # fmt: skip
     compared(subject, ours, theirs, 10.0)
@@ -100,7 +102,7 @@ def test_the_external_records_as_a_whole_are_compared_by_content() -> None:
 
 
 def test_what_is_remembered_of_a_peer_is_bounded() -> None:
-    subject = Agreements()
+    subject = ConsistencyTracker()
     subject.note_different("peer", 1, now=1.0)
     theirs = [Summary(False, Origin(NodeId(f"n{n}"), 1), 1, 0, 1, 0) for n in range(1000)]
     subject.note_versions("peer", [], theirs, now=1.0)

@@ -8,7 +8,7 @@ import pytest
 from gossip import Gossip
 from gossip.serf.events import Member, MemberStatus
 from gossip.serf.lamport import LamportTimes
-from gossip.swim.history import Accusation, Reason, Step
+from gossip.swim.history import Reason, StateChange, Step
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
 from svcmesh.cluster.lan.peers import LAN_FILES, PoolState
 from svcmesh.lib.disk.data_dir import DataDir
@@ -36,7 +36,7 @@ class KnownPool:
     clocks = CLOCKS
 
     def __init__(self, *failed: str) -> None:
-        step = Accusation(1.0, Step.FAILED, MemberName("n1"), Reason.REFUSED, Incarnation(1))
+        step = StateChange(1.0, Step.FAILED, MemberName("n1"), Reason.REFUSED, Incarnation(1))
         self.known = {MemberName(name): [(1.5, step)] for name in failed}
         self.accusation_count = len(failed)
 
@@ -46,10 +46,10 @@ class KnownPool:
     def accused(self, most: int) -> list[MemberName]:
         return [*self.known][:most]
 
-    def accusations(self, name: MemberName) -> list[tuple[float, Accusation]]:
+    def accusations(self, name: MemberName) -> list[tuple[float, StateChange]]:
         return self.known[name]
 
-    def recall(self, name: MemberName, steps: list[tuple[float, Accusation]]) -> None:
+    def recall(self, name: MemberName, steps: list[tuple[float, StateChange]]) -> None:
         self.known[name] = steps
 
     def failed(self) -> list[tuple[Member, float]]:

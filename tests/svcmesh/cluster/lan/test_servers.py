@@ -10,7 +10,7 @@ from gossip.types import Address, Incarnation, MemberName
 from svcmesh.cluster.lan import servers as module
 from svcmesh.cluster.lan.servers import (
     FailedServers,
-    Presence,
+    ServerLiveness,
     Servers,
 )
 from svcmesh.net.rpc import RpcPool
@@ -79,9 +79,9 @@ def test_a_server_that_is_leaving_may_still_answer() -> None:
     ]
     servers = Servers(lambda: tuple(members))
     assert {one.name: one.presence for one in servers.known()} == {
-        "leaving": Presence.ALIVE,
-        "failed": Presence.FAILED,
-        "left": Presence.LEFT,
+        "leaving": ServerLiveness.ALIVE,
+        "failed": ServerLiveness.FAILED,
+        "left": ServerLiveness.LEFT,
     }
     assert [one.name for one in servers.alive()] == ["leaving"]
 

@@ -9,20 +9,20 @@ from typing import Any
 import msgpack
 import pytest
 
-from svcmesh.acl.authorizer import Access, Need, Rights
-from svcmesh.acl.resolver import Bearer
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess
+from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.cluster.remote_commands import delivery
 from svcmesh.cluster.remote_commands.command import (
     DENIED,
     UNKNOWN_SERVICE,
     UNREACHED,
     Action,
-    Errand,
-    ErrandError,
+    RemoteCommand,
+    RemoteCommandError,
 )
 from svcmesh.cluster.remote_commands.delivery import Delivery
-from svcmesh.cluster.remote_commands.executor import Carrier
-from svcmesh.cluster.remote_commands.poller import Fetcher
+from svcmesh.cluster.remote_commands.executor import CommandExecutor
+from svcmesh.cluster.remote_commands.poller import CommandPoller
 from svcmesh.errors import UnknownServiceError
 from svcmesh.net.rpc.token_context import TOKEN
 from tests.patience import until
@@ -45,7 +45,7 @@ class Local:
         del self.services[service_id]
 
 
-class Allowed(Rights):
+class Allowed(Authorizer):
     """May write one service."""
 
     def __init__(self, name: str) -> None:
@@ -53,16 +53,16 @@ class Allowed(Rights):
         self._name = name
 
     def allows(self, *need: Any) -> bool:
-        return Need(*need)[1:] == (Access.WRITE, self._name)
+        return RequiredAccess(*need)[1:] == (AccessLevel.WRITE, self._name)
 
 
 class Judging:
-    """A `Judge`: each secret is the name of the service that may be written with it."""
+    """A `AclResolver`: each secret is the name of the service that may be written with it."""
 
-    async def find(self, secret: str) -> Bearer:
-        return Bearer(f"of-{secret}", Allowed(secret))
+    async def find(self, secret: str) -> ResolvedToken:
+        return ResolvedToken(f"of-{secret}", Allowed(secret))
 
-    async def find_accessor(self, accessor: str) -> Bearer:
+    async def find_accessor(self, accessor: str) -> ResolvedToken:
         return await self.find(accessor.removeprefix("of-"))
 
     refuse = staticmethod(lambda bearer, need, what: f"{bearer.accessor} may not")
@@ -78,11 +78,11 @@ class Cluster:
         servers = [SimpleNamespace(name=name, address=(name, 1)) for name in names]
         judge: Any = Judging()
         self.local, self.agents = dict[str, Local](), dict[str, Delivery]()
-        self.carriers = dict[str, Carrier]()
+        self.carriers = dict[str, CommandExecutor]()
         for name in (*names, "c1", "c2"):
             local: Any = Local()
             self.local[name] = local
-            carrier = self.carriers[name] = Carrier(local, judge, node_name=name)
+            carrier = self.carriers[name] = CommandExecutor(local, judge, node_name=name)
             calls: Any = self
             self.agents[name] = Delivery(
                 carrier, calls, lambda: servers, judge, node_name=name, is_server=name in names
@@ -96,7 +96,7 @@ class Cluster:
     async def wait_at(self, server: str, name: str) -> asyncio.Task[None]:
         """Have a client fetch its errands there."""
         calls: Any = self
-        fetcher = Fetcher(
+        fetcher = CommandPoller(
             self.carriers[name],
             calls,
             lambda: [(server, 1)],
@@ -122,7 +122,7 @@ def play(story: Callable[[Cluster], Coroutine[Any, Any, None]]) -> None:
 def test_it_is_done_whoever_is_asked_and_wherever_the_agent_waits(asked: str) -> None:
     async def story(cluster: Cluster) -> None:
         waiting = await cluster.wait_at("s2", "c2")
-        errand = Errand("c2", Action.BEGIN_MAINTENANCE, "web-1", "disk", 7.0)
+        errand = RemoteCommand("c2", Action.BEGIN_MAINTENANCE, "web-1", "disk", 7.0)
         for _ in range(2):
             await cluster.agents[asked].send(errand)
         assert cluster.local["c2"].done == [("web-1", "disk", 7.0)] * 2
@@ -133,10 +133,10 @@ def test_it_is_done_whoever_is_asked_and_wherever_the_agent_waits(asked: str) ->
 
 def test_a_server_does_its_own() -> None:
     async def story(cluster: Cluster) -> None:
-        await cluster.agents["c1"].send(Errand("s2", Action.DEREGISTER, "web-1"))
+        await cluster.agents["c1"].send(RemoteCommand("s2", Action.DEREGISTER, "web-1"))
         assert cluster.local["s2"].services == {}
-        with pytest.raises(ErrandError) as caught:
-            await cluster.agents["c1"].send(Errand("s2", Action.DEREGISTER, "web-1"))
+        with pytest.raises(RemoteCommandError) as caught:
+            await cluster.agents["c1"].send(RemoteCommand("s2", Action.DEREGISTER, "web-1"))
         assert caught.value.code in (UNKNOWN_SERVICE, DENIED)
 
     play(story)
@@ -146,8 +146,8 @@ def test_the_agent_concerned_judges_and_is_not_told_the_secret() -> None:
     async def story(cluster: Cluster) -> None:
         waiting = await cluster.wait_at("s1", "c2")
         TOKEN.set("other-secret")
-        with pytest.raises(ErrandError) as caught:
-            await cluster.agents["s1"].send(Errand("c2", Action.END_MAINTENANCE, "web-1"))
+        with pytest.raises(RemoteCommandError) as caught:
+            await cluster.agents["s1"].send(RemoteCommand("c2", Action.END_MAINTENANCE, "web-1"))
         assert (caught.value.code, caught.value.text) == (DENIED, "of-other-secret may not")
         assert cluster.local["c2"].done == []
         waiting.cancel()
@@ -159,8 +159,8 @@ def test_an_agent_that_waits_nowhere_is_named(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(delivery, "SEARCH_S", 0.0)
 
     async def story(cluster: Cluster) -> None:
-        with pytest.raises(ErrandError) as caught:
-            await cluster.agents["c1"].send(Errand("c2", Action.END_MAINTENANCE))
+        with pytest.raises(RemoteCommandError) as caught:
+            await cluster.agents["c1"].send(RemoteCommand("c2", Action.END_MAINTENANCE))
         assert caught.value.code == UNREACHED
         assert caught.value.text.startswith("the agent of c2 cannot be asked: it is cut off")
 

@@ -8,7 +8,7 @@ from unittest.mock import MagicMock
 from msgspec import msgpack
 
 from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.wan.health import METHOD, DcStanding, Standings
+from svcmesh.cluster.wan.health import METHOD, DcHealth, DcHealthTable
 from svcmesh.cluster.wan.topology import DcServer
 from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.net.rpc.errors import RpcError, RpcRefusedError
@@ -37,9 +37,9 @@ class Wan:
 
 
 class Calls:
-    """Calls the `Standings` of a server, as if they went over the network."""
+    """Calls the `DcHealthTable` of a server, as if they went over the network."""
 
-    def __init__(self, offered: Standings | None = None) -> None:
+    def __init__(self, offered: DcHealthTable | None = None) -> None:
         self._offered = offered
 
     async def call(self, to: tuple[str, int], method: str, body: Any, **_: object) -> Any:
@@ -52,12 +52,12 @@ class Calls:
         return None
 
 
-def found(standings: Standings) -> list[DcStanding]:
+def found(standings: DcHealthTable) -> list[DcHealth]:
     return asyncio.run(standings.all())
 
 
-def of_server() -> Standings:
-    return Standings(Wan(), Calls(), datacenter="dc1", asked=None)
+def of_server() -> DcHealthTable:
+    return DcHealthTable(Wan(), Calls(), datacenter="dc1", asked=None)
 
 
 def test_a_data_center_is_lost_when_nobody_there_takes_calls() -> None:
@@ -70,9 +70,9 @@ def test_a_data_center_is_lost_when_nobody_there_takes_calls() -> None:
 
 
 def test_other_agents_ask_a_server_and_one_of_an_earlier_release_says_nothing() -> None:
-    def ask(calls: Calls) -> list[DcStanding]:
+    def ask(calls: Calls) -> list[DcHealth]:
         asked = [("dc3-silent", 8300), ("a", 8300)]
-        return found(Standings(Wan(), calls, datacenter="dc1", asked=lambda: asked))
+        return found(DcHealthTable(Wan(), calls, datacenter="dc1", asked=lambda: asked))
 
     assert ask(Calls(of_server())) == found(of_server())
     assert ask(Calls()) == []
@@ -81,5 +81,5 @@ def test_other_agents_ask_a_server_and_one_of_an_earlier_release_says_nothing() 
 def test_a_guest_that_is_not_in_the_wan_pool_knows_of_nobodys_failure() -> None:
     wan = MagicMock(spec=WanPool, pool=GossipPool(MagicMock(), MagicMock()))
     wan.datacenters.return_value, wan.servers.return_value = ["dc1"], []
-    standings = Standings(wan, Calls(), datacenter="dc1", asked=None)
-    assert found(standings) == [DcStanding("dc1", 0, 0)]
+    standings = DcHealthTable(wan, Calls(), datacenter="dc1", asked=None)
+    assert found(standings) == [DcHealth("dc1", 0, 0)]

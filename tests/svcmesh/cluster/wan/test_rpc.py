@@ -7,11 +7,11 @@ from dataclasses import dataclass
 
 import pytest
 
-from svcmesh.acl.rpc_methods import Callers, Offer
+from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod
 from svcmesh.agent.rpc_authorization import served
 from svcmesh.cluster.wan import idempotency, keepalive, rpc, server_failures
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
-from svcmesh.cluster.wan.rpc import NoServersError, RemoteCalls
+from svcmesh.cluster.wan.rpc import DatacenterRpc, NoServersError
 from svcmesh.cluster.wan.serving import Method, RemoteServing
 from svcmesh.net.rpc import (
     Address,
@@ -62,7 +62,7 @@ class Server:
             "refuse": self.refuse,
             "left": self.left,
         }
-        self.remote = RemoteCalls(
+        self.remote = DatacenterRpc(
             self.pool,
             datacenter=datacenter,
             node_name=name,
@@ -71,7 +71,7 @@ class Server:
         )
         self.serving = RemoteServing(self.remote, self.methods)
         offered = self.serving.methods
-        offered = {**offered, keepalive.PING: Offer(self.ping, Callers.ALL)}
+        offered = {**offered, keepalive.PING: RpcMethod(self.ping, AllowedCallers.ALL)}
         self.rpc = RpcServer(served(offered, None))
         self.address: Address = ("", 0)
 
@@ -123,7 +123,7 @@ class World:
             for name, datacenter in (("a", "dc1"), ("b", "dc1"), ("x", "dc2"), ("y", "dc2"))
         }
         self.pool = RpcPool()
-        self.client = RemoteCalls(
+        self.client = DatacenterRpc(
             self.pool, datacenter="dc1", node_name="c", own_servers=self.own_servers
         )
         self.is_reachable = True

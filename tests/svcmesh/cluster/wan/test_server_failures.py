@@ -3,20 +3,20 @@
 import pytest
 
 from svcmesh.cluster.wan.errors import UnreachableError
-from svcmesh.cluster.wan.server_failures import DOWN_S, HOLD_S, Losses, ServerAddress
+from svcmesh.cluster.wan.server_failures import DOWN_S, HOLD_S, ServerAddress, ServerFailures
 
 A, B = (ServerAddress((host, 8300), "dc2") for host in ("10.0.0.1", "10.0.0.2"))
 
 
 def test_who_did_not_answer_is_asked_last_for_a_while() -> None:
-    losses = Losses()
+    losses = ServerFailures()
     losses.note(A, now=0.0)
     assert losses.in_order([A, B], now=1.0) == [B, A]
     assert losses.in_order([A, B], now=DOWN_S) == [A, B]
 
 
 def test_a_server_that_was_silent_for_a_moment_is_asked_while_the_other_is_dead() -> None:
-    losses = Losses()
+    losses = ServerFailures()
     for now in range(60):
         losses.note(A, now=now)
     losses.note(B, now=60.0)
@@ -27,7 +27,7 @@ def test_a_server_that_was_silent_for_a_moment_is_asked_while_the_other_is_dead(
 
 
 def test_nobody_is_asked_while_all_stay_silent() -> None:
-    losses = Losses()
+    losses = ServerFailures()
     for server in (A, B):
         losses.note(server, now=0.0)
         losses.note(server, now=HOLD_S)

@@ -7,20 +7,20 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.acl.agent_tokens import TokenKind
-from svcmesh.acl.authorizer import EVERYTHING, Rights
-from svcmesh.acl.resolver import UNKNOWN, Bearer, Judge, NotKnownNowError
-from svcmesh.acl.result_filter import Sight
-from svcmesh.diagnostics.detectors.acl import AccessFacts, CopyFacts, access_problems
-from svcmesh.diagnostics.member_summary import Census
+from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.resolver import UNKNOWN, AclResolver, AclUnavailableError, ResolvedToken
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.diagnostics.detectors.acl import AclFacts, CopyFacts, access_problems
+from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Problem, Severity
 
 
-def found(facts: AccessFacts, rights: Rights = EVERYTHING) -> list[Problem]:
-    return list(access_problems(facts, Sight(rights), "n1"))
+def found(facts: AclFacts, rights: Authorizer = EVERYTHING) -> list[Problem]:
+    return list(access_problems(facts, ResultFilter(rights), "n1"))
 
 
 def test_nothing_is_said_where_servers_prove_themselves_and_everybody_takes_part() -> None:
-    assert not found(AccessFacts(census=Census(guarded=frozenset("a"))))
+    assert not found(AclFacts(census=MemberSummary(guarded=frozenset("a"))))
 
 
 @pytest.mark.parametrize(
@@ -35,14 +35,14 @@ def test_tokens_are_open_to_all_unless_servers_can_prove_themselves(
     older: list[str], has_key: bool, checks_names: bool, advice: str
 ) -> None:
     problems = found(
-        AccessFacts(older_servers=older, has_gossip_key=has_key, checks_names=checks_names)
+        AclFacts(older_servers=older, has_gossip_key=has_key, checks_names=checks_names)
     )
     open_to_all = [one for one in problems if "can read every token" in one.text]
     assert [advice in one.advice for one in open_to_all] == ([True] if advice else [])
 
 
-WEAK = AccessFacts(
-    census=Census(unguarded=["b"]),
+WEAK = AclFacts(
+    census=MemberSummary(unguarded=["b"]),
     older_servers=["old"],
     guessable_tokens=["t-1"],
     checks_names=True,
@@ -54,24 +54,24 @@ def test_agents_and_tokens_that_weaken_it_are_named() -> None:
 
 
 def test_one_agent_that_refuses_nobody_is_named_and_so_is_a_start_without_end() -> None:
-    both = Census(guarded=frozenset("ab"))
-    (one,) = found(AccessFacts(census=both, lenient={"b", "gone"}))
+    both = MemberSummary(guarded=frozenset("ab"))
+    (one,) = found(AclFacts(census=both, lenient={"b", "gone"}))
     assert one.text.endswith("refuse nobody: b")
-    (every,) = found(AccessFacts(census=both, lenient={"a", "b"}))
+    (every,) = found(AclFacts(census=both, lenient={"a", "b"}))
     assert "nobody is refused" in every.text
 
 
 def test_copying_that_has_stopped_is_told_with_its_reason() -> None:
     stopped = CopyFacts("dc1", "ACL not found", 7.0)
-    (one,) = found(AccessFacts(failing_copy=stopped))
+    (one,) = found(AclFacts(failing_copy=stopped))
     assert (one.severity, one.since_utc) == (Severity.DEGRADED, 7.0)
     assert one.text.endswith("not copied any more: ACL not found")
-    (own,) = found(AccessFacts(failing_copy=replace(stopped, is_copied=True)))
+    (own,) = found(AclFacts(failing_copy=replace(stopped, is_copied=True)))
     assert (own.severity, own.name) == (Severity.WARNING, "n1")
 
 
 def test_those_that_the_reader_may_not_see_are_only_counted() -> None:
-    said = {one.text.rpartition(": ")[2] for one in found(WEAK, Rights(()))}
+    said = {one.text.rpartition(": ")[2] for one in found(WEAK, Authorizer(()))}
     assert said == {"1 that you may not see"}
 
 
@@ -81,9 +81,9 @@ class Source:
     def __init__(self, left_s: dict[str, float | None]) -> None:
         self._left_s = left_s
 
-    async def find(self, secret: str) -> Bearer | None:
+    async def find(self, secret: str) -> ResolvedToken | None:
         if secret not in self._left_s:
-            raise NotKnownNowError
+            raise AclUnavailableError
         return UNKNOWN if self._left_s[secret] != 0 else None
 
     def left_s(self, secret: str) -> float | None:
@@ -103,10 +103,10 @@ class Source:
 def test_own_tokens_that_end_are_named(own: dict[TokenKind, str], words: list[str]) -> None:
     tokens: Any = type("Own", (), {"get": staticmethod(lambda kind: own.get(kind, ""))})
     source: Any = Source({"lasting": None, "ending": 5400.2, "gone": 0})
-    left_s = asyncio.run(Judge(tokens, source, node_name="n1").own_left_s())
-    assert [one.text for one in found(AccessFacts(own_end_utc=left_s))] == words
+    left_s = asyncio.run(AclResolver(tokens, source, node_name="n1").own_left_s())
+    assert [one.text for one in found(AclFacts(own_end_utc=left_s))] == words
 
 
 def test_an_agent_without_a_token_is_told_so_once() -> None:
-    assert len(found(AccessFacts(own_end_utc={TokenKind.AGENT: 0.0}, lacks=["no right"]))) == 1
-    assert len(found(AccessFacts(own_end_utc={TokenKind.AGENT: 5.0}, lacks=["no right"]))) == 2
+    assert len(found(AclFacts(own_end_utc={TokenKind.AGENT: 0.0}, lacks=["no right"]))) == 1
+    assert len(found(AclFacts(own_end_utc={TokenKind.AGENT: 5.0}, lacks=["no right"]))) == 2

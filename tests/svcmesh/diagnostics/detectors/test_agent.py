@@ -1,7 +1,7 @@
 """What is wrong with an agent itself."""
 
 from svcmesh.acl.authorizer import EVERYTHING
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.agent import (
     AgentFacts,
     Minutes,
@@ -26,7 +26,7 @@ def test_only_minutes_in_a_row_count() -> None:
 
 
 def test_agents_of_different_builds_are_named_the_odd_ones_last() -> None:
-    sight = Sight(EVERYTHING)
+    sight = ResultFilter(EVERYTHING)
     same = {"0.1.0:abc": [f"n{number}" for number in range(7)]}
     assert list(version_problems(same, sight)) == []
     (found,) = version_problems({"0.1.0:": ["old"], **same}, sight)

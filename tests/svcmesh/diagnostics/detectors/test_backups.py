@@ -5,12 +5,12 @@ from pathlib import Path
 import pytest
 
 from svcmesh.acl.authorizer import EVERYTHING
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.diagnostics.detectors import backups
 from svcmesh.diagnostics.detectors.backups import SERVICE, as_backups
 from svcmesh.diagnostics.findings import Facts, problems_of
-from svcmesh.diagnostics.member_summary import Census
+from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Problem, Severity, Subject
 
 
@@ -28,9 +28,9 @@ def test_the_service_that_tells_of_backups_is_no_service_to_anybody_else() -> No
     [(["s1"], "ACLs deny the requests of the snapshot agent on s1"), ([], "has not registered")],
 )
 def test_snapshot_agent_that_cannot_register_is_reported_once(denied_on, text) -> None:
-    census = Census(backups_denied=denied_on)
+    census = MemberSummary(backups_denied=denied_on)
     facts = Facts(node="s1", census=census, is_snapshot_agent_unregistered=True)
-    (problem,) = problems_of(facts, Sight(EVERYTHING), lambda _: [])
+    (problem,) = problems_of(facts, ResultFilter(EVERYTHING), lambda _: [])
     assert (problem.severity, problem.subject) == (Severity.DEGRADED, Subject.BACKUPS)
     assert text in problem.text
 

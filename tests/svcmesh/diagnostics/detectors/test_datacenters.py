@@ -1,13 +1,13 @@
-from svcmesh.cluster.wan.health import DcStanding
+from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.detectors.datacenters import datacenter_problems
 
-OURS = DcStanding("dc1", servers=1, alive=0)
+OURS = DcHealth("dc1", servers=1, alive=0)
 
 
 def test_another_data_center_is_a_problem_when_nobody_answers_for_it() -> None:
-    dead = DcStanding("dc2", servers=3, alive=0, failed_utc=7.0)
-    refusing = DcStanding("dc3", servers=3, alive=2, why="no connection: its certificate")
-    found = list(datacenter_problems([OURS, dead, refusing, DcStanding("dc4", 3, 1)]))
+    dead = DcHealth("dc2", servers=3, alive=0, failed_utc=7.0)
+    refusing = DcHealth("dc3", servers=3, alive=2, why="no connection: its certificate")
+    found = list(datacenter_problems([OURS, dead, refusing, DcHealth("dc4", 3, 1)]))
     assert [(one.name, one.text, one.since_utc) for one in found] == [
         ("dc2", "does not answer", 7.0),
         ("dc3", "does not answer", None),
@@ -18,4 +18,4 @@ def test_another_data_center_is_a_problem_when_nobody_answers_for_it() -> None:
 
 
 def test_consuls_servers_are_not_judged() -> None:
-    assert list(datacenter_problems([OURS, DcStanding("dc2", servers=0, alive=0)])) == []
+    assert list(datacenter_problems([OURS, DcHealth("dc2", servers=0, alive=0)])) == []

@@ -1,17 +1,17 @@
 """An agent's place among the others, as a list of problems."""
 
 from svcmesh.acl.authorizer import EVERYTHING
-from svcmesh.acl.result_filter import Sight
-from svcmesh.diagnostics.detectors.pool import JoinFacts, Namesakes, PoolFacts, pool_problems
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts, pool_problems
 from svcmesh.diagnostics.problems import sentence
 
 REFUSED = JoinFacts("the cluster", "10.0.0.1: refused", 100.0)
 OTHER_KEY = JoinFacts("the cluster", "10.0.0.1: decrypt-failed", 100.0)
-PAIR = Namesakes("n2", "10.0.0.2:8301", "10.0.0.3:8301", 100.0)
+PAIR = DuplicateName("n2", "10.0.0.2:8301", "10.0.0.3:8301", 100.0)
 
 
 def said(facts: PoolFacts) -> list[str]:
-    return [sentence(one) for one in pool_problems(facts, "n1", Sight(EVERYTHING))]
+    return [sentence(one) for one in pool_problems(facts, "n1", ResultFilter(EVERYTHING))]
 
 
 def test_an_agent_in_its_pool_has_no_problem() -> None:
@@ -50,7 +50,7 @@ def test_two_agents_with_one_name_are_told_with_their_addresses() -> None:
 
 
 def test_the_one_that_lost_its_name_says_who_has_it() -> None:
-    own = Namesakes("n1", "10.0.0.1:8301", "10.0.0.3:8301", 100.0)
+    own = DuplicateName("n1", "10.0.0.1:8301", "10.0.0.3:8301", 100.0)
     facts = PoolFacts(is_ready=False, namesakes=[own], name_is_at="10.0.0.3:8301")
     (text,) = said(facts)
     assert text.startswith("n1: the agent at 10.0.0.3:8301 has its name")

@@ -1,8 +1,8 @@
-from svcmesh.acl.authorizer import EVERYTHING, Rights
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.server_connectivity import contact_problems
 
-ALL = Sight(EVERYTHING)
+ALL = ResultFilter(EVERYTHING)
 
 
 def test_an_agent_that_no_server_lets_in_is_named_with_the_reason() -> None:
@@ -24,7 +24,7 @@ def test_many_with_one_reason_are_one_problem_that_names_who_may_be_seen() -> No
     (problem,) = contact_problems({"n1": "silent", "n2": "silent"}, ALL)
     assert (problem.name, problem.text) == ("", "2 agents are cut off from the servers")
     assert problem.causes[1].text == "n1, n2"
-    (hidden,) = contact_problems({"n1": "silent", "n2": "silent"}, Sight(Rights(())))
+    (hidden,) = contact_problems({"n1": "silent", "n2": "silent"}, ResultFilter(Authorizer(())))
     assert "n1" not in hidden.causes[1].text
 
 

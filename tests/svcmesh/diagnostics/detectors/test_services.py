@@ -3,13 +3,13 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.acl.authorizer import EVERYTHING, Rights
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.acl.rules import parse_policy
 from svcmesh.catalog.records import CheckRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import NodeHealthChanged
 from svcmesh.catalog.view.flapping import QUIET_S, STEADY_S
-from svcmesh.diagnostics.failure_cause import Verdict
+from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.problems import Problem, Ref, Subject
 from svcmesh.diagnostics.root_cause import arranging
 from svcmesh.store.state.steps import at_once
@@ -31,12 +31,12 @@ def world() -> World:
     return made
 
 
-def silent(name: str, _: Sight) -> Verdict:
-    return Verdict(f"{name} is silent")
+def silent(name: str, _: ResultFilter) -> FailureCause:
+    return FailureCause(f"{name} is silent")
 
 
-def found(world: World, rights: Rights = EVERYTHING) -> list[Problem]:
-    problems = world.explainer.problems(silent, Sight(rights), now_utc=world.now_utc)
+def found(world: World, rights: Authorizer = EVERYTHING) -> list[Problem]:
+    problems = world.explainer.problems(silent, ResultFilter(rights), now_utc=world.now_utc)
     return at_once(arranging(asyncio.run(problems.find())))
 
 
@@ -69,7 +69,7 @@ def test_instances_that_the_caller_may_not_see_do_not_count(world: World) -> Non
     rules = parse_policy(
         'service_prefix "" { policy = "read" } node "n1" { policy = "read" }'
     ).rules
-    (problem,) = found(world, Rights(rules))
+    (problem,) = found(world, Authorizer(rules))
     assert problem.text == "its only instance is out"
 
 

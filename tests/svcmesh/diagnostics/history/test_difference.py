@@ -1,7 +1,7 @@
-from svcmesh.acl.authorizer import EVERYTHING, Access, Resource, Rights, Rule
-from svcmesh.acl.result_filter import Sight
+from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource, Rule
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.view.change_log import Change, ChangeKind
-from svcmesh.diagnostics.history.difference import Difference, Out, Versions, compare
+from svcmesh.diagnostics.history.difference import Difference, Downtime, Versions, compare
 from svcmesh.store.state.steps import at_once
 from tests.svcmesh.diagnostics.history.test_grouping import health
 
@@ -11,9 +11,9 @@ def tally(name: str, old: str, new: str, node: str = "") -> Change:
 
 
 def found(
-    *changes: Change, old: tuple[Change, ...] = (), rights: Rights = EVERYTHING
+    *changes: Change, old: tuple[Change, ...] = (), rights: Authorizer = EVERYTHING
 ) -> Difference:
-    steps = compare(changes, old, since_utc=0.0, until_utc=1000.0, sight=Sight(rights))
+    steps = compare(changes, old, since_utc=0.0, until_utc=1000.0, sight=ResultFilter(rights))
     return at_once(steps)
 
 
@@ -48,16 +48,16 @@ def test_outages_are_added_up_by_service_with_the_longest_of_an_instance() -> No
         health(230, "n1", "critical", "passing"),
         health(120, "n2", "critical", "passing"),
     )
-    assert difference.out == [Out("web", False, 90.0, 2, False)]
+    assert difference.out == [Downtime("web", False, 90.0, 2, False)]
 
 
 def test_what_was_out_before_counts_from_the_beginning_and_what_is_out_until_now() -> None:
-    assert found(health(100, "n1", "critical", "passing")).out == [Out("web", False, 100.0, 1)]
+    assert found(health(100, "n1", "critical", "passing")).out == [Downtime("web", False, 100.0, 1)]
     assert found(health(900, "n1", "passing", "critical")).out == [
-        Out("web", False, 100.0, 1, True)
+        Downtime("web", False, 100.0, 1, True)
     ]
     old = health(-50, "n1", "passing", "critical")
-    assert found(old=(old,)).out == [Out("web", False, 1000.0, 1, True)]
+    assert found(old=(old,)).out == [Downtime("web", False, 1000.0, 1, True)]
 
 
 def test_a_check_that_has_not_run_and_a_maintenance_are_no_outages() -> None:
@@ -67,7 +67,7 @@ def test_a_check_that_has_not_run_and_a_maintenance_are_no_outages() -> None:
 
 
 def test_nobody_is_told_of_what_he_may_not_read() -> None:
-    rights = Rights([Rule(Resource.SERVICE, "web", False, Access.READ)])
+    rights = Authorizer([Rule(Resource.SERVICE, "web", False, AccessLevel.READ)])
     difference = found(
         tally("web", "", "{}"), tally("db", "", "{}"), tally("", "", "1", node="n1"),
         health(1, "n1", "passing", "critical"), rights=rights,

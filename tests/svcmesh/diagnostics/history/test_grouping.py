@@ -2,7 +2,7 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.view.change_log import Change, ChangeKind
-from svcmesh.diagnostics.history.grouping import Line, tell
+from svcmesh.diagnostics.history.grouping import ChangeGroup, tell
 from svcmesh.store.state.steps import at_once
 
 K = ChangeKind
@@ -17,7 +17,7 @@ def said(*changes: Change) -> list[str]:
     return [_said(line) for line in at_once(tell(changes))]
 
 
-def _said(line: Line) -> str:
+def _said(line: ChangeGroup) -> str:
     out = "still" if line.out_s is None else f"{line.out_s:g} s" if line.out_s else ""
     words = (f"{line.at_utc:g}", line.subject, line.what, "+".join(line.services),
              "+".join(line.nodes), line.old, line.new, out)  # fmt: skip

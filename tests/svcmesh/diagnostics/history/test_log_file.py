@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.diagnostics.history import log_file as module
-from svcmesh.diagnostics.history.log_file import Diary, Earlier
+from svcmesh.diagnostics.history.log_file import ChangeLogFile, Earlier
 
 
 def change(number: int) -> Change:
@@ -20,8 +20,8 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "changes"
 
 
-def written(path: Path, *changes: Change) -> Diary:
-    diary = Diary(path)
+def written(path: Path, *changes: Change) -> ChangeLogFile:
+    diary = ChangeLogFile(path)
     diary.replace(changes, {"s web": "6"}, 100.0, 200.0)
     return diary
 
@@ -30,7 +30,7 @@ def test_what_is_written_is_read_again(path: Path) -> None:
     diary = written(path, change(1))
     diary.append([change(2), tally("web", "6", "7"), tally("db", "", "1")], 300.0)
     diary.append([], 310.0)
-    found = Diary(path).load()
+    found = ChangeLogFile(path).load()
     assert found is not None
     assert (found.began_utc, found.until_utc) == (100.0, 310.0)
     assert found.changes[:2] == [change(1), change(2)]
@@ -39,13 +39,13 @@ def test_what_is_written_is_read_again(path: Path) -> None:
 
 def test_tallies_that_were_written_whole_count_from_then_on(path: Path) -> None:
     written(path, tally("web", "", "1"), tally("old", "", "1"))
-    found = Diary(path).load()
+    found = ChangeLogFile(path).load()
     assert found is not None
     assert found.tallies == {"s web": "6"}
 
 
 def test_there_is_nothing_before_the_first_run(path: Path) -> None:
-    diary = Diary(path)
+    diary = ChangeLogFile(path)
     assert diary.load() is None
     assert not diary.append([], 1.0)
 
@@ -55,12 +55,12 @@ def test_a_torn_end_and_damaged_lines_cost_only_themselves(path: Path) -> None:
     content = path.read_bytes()
     damaged = content.replace(b"[2.0", b"[9.0") + b"0000 half a li"
     path.write_bytes(damaged)
-    diary = Diary(path)
+    diary = ChangeLogFile(path)
     found = diary.load()
     assert found is not None
     assert found.changes == [change(1), change(3)]
     diary.append([change(4)], 1.0)
-    found = Diary(path).load()
+    found = ChangeLogFile(path).load()
     assert found is not None
     assert found.changes == [change(1), change(3), change(4)]
 
@@ -68,15 +68,15 @@ def test_a_torn_end_and_damaged_lines_cost_only_themselves(path: Path) -> None:
 @pytest.mark.parametrize("content", [b"", b"svcmesh", b"x" * 200, b"\0" * 200])
 def test_a_file_of_something_else_is_none(path: Path, content: bytes) -> None:
     path.write_bytes(content)
-    assert Diary(path).load() is None
+    assert ChangeLogFile(path).load() is None
 
 
 def test_names_that_are_no_text_cost_only_themselves(path: Path) -> None:
-    diary = Diary(path)
+    diary = ChangeLogFile(path)
     odd = Change(1.0, ChangeKind.NODE_JOINED, "\udcff")
     diary.replace([odd, change(1)], {"n \udcff": "1", "n n1": "1"}, 1.0, 2.0)
     assert diary.append([odd, change(2)], 3.0)
-    found = Diary(path).load()
+    found = ChangeLogFile(path).load()
     assert found is not None
     assert (found.changes, found.tallies) == ([change(1), change(2)], {"n n1": "1"})
 
@@ -88,7 +88,7 @@ def test_what_a_later_release_knows_is_passed_over(path: Path) -> None:
     with path.open("ab") as file:
         for text in (new, more):
             file.write(b"%08x %s" % (module.crc32(text[:-1]), text))
-    found = Diary(path).load()
+    found = ChangeLogFile(path).load()
     assert isinstance(found, Earlier)
     assert found.changes == [change(1), change(3)]
 
@@ -102,7 +102,7 @@ def test_a_long_file_is_written_anew_with_the_latest(
     assert diary.append([change(1)], 1.0)
     assert not diary.append(map(change, range(20)), 1.0)
     diary.replace(map(change, range(20)), {}, 1.0, 2.0)
-    found = Diary(path).load()
+    found = ChangeLogFile(path).load()
     assert found is not None
     assert found.changes[-1] == change(19)
     assert path.stat().st_size < 1000

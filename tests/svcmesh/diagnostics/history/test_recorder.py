@@ -14,7 +14,7 @@ from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged, V
 from svcmesh.catalog.view.change_log import ChangeKind, ChangeLog
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.history import recorder
-from svcmesh.diagnostics.history.recorder import FILE, HistoryKeeper
+from svcmesh.diagnostics.history.recorder import FILE, HistoryRecorder
 from tests.patience import until
 
 N1, N2 = NodeId("id-1"), NodeId("id-2")
@@ -29,7 +29,7 @@ class Run:
     def __init__(self, folder: Path | None) -> None:
         self.view = CatalogView(local_node_id=N1, datacenter="dc1", index_start=1)
         self.log = ChangeLog(started_utc=time.time())
-        self.keeper = HistoryKeeper(
+        self.keeper = HistoryRecorder(
             self.log, self.view, Readiness(is_ready=True), node="n1", folder=folder
         )
         for node_id, name in ((N1, "n1"), (N2, "n2")):

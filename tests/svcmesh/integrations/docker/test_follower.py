@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from svcmesh.acl.agent_tokens import OwnTokens
-from svcmesh.acl.resolver import Judge
+from svcmesh.acl.agent_tokens import AgentTokenStore
+from svcmesh.acl.resolver import AclResolver
 from svcmesh.integrations.docker import follower
 from svcmesh.integrations.docker.containers import Placement
 from svcmesh.integrations.docker.follower import ContainerFollower
@@ -36,9 +36,9 @@ class Access:
 
     def __init__(self) -> None:
         settings = config(hcl=['acl { tokens { agent = "own" } }'])
-        own = OwnTokens(settings.acl, GroupCommitter(DataDir(None)))
+        own = AgentTokenStore(settings.acl, GroupCommitter(DataDir(None)))
         self.tokens = Tokens({"own": "", "anonymous": ""})
-        self.judge = Judge(own, self.tokens, node_name="host1")
+        self.judge = AclResolver(own, self.tokens, node_name="host1")
 
     async def give(self, rules: str, *, to: str = "own") -> None:
         self.tokens.bearers |= Tokens({to: rules}).bearers

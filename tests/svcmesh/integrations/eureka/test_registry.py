@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.acl.authorizer import EVERYTHING, Access, Resource, Rights, Rule
+from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource, Rule
 from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import NodeBound, NodeUnbound, OwnNode, RecordChanged
 from svcmesh.catalog.view.view import CatalogView
@@ -199,7 +199,7 @@ def test_what_has_gone_is_among_the_changes(tmp_path: Path) -> None:
         assert [*found.instances] == [("DB", "other:db-1")]
         assert [one["actionType"] for one in found.changes] == ["ADDED"]
         # Who may not see the node is not told that an instance on it has gone.
-        finds = Rights([Rule(Resource.SERVICE, "", True, Access.READ)])
+        finds = Authorizer([Rule(Resource.SERVICE, "", True, AccessLevel.READ)])
         assert (await in_turns(registry.read(finds))).changes == []
         view.apply(NodeUnbound(OTHER))
         found = await read(registry)

@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 from svcmesh.client.errors import AgentUnreachableError, RequestRefusedError
 from svcmesh.client.transport import JsonAnswer, Transport
 from svcmesh.integrations.templates.rendering import TemplateError, safe_name
-from svcmesh.integrations.templates.runner import Job, Keeper
+from svcmesh.integrations.templates.runner import Job, TemplateRunner
 from svcmesh.lib.loop import backoff
-from svcmesh.net.api_connection import AgentAccess
+from svcmesh.net.api_connection import ApiConnection
 from tests.interop.processes import wait_until
 from tests.patience import until
 
@@ -25,7 +25,7 @@ class Agent(Transport):
     """Answers by path; what it does not know it refuses, and while it is away it does nothing."""
 
     def __init__(self, **answers: Any) -> None:
-        super().__init__(AgentAccess())
+        super().__init__(ApiConnection())
         self.answers = answers
         self.is_away = False
         self.is_whole = True
@@ -73,7 +73,7 @@ def play(
         source, target = folder / "in", folder / "out"
         source.write_bytes(b"\xef\xbb\xbf" + template.replace("\n", "\r\n").encode())
         subject = agent()
-        keeper = Keeper(subject, [Job(source, target)], wait_s=0.0, **options)
+        keeper = TemplateRunner(subject, [Job(source, target)], wait_s=0.0, **options)
         running = asyncio.create_task(keeper.run())
         try:
             await story(subject, target)
@@ -157,7 +157,7 @@ def test_a_file_stays_when_the_new_one_would_be_wrong(
     (tmp_path / "in").write_text(template)
     (tmp_path / "out").write_text("old")
     job = Job(tmp_path / "in", tmp_path / "out")
-    keeper = Keeper(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0, **options)
+    keeper = TemplateRunner(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0, **options)
     assert not asyncio.run(keeper.run_once())
     assert content(tmp_path / "out") == "old"
     assert {file.name for file in tmp_path.iterdir()} == {"in", "out"}
@@ -170,7 +170,7 @@ def test_writing_once_says_whether_all_went_well(
     async def scene() -> bool:
         (tmp_path / "in").write_text(WEB)
         job = Job(tmp_path / "in", tmp_path / "out", command)
-        return await Keeper(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0).run_once()
+        return await TemplateRunner(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0).run_once()
 
     assert asyncio.run(scene()) is is_well
     assert content(tmp_path / "out") == "10.0.0.2:80\n"
@@ -191,7 +191,7 @@ def test_a_file_that_cannot_be_made_keeps_no_other_from_being_written(tmp_path: 
         for name, text in (("a", "{{ key('x') }}"), ("b", WEB)):
             (tmp_path / name).write_text(text)
             jobs.append(Job(tmp_path / name, tmp_path / f"{name}.out"))
-        return await Keeper(NoKeys(web=[instance("10.0.0.2")]), jobs, wait_s=0.0).run_once()
+        return await TemplateRunner(NoKeys(web=[instance("10.0.0.2")]), jobs, wait_s=0.0).run_once()
 
     assert not asyncio.run(scene())
     assert content(tmp_path / "a.out") is None
@@ -202,7 +202,7 @@ def test_whoever_knows_no_such_page_is_no_agent_without_instances(tmp_path: Path
     (tmp_path / "in").write_text(WEB)
     (tmp_path / "out").write_text("old")
     job = Job(tmp_path / "in", tmp_path / "out")
-    assert not asyncio.run(Keeper(Agent(), [job], wait_s=0.0).run_once())
+    assert not asyncio.run(TemplateRunner(Agent(), [job], wait_s=0.0).run_once())
     assert content(tmp_path / "out") == "old"
 
 
@@ -213,7 +213,7 @@ def test_the_command_runs_only_when_the_file_has_changed(tmp_path: Path, value: 
     job = Job(tmp_path / "in", tmp_path / "out", f"echo >>'{tmp_path}/runs'")
     for _ in range(2):
         agent = Agent(one=[{"Key": "one", "Value": encoded}])
-        assert asyncio.run(Keeper(agent, [job], wait_s=0.0).run_once())
+        assert asyncio.run(TemplateRunner(agent, [job], wait_s=0.0).run_once())
     assert content(tmp_path / "runs") == "\n"
 
 
@@ -221,7 +221,7 @@ def test_a_command_for_several_files_runs_once_when_all_are_written(tmp_path: Pa
     (tmp_path / "in").write_text("text")
     command = f"cat '{tmp_path}/a' '{tmp_path}/b' >>'{tmp_path}/runs'"
     jobs = [Job(tmp_path / "in", tmp_path / name, command) for name in ("a", "b")]
-    assert asyncio.run(Keeper(Agent(), jobs, wait_s=0.0).run_once())
+    assert asyncio.run(TemplateRunner(Agent(), jobs, wait_s=0.0).run_once())
     assert content(tmp_path / "runs") == "texttext"
 
 
@@ -231,7 +231,7 @@ def test_only_ordinary_files_are_written(tmp_path: Path, caplog: pytest.LogCaptu
     pipe = os.pipe()
     for target in tmp_path / "out", Path(f"/dev/fd/{pipe[1]}"):
         job = Job(tmp_path / "in", target)
-        assert not asyncio.run(Keeper(Agent(), [job], wait_s=0.0).run_once())
+        assert not asyncio.run(TemplateRunner(Agent(), [job], wait_s=0.0).run_once())
         assert f"{target} stays as it is: that is no ordinary file" in caplog.text
     for end in pipe:
         os.close(end)
@@ -242,7 +242,7 @@ def test_a_command_may_leave_a_program_behind(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     job = Job(tmp_path / "in", tmp_path / "out", f"cat '{pipe}' & echo done")
-    assert asyncio.run(Keeper(Agent(), [job], wait_s=0.0).run_once())
+    assert asyncio.run(TemplateRunner(Agent(), [job], wait_s=0.0).run_once())
     # Refused unless somebody reads; the program ends when the pipe is closed.
     wait_until(
         lambda: os.close(os.open(pipe, os.O_WRONLY | os.O_NONBLOCK)) is None,
@@ -272,7 +272,7 @@ def test_a_template_may_come_by_a_pipe(tmp_path: Path) -> None:
     os.write(writes, WEB.encode())
     os.close(writes)
     job = Job(Path(f"/dev/fd/{reads}"), tmp_path / "out")
-    keeper = Keeper(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0)
+    keeper = TemplateRunner(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0)
     os.close(reads)
     assert asyncio.run(keeper.run_once())
     assert content(tmp_path / "out") == "10.0.0.2:80\n"
@@ -310,7 +310,9 @@ async def test_failed_command_or_check_is_retried_without_a_change(
     steps = {"command": "true", "check": "true", failing: fails_once}
     reload = f"{steps['command']} && cp '{tmp_path}/out' '{tmp_path}/loaded'"
     job = Job(tmp_path / "in", tmp_path / "out", reload)
-    task = asyncio.create_task(Keeper(Agent(), [job], wait_s=0.0, check=steps["check"]).run())
+    task = asyncio.create_task(
+        TemplateRunner(Agent(), [job], wait_s=0.0, check=steps["check"]).run()
+    )
     await says(tmp_path / "loaded", "text")
     await until(lambda: not (tmp_path / ".out.pending").exists())
     task.cancel()
@@ -322,7 +324,7 @@ def test_next_run_repeats_a_failed_command_until_it_succeeds(
     (tmp_path / "in").write_text("text")
     command = f"echo >>'{tmp_path}/runs'; ! mkdir '{tmp_path}/tried' # http://u:hunter2@lb/"
     job = Job(tmp_path / "in", tmp_path / "out", command)
-    results = [asyncio.run(Keeper(Agent(), [job], wait_s=0.0).run_once()) for _ in range(3)]
+    results = [asyncio.run(TemplateRunner(Agent(), [job], wait_s=0.0).run_once()) for _ in range(3)]
     assert results == [False, True, True]
     assert content(tmp_path / "runs") == "\n\n"
     assert "http://***@lb/: exit status 1" in caplog.text

@@ -5,10 +5,15 @@ import time
 from types import SimpleNamespace
 from typing import Any
 
-from svcmesh.integrations.xds.access_log import SeenStream
+from svcmesh.integrations.xds.access_log import AccessLogStream
 from svcmesh.integrations.xds.calls import INVALID_ARGUMENT
 from svcmesh.lib.golang.protobuf import message, number, text
-from svcmesh.mesh.connection_stats import KEPT_S, Refusal, Seen, SeenCalls
+from svcmesh.mesh.connection_stats import (
+    KEPT_S,
+    ConnectionStats,
+    ConnectionStatsTable,
+    DeniedConnections,
+)
 from svcmesh.mesh.records import Intention
 from svcmesh.mesh.table import MeshTable
 from svcmesh.store.state.steps import at_once
@@ -26,9 +31,9 @@ def entry(caller: str = "", details: str = "", failure: str = "") -> bytes:
     return message(3, message(1, message(1, *parts)))
 
 
-def told(*entries: bytes, proxies: Any = None) -> SeenCalls:
-    seen = SeenCalls()
-    stream = SeenStream(None, proxies, seen)
+def told(*entries: bytes, proxies: Any = None) -> ConnectionStatsTable:
+    seen = ConnectionStatsTable()
+    stream = AccessLogStream(None, proxies, seen)
     stream._proxy, stream._service = "db-1", "db"
     for one in entries:
         stream.receive(one)
@@ -60,7 +65,7 @@ async def test_a_call_is_ended_that_has_told_nonsense_before_it_was_known_whose_
 
     call: Any = SimpleNamespace(token="", end=lambda status, _: ended.set_result(status))
     proxies: Any = SimpleNamespace(find=lambda _: SimpleNamespace(stands_for="db"), check=check)
-    stream = SeenStream(call, proxies, SeenCalls())
+    stream = AccessLogStream(call, proxies, ConnectionStatsTable())
     stream.receive(message(1, message(1, text(1, "db-1"))))
     stream.receive(message(3, b"\xff"))
     async with asyncio.timeout(30):
@@ -68,11 +73,18 @@ async def test_a_call_is_ended_that_has_told_nonsense_before_it_was_known_whose_
 
 
 def test_what_several_agents_have_seen_is_added_up_and_forgotten_after_a_week():
-    now, one, other, old = time.time(), SeenCalls(), SeenCalls(), SeenCalls()
-    one.note("web", "db", Seen(2, now - 9, {"x": Refusal(1, now - 5, "a", "p")}))
-    other.note("web", "db", Seen(3, now, {"x": Refusal(1, now, "b", "q")}))
-    old.note("api", "db", Seen(1, now - KEPT_S - 1))
-    together = SeenCalls()
+    now, one, other, old = (
+        time.time(),
+        ConnectionStatsTable(),
+        ConnectionStatsTable(),
+        ConnectionStatsTable(),
+    )
+    one.note(
+        "web", "db", ConnectionStats(2, now - 9, {"x": DeniedConnections(1, now - 5, "a", "p")})
+    )
+    other.note("web", "db", ConnectionStats(3, now, {"x": DeniedConnections(1, now, "b", "q")}))
+    old.note("api", "db", ConnectionStats(1, now - KEPT_S - 1))
+    together = ConnectionStatsTable()
     for part in one, other, old:
         at_once(together.merge_untrusted(part.pack(now_utc=now)))
     ((_, seen),) = together.since(0)

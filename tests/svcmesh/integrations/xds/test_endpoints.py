@@ -13,8 +13,15 @@ import pytest
 from dnsserver.directory import Lost
 from dnsserver.instances import NodeAnswer, ServiceAnswer
 from dnsserver.pool import ServicePool
-from svcmesh.acl.authorizer import EVERYTHING, Access, Need, Resource, Rights, Rule
-from svcmesh.acl.resolver import Bearer
+from svcmesh.acl.authorizer import (
+    EVERYTHING,
+    AccessLevel,
+    Authorizer,
+    RequiredAccess,
+    Resource,
+    Rule,
+)
+from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import (
     CheckRecord,
@@ -31,7 +38,7 @@ from svcmesh.integrations.xds.endpoints import PAUSE_SHARE, Followed, ServiceEnd
 from svcmesh.integrations.xds.instances import Instances
 from svcmesh.integrations.xds.messages import assignment, endpoint, locality
 from svcmesh.net.rpc.token_context import TOKEN
-from svcmesh.queries.execution import Asker
+from svcmesh.queries.execution import QuerySource
 from tests.patience import until
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, guarded
@@ -163,10 +170,12 @@ def test_nobody_is_told_a_part_of_the_catalog_and_all_are_told_as_soon_as_it_is_
 
 @pytest.mark.parametrize(
     ("rights", "expected"),
-    [(EVERYTHING, WEB), (Rights((Rule(Resource.NODE, "", True, Access.READ),)), b"")],
+    [(EVERYTHING, WEB), (Authorizer((Rule(Resource.NODE, "", True, AccessLevel.READ),)), b"")],
 )
-def test_what_the_default_token_may_not_read_is_left_out(rights: Rights, expected: bytes) -> None:
-    hidden: list[Need] = []
+def test_what_the_default_token_may_not_read_is_left_out(
+    rights: Authorizer, expected: bytes
+) -> None:
+    hidden: list[RequiredAccess] = []
     judge = SimpleNamespace(
         by_default=rights,
         listen=lambda _: None,
@@ -253,11 +262,11 @@ def test_a_query_with_a_data_center_in_its_name_is_executed_there() -> None:
 
         async def named(datacenter: str, name: str, *, client: str) -> Any:
             assert datacenter == "dc2"
-            return await there.queries.execute(name, Asker(address=client))
+            return await there.queries.execute(name, QuerySource(address=client))
 
         async def execute(query: QueryRecord, *, limit: int) -> Any:
             assert query.datacenters == ("dc2",)
-            return await there.queries.execute_here(query, Asker(), limit=limit)
+            return await there.queries.execute_here(query, QuerySource(), limit=limit)
 
         here = FakeAgent()
         await here.queries.create({"Name": "near", "Service": {"Service": "other"}})
@@ -304,11 +313,11 @@ async def test_who_has_a_token_of_his_own_is_shown_what_that_may_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("svcmesh.integrations.xds.endpoints.TOKEN_S", 0.01)
-    rights = Rights(())
+    rights = Authorizer(())
 
-    async def find(token: str) -> Bearer:
+    async def find(token: str) -> ResolvedToken:
         assert token == "of-api"
-        return Bearer("api", rights)
+        return ResolvedToken("api", rights)
 
     judge: Any = SimpleNamespace(
         by_default=EVERYTHING, listen=lambda _: None, find=find, hide_from_token=AsyncMock()

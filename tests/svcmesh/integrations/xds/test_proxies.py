@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from svcmesh.acl.authorizer import Rights
-from svcmesh.acl.resolver import Bearer
+from svcmesh.acl.authorizer import Authorizer
+from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.integrations.xds.delta import DeltaStream
 from svcmesh.integrations.xds.endpoints import ServiceEndpoints
@@ -22,7 +22,7 @@ from svcmesh.integrations.xds.stream import DiscoveryStream
 from svcmesh.integrations.xds.tls import SECRET
 from svcmesh.lib.golang.protobuf import inside_untrusted, message, text, text_untrusted
 from svcmesh.mesh.certificates import with_root
-from svcmesh.mesh.records import Entry, Intention
+from svcmesh.mesh.records import ConfigEntry, Intention
 from svcmesh.services.definitions.services import parse_service_definition
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, guarded
@@ -95,9 +95,9 @@ async def another_root(agent: FakeAgent) -> None:
     [
         (write(Intention("i", "api", "web", "deny")), SECRET, "callers"),
         (write(Intention("i", "*", "*", "deny")), ROUTE, "inbound"),
-        (write(Entry("service-defaults", "web", {"Protocol": "http"})), LISTENER, "inbound"),
-        (write(Entry("service-defaults", "db", {"Protocol": "grpc"})), CLUSTER, "db.connect"),
-        (write(Entry("proxy-defaults", "global", {"Config": {"bind_port": 1}})),
+        (write(ConfigEntry("service-defaults", "web", {"Protocol": "http"})), LISTENER, "inbound"),
+        (write(ConfigEntry("service-defaults", "db", {"Protocol": "grpc"})), CLUSTER, "db.connect"),
+        (write(ConfigEntry("proxy-defaults", "global", {"Config": {"bind_port": 1}})),
          LISTENER, "inbound"),
         (lambda agent: agent.queries.create({"Name": "near", "Service": {"Service": "db"}}),
          CLUSTER, "near.query"),
@@ -164,7 +164,7 @@ def test_a_sidecar_is_told_nothing_more_when_its_token_is_revoked() -> None:
         with connected(agent) as envoy:
             await asyncio.sleep(1)
             assert envoy.has.keys() == {*TYPES}
-            tokens.bearers["of-web"] = Bearer("web", Rights(()))
+            tokens.bearers["of-web"] = ResolvedToken("web", Authorizer(()))
             await asyncio.sleep(TOKEN_S + 1)
             assert 'service:write\' on "web"' in envoy.ended
 

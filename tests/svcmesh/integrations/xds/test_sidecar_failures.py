@@ -13,7 +13,7 @@ from svcmesh.integrations.xds.proxies import Proxies
 from svcmesh.integrations.xds.sidecar_failures import DENIAL_KEPT_S, SidecarFailures
 from svcmesh.integrations.xds.stream import DiscoveryStream
 from svcmesh.net.rpc.token_context import TOKEN
-from svcmesh.queries.execution import Asker
+from svcmesh.queries.execution import QuerySource
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, guarded
 from tests.svcmesh.integrations.xds.test_proxies import Envoy, register
@@ -112,7 +112,7 @@ def test_permission_that_hides_a_service_is_recorded(
         else:
             await agent.queries.create({"Name": "near", "Service": {"Service": "db"}})
             TOKEN.set("of-web")
-            await agent.queries.execute("near", Asker())
+            await agent.queries.execute("near", QuerySource())
         denials = agent.judge.denials.by_token().get("of-of-web", [])
         assert [rule for rule, _ in missing_rules(denials)] == missing
 

@@ -13,7 +13,7 @@ from svcmesh.integrations.xds.listeners import listeners
 from svcmesh.integrations.xds.sidecars import Sidecar, names
 from svcmesh.integrations.xds.tls import secrets
 from svcmesh.lib.golang.protobuf import inside_untrusted, text_untrusted
-from svcmesh.mesh.records import Authority
+from svcmesh.mesh.records import CertificateAuthority
 
 DOMAIN = "11111111-2222-4333-8444-555555555555"
 DB = {"DestinationType": "service", "DestinationName": "db", "LocalBindPort": 9191}
@@ -26,7 +26,7 @@ def sidecar(protocol: str = "tcp", **proxy: object) -> Sidecar:
     )
     return Sidecar(
         record,
-        Authority(DOMAIN, ()),
+        CertificateAuthority(DOMAIN, ()),
         "dc1",
         protocols=dict.fromkeys([*names(record), "db"], protocol),
         defaults={},

@@ -14,12 +14,12 @@ from svcmesh.integrations.xds.messages import assignment, endpoint, locality, re
 from svcmesh.integrations.xds.stream import NAMES_MAX
 from svcmesh.integrations.xds.v2 import CHECK, ENDPOINTS, STREAM, answers
 from svcmesh.lib.golang.protobuf import fields_untrusted, message, text, text_untrusted
-from svcmesh.mesh.records import SETTINGS, Authority, Intention
+from svcmesh.mesh.records import SETTINGS, CertificateAuthority, Intention
 from svcmesh.mesh.table import MeshTable
 
 DOMAIN = "112f6461-c226-203e-3375-45349fbdf652.consul"
 CLUSTER = f"db31938f~db.default.dc1.internal.{DOMAIN}"
-AUTHORITY = Authority(DOMAIN.removesuffix(".consul"), (), settings=dict(SETTINGS))
+AUTHORITY = CertificateAuthority(DOMAIN.removesuffix(".consul"), (), settings=dict(SETTINGS))
 PROXY = "web-sidecar-proxy"
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from svcmesh.agent.persistent_state import load_node_id
-from svcmesh.diagnostics.history.log_file import Diary
+from svcmesh.diagnostics.history.log_file import ChangeLogFile
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.store.log.disk import RaftDisk
@@ -67,5 +67,5 @@ def test_lost_raft_log_is_reported(tmp_path: Path, leftover: str) -> None:
 
 def test_empty_history_file_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "changes").touch()
-    assert Diary(tmp_path / "changes").load() is None
+    assert ChangeLogFile(tmp_path / "changes").load() is None
     assert "the history of changes is lost" in caplog.text

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from svcmesh.lib.disk.data_dir import DataDir
-from svcmesh.lib.disk.write_behind import AGAIN_S, KeptFile
+from svcmesh.lib.disk.write_behind import AGAIN_S, WriteBehindFile
 from tests.svcmesh.lib.disk.faults import FullDisk
 from tests.virtual import run
 
@@ -16,7 +16,7 @@ def test_what_was_refused_is_written_once_there_is_room_unless_there_is_somethin
 ) -> None:
     async def main() -> None:
         disk = FullDisk(DataDir(None))
-        one, other = KeptFile(disk, "one"), KeptFile(disk, "other")
+        one, other = WriteBehindFile(disk, "one"), WriteBehindFile(disk, "other")
         await one.keep(b"1")
         await other.keep(b"1")
         await asyncio.sleep(3 * AGAIN_S)

@@ -6,50 +6,50 @@ import logging
 import pytest
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.migration.coexistence.active_store import Counting, Counts
-from svcmesh.store.cutover.cutover_state import NOTHING_SAID, Word
-from svcmesh.store.state.cutover_component import Phase
+from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
+from svcmesh.store.cutover.cutover_state import NOTHING_SAID, CutoverState
+from svcmesh.store.state.cutover_component import CutoverPhase
 from tests.virtual import run
 
 
 def test_consul_counts_as_long_as_nobody_says_otherwise():
-    assert Counting().now is Counts.CONSUL
+    assert ActiveStoreTracker().now is ActiveStore.CONSUL
 
 
 class Following:
     """A guest that is told what the test wants, and by whom nobody leads Consul's servers yet."""
 
-    def __init__(self, said: Word | None) -> None:
+    def __init__(self, said: CutoverState | None) -> None:
         self.said, self.leads = said, asyncio.Event()
-        self.told: list[Word] = []
-        self.counting = Counting()
+        self.told: list[CutoverState] = []
+        self.counting = ActiveStoreTracker()
 
         async def lead() -> None:
             await self.leads.wait()
 
         self.counting.consul_leads = lead
 
-    async def ask(self, known: Word, _: bool) -> Word:
+    async def ask(self, known: CutoverState, _: bool) -> CutoverState:
         await asyncio.sleep(0.1 if known != self.said else 5.0)
         if self.said is None:
             raise SvcmeshError("No cluster leader")
         return self.said
 
-    async def save(self, _: Word) -> bool:
+    async def save(self, _: CutoverState) -> bool:
         return True
 
-    def start(self, kept: Word) -> "asyncio.Task[None]":
+    def start(self, kept: CutoverState) -> "asyncio.Task[None]":
         self.counting.begin(kept)
         return asyncio.create_task(self.counting.run(self.ask, self.save, self.told.append))
 
 
 def test_nobody_reads_of_a_move_when_a_guest_only_starts(caplog: pytest.LogCaptureFixture) -> None:
     async def test() -> None:
-        guest = Following(Word(1, Phase.CONSUL))
+        guest = Following(CutoverState(1, CutoverPhase.CONSUL))
         task = guest.start(NOTHING_SAID)
-        assert guest.counting.now is Counts.MOVING
+        assert guest.counting.now is ActiveStore.MOVING
         await asyncio.sleep(1.0)
-        assert guest.counting.now is Counts.CONSUL
+        assert guest.counting.now is ActiveStore.CONSUL
         task.cancel()
 
     caplog.set_level(logging.INFO)
@@ -57,8 +57,10 @@ def test_nobody_reads_of_a_move_when_a_guest_only_starts(caplog: pytest.LogCaptu
     assert caplog.messages == ["whose store counts: Consul"]
 
 
-@pytest.mark.parametrize("kept", [Word(2, Phase.SVCMESH), Word(1, Phase.CONSUL)])
-def test_who_is_started_again_is_told_at_once_that_nothing_has_changed(kept: Word) -> None:
+@pytest.mark.parametrize(
+    "kept", [CutoverState(2, CutoverPhase.SVCMESH), CutoverState(1, CutoverPhase.CONSUL)]
+)
+def test_who_is_started_again_is_told_at_once_that_nothing_has_changed(kept: CutoverState) -> None:
     async def test() -> None:
         guest = Following(kept)
         task = guest.start(kept)
@@ -72,15 +74,15 @@ def test_who_is_started_again_is_told_at_once_that_nothing_has_changed(kept: Wor
 
 def test_a_guest_knows_what_runs_where_until_consuls_servers_have_a_leader() -> None:
     async def test() -> None:
-        guest = Following(Word(4, Phase.RETURNED))
-        task = guest.start(Word(2, Phase.SVCMESH))
+        guest = Following(CutoverState(4, CutoverPhase.RETURNED))
+        task = guest.start(CutoverState(2, CutoverPhase.SVCMESH))
         await asyncio.sleep(10.0)
-        assert guest.counting.now is Counts.RETURNING
+        assert guest.counting.now is ActiveStore.RETURNING
         await asyncio.sleep(30.0)
-        assert guest.counting.now is Counts.CUT_OFF
+        assert guest.counting.now is ActiveStore.CUT_OFF
         guest.leads.set()
         await asyncio.sleep(0.1)
-        assert guest.counting.now is Counts.CONSUL
+        assert guest.counting.now is ActiveStore.CONSUL
         task.cancel()
 
     run(test())
@@ -89,13 +91,13 @@ def test_a_guest_knows_what_runs_where_until_consuls_servers_have_a_leader() -> 
 def test_a_person_can_end_a_hold_and_others_hear_of_it() -> None:
     async def test() -> None:
         guest = Following(None)
-        task = guest.start(Word(1, Phase.MOVING))
+        task = guest.start(CutoverState(1, CutoverPhase.MOVING))
         await asyncio.sleep(10.0)
-        assert guest.counting.now is Counts.UNKNOWN
+        assert guest.counting.now is ActiveStore.UNKNOWN
         assert guest.counting.force()
-        assert guest.counting.now is Counts.CONSUL
+        assert guest.counting.now is ActiveStore.CONSUL
         await asyncio.sleep(2.0)
-        assert guest.told[-1] == Word(3, Phase.FORCED)
+        assert guest.told[-1] == CutoverState(3, CutoverPhase.FORCED)
         assert not guest.counting.force()
         task.cancel()
 
@@ -104,7 +106,7 @@ def test_a_person_can_end_a_hold_and_others_hear_of_it() -> None:
 
 def test_nobody_can_force_what_does_not_wait() -> None:
     async def test() -> None:
-        counting = Counting()
+        counting = ActiveStoreTracker()
         counting.begin(NOTHING_SAID)
         assert not counting.force()
         counting.close()

@@ -4,8 +4,8 @@ import asyncio
 from contextlib import suppress
 from random import Random
 
-from svcmesh.migration.coexistence.blocking import WaitingQuestions
-from svcmesh.migration.coexistence.request import Question
+from svcmesh.migration.coexistence.blocking import ConsulBlockingQueries
+from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.servers import ConsulServers
 from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
 
@@ -21,8 +21,8 @@ def test_who_asks_just_as_the_only_other_client_hangs_up_is_answered() -> None:
 
         async with consul(answer) as one:
             servers = ConsulServers([one.address], Random())
-            waiting = WaitingQuestions(servers, Random())
-            question = Question("GET", "/v1/catalog/services?index=7", waits_s=60.0)
+            waiting = ConsulBlockingQueries(servers, Random())
+            question = ConsulRequest("GET", "/v1/catalog/services?index=7", waits_s=60.0)
             first = asyncio.create_task(waiting.ask(question, 7))
             await is_asked.wait()
             first.cancel()

@@ -10,7 +10,7 @@ import pytest
 from msgspec import structs
 
 from svcmesh.migration.coexistence import catalog_sync as module
-from svcmesh.migration.coexistence.catalog_sync import Agent, Registering
+from svcmesh.migration.coexistence.catalog_sync import Agent, CatalogSyncer
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.services.definitions.services import parse_service_definition
 from tests.patience import until
@@ -57,7 +57,7 @@ def test_each_is_written_by_its_token_and_none_by_that_of_consuls_server(
         async with consul(answer) as one:
             servers = ConsulServers([one.address], Random())
             ours = agent({"name": "web", "token": "t"}, {"name": "db"})
-            work = Registering(ours, servers, Settable(), Random())
+            work = CatalogSyncer(ours, servers, Settable(), Random())
             running = asyncio.create_task(work.run())
             # Also compared again, and what was refused is tried again.
             await until(lambda: sum(asked.method == "PUT" for asked in one.asked) > 5)
@@ -109,7 +109,7 @@ def test_a_check_whose_name_is_no_utf_8_stays_in_consuls_catalog(
             ours.running.check_record = str
             fields = {"Output": "\udcff", "ServiceID": ""}
             show: Any = lambda name: {"CheckID": name, "Status": statuses[name], **fields}  # noqa: E731 -- short
-            work = Registering(structs.replace(ours, check=show), servers, Settable(), Random())
+            work = CatalogSyncer(structs.replace(ours, check=show), servers, Settable(), Random())
             running = asyncio.create_task(work.run())
             await until(lambda: sum("/health/" in asked.target for asked in one.asked) > 3)
             assert {name: check["Status"] for name, check in there.items()} == {
@@ -132,7 +132,7 @@ def test_somebody_else_at_the_address_of_consul_is_told_by_what_he_says(
     async def main() -> None:
         async with consul(answer) as one:
             servers = ConsulServers([one.address], Random())
-            work = Registering(agent(), servers, Settable(), Random())
+            work = CatalogSyncer(agent(), servers, Settable(), Random())
             running = asyncio.create_task(work.run())
             await until(lambda: f"is not Consul: of this node it says {found}" in caplog.text)
             running.cancel()

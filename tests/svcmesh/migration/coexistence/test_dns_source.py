@@ -10,7 +10,7 @@ from dnsserver.responder import LookUp
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.remote import RemoteNames
-from svcmesh.migration.coexistence.active_store import Counts
+from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.dns_directory import GuestDirectory
 from svcmesh.migration.coexistence.dns_lookups import name_methods
 from svcmesh.migration.coexistence.reads import ConsulReads, GuestCalls
@@ -106,7 +106,7 @@ def test_names_are_consuls_until_the_store_has_moved() -> None:
             assert (await names.ask("q.query.consul")).answer == ["q.query.consul. 7 IN A 10.1.0.2"]
             assert {asked.headers["x-consul-token"] for asked in one.asked} == {"d"}
 
-            names.counting.become(Counts.SVCMESH)
+            names.counting.become(ActiveStore.SVCMESH)
             assert (await names.ask("db.service.consul")).rcode == "NXDOMAIN"
             assert (await names.ask("web.service.consul")).answer == [
                 "web.service.consul. 0 IN A 10.0.0.1"

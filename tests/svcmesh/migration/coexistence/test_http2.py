@@ -14,10 +14,10 @@ import pytest
 
 from svcmesh.config.settings.consul import ConsulAddress
 from svcmesh.migration.coexistence.connection import BrokenError
-from svcmesh.migration.coexistence.http2 import SharedConnection
-from svcmesh.migration.coexistence.request import Question
+from svcmesh.migration.coexistence.http2 import Http2Connection
+from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.servers import ConsulServers
-from svcmesh.net.rpc import DialRules
+from svcmesh.net.rpc import OutgoingTlsPolicy
 from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
 from tests.svcmesh.net.tls.certificates import make_certificate
 
@@ -68,11 +68,11 @@ class Server(asyncio.Protocol):
 
 
 @asynccontextmanager
-async def connected() -> AsyncIterator[tuple[Server, SharedConnection]]:
+async def connected() -> AsyncIterator[tuple[Server, Http2Connection]]:
     loop, server = asyncio.get_running_loop(), Server()
     listener = await loop.create_server(lambda: server, "127.0.0.1", 0)
     port = listener.sockets[0].getsockname()[1]
-    _, shared = await loop.create_connection(SharedConnection, "127.0.0.1", port)
+    _, shared = await loop.create_connection(Http2Connection, "127.0.0.1", port)
     shared.begin()
     yield server, shared
     shared.abort()
@@ -82,7 +82,7 @@ async def connected() -> AsyncIterator[tuple[Server, SharedConnection]]:
 async def test_each_question_gets_its_own_answer_whatever_the_order() -> None:
     async with connected() as (server, shared):
         asking = [
-            asyncio.create_task(shared.ask(Question("GET", path), "consul", patience_s=60.0))
+            asyncio.create_task(shared.ask(ConsulRequest("GET", path), "consul", patience_s=60.0))
             for path in ("/a", "/b")
         ]
         await server.until_asked("/a", "/b")
@@ -97,7 +97,7 @@ async def test_each_question_gets_its_own_answer_whatever_the_order() -> None:
 async def test_who_waits_no_longer_ends_the_question_and_not_the_others() -> None:
     async with connected() as (server, shared):
         asking = [
-            asyncio.create_task(shared.ask(Question("GET", path), "consul", patience_s=60.0))
+            asyncio.create_task(shared.ask(ConsulRequest("GET", path), "consul", patience_s=60.0))
             for path in ("/a", "/b")
         ]
         await server.until_asked("/a", "/b")
@@ -112,7 +112,9 @@ async def test_who_waits_no_longer_ends_the_question_and_not_the_others() -> Non
 
 async def test_a_lost_connection_ends_all_questions() -> None:
     async with connected() as (server, shared):
-        asking = asyncio.create_task(shared.ask(Question("GET", "/a"), "consul", patience_s=60.0))
+        asking = asyncio.create_task(
+            shared.ask(ConsulRequest("GET", "/a"), "consul", patience_s=60.0)
+        )
         await server.until_asked("/a")
         server.transport.abort()
         with pytest.raises(BrokenError, match="it hung up"):
@@ -135,11 +137,11 @@ def asking(address: ConsulAddress) -> ConsulServers:
     for context in (plain, shared):
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     shared.set_alpn_protocols(["h2", "http/1.1"])
-    rules = DialRules(tls=plain, shared_tls=shared)
+    rules = OutgoingTlsPolicy(tls=plain, shared_tls=shared)
     return ConsulServers([address], Random(), rules=lambda: rules)
 
 
-WAITING = [Question("GET", path, waits_s=60.0) for path in ("/a", "/b")]
+WAITING = [ConsulRequest("GET", path, waits_s=60.0) for path in ("/a", "/b")]
 
 
 async def test_by_https_all_questions_that_wait_have_one_connection(https: ssl.SSLContext) -> None:

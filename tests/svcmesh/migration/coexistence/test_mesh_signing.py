@@ -18,7 +18,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.certificates import make_authority, make_key, public_key, sign_leaf
 from svcmesh.mesh.records import SETTINGS, Leaf
 from svcmesh.migration.coexistence.mesh_signing import METHOD, ConsulAuthority
-from svcmesh.net.rpc import DialRules, RpcError
+from svcmesh.net.rpc import OutgoingTlsPolicy, RpcError
 
 NOW = 1_800_000_000.0
 AUTHORITY = make_authority(dict(SETTINGS), now_utc=NOW)
@@ -81,7 +81,12 @@ async def ask(key: str, *servers: Member) -> Leaf:
 
     known: Any = SimpleNamespace(use=use)
     authority = ConsulAuthority(
-        lambda: servers, DialRules, known, datacenter="dc1", domains=["consul"], rng=Random(1)
+        lambda: servers,
+        OutgoingTlsPolicy,
+        known,
+        datacenter="dc1",
+        domains=["consul"],
+        rng=Random(1),
     )
     return await authority.sign("web", key, "secret", is_for_root=False)
 

@@ -9,11 +9,11 @@ from typing import Any, cast
 import pytest
 
 from svcmesh.catalog.records import CheckRecord
-from svcmesh.migration.coexistence.active_store import Counting
+from svcmesh.migration.coexistence.active_store import ActiveStoreTracker
 from svcmesh.migration.coexistence.nodes import GuestNodes
 from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.migration.coexistence.servers import ConsulServers
-from svcmesh.services.active import Running
+from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import NotKnownYetError, OtherNodes
 from svcmesh.services.definitions.checks import Alias, CheckDefinition
 from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
@@ -23,13 +23,13 @@ class Unused(OtherNodes):
     own_name = "web-1"
 
 
-def running(token: str) -> Running:
+def running(token: str) -> ActiveServices:
     """With an alias of the node, whose service has this token."""
     follower = CheckDefinition(id="c", name="c", source=Alias("", "Db"), service_id="api")
     table, services = {"c": SimpleNamespace(definition=follower)}, {"api": SimpleNamespace()}
     services["api"].token = token
     found: Any = SimpleNamespace(table=table, services=services)
-    return cast("Running", found)
+    return cast("ActiveServices", found)
 
 
 def node(status: str) -> bytes:
@@ -58,7 +58,7 @@ async def test_a_node_is_followed_for_as_long_as_somebody_watches_it() -> None:
 
     async with consul(answer) as server:
         servers = ConsulServers([server.address], Random())
-        counting = Counting()
+        counting = ActiveStoreTracker()
         reads = ConsulReads("dc1", {"dc1": servers}, counting, lambda: "", Random())
         nodes = GuestNodes(Unused(), "dc1", reads, counting, running("follower"))
         heard = asyncio.Event()
@@ -87,7 +87,7 @@ async def test_a_node_that_consul_does_not_know_is_none() -> None:
 
     async with consul(answer) as server:
         servers = ConsulServers([server.address], Random())
-        counting = Counting()
+        counting = ActiveStoreTracker()
         reads = ConsulReads("dc1", {"dc1": servers}, counting, lambda: "", Random())
         nodes = GuestNodes(Unused(), "dc1", reads, counting, running(""))
         heard = asyncio.Event()

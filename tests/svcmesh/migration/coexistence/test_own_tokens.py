@@ -2,9 +2,9 @@
 
 import asyncio
 
-from svcmesh.acl.agent_tokens import OwnTokens
-from svcmesh.acl.authorizer import Rights
-from svcmesh.acl.resolver import Judge
+from svcmesh.acl.agent_tokens import AgentTokenStore
+from svcmesh.acl.authorizer import Authorizer
+from svcmesh.acl.resolver import AclResolver
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
@@ -13,10 +13,10 @@ from tests.svcmesh.api.test_permissions import Tokens
 
 def test_nobody_is_shown_less_while_they_are_judged_anew() -> None:
     async def main() -> None:
-        tokens = OwnTokens(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
+        tokens = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
         judge, told = (
-            Judge(tokens, Tokens({"anonymous": ""}), node_name="n1"),
-            list[Rights | None](),
+            AclResolver(tokens, Tokens({"anonymous": ""}), node_name="n1"),
+            list[Authorizer | None](),
         )
         judge.listen(lambda: told.append(judge.by_default))
         await judge.look()

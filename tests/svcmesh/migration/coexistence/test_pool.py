@@ -9,7 +9,7 @@ import pytest
 from gossip.serf.events import Member, MemberStatus
 from gossip.types import Address, Incarnation, MemberName
 from svcmesh.migration.coexistence import pool as module
-from svcmesh.migration.coexistence.active_store import Counts
+from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.pool import GuestPool
 from tests.patience import until
 from tests.svcmesh.migration.coexistence.test_proxy import Settable
@@ -70,11 +70,11 @@ def test_it_is_a_server_like_any_other_once_nothing_of_consuls_is_left(
         await until(lambda: said == ["found"])
         lan.change(c1=server(MemberStatus.FAILED))
         await until(lambda: said[1:] == ["lost 10.0.0.1"])
-        counting.become(Counts.SVCMESH)
+        counting.become(ActiveStore.SVCMESH)
         assert lan.is_guest  # as long as a server of Consul's may come back
         lan.change()
         await until(lambda: not lan.is_guest and said[2:] == ["WAN"])
-        counting.become(Counts.CONSUL)
+        counting.become(ActiveStore.CONSUL)
         assert lan.is_guest  # at once: Consul's servers are about to return
         await until(lambda: said[3:] == ["no WAN"])
         await pool.close()

@@ -11,8 +11,8 @@ import pytest
 from svcmesh.config import load_config
 from svcmesh.migration.coexistence import blocking as waiting_module
 from svcmesh.migration.coexistence import server as server_module
-from svcmesh.migration.coexistence.active_store import Counting, Counts
-from svcmesh.migration.coexistence.proxy import Passing
+from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
+from svcmesh.migration.coexistence.proxy import ConsulProxy
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.net.http.messages import ApiError, Request, Response, awaited
 from svcmesh.net.http.routing import split_target
@@ -21,15 +21,15 @@ from tests.svcmesh.migration.coexistence.consul import Asked, StandIn, Told, con
 HERE = Response(b"from here")
 
 
-class Settable(Counting):
+class Settable(ActiveStoreTracker):
     """Says whose store counts as the test wants it."""
 
-    def become(self, now: Counts) -> None:
+    def become(self, now: ActiveStore) -> None:
         self._become(now)
 
 
 class Agent:
-    """As much of one as `Passing` needs."""
+    """As much of one as `ConsulProxy` needs."""
 
     def __init__(self, servers: Mapping[str, StandIn], default_token: str = "") -> None:
         self.counting = Settable()
@@ -39,12 +39,12 @@ class Agent:
             name: ConsulServers(
                 [one.address],
                 Random(),
-                is_needed=lambda: self.counting.now is Counts.CONSUL,
+                is_needed=lambda: self.counting.now is ActiveStore.CONSUL,
             )
             for name, one in servers.items()
         }
         config = load_config({"dev": True, "node": "web-1"}, [])
-        self.passing = Passing(
+        self.passing = ConsulProxy(
             config,
             self.counting,
             self.servers,
@@ -211,7 +211,7 @@ def test_what_has_no_place_to_wait_is_asked_again(monkeypatch: pytest.MonkeyPatc
 
 def test_while_the_store_moves_writes_and_keys_wait_and_discovery_goes_on() -> None:
     async def test(agent: Agent, one: StandIn) -> None:
-        agent.counting.become(Counts.MOVING)
+        agent.counting.become(ActiveStore.MOVING)
         held = [
             asyncio.create_task(agent.ask(method, target))
             for method, target in (("GET", "/v1/kv/a"), ("PUT", "/v1/catalog/register"))
@@ -219,7 +219,7 @@ def test_while_the_store_moves_writes_and_keys_wait_and_discovery_goes_on() -> N
         assert (await agent.ask("GET", "/v1/health/service/web")).body == b"from Consul"
         assert [each.target for each in one.asked] == ["/v1/health/service/web?stale"]
         assert not any(each.done() for each in held)
-        agent.counting.become(Counts.SVCMESH)
+        agent.counting.become(ActiveStore.SVCMESH)
         assert [await each for each in held] == [HERE, HERE]
         assert len(one.asked) == 1
 
@@ -228,10 +228,10 @@ def test_while_the_store_moves_writes_and_keys_wait_and_discovery_goes_on() -> N
 
 def test_held_requests_go_to_consul_if_its_store_counts_again() -> None:
     async def test(agent: Agent, one: StandIn) -> None:
-        agent.counting.become(Counts.MOVING)
+        agent.counting.become(ActiveStore.MOVING)
         held = asyncio.create_task(agent.ask("PUT", "/v1/kv/a", b"1"))
         await asyncio.sleep(0)
-        agent.counting.become(Counts.CONSUL)
+        agent.counting.become(ActiveStore.CONSUL)
         assert (await held).body == b"from Consul"
         assert [each.body for each in one.asked] == [b"1"]
 
@@ -251,7 +251,7 @@ def test_queries_that_wait_at_consul_are_answered_here_when_the_store_has_moved(
             agent = Agent({"dc1": one})
             waiting = asyncio.create_task(agent.ask("GET", "/v1/kv/a?index=3&wait=60s"))
             await begun.wait()
-            agent.counting.become(Counts.SVCMESH)
+            agent.counting.become(ActiveStore.SVCMESH)
             assert await waiting is HERE
             # Consul's index says nothing here: with it the answer would have to wait.
             assert agent.here == ["/v1/kv/a?wait=60s"]
@@ -261,14 +261,14 @@ def test_queries_that_wait_at_consul_are_answered_here_when_the_store_has_moved(
 
 def test_on_the_way_back_discovery_goes_on_here_and_the_rest_goes_to_consul_in_the_end() -> None:
     async def test(agent: Agent, one: StandIn) -> None:
-        agent.counting.become(Counts.SVCMESH)
+        agent.counting.become(ActiveStore.SVCMESH)
         blocked = asyncio.create_task(agent.ask("GET", "/v1/health/service/web?index=7"))
         await agent.blocks.wait()
-        agent.counting.become(Counts.RETURNING)
+        agent.counting.become(ActiveStore.RETURNING)
         held = asyncio.create_task(agent.ask("PUT", "/v1/kv/a", b"1"))
         assert await agent.ask("GET", "/v1/catalog/nodes") is HERE
         assert (held.done(), blocked.done(), one.asked) == (False, False, [])
-        agent.counting.become(Counts.CONSUL)
+        agent.counting.become(ActiveStore.CONSUL)
         assert [(await each).body for each in (held, blocked)] == [b"from Consul"] * 2
         # Who waited is answered at once: something may have changed for him.
         assert "/v1/health/service/web" in [each.target for each in one.asked]
@@ -278,7 +278,7 @@ def test_on_the_way_back_discovery_goes_on_here_and_the_rest_goes_to_consul_in_t
 
 def test_who_does_not_know_which_store_counts_answers_no_request_for_keys() -> None:
     async def test(agent: Agent, one: StandIn) -> None:
-        agent.counting.become(Counts.UNKNOWN)
+        agent.counting.become(ActiveStore.UNKNOWN)
         for method in ("GET", "PUT"):
             with pytest.raises(ApiError, match="does not know which one counts"):
                 await agent.ask(method, "/v1/kv/a")
@@ -292,7 +292,7 @@ def test_another_data_center_is_asked_once_ours_is_svcmeshs() -> None:
     async def main() -> None:
         async with consul(fine) as ours, consul(fine) as other:
             agent = Agent({"dc1": ours, "dc2": other})
-            agent.counting.become(Counts.SVCMESH)
+            agent.counting.become(ActiveStore.SVCMESH)
             assert (await agent.ask("GET", "/v1/kv/a?dc=DC2")).body == b"from Consul"
             assert await agent.ask("GET", "/v1/kv/a?dc=dc3") is HERE
             assert await agent.ask("GET", "/v1/kv/a") is HERE

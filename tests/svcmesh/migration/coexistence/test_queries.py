@@ -8,7 +8,7 @@ import pytest
 
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.cluster.wan.topology import DcPlace
-from svcmesh.migration.coexistence.active_store import Counts
+from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.queries import query_methods
 from svcmesh.migration.coexistence.reads import ConsulReads, GuestCalls
 from svcmesh.migration.coexistence.servers import ConsulServers
@@ -42,7 +42,9 @@ def test_its_servers_are_asked_for_instances_and_for_their_own_queries() -> None
     async def main() -> None:
         async with consul(answer) as there:
             servers = ConsulServers([there.address], Random())
-            reads = ConsulReads("dc1", {"dc2": servers}, Settable(Counts.SVCMESH), str, Random())
+            reads = ConsulReads(
+                "dc1", {"dc2": servers}, Settable(ActiveStore.SVCMESH), str, Random()
+            )
             calls = GuestCalls(None, reads, query_methods(reads))  # nobody else is asked
 
             async def places() -> list[DcPlace]:

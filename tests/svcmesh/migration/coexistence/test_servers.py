@@ -7,12 +7,12 @@ from random import Random
 import pytest
 
 from svcmesh.migration.coexistence import servers as module
-from svcmesh.migration.coexistence.request import Question
+from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.server import ConsulUnreachableError
 from svcmesh.migration.coexistence.servers import ConsulServers, ConsulSilentError
 from tests.svcmesh.migration.coexistence.consul import Asked, StandIn, Told, consul, nobody
 
-READ, WRITE = Question("GET", "/v1/kv/a"), Question("PUT", "/v1/kv/a", {}, b"1")
+READ, WRITE = ConsulRequest("GET", "/v1/kv/a"), ConsulRequest("PUT", "/v1/kv/a", {}, b"1")
 
 
 @pytest.fixture(autouse=True)
@@ -51,7 +51,7 @@ def test_an_answer_has_status_headers_and_body_of_consuls() -> None:
     async def main() -> None:
         async with consul(answer) as one:
             servers = asking(one)
-            question = Question("GET", "/v1/kv/a%2Fb?raw", {"X-Consul-Token": "t"})
+            question = ConsulRequest("GET", "/v1/kv/a%2Fb?raw", {"X-Consul-Token": "t"})
             for _ in range(2):
                 found = await servers.ask(question)
                 assert (found.status, found.body) == (404, b"\xff\x00")
@@ -155,7 +155,7 @@ def test_a_query_that_waits_hears_when_its_connection_is_lost(
     async def main() -> None:
         async with consul(fine) as one:
             servers = asking(one)
-            await servers.ask(Question("GET", "/?index=1", waits_s=60))
+            await servers.ask(ConsulRequest("GET", "/?index=1", waits_s=60))
             assert len(kept) == 1
             servers.close()
 
@@ -202,7 +202,9 @@ def test_a_host_that_failed_is_not_waited_for() -> None:
 
         async with consul(never) as dead:
             servers = asking(dead)
-            waiting = asyncio.create_task(servers.ask(Question("GET", "/?index=1", waits_s=60)))
+            waiting = asyncio.create_task(
+                servers.ask(ConsulRequest("GET", "/?index=1", waits_s=60))
+            )
             await begun.wait()
             servers.drop(dead.address.host)
             with pytest.raises(ConsulUnreachableError):

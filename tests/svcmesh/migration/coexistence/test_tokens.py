@@ -11,12 +11,12 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from svcmesh.acl.authorizer import EVERYTHING, Access, Resource, Rights
+from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource
 from svcmesh.acl.deferred_authorizer import decided
-from svcmesh.acl.resolver import Bearer, NotKnownNowError
+from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
 from svcmesh.config import load_config
 from svcmesh.migration.coexistence import servers as servers_module
-from svcmesh.migration.coexistence.active_store import Counts
+from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.migration.coexistence.tokens import ConsulTokens
 from tests.svcmesh.migration.coexistence.consul import Asked, StandIn, Told, consul
@@ -58,7 +58,7 @@ def run(
             servers = ConsulServers([one.address], Random())
             hcl = f'acl {{ down_policy = "{down_policy}", token_ttl = "{ttl}" }}'
             own = MagicMock()
-            own.find = AsyncMock(return_value=Bearer("own", EVERYTHING))
+            own.find = AsyncMock(return_value=ResolvedToken("own", EVERYTHING))
             config = load_config({"dev": True, "hcl": [hcl]}, []).acl
             tokens = ConsulTokens(own, servers, counting, config, lambda _: ["n1", "n2"])
             try:
@@ -70,11 +70,11 @@ def run(
     asyncio.run(main())
 
 
-def reads(rights: Rights, name: str) -> Awaitable[bool]:
-    return decided(lambda: rights.allows(Resource.NODE, Access.READ, name))
+def reads(rights: Authorizer, name: str) -> Awaitable[bool]:
+    return decided(lambda: rights.allows(Resource.NODE, AccessLevel.READ, name))
 
 
-async def rights_of(tokens: ConsulTokens) -> Rights:
+async def rights_of(tokens: ConsulTokens) -> Authorizer:
     bearer = await tokens.find("good")
     assert bearer is not None
     return bearer.rights
@@ -109,11 +109,11 @@ def test_a_token_that_nobody_made_is_nobodys() -> None:
 def test_who_does_not_wait_is_told_no_until_consul_has_said_yes() -> None:
     async def test(tokens: ConsulTokens, _: ConsulAccess, __: StandIn, ___: Settable) -> None:
         before = await rights_of(tokens)
-        assert not before.allows(Resource.NODE, Access.READ, "n1")
+        assert not before.allows(Resource.NODE, AccessLevel.READ, "n1")
         async with asyncio.timeout(30):
             while (rights := await rights_of(tokens)) is before:  # noqa: ASYNC110 -- polled
                 await asyncio.sleep(0.001)
-        assert rights.allows(Resource.NODE, Access.READ, "n1")
+        assert rights.allows(Resource.NODE, AccessLevel.READ, "n1")
 
     run(test)
 
@@ -121,11 +121,13 @@ def test_who_does_not_wait_is_told_no_until_consul_has_said_yes() -> None:
 def test_what_is_told_no_at_once_is_asked_together() -> None:
     async def test(tokens: ConsulTokens, _: ConsulAccess, one: StandIn, __: Settable) -> None:
         before = await rights_of(tokens)
-        assert not any(before.allows(Resource.NODE, Access.READ, name) for name in ("n2", "n1"))
+        assert not any(
+            before.allows(Resource.NODE, AccessLevel.READ, name) for name in ("n2", "n1")
+        )
         async with asyncio.timeout(30):
             while (rights := await rights_of(tokens)) is before:  # noqa: ASYNC110 -- polled
                 await asyncio.sleep(0.001)
-        assert rights.allows(Resource.NODE, Access.READ, "n1")
+        assert rights.allows(Resource.NODE, AccessLevel.READ, "n1")
         await tokens.close()
         assert [asked.method for asked in one.asked] == ["GET", "POST"]
 
@@ -142,9 +144,9 @@ def test_while_consul_has_no_leader_the_down_policy_counts(
         if is_known:
             assert await reads(await rights_of(tokens), "n1")
         else:
-            with pytest.raises(NotKnownNowError):
+            with pytest.raises(AclUnavailableError):
                 await tokens.find("good")
-        with pytest.raises(NotKnownNowError):
+        with pytest.raises(AclUnavailableError):
             await tokens.find("other")
 
     run(test, down_policy=down_policy, ttl="0s")
@@ -167,8 +169,8 @@ def test_a_token_that_has_ended_is_nobodys_whatever_was_known_of_it(
 
 def test_once_the_store_has_moved_our_own_servers_know() -> None:
     async def test(tokens: ConsulTokens, _: ConsulAccess, one: StandIn, counting: Settable) -> None:
-        counting.become(Counts.SVCMESH)
-        assert await tokens.find("good") == Bearer("own", EVERYTHING)
+        counting.become(ActiveStore.SVCMESH)
+        assert await tokens.find("good") == ResolvedToken("own", EVERYTHING)
         assert one.asked == []
 
     run(test)

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, closing
 import pytest
 
 from svcmesh.migration.cutover.consul import ConsulCluster, ConsulError
-from svcmesh.net.rpc import DialRules
+from svcmesh.net.rpc import OutgoingTlsPolicy
 from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul, nobody
 
 LEADS, NONE = Told(b'"10.0.0.1:8300"'), Told(b'""')
@@ -37,7 +37,7 @@ async def test_a_leader_is_seen_whatever_the_token_may_do(
                 return Told(b"Permission denied", 403)
 
             addresses.append((await stack.enter_async_context(consul(answer))).address)
-        cluster = ConsulCluster(addresses, rules=DialRules, datacenter="dc1", token="wrong")
+        cluster = ConsulCluster(addresses, rules=OutgoingTlsPolicy, datacenter="dc1", token="wrong")
         stack.callback(cluster.close)
         if expected is None:
             with pytest.raises(ConsulError, match="does not say it"):
@@ -79,7 +79,7 @@ async def test_a_token_that_does_not_see_everything_is_refused(
         return Told(json.dumps(answers[asked.target]).encode())
 
     async with consul(answer) as one:
-        cluster = ConsulCluster([one.address], rules=DialRules, datacenter="dc1", token="t")
+        cluster = ConsulCluster([one.address], rules=OutgoingTlsPolicy, datacenter="dc1", token="t")
         with closing(cluster):
             if hidden:
                 with pytest.raises(ConsulError, match=f"may not read every {hidden}"):
@@ -95,7 +95,7 @@ async def test_without_access_control_any_token_sees_everything() -> None:
         return Told(json.dumps({"Config": {"NodeName": "s1"}, "Servers": []}).encode())
 
     async with consul(answer) as one:
-        cluster = ConsulCluster([one.address], rules=DialRules, datacenter="dc1", token="")
+        cluster = ConsulCluster([one.address], rules=OutgoingTlsPolicy, datacenter="dc1", token="")
         with closing(cluster):
             await cluster.look()
             assert cluster.nodes == {"s1"}

@@ -8,8 +8,8 @@ from typing import Any, cast
 
 import pytest
 
-from svcmesh.migration.cutover.coordinator import Mover
-from svcmesh.migration.cutover.request import Order, Surroundings
+from svcmesh.migration.cutover.coordinator import CutoverCoordinator
+from svcmesh.migration.cutover.request import CutoverContext, CutoverRequest
 
 
 def failing(error: Exception) -> Iterator[object]:
@@ -32,11 +32,11 @@ async def test_who_moves_the_store_hears_which_server_fails_and_why(
     config = SimpleNamespace(node_name="db-1", datacenter="dc1", consul=consul)
     server = SimpleNamespace(consensus=SimpleNamespace(is_leader=True))
     unused = cast("Any", None)
-    agent = Surroundings(
+    agent = CutoverContext(
         lambda: cast("Any", config), cast("Any", server), *[unused] * 3, list, *[unused] * 4
     )
-    mover = Mover(agent)
-    report = mover.begin(Order(token="operator"))
+    mover = CutoverCoordinator(agent)
+    report = mover.begin(CutoverRequest(token="operator"))
     await report.wait_for_news(0)
     assert said in report.failure
     await mover.close()

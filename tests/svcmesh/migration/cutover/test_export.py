@@ -12,7 +12,7 @@ from svcmesh.acl.records import Policy, Token, encode_record
 from svcmesh.config import load_config
 from svcmesh.migration.cutover.consul import ConsulError
 from svcmesh.migration.cutover.export import KeysAhead, Span, compose
-from svcmesh.migration.cutover.rollback_records import Leftovers
+from svcmesh.migration.cutover.rollback_records import RollbackRecords
 from svcmesh.migration.snapshot import writing
 from svcmesh.migration.snapshot.stream import read_untrusted
 from svcmesh.store.state import CommandKind, Row, StoreState, encode_command
@@ -59,4 +59,4 @@ async def test_a_token_that_does_not_see_everything_is_refused() -> None:
         server=SimpleNamespace(state=store), config=lambda: config, read=None
     )
     with pytest.raises(ConsulError, match="may not read every node"):
-        await compose(agent, Leftovers(1, (), ()), "secret", KeysAhead())
+        await compose(agent, RollbackRecords(1, (), ()), "secret", KeysAhead())

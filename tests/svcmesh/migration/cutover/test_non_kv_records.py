@@ -10,7 +10,7 @@ import pytest
 from svcmesh.acl.records import Record
 from svcmesh.migration.cutover.consul import NoAccessControlError, Read
 from svcmesh.migration.cutover.non_kv_records import read_others, records_to_keep
-from svcmesh.migration.snapshot.builder import Collected
+from svcmesh.migration.snapshot.builder import StateBuilder
 from svcmesh.migration.snapshot.conversion import collect_untrusted
 from svcmesh.migration.snapshot.stream import read_untrusted
 from svcmesh.store.forwarding.archive import read_archive_untrusted
@@ -51,7 +51,7 @@ def by_id(record: Record) -> tuple[str, str]:
 async def test_access_control_comes_along_whole_and_little_is_read_twice(has_acls: bool) -> None:
     with (SAMPLES / "access.snap").open("rb") as file, read_archive_untrusted(file) as archive:
         known = records_to_keep(archive)
-        saved, found = (Collected(BytesIO(), ()) for _ in range(2))
+        saved, found = (StateBuilder(BytesIO(), ()) for _ in range(2))
         collect_untrusted(read_untrusted(archive.file()), saved)
     consul = Consul(has_acls=has_acls)
     asked: Any = consul

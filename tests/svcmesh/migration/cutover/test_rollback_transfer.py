@@ -9,19 +9,19 @@ from msgspec import structs
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.disk import reading
-from svcmesh.migration.cutover.export import Composed
+from svcmesh.migration.cutover.export import ExportedState
 from svcmesh.migration.cutover.rollback_records import Voter
-from svcmesh.migration.cutover.rollback_transfer import Offer, Offering
+from svcmesh.migration.cutover.rollback_transfer import RollbackState, RollbackTransfer
 from tests.virtual import run
 
-OFFER = Offer(5, 3, 90, 3, tuple(Voter(node, f"id-{node}", node) for node in ("s1", "s2")))
+OFFER = RollbackState(5, 3, 90, 3, tuple(Voter(node, f"id-{node}", node) for node in ("s1", "s2")))
 
 
-def composed(content: bytes) -> Composed:
+def composed(content: bytes) -> ExportedState:
     file = tempfile.TemporaryFile()  # noqa: SIM115 -- the offering's
     file.write(content)
     file.flush()
-    return Composed(file, len(content), 90)
+    return ExportedState(file, len(content), 90)
 
 
 async def at_once(call: Any) -> Any:
@@ -33,7 +33,7 @@ def test_all_hosts_have_the_same_state_before_it_may_count(monkeypatch: pytest.M
     monkeypatch.setattr(reading, "in_thread", at_once)
     taken: dict[str, bytes] = {}
 
-    async def host(node: str, to: Offering) -> None:
+    async def host(node: str, to: RollbackTransfer) -> None:
         offer = await to.ask(node, 0)
         while not offer.edition:
             offer = await to.ask(node, 0)
@@ -43,7 +43,7 @@ def test_all_hosts_have_the_same_state_before_it_may_count(monkeypatch: pytest.M
         await to.ask(node, offer.edition)
 
     async def test() -> None:
-        to = Offering()
+        to = RollbackTransfer()
         hosts = [asyncio.create_task(host(node, to)) for node in ("s1", "s2")]
         await to.wait_for(["s1", "s2"])
         await to.bring(composed(b"all"), OFFER, ["s1", "s2"])
@@ -56,7 +56,7 @@ def test_all_hosts_have_the_same_state_before_it_may_count(monkeypatch: pytest.M
 
 def test_a_host_that_waits_no_more_is_named() -> None:
     async def test() -> None:
-        to = Offering()
+        to = RollbackTransfer()
         await to.ask("s1", 0)
         assert to.waiting == {"s1"}
         with pytest.raises(SvcmeshError, match="does not wait any more on s1"):
@@ -72,10 +72,10 @@ def test_a_host_may_take_long_to_write_but_not_begin_anew() -> None:
     """Keys come ahead, and what comes afterwards is for who has them."""
 
     async def test() -> None:
-        to, has = Offering(), dict.fromkeys(["s1", "s2"], 0)
+        to, has = RollbackTransfer(), dict.fromkeys(["s1", "s2"], 0)
         for node in has:
             await to.ask(node, 0)
-        bringing = asyncio.ensure_future(to.bring(composed(b"keys"), Offer(7000, 4), has))
+        bringing = asyncio.ensure_future(to.bring(composed(b"keys"), RollbackState(7000, 4), has))
         for node in has:
             has[node] = (await to.ask(node, 0)).edition
         await asyncio.sleep(60.0)
@@ -97,7 +97,7 @@ def test_a_host_may_take_long_to_write_but_not_begin_anew() -> None:
 
 def test_an_attempt_that_ends_leaves_nothing_to_take() -> None:
     async def test() -> None:
-        to = Offering()
+        to = RollbackTransfer()
         one = composed(b"x")
         await to.ask("s1", 0)
         bringing = to.bring(one, OFFER, ["s1"])

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.migration.cutover.request import Order
-from svcmesh.migration.cutover.rpc import MoveCalls
+from svcmesh.migration.cutover.request import CutoverRequest
+from svcmesh.migration.cutover.rpc import CutoverRpc
 from svcmesh.net.rpc import RpcPool
 from svcmesh.store.forwarding.forwarder import Forwarder
 
@@ -17,6 +17,6 @@ async def test_who_orders_the_move_hears_what_svcmeshs_servers_lack(missing: str
         return missing
 
     nobody = Forwarder(RpcPool(), list, None, Random(1))
-    calls = MoveCalls(nobody, None, lambda: False, why)
+    calls = CutoverRpc(nobody, None, lambda: False, why)
     with pytest.raises(SvcmeshError, match=missing or "No cluster leader"):
-        await calls.begin(Order(token="operator"))
+        await calls.begin(CutoverRequest(token="operator"))

@@ -9,7 +9,7 @@ import pytest
 
 from svcmesh.errors import StorageError
 from svcmesh.migration.host.crc64 import fastest, reckoned
-from svcmesh.migration.host.raft_dir import RaftFolder, RaftState
+from svcmesh.migration.host.raft_dir import RaftDir, RaftState
 from tests.svcmesh.lib.disk.faults import Crash, Disk, failing
 
 ABOUT = RaftState(index=90, term=3, voters={"id-1": "10.0.0.1:8300"})
@@ -28,7 +28,7 @@ def test_both_ways_to_the_checksum_give_the_known_one() -> None:
 
 
 def test_a_server_starts_with_what_was_put_there_and_nothing_else(raft: Path) -> None:
-    RaftFolder(raft.parent).put([b"1234", b"56789"], ABOUT)
+    RaftDir(raft.parent).put([b"1234", b"56789"], ABOUT)
     (snapshot,) = (raft / "snapshots").iterdir()
     assert (snapshot / "state.bin").read_bytes() == b"123456789"
     meta = json.loads((snapshot / "meta.json").read_text())
@@ -41,7 +41,7 @@ def test_a_server_starts_with_what_was_put_there_and_nothing_else(raft: Path) ->
 
 
 def test_what_came_ahead_belongs_to_it_without_what_has_gone_since(raft: Path) -> None:
-    folder = RaftFolder(raft.parent)
+    folder = RaftDir(raft.parent)
     folder.keep_ahead([b"old"])
     folder.keep_ahead([b"0123", b"456789"])
     assert (raft / "keys-of-svcmesh").stat().st_mode & 0o777 == 0o600, "it has secrets"
@@ -51,7 +51,7 @@ def test_what_came_ahead_belongs_to_it_without_what_has_gone_since(raft: Path) -
 
 
 def test_nothing_is_put_if_what_came_ahead_is_cut_short(raft: Path) -> None:
-    folder = RaftFolder(raft.parent)
+    folder = RaftDir(raft.parent)
     folder.keep_ahead([b"01"])
     with pytest.raises(StorageError, match="keys-of-svcmesh is cut short"):
         folder.put([b"rest"], ABOUT, gone=[[8, 10]])
@@ -59,7 +59,7 @@ def test_nothing_is_put_if_what_came_ahead_is_cut_short(raft: Path) -> None:
 
 
 def test_an_attempt_that_came_to_nothing_leaves_all_as_it_was(raft: Path) -> None:
-    folder = RaftFolder(raft.parent)
+    folder = RaftDir(raft.parent)
     folder.keep_ahead([b"keys"])
     for piece in b"first", b"second":
         folder.put([piece], ABOUT)
@@ -73,7 +73,7 @@ def test_a_crash_never_has_a_server_pass_for_one_that_got_the_state(tmp_path: Pa
     for step in range(1, 100):
         folder = tmp_path / str(step)
         (folder / "raft/snapshots/2-7-1").mkdir(parents=True)
-        raft = RaftFolder(folder)
+        raft = RaftDir(folder)
         with failing(Disk(step, Crash)) as disk, suppress(Crash):
             raft.put([b"1"], ABOUT)
             raft.take_back()
@@ -88,7 +88,7 @@ def test_a_crash_never_has_a_server_pass_for_one_that_got_the_state(tmp_path: Pa
 
 
 def test_what_has_counted_since_is_not_taken_back(raft: Path) -> None:
-    folder = RaftFolder(raft.parent)
+    folder = RaftDir(raft.parent)
     folder.put([b"1"], ABOUT)
     folder.settle()
     assert folder.is_given
@@ -98,12 +98,12 @@ def test_what_has_counted_since_is_not_taken_back(raft: Path) -> None:
 
 
 def test_a_server_that_was_left_out_joins_as_a_new_one(raft: Path) -> None:
-    RaftFolder(raft.parent).leave_out()
+    RaftDir(raft.parent).leave_out()
     assert not raft.exists()
     assert (raft.parent / "raft-before-return/snapshots/2-7-1").exists()
 
 
 def test_a_log_of_a_later_kind_is_refused(raft: Path) -> None:
-    assert RaftFolder(raft.parent).refusal is None
+    assert RaftDir(raft.parent).refusal is None
     (raft / "wal").mkdir()
-    assert "log of a later kind" in str(RaftFolder(raft.parent).refusal)
+    assert "log of a later kind" in str(RaftDir(raft.parent).refusal)

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
-from svcmesh.migration.host.rollback import Told, changes_since
+from svcmesh.migration.host.rollback import ReplayRequest, changes_since
 from svcmesh.services.checks.maintenance import maintenance_check
 from svcmesh.services.definitions.services import parse_service_definition, sidecar_of
 from svcmesh.services.persistence import KeptState, LastState
@@ -17,7 +17,7 @@ def consul(tmp_path: Path) -> ConsulState:
     return read_consul_dir(write_consul_dir(tmp_path))
 
 
-def changes(consul: ConsulState, kept: KeptState) -> list[Told]:
+def changes(consul: ConsulState, kept: KeptState) -> list[ReplayRequest]:
     return [*changes_since(consul, kept, now_utc=1000.0)]
 
 
@@ -27,7 +27,7 @@ def test_nothing_is_told_when_nothing_has_changed(consul: ConsulState) -> None:
 
 def test_a_service_that_was_removed_takes_its_checks_along(consul: ConsulState) -> None:
     node = [one for one in consul.checks if not one.service_id]
-    assert changes(consul, KeptState((), node)) == [Told("service/deregister/worker-7")]
+    assert changes(consul, KeptState((), node)) == [ReplayRequest("service/deregister/worker-7")]
 
 
 def test_a_new_service_comes_with_its_checks_and_their_states(consul: ConsulState) -> None:
@@ -59,7 +59,7 @@ def test_a_new_service_and_its_sidecar_are_one_registration(consul: ConsulState)
     # It goes with its service.
     before = replace(consul, services=(*consul.services, sidecar, web))
     assert changes(before, KeptState(consul.services, consul.checks)) == [
-        Told("service/deregister/web")
+        ReplayRequest("service/deregister/web")
     ]
 
 
@@ -69,7 +69,7 @@ def test_a_changed_check_is_registered_again_and_a_removed_one_is_removed(
     ttl, web, *maintenance = consul.checks
     kept = KeptState(consul.services, (replace(web, interval_s=9.0), *maintenance))
     removed, changed = changes(consul, kept)
-    assert removed == Told("check/deregister/service%3Aworker-7")
+    assert removed == ReplayRequest("check/deregister/service%3Aworker-7")
     assert changed.path == "check/register"
     assert changed.body is not None
     assert (changed.body["ServiceID"], changed.body["Interval"]) == ("worker-7", "9s")
@@ -80,7 +80,7 @@ def test_maintenance_that_has_begun_or_ended_is_said_as_such(consul: ConsulState
     ttl, web, of_service, _ = consul.checks
     begun = changes(ConsulState("", consul.services), KeptState(consul.services, (of_service,)))
     assert begun == [
-        Told("service/maintenance/worker-7", query=(("enable", "true"), ("reason", "why")))
+        ReplayRequest("service/maintenance/worker-7", query=(("enable", "true"), ("reason", "why")))
     ]
     ended = changes(consul, KeptState(consul.services, (ttl, web, maintenance_check("", "why"))))
     assert [(one.path, one.query[0]) for one in ended] == [

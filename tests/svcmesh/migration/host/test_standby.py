@@ -12,7 +12,7 @@ from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.migration.host.handover import CheckSaid, Go, Handover
 from svcmesh.migration.host.ports import PortError
-from svcmesh.migration.host.standby import Successor, takes_over
+from svcmesh.migration.host.standby import StandbyAgent, takes_over
 from svcmesh.services.persistence import REGISTRATIONS, load_kept
 from tests.svcmesh.migration.host.recorded import CHECKS, NODE_ID, TOKEN, WORKER, write_consul_dir
 
@@ -50,7 +50,7 @@ async def test_what_was_registered_until_the_last_moment_comes_along(
     folder = write_consul_dir(tmp_path / "consul")
     config = configured(tmp_path, port_of(gossip_port))
     data_dir = opened(config)
-    successor = Successor(config, data_dir)
+    successor = StandbyAgent(config, data_dir)
     waiting = asyncio.create_task(successor.wait())
     await asyncio.sleep(0.05)
     assert not waiting.done()
@@ -77,7 +77,7 @@ async def test_checks_begin_with_what_they_said_in_consul(
 ) -> None:
     write_consul_dir(tmp_path / "consul")
     config = configured(tmp_path, port_of(gossip_port))
-    successor = Successor(config, data_dir := opened(config))
+    successor = StandbyAgent(config, data_dir := opened(config))
     said = {"web": CheckSaid(HealthStatus.PASSING, "200 OK")}
     Handover(tmp_path / "own").say_go(Go(time.time(), said))
     successor.take()
@@ -92,7 +92,7 @@ async def test_an_agent_of_consuls_that_is_only_restarted_gets_its_ports_back(
 ) -> None:
     write_consul_dir(tmp_path / "consul")
     config = configured(tmp_path, port_of(gossip_port))
-    successor = Successor(config, opened(config))
+    successor = StandbyAgent(config, opened(config))
     gossip_port.close()
     waiting = asyncio.create_task(successor.wait())
     await asyncio.sleep(0.05)
@@ -114,7 +114,7 @@ async def test_files_that_are_for_consuls_user_only_are_copied_for_us(
 
     monkeypatch.setattr("svcmesh.migration.host.consul_dir.read_limited", refused)
     data_dir, handover = opened(config), Handover(tmp_path / "own")
-    successor = Successor(config, data_dir)
+    successor = StandbyAgent(config, data_dir)
     waiting = asyncio.create_task(successor.wait())
     await asyncio.sleep(0)
     assert handover.waiting is not None
@@ -134,22 +134,22 @@ def test_who_cannot_have_a_port_says_so_while_consul_runs(tmp_path: Path) -> Non
     write_consul_dir(tmp_path / "consul")
     config = configured(tmp_path, 8301, **{"serf-lan-bind": "192.0.2.1"})
     with pytest.raises(PortError, match=r"192\.0\.2\.1:8301: Cannot assign"):
-        Successor(config, opened(config))
+        StandbyAgent(config, opened(config))
 
 
 def test_a_folder_that_is_not_there_is_told_while_consul_runs(tmp_path: Path) -> None:
     config = configured(tmp_path, 8301)
     with pytest.raises(StorageError, match="no Consul agent has run here"):
-        Successor(config, opened(config))
+        StandbyAgent(config, opened(config))
 
 
 def test_a_host_that_has_gone_back_begins_anew(tmp_path: Path) -> None:
     write_consul_dir(tmp_path / "consul", checks=CHECKS[:1])
     config = configured(tmp_path, 8301)
-    Successor(config, data_dir := opened(config)).take()
+    StandbyAgent(config, data_dir := opened(config)).take()
     data_dir.close()
     Handover(tmp_path / "own").go_back()
     assert takes_over(config)
     (tmp_path / "consul/services/0000").unlink()
-    Successor(config, data_dir := opened(config)).take()
+    StandbyAgent(config, data_dir := opened(config)).take()
     assert [*load_kept(data_dir).services] == []

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from svcmesh.migration.snapshot.api_records import record_of, records_of_node
-from svcmesh.migration.snapshot.builder import Collected
+from svcmesh.migration.snapshot.builder import StateBuilder
 from svcmesh.migration.snapshot.conversion import collect_untrusted
 from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.migration.snapshot.stream import RawRecord, read_untrusted
@@ -16,8 +16,8 @@ from svcmesh.store.forwarding.archive import read_archive_untrusted
 SAMPLES = Path(__file__).parent / "samples"
 
 
-def collected(records: list[RawRecord], agents: set[str] | None = None) -> Collected:
-    into = Collected(BytesIO(), (), agents)
+def collected(records: list[RawRecord], agents: set[str] | None = None) -> StateBuilder:
+    into = StateBuilder(BytesIO(), (), agents)
     collect_untrusted(records, into)
     return into
 

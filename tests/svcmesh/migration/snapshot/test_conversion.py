@@ -13,7 +13,7 @@ import msgpack
 import pytest
 from cryptography import x509
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import AuthMethod, BindingRule, Policy, ServiceIdentity, Token
 from svcmesh.catalog.records import CheckRecord, NodeRecord, QueryRecord, ServiceRecord
 from svcmesh.mesh.certificates import make_key, public_key, sign_leaf
@@ -25,8 +25,8 @@ from svcmesh.store.forwarding.archive import (
     SnapshotArchive,
     read_archive_untrusted,
 )
-from svcmesh.store.state import AccessPart, CommandKind, MeshPart, StoreState
-from svcmesh.store.state.autopilot_component import AutopilotPart
+from svcmesh.store.state import AclComponent, CommandKind, MeshComponent, StoreState
+from svcmesh.store.state.autopilot_component import AutopilotComponent
 from svcmesh.store.state.cluster_version import RAW_NAMES, new_in
 
 SAMPLES = Path(__file__).parent / "samples"
@@ -121,13 +121,13 @@ def test_nodes_come_along_unless_they_have_an_agent() -> None:
 
 
 def test_tokens_let_in_whom_they_let_in_before() -> None:
-    part = restored(sample("access")).part(AccessPart)
-    part.judge_as("dc1", Access.DENY)
+    part = restored(sample("access")).part(AclComponent)
+    part.judge_as("dc1", AccessLevel.DENY)
 
     def may(secret: str, key: str) -> bool:
         rights = part.rights_of(secret, wall_ms=0)
         assert rights is not None
-        return rights.allows(Resource.KEY, Access.READ, key)
+        return rights.allows(Resource.KEY, AccessLevel.READ, key)
 
     reads_keys, old = "cccccccc-0000-4000-8000-000000000001", "dddddddd-0000-4000-8000-000000000001"
     found = [
@@ -139,7 +139,7 @@ def test_tokens_let_in_whom_they_let_in_before() -> None:
 
 
 def test_autopilot_is_set_as_it_was() -> None:
-    settings = restored(sample("keys")).part(AutopilotPart).settings
+    settings = restored(sample("keys")).part(AutopilotComponent).settings
     assert settings["last_contact_threshold"] == "200ms"
     assert settings["server_stabilization_time"] == "10s"
 
@@ -153,7 +153,7 @@ def test_what_has_no_place_is_counted_by_kind() -> None:
 
 
 def test_the_mesh_goes_on_with_the_same_authority() -> None:
-    table = restored(sample("mesh")).part(MeshPart).table
+    table = restored(sample("mesh")).part(MeshComponent).table
     authority = table.authority
     assert authority is not None
     (root,) = authority.roots
@@ -201,7 +201,7 @@ def test_what_has_no_counterpart_is_refused_by_name_or_left_out(
         restored(made(kept, (kind, value)))
     store = restored(made(kept, (kind, value)), [skipped])
     assert [entry.key for entry in store.keys.below("")] == ["kept"]
-    assert not store.part(MeshPart).table.intentions()
+    assert not store.part(MeshComponent).table.intentions()
 
 
 def test_logins_of_a_method_that_is_not_built_go_with_it() -> None:
@@ -209,14 +209,14 @@ def test_logins_of_a_method_that_is_not_built_go_with_it() -> None:
     rule = {"ID": "r", "AuthMethod": "k8s", "BindType": "role", "BindName": "x", "Selector": "",
             "Description": "", **INDEXES}  # fmt: skip
     records = (17, {**TOKEN, "AuthMethod": "k8s"}), (25, rule), (27, method)
-    part = restored(made(*records), ["auth-methods"]).part(AccessPart)
+    part = restored(made(*records), ["auth-methods"]).part(AclComponent)
     assert part.token("s1", wall_ms=0) is None
     assert part.all(BindingRule) == []
 
 
 def test_a_template_that_stands_for_an_identity_becomes_one() -> None:
     template = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "api"}}
-    part = restored(made((17, {**TOKEN, "TemplatedPolicies": [template]}))).part(AccessPart)
+    part = restored(made((17, {**TOKEN, "TemplatedPolicies": [template]}))).part(AclComponent)
     token = part.get(Token, TOKEN["AccessorID"])
     assert token is not None
     assert token.services == (ServiceIdentity("api"),)
@@ -226,18 +226,38 @@ def test_a_template_that_stands_for_an_identity_becomes_one() -> None:
 @pytest.mark.parametrize(
     ("number", "name", "may", "may_not"),
     [
-        (5, "", (Resource.QUERY, Access.READ, "any"), (Resource.SERVICE, Access.WRITE, "any")),
-        (6, "", (Resource.ACL, Access.WRITE, ""), (Resource.KEY, Access.READ, "any")),
-        (9, "", (Resource.SERVICE, Access.WRITE, "any"), (Resource.KEY, Access.WRITE, "any")),
-        (14, "app/", (Resource.KEY, Access.READ, "app/x"), (Resource.KEY, Access.WRITE, "app/x")),
-        (29, "n1", (Resource.SESSION, Access.WRITE, "n1"), (Resource.SESSION, Access.READ, "n11")),
+        (
+            5,
+            "",
+            (Resource.QUERY, AccessLevel.READ, "any"),
+            (Resource.SERVICE, AccessLevel.WRITE, "any"),
+        ),
+        (6, "", (Resource.ACL, AccessLevel.WRITE, ""), (Resource.KEY, AccessLevel.READ, "any")),
+        (
+            9,
+            "",
+            (Resource.SERVICE, AccessLevel.WRITE, "any"),
+            (Resource.KEY, AccessLevel.WRITE, "any"),
+        ),
+        (
+            14,
+            "app/",
+            (Resource.KEY, AccessLevel.READ, "app/x"),
+            (Resource.KEY, AccessLevel.WRITE, "app/x"),
+        ),
+        (
+            29,
+            "n1",
+            (Resource.SESSION, AccessLevel.WRITE, "n1"),
+            (Resource.SESSION, AccessLevel.READ, "n11"),
+        ),
     ],
 )
 def test_other_templates_become_policies(
     number: int,
     name: str,
-    may: tuple[Resource, Access, str],
-    may_not: tuple[Resource, Access, str],
+    may: tuple[Resource, AccessLevel, str],
+    may_not: tuple[Resource, AccessLevel, str],
 ) -> None:
     """Numbers and rules are those of Consul's sources."""
     template = {
@@ -248,9 +268,9 @@ def test_other_templates_become_policies(
     role = {"ID": "r", "Name": "r", "Description": "", "Policies": None, "ServiceIdentities": None}
     given = {**role, **INDEXES, "TemplatedPolicies": [template]}
     part = restored(made((23, given), (17, {**TOKEN, "TemplatedPolicies": [template]}))).part(
-        AccessPart
+        AclComponent
     )
-    part.judge_as("dc1", Access.DENY)
+    part.judge_as("dc1", AccessLevel.DENY)
     rights = part.rights_of("s1", wall_ms=0)
     assert rights is not None
     assert (rights.allows(*may), rights.allows(*may_not)) == (True, False)

@@ -10,9 +10,9 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from svcmesh.acl.logins import LoginError, identify, read_config
 from svcmesh.acl.records import AuthMethod, BindingRule, Token
-from svcmesh.migration.cutover.rollback_records import Leftovers, records_to_leave
+from svcmesh.migration.cutover.rollback_records import RollbackRecords, records_to_leave
 from svcmesh.migration.snapshot.api_records import record_of
-from svcmesh.migration.snapshot.builder import AUTH_METHODS, Collected
+from svcmesh.migration.snapshot.builder import AUTH_METHODS, StateBuilder
 from svcmesh.migration.snapshot.conversion import collect_untrusted
 from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.migration.snapshot.stream import RawRecord
@@ -48,13 +48,13 @@ def records(config: dict[str, Any], rule: dict[str, Any]) -> list[RawRecord]:
 
 def taken(
     config: dict[str, Any] | None = None, rule: dict[str, Any] | None = None, *skipped: str
-) -> Collected:
-    into = Collected(BytesIO(), skipped)
+) -> StateBuilder:
+    into = StateBuilder(BytesIO(), skipped)
     collect_untrusted(records(config or {}, rule or {}), into)
     return into
 
 
-def method_of(into: Collected) -> AuthMethod:
+def method_of(into: StateBuilder) -> AuthMethod:
     (found,) = (one for one in into.access if isinstance(one, AuthMethod))
     return found
 
@@ -156,7 +156,7 @@ def test_a_binding_rule_names_its_method_in_any_letter_case() -> None:
 
 def test_consul_has_the_login_by_browser_back_unless_the_method_was_changed() -> None:
     original, *_ = given = records({}, {})
-    left = Leftovers.unpack(Leftovers(3, (), records_to_leave(given)).pack())
+    left = RollbackRecords.unpack(RollbackRecords(3, (), records_to_leave(given)).pack())
     ours = {"Name": "corp", "Type": "jwt", "Config": {}, **INDEXES}
     same = record_of(RecordType.AUTH_METHOD, ours)
     changed = record_of(RecordType.AUTH_METHOD, {**ours, "ModifyIndex": 9})

@@ -12,8 +12,8 @@ import pytest
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.catalog.view.topics import Topic, service_topic
-from svcmesh.net.http.blocking import SLICE_S, WAKE_BATCH, Waiter, WaitingQueries
-from svcmesh.net.http.cache import KeptAnswer, Question
+from svcmesh.net.http.blocking import SLICE_S, WAKE_BATCH, BlockingQueries, Waiter
+from svcmesh.net.http.cache import CachedResponse, Question
 from svcmesh.net.http.connection import Connection
 from svcmesh.net.http.messages import Answer, Request, Response
 from tests.garbage import made_since
@@ -24,8 +24,8 @@ from tests.svcmesh.net.http.wire import Wire, head_lines, run
 WEB = ("/v1/health/service/web", False)
 
 
-def ready(index: int, body: bytes) -> KeptAnswer:
-    return KeptAnswer((), index, Response(body))
+def ready(index: int, body: bytes) -> CachedResponse:
+    return CachedResponse((), index, Response(body))
 
 
 class Client:
@@ -68,12 +68,12 @@ class Queries:
     def __init__(self) -> None:
         self.agent = FakeAgent()
         self.agent.change(ExternalNode("e"), NodeRecord(name="e", address="a", datacenter="dc1"))
-        self.ready: KeptAnswer | None = None
+        self.ready: CachedResponse | None = None
         self.builds = False
         """Whether whoever goes on builds the answer."""
-        self.waiting = WaitingQueries(self.agent.view, self._ready_for)
+        self.waiting = BlockingQueries(self.agent.view, self._ready_for)
 
-    def _ready_for(self, question: Question) -> KeptAnswer | None:
+    def _ready_for(self, question: Question) -> CachedResponse | None:
         return self.ready if question == WEB else None
 
     def change(self, service: str = "web") -> int:

@@ -5,7 +5,7 @@ import pytest
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.catalog.view.topics import NODES
-from svcmesh.net.http.cache import BODY_BYTES_MAX, KEPT_BYTES_MAX, KeptAnswer, KeptAnswers
+from svcmesh.net.http.cache import BODY_BYTES_MAX, KEPT_BYTES_MAX, CachedResponse, ResponseCache
 from svcmesh.net.http.messages import Response
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.http.wire import Wire, head_lines, run
@@ -173,14 +173,14 @@ def test_kept_answers_are_bounded_and_large_ones_are_not_kept() -> None:
     agent = FakeAgent()
     agent.change(ExternalNode("e"), NodeRecord(name="e", address="a", datacenter="dc1"))
     agent.change(ExternalNode("e"), ServiceRecord(id="s", name="s"))
-    answers = KeptAnswers(agent.view)
+    answers = ResponseCache(agent.view)
     index = agent.view.topic_index([NODES])
     body = b"x" * 100_000
     for number in range(200):
-        answers.put((str(number), False), KeptAnswer((NODES,), index, Response(body)))
+        answers.put((str(number), False), CachedResponse((NODES,), index, Response(body)))
     kept = [n for n in range(200) if answers.get((str(n), False)) is not None]
     assert 0 < len(kept) * len(body) <= KEPT_BYTES_MAX
     assert kept[-1] == 199
     large = Response(b"x" * (BODY_BYTES_MAX + 1))
-    answers.put(("large", False), KeptAnswer((NODES,), index, large))
+    answers.put(("large", False), CachedResponse((NODES,), index, large))
     assert answers.get(("large", False)) is None

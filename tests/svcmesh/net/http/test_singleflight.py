@@ -3,12 +3,12 @@ from functools import partial
 
 import pytest
 
-from svcmesh.net.http.singleflight import KEPT_MAX, SharedWork
+from svcmesh.net.http.singleflight import KEPT_MAX, SingleFlight
 
 
 class Maker:
     def __init__(self) -> None:
-        self.shared, self.made = SharedWork[int](), 0
+        self.shared, self.made = SingleFlight[int](), 0
         self.failure: Exception | None = None
 
     async def get(self, question: str = "", source: object = None) -> int:
@@ -49,7 +49,7 @@ async def test_who_hangs_up_takes_the_result_from_nobody() -> None:
 
 
 async def test_only_the_latest_results_are_kept_for_who_else_wants_them() -> None:
-    shared, made = SharedWork[int](), list[int]()
+    shared, made = SingleFlight[int](), list[int]()
 
     async def make(number: int) -> int:
         made.append(number)

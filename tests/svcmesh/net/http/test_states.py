@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.net.http.connection import Connection, Shared
+from svcmesh.net.http.connection import Connection, ServerContext
 from svcmesh.net.http.limits import ConnectionBounds
 from svcmesh.net.http.messages import Pending, Request, Response
-from svcmesh.net.http.states import ANSWERING, Answering, Event, Receiving
+from svcmesh.net.http.states import ANSWERING, Event, ReceiveState, ResponseState
 
 
 class Wire(asyncio.Transport):
@@ -50,7 +50,7 @@ class Walk:
     def __init__(self) -> None:
         self.wire, self.asked = Wire(), list[Pending]()
         bounds = ConnectionBounds()
-        shared = Shared(
+        shared = ServerContext(
             self.handle, lambda _: None, frozenset(), None, bounds, {}, has_tokens=False
         )
         self.connection = Connection(shared)
@@ -92,12 +92,12 @@ class Walk:
         self.connection.connection_lost(None)
 
 
-TO: dict[Answering, list[Callable[[Walk], None]]] = {
-    Answering.READY: [],
-    Answering.BUSY: [Walk.get],
-    Answering.ENDING: [Walk.begin_put, Walk.end],
-    Answering.LAST: [Walk.get, Walk.end],
-    Answering.OVER: [Walk.send_garbage],
+TO: dict[ResponseState, list[Callable[[Walk], None]]] = {
+    ResponseState.READY: [],
+    ResponseState.BUSY: [Walk.get],
+    ResponseState.ENDING: [Walk.begin_put, Walk.end],
+    ResponseState.LAST: [Walk.get, Walk.end],
+    ResponseState.OVER: [Walk.send_garbage],
 }
 HAPPENS = {
     Event.BEGUN: Walk.get,
@@ -108,12 +108,12 @@ HAPPENS = {
 
 
 @pytest.mark.parametrize(("state", "event"), ANSWERING)
-async def test_every_entry_of_the_table_can_happen(state: Answering, event: Event) -> None:
+async def test_every_entry_of_the_table_can_happen(state: ResponseState, event: Event) -> None:
     walk = Walk()
     for step in TO[state]:
         step(walk)
     assert walk.connection.answering is state
-    is_put = (state, event) == (Answering.ENDING, Event.BEGUN)
+    is_put = (state, event) == (ResponseState.ENDING, Event.BEGUN)
     (Walk.end_put if is_put else HAPPENS[event])(walk)
     assert walk.connection.answering is ANSWERING[state, event]
 
@@ -131,9 +131,9 @@ def test_nothing_else_can_happen(steps: list[Callable[[Walk], None]]) -> None:
         for step in [*steps, Walk.hang_up]:
             step(walk)
             connection = walk.connection
-            is_busy = connection.answering in (Answering.BUSY, Answering.LAST)
+            is_busy = connection.answering in (ResponseState.BUSY, ResponseState.LAST)
             assert is_busy == (connection.current is not None)
-            assert walk.wire.is_paused == (connection.receiving is Receiving.HELD)
-        assert connection.answering is Answering.OVER
+            assert walk.wire.is_paused == (connection.receiving is ReceiveState.HELD)
+        assert connection.answering is ResponseState.OVER
 
     asyncio.run(main())

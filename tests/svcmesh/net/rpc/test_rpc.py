@@ -12,10 +12,10 @@ import msgpack
 import pytest
 
 from svcmesh.net.rpc import (
-    AcceptRules,
     Bounds,
-    DialRules,
+    IncomingTlsPolicy,
     Methods,
+    OutgoingTlsPolicy,
     RpcClosedError,
     RpcError,
     RpcPool,
@@ -283,7 +283,7 @@ def test_a_server_that_wants_other_connections_answers_what_waits_on_the_old_one
     async def scenario(callee: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         waiting = asyncio.create_task(pool.call(to, "wait", 2, timeout_s=5))
         await pool.call(to, "echo", 1, timeout_s=5)
-        server.reconfigure(AcceptRules(server_names=("server.dc1.consul",)))
+        server.reconfigure(IncomingTlsPolicy(server_names=("server.dc1.consul",)))
         while pool.counters["dialled"] < 2:
             assert await pool.call(to, "echo", 1, timeout_s=5) == 1
         await asyncio.sleep(0.4)
@@ -306,7 +306,7 @@ def test_who_hangs_on_to_an_old_connection_is_not_heard_there_any_more(
         hello = msgpack.packb([4, "hello", ""])
         writer.write(struct.pack(">I", len(hello)) + hello)
         await reader.readexactly(4)
-        server.reconfigure(AcceptRules(server_names=("server.dc1.consul",)))
+        server.reconfigure(IncomingTlsPolicy(server_names=("server.dc1.consul",)))
         await reader.read()
         writer.close()
 
@@ -318,7 +318,7 @@ def test_a_connection_that_was_dialled_by_former_rules_is_not_used() -> None:
         calling = asyncio.create_task(pool.call(to, "echo", 1, timeout_s=5))
         while not pool.counters["dialled"]:  # noqa: ASYNC110 -- nobody would set an event
             await asyncio.sleep(0)
-        pool.reconfigure(DialRules(datacenter="dc2"))
+        pool.reconfigure(OutgoingTlsPolicy(datacenter="dc2"))
         assert await calling == 1
         assert pool.counters["dialled"] == 2
 
@@ -334,9 +334,9 @@ def test_a_call_is_answered_whenever_the_rules_change(changes: str) -> None:
             for _turn in range(turns):
                 await asyncio.sleep(0)
             if changes != "pool":
-                server.reconfigure(AcceptRules(server_names=(f"server.dc{turns}.consul",)))
+                server.reconfigure(IncomingTlsPolicy(server_names=(f"server.dc{turns}.consul",)))
             if changes != "server":
-                pool.reconfigure(DialRules(datacenter=f"dc{turns}"))
+                pool.reconfigure(OutgoingTlsPolicy(datacenter=f"dc{turns}"))
             assert await calling == turns
             await pool.close()
 
@@ -347,7 +347,7 @@ def test_who_ends_every_connection_at_once_is_not_dialled_all_the_time() -> None
     async def scenario(_: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         async def change_rules() -> None:
             for number in count():
-                server.reconfigure(AcceptRules(server_names=(f"server.dc{number}.consul",)))
+                server.reconfigure(IncomingTlsPolicy(server_names=(f"server.dc{number}.consul",)))
                 await asyncio.sleep(0)
 
         changing = asyncio.create_task(change_rules())
@@ -364,9 +364,9 @@ def test_notes_arrive_although_the_rules_change_again_and_again() -> None:
         for number in range(20):
             pool.note(to, "tell", number)
             if number % 2:
-                server.reconfigure(AcceptRules(server_names=(f"server.dc{number}.consul",)))
+                server.reconfigure(IncomingTlsPolicy(server_names=(f"server.dc{number}.consul",)))
             else:
-                pool.reconfigure(DialRules(expires_utc=number))
+                pool.reconfigure(OutgoingTlsPolicy(expires_utc=number))
             assert await pool.call(to, "echo", number, timeout_s=5) == number
         assert callee.notes == [*range(20)]
 

@@ -12,7 +12,15 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from svcmesh.net.rpc import AcceptRules, Bounds, Connection, Methods, RpcError, RpcPool, RpcServer
+from svcmesh.net.rpc import (
+    Bounds,
+    Connection,
+    IncomingTlsPolicy,
+    Methods,
+    RpcError,
+    RpcPool,
+    RpcServer,
+)
 from svcmesh.net.rpc.errors import RpcClosedError, RpcRefusedError, RpcTimeoutError
 from svcmesh.net.rpc.serving import DEADLINE_S_MAX, seconds_untrusted
 from tests.networks import needs_ipv6
@@ -56,7 +64,7 @@ def serve(
     scenario: Scenario,
     *,
     bounds: Bounds | None = None,
-    rules: AcceptRules | None = None,
+    rules: IncomingTlsPolicy | None = None,
     held_bytes_max: int = 1 << 30,
 ) -> None:
     """Run a scenario against a server; whoever behaves must be answered at its end."""
@@ -114,7 +122,7 @@ def test_garbage_and_half_frames_cost_the_connection(sent: bytes, reason: str) -
         assert server.counters[reason] == 1
 
     # Short only where it is what ends the connection.
-    rules = AcceptRules(handshake_timeout_s=5 if sent else 0.1)
+    rules = IncomingTlsPolicy(handshake_timeout_s=5 if sent else 0.1)
     serve(scenario, bounds=Bounds(stall_s=0.1), rules=rules)
 
 
@@ -200,7 +208,7 @@ def test_one_address_has_a_bounded_number_of_connections() -> None:
             writer.transport.abort()
         await until(lambda: not server.connections)
 
-    serve(scenario, rules=AcceptRules(per_address_max=3))
+    serve(scenario, rules=IncomingTlsPolicy(per_address_max=3))
 
 
 def test_frames_too_large_for_the_other_side_are_refused_before_they_are_sent() -> None:

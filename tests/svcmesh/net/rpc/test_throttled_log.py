@@ -2,14 +2,14 @@
 
 import pytest
 
-from svcmesh.net.rpc.throttled_log import Remarks
+from svcmesh.net.rpc.throttled_log import ThrottledLog
 
 
 def test_the_same_about_the_same_is_said_once_a_minute_with_a_count(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     now = 100.0
-    remarks = Remarks(lambda: now)
+    remarks = ThrottledLog(lambda: now)
     for _ in range(3):
         remarks.warn("10.0.0.1", "expired", "its certificate has expired")
     remarks.warn("10.0.0.1", "silent", "it says nothing")
@@ -26,7 +26,7 @@ def test_who_comes_from_ever_new_addresses_does_not_fill_the_log(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     now = 100.0
-    remarks = Remarks(lambda: now)
+    remarks = ThrottledLog(lambda: now)
     for number in range(1000):
         remarks.warn(f"fd00::{number:x}", "not-encrypted", "refused")
     now += 60

@@ -4,8 +4,15 @@ import asyncio
 
 import pytest
 
-from svcmesh.agent.rpc import ServerProofs
-from svcmesh.net.rpc import AcceptRules, DialRules, Methods, RpcError, RpcPool, RpcServer
+from svcmesh.agent.rpc import ServerAuthenticator
+from svcmesh.net.rpc import (
+    IncomingTlsPolicy,
+    Methods,
+    OutgoingTlsPolicy,
+    RpcError,
+    RpcPool,
+    RpcServer,
+)
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 KEY, OTHER = b"k" * 16, b"o" * 16
@@ -18,11 +25,11 @@ async def bearer(_: object, __: float) -> object:
 METHODS = Methods({"bearer": bearer, "secrets": bearer}, {}, frozenset({"secrets"}))
 
 
-def proofs(*keys: bytes, can_all_prove: bool = True) -> ServerProofs:
-    return ServerProofs(lambda: keys, can_all_prove=lambda: can_all_prove)
+def proofs(*keys: bytes, can_all_prove: bool = True) -> ServerAuthenticator:
+    return ServerAuthenticator(lambda: keys, can_all_prove=lambda: can_all_prove)
 
 
-async def ask(accept: AcceptRules, dial: DialRules) -> list[object]:
+async def ask(accept: IncomingTlsPolicy, dial: OutgoingTlsPolicy) -> list[object]:
     """What the callee takes us for: with a token, with another, with none."""
     server, pool = RpcServer(METHODS, rules=accept), RpcPool(rules=dial)
     address = await server.start("127.0.0.1", 0)
@@ -42,7 +49,7 @@ async def ask(accept: AcceptRules, dial: DialRules) -> list[object]:
 
 
 def test_a_call_names_the_token_that_it_is_made_for() -> None:
-    assert asyncio.run(ask(AcceptRules(), DialRules())) == ["a", "b", None, None]
+    assert asyncio.run(ask(IncomingTlsPolicy(), OutgoingTlsPolicy())) == ["a", "b", None, None]
 
 
 @pytest.mark.parametrize(
@@ -51,19 +58,19 @@ def test_a_call_names_the_token_that_it_is_made_for() -> None:
 def test_only_who_has_the_key_is_taken_for_a_server(
     held: tuple[bytes, ...], is_server: bool
 ) -> None:
-    accept = AcceptRules(proofs=proofs(KEY).expected)
-    found = asyncio.run(ask(accept, DialRules(prove=proofs(*held).answer)))
+    accept = IncomingTlsPolicy(proofs=proofs(KEY).expected)
+    found = asyncio.run(ask(accept, OutgoingTlsPolicy(prove=proofs(*held).answer)))
     assert found == ["a", "b", *([None, None] if is_server else [ANONYMOUS, "not-a-server"])]
 
 
 def test_another_agent_is_anonymous_where_it_names_no_token() -> None:
-    accept = AcceptRules(proofs=proofs(KEY).expected)
-    assert asyncio.run(ask(accept, DialRules())) == ["a", "b", ANONYMOUS, "not-a-server"]
+    accept = IncomingTlsPolicy(proofs=proofs(KEY).expected)
+    assert asyncio.run(ask(accept, OutgoingTlsPolicy())) == ["a", "b", ANONYMOUS, "not-a-server"]
 
 
 def test_nobody_has_to_prove_anything_beside_older_servers_or_without_a_key() -> None:
     for own in (proofs(KEY, can_all_prove=False), proofs()):
-        found = asyncio.run(ask(AcceptRules(proofs=own.expected), DialRules()))
+        found = asyncio.run(ask(IncomingTlsPolicy(proofs=own.expected), OutgoingTlsPolicy()))
         assert found == ["a", "b", None, None]
 
 
@@ -74,6 +81,6 @@ def test_an_older_server_is_let_in_although_it_called_before_it_was_known() -> N
         known.append(True)  # when the connection was taken nobody else was
         return len(known) == 1
 
-    own = ServerProofs(lambda: [KEY], can_all_prove=can_all_prove)
-    found = asyncio.run(ask(AcceptRules(proofs=own.expected), DialRules()))
+    own = ServerAuthenticator(lambda: [KEY], can_all_prove=can_all_prove)
+    found = asyncio.run(ask(IncomingTlsPolicy(proofs=own.expected), OutgoingTlsPolicy()))
     assert found[-1] is None

@@ -1,10 +1,10 @@
 """What is next in an attempt, and why one is given up."""
 
 from svcmesh.store.cutover.attempt import HELD_S, PROGRESS_S, Attempt, Step
-from svcmesh.store.cutover.cutover_state import NOTHING_SAID, Word
-from svcmesh.store.state.cutover_component import Phase
+from svcmesh.store.cutover.cutover_state import NOTHING_SAID, CutoverState
+from svcmesh.store.state.cutover_component import CutoverPhase
 
-HOLDING = Word(1, Phase.MOVING)
+HOLDING = CutoverState(1, CutoverPhase.MOVING)
 
 
 def holding(*guests: str) -> Attempt:
@@ -28,7 +28,7 @@ def test_a_guest_that_goes_on_is_named() -> None:
     attempt.note_held("a", 1, now=0.1)
     assert attempt.next_step(HOLDING, now=HELD_S + 0.1) is Step.GIVE_UP
     assert attempt.failure.startswith("b did not let requests wait within 2 s")
-    assert attempt.next_step(Word(2, Phase.CONSUL), now=HELD_S + 0.2) is Step.DONE
+    assert attempt.next_step(CutoverState(2, CutoverPhase.CONSUL), now=HELD_S + 0.2) is Step.DONE
 
 
 def test_what_makes_no_progress_is_given_up() -> None:
@@ -41,7 +41,7 @@ def test_what_makes_no_progress_is_given_up() -> None:
 def test_a_proposal_that_was_applied_after_all_is_a_success() -> None:
     attempt = holding()
     attempt.fail("nobody knows what came of it")
-    assert attempt.next_step(Word(2, Phase.SVCMESH), now=1.0) is Step.DONE
+    assert attempt.next_step(CutoverState(2, CutoverPhase.SVCMESH), now=1.0) is Step.DONE
 
 
 def test_who_comes_later_has_to_let_requests_wait_too_unless_the_store_is_closed() -> None:

@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager
 import pytest
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.migration.coexistence.active_store import Counts
-from svcmesh.store.state.cutover_component import CONSULS, HELD, Phase
+from svcmesh.migration.coexistence.active_store import ActiveStore
+from svcmesh.store.state.cutover_component import CONSULS, HELD, CutoverPhase
 from tests.svcmesh.store.cutover.world import Leader, World
 from tests.virtual import run
 
-OLD = {"there": CONSULS, "back": {Phase.SVCMESH}}
+OLD = {"there": CONSULS, "back": {CutoverPhase.SVCMESH}}
 """Whose store counts if an attempt comes to nothing."""
 
 
@@ -68,7 +68,7 @@ def test_without_our_majority_requests_are_refused_until_it_is_back(way: str) ->
             await asyncio.sleep(10.0)
             guest = world.guests["g0"]
             assert guest.counting is not None
-            assert guest.counting.now in (Counts.UNKNOWN, Counts.CUT_OFF)
+            assert guest.counting.now in (ActiveStore.UNKNOWN, ActiveStore.CUT_OFF)
             with pytest.raises(SvcmeshError, match="nobody can say"):
                 await guest.write("refused", b"x")
             assert not await moving
@@ -139,12 +139,12 @@ def test_a_person_ends_the_hold_for_all_when_our_servers_are_lost() -> None:
             guests = [one.counting for one in world.guests.values() if one.counting is not None]
             assert guests[0].force()
             await asyncio.sleep(3.0)
-            assert {one.now for one in guests} == {Counts.CONSUL}
+            assert {one.now for one in guests} == {ActiveStore.CONSUL}
             before = len(world.acknowledged)
             await asyncio.sleep(3.0)
             assert len(world.acknowledged) > before
             world.group.leader = 1
             await asyncio.sleep(3.0)
-            assert world.group.word().phase is Phase.CONSUL
+            assert world.group.word().phase is CutoverPhase.CONSUL
 
     run(test())

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from svcmesh.store.state.cutover_component import Phase
+from svcmesh.store.state.cutover_component import CutoverPhase
 from tests.svcmesh.store.cutover.world import Leader, World
 from tests.virtual import run
 
@@ -51,7 +51,7 @@ def _rest(world: World) -> None:
 
 
 async def _attempts(
-    world: World, rng: Random, attempt: Callable[[Leader], Awaitable[bool]], goal: Phase
+    world: World, rng: Random, attempt: Callable[[Leader], Awaitable[bool]], goal: CutoverPhase
 ) -> None:
     """Try it some times amid faults, and have it succeed in calm weather."""
     moving: list[asyncio.Future[bool]] = []
@@ -85,8 +85,8 @@ async def storm(seed: int, *, consul_servers: int) -> World:
     world = World(seed, consul_servers=consul_servers)
     world.start()
     try:
-        await _attempts(world, rng, Leader.move, Phase.SVCMESH)
-        await _attempts(world, rng, Leader.go_back, Phase.RETURNED)
+        await _attempts(world, rng, Leader.move, CutoverPhase.SVCMESH)
+        await _attempts(world, rng, Leader.go_back, CutoverPhase.RETURNED)
         assert world.slowest_s < WAIT_S_MAX
     finally:
         await world.end()

@@ -14,15 +14,21 @@ from typing import Any
 import msgpack
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.migration.coexistence.active_store import Counting, Counts
+from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
 from svcmesh.net.rpc import OutcomeUnknownError
 from svcmesh.store.cutover.attempt import BACK, THERE, Attempt, Way
-from svcmesh.store.cutover.cutover_state import NOTHING_SAID, Word
+from svcmesh.store.cutover.cutover_state import NOTHING_SAID, CutoverState
 from svcmesh.store.cutover.driver import Stores, carry_out, give_up_others
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandKind, StoreState, encode_command
 from svcmesh.store.state.component import COUNTS
-from svcmesh.store.state.cutover_component import CONSULS, HELD, NEXT, CountingPart, Phase
+from svcmesh.store.state.cutover_component import (
+    CONSULS,
+    HELD,
+    NEXT,
+    CutoverComponent,
+    CutoverPhase,
+)
 
 LOCK = "lock"
 
@@ -99,9 +105,9 @@ class Group:
         await asyncio.sleep(self._rng.uniform(0.001, 0.02))
         return value
 
-    def word(self) -> Word:
-        counting = self.store.part(CountingPart)
-        return Word(counting.edition, counting.phase)
+    def word(self) -> CutoverState:
+        counting = self.store.part(CutoverComponent)
+        return CutoverState(counting.edition, counting.phase)
 
     async def write(self, key: str, value: bytes, *, before: bytes | None = None) -> bool:
         """As `Consul.write`."""
@@ -113,15 +119,15 @@ class Group:
         index = 0 if row is None else row.modify_index
         return bool(await self.propose(self.leader, CommandKind.CAS, key, value, 0, index))
 
-    async def attend(self, guest: str, known: Word, is_held: bool) -> Word:
-        """As `Attendance.ask`, over a network."""
+    async def attend(self, guest: str, known: CutoverState, is_held: bool) -> CutoverState:
+        """As `PauseTracker.ask`, over a network."""
         await asyncio.sleep(self._rng.choice((0.001, 0.005, 0.02, 0.1)))
         leader = self.leader
         if leader is None:
             raise NoLeaderError
         word = self.word()
-        is_forced = known.phase is Phase.FORCED and known.edition > word.edition
-        if is_forced and Phase.FORCED in NEXT[word.phase]:
+        is_forced = known.phase is CutoverPhase.FORCED and known.edition > word.edition
+        if is_forced and CutoverPhase.FORCED in NEXT[word.phase]:
             await self.propose(leader, CommandKind.COUNTS_SET, word.edition, "forced")
         if is_held:
             self.held(guest, known.edition)
@@ -153,16 +159,16 @@ class Leader:
 
     # As `Log` of `holding.py`.
 
-    def said(self) -> Word:
+    def said(self) -> CutoverState:
         if self._world.group.leader != self.number:
             raise NoLeaderError
         return self._world.group.word()
 
-    async def say(self, phase: Phase, *, seen: Word) -> None:
+    async def say(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
         body = (seen.edition, phase.value)
         await self._world.group.propose(self.number, CommandKind.COUNTS_SET, *body)
 
-    async def take_over(self, *, seen: Word) -> None:
+    async def take_over(self, *, seen: CutoverState) -> None:
         kind = CommandKind.RESTORE_MOVED
         await self._world.group.propose(self.number, kind, self._restoration, seen.edition)
 
@@ -201,7 +207,7 @@ class Leader:
 
     async def move(self) -> bool:
         """Copy, and have the store move; whether that has worked."""
-        if self._running.is_set() or self.said().phase is Phase.SVCMESH:
+        if self._running.is_set() or self.said().phase is CutoverPhase.SVCMESH:
             return False
         self._running.set()
         try:
@@ -218,7 +224,7 @@ class Leader:
 
     async def go_back(self) -> bool:
         """Have Consul's store count again; whether that has worked."""
-        if self._running.is_set() or self.said().phase is not Phase.SVCMESH:
+        if self._running.is_set() or self.said().phase is not CutoverPhase.SVCMESH:
             return False
         self._running.set()
         try:
@@ -261,8 +267,8 @@ class _Back:
             await asyncio.sleep(self._world.rng.choice((0.001, 0.1, 2.0)))
             host.take(edition, keys, index)
 
-    async def take_over(self, *, seen: Word) -> None:
-        await self._leader.say(Phase.RETURNED, seen=seen)
+    async def take_over(self, *, seen: CutoverState) -> None:
+        await self._leader.say(CutoverPhase.RETURNED, seen=seen)
 
 
 class Host:
@@ -295,7 +301,7 @@ class Host:
             await asyncio.sleep(rng.choice((0.0, 0.1, 1.0)))
             if word != self._world.group.word():
                 continue
-            if word.phase is Phase.SVCMESH:
+            if word.phase is CutoverPhase.SVCMESH:
                 self.end(word.edition)
             elif word.phase in CONSULS and self._number not in consul.running:
                 if self._taken is not None and not consul.running:
@@ -320,14 +326,14 @@ class Guest:
         self.told = NOTHING_SAID
         """What its tag says."""
         self.is_cut_off = False
-        self.counting: Counting | None = None
+        self.counting: ActiveStoreTracker | None = None
         self._task: asyncio.Task[None] | None = None
         self._ended = asyncio.Event()
         self._requests: set[asyncio.Task[bool]] = set()
 
     def start(self) -> None:
         self._ended = asyncio.Event()
-        self.counting = Counting()
+        self.counting = ActiveStoreTracker()
         self.counting.consul_leads = self._world.consul.lead
         self.counting.begin(self.disk)
         self._task = asyncio.create_task(self.counting.run(self._ask, self._save, self._tell))
@@ -339,15 +345,15 @@ class Guest:
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
 
-    async def _save(self, word: Word) -> bool:
+    async def _save(self, word: CutoverState) -> bool:
         await asyncio.sleep(0.002)
         self.disk = word
         return True
 
-    def _tell(self, word: Word) -> None:
+    def _tell(self, word: CutoverState) -> None:
         self.told = word
 
-    async def _ask(self, known: Word, is_held: bool) -> Word:
+    async def _ask(self, known: CutoverState, is_held: bool) -> CutoverState:
         if self.is_cut_off:
             await asyncio.sleep(0.05)
             raise NoLeaderError
@@ -374,12 +380,12 @@ class Guest:
         return request.result()
 
     async def _pass_on(
-        self, counting: Counting, key: str, value: bytes, before: bytes | None
+        self, counting: ActiveStoreTracker, key: str, value: bytes, before: bytes | None
     ) -> bool:
         counts = await counting.wait_settled()
         if counts is None:
             raise SvcmeshError("nobody can say which store counts")
-        store = self._world.group if counts is Counts.SVCMESH else self._world.consul
+        store = self._world.group if counts is ActiveStore.SVCMESH else self._world.consul
         with counting.writing():
             return await store.write(key, value, before=before)
 
@@ -488,6 +494,6 @@ class World:
 
     def lost(self) -> set[str]:
         """Acknowledged writes that the store that counts does not have."""
-        if self.group.word().phase is Phase.SVCMESH:
+        if self.group.word().phase is CutoverPhase.SVCMESH:
             return {key for key in self.acknowledged if self.group.store.keys.get(key) is None}
         return self.acknowledged - self.consul.keys.keys()

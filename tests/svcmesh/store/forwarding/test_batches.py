@@ -16,7 +16,7 @@ from svcmesh.store.forwarding.batches import (
     unpack_write_untrusted,
     verdict_of,
 )
-from svcmesh.store.forwarding.leader_wait import Patience
+from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandKind
 
@@ -35,7 +35,7 @@ class Leader:
         return [answer for key in keys if (answer := self._answer(key)) is not None]
 
     def batches_of(self, lasts_s: float = 0.0) -> WriteBatches:
-        return WriteBatches(self.take, lambda _, __: False, Patience(lasts_s))
+        return WriteBatches(self.take, lambda _, __: False, LeaderWaitPolicy(lasts_s))
 
 
 def run(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -104,7 +104,7 @@ def test_a_verdict_of_no_form_keeps_theirs_from_nobody_else() -> None:
         async def pass_on(batch: list[bytes]) -> list[Any]:
             return [deep, ["no-leader", deep], ["ok", True]]
 
-        batches = WriteBatches(pass_on, lambda _, __: False, Patience(0))
+        batches = WriteBatches(pass_on, lambda _, __: False, LeaderWaitPolicy(0))
         *unknown, known = (add(batches, key) for key in "abc")
         assert await known == ["ok", True]
         for one in unknown:
@@ -133,7 +133,7 @@ def test_a_batch_that_fails_fails_all_of_its_writes() -> None:
         raise NoLeaderError
 
     async def scenario() -> None:
-        batches = WriteBatches(refuse, lambda _, __: False, Patience(0.0))
+        batches = WriteBatches(refuse, lambda _, __: False, LeaderWaitPolicy(0.0))
         waiting = [add(batches, key) for key in "ab"]
         await asyncio.wait(waiting)
         assert all(isinstance(each.exception(), NoLeaderError) for each in waiting)
@@ -173,7 +173,7 @@ def test_a_batch_needs_no_task_where_the_leader_can_be_called_directly() -> None
 
     async def scenario() -> None:
         leader = Leader()
-        batches = WriteBatches(leader.take, begin, Patience(0.0))
+        batches = WriteBatches(leader.take, begin, LeaderWaitPolicy(0.0))
         answers: list[Any] = []
         for key in "ab":
             batches.begin(CommandKind.SET, [key, b"", 0], answers.append)
@@ -194,7 +194,7 @@ def test_who_knows_no_leader_leaves_a_batch_to_the_others() -> None:
 
     async def scenario() -> None:
         leader = Leader()
-        batches = WriteBatches(leader.take, begin, Patience(0.0))
+        batches = WriteBatches(leader.take, begin, LeaderWaitPolicy(0.0))
         assert await add(batches, "a") == ["ok", "a"]
         assert leader.batches == [1]
 

@@ -9,12 +9,12 @@ from typing import Any, cast
 import msgpack
 import pytest
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.net.rpc import RpcError, RpcPool
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import Forwarder
-from svcmesh.store.results import NoLeaderError, QueryAnswer, StoreError
+from svcmesh.store.results import NoLeaderError, ReadResult, StoreError
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandKind
 from svcmesh.store.state.cluster_version import ACCESS, MESH, SMALL_BYTES_MAX
@@ -32,11 +32,11 @@ def run(scenario: Callable[[StoreClient, list[float]], Coroutine[Any, Any, None]
         service = StoreClient(nobody(), None)
         waits: list[float] = []
 
-        async def serve(*_: object, wait_s: float, **__: object) -> QueryAnswer:
+        async def serve(*_: object, wait_s: float, **__: object) -> ReadResult:
             waits.append(wait_s)
             if len(waits) <= 2:
                 raise NoLeaderError
-            return QueryAnswer(7, None)
+            return ReadResult(7, None)
 
         service.serve_query = serve
         async with asyncio.timeout(60):
@@ -93,7 +93,9 @@ def test_an_answer_of_no_form_is_refused_in_words() -> None:
 def test_a_large_value_is_not_passed_on_to_servers_of_an_older_release() -> None:
     async def main() -> None:
         address = ("127.0.0.1", 8300)
-        old = KnownServer("id", "s1", address, 0, Presence.ALIVE, store=StoreTag(reads=ACCESS))
+        old = KnownServer(
+            "id", "s1", address, 0, ServerLiveness.ALIVE, store=StoreTag(reads=ACCESS)
+        )
         forwarder = Forwarder(RpcPool(), lambda: [old], None, Random(1))
         service = StoreClient(forwarder, None)
         value = bytes(SMALL_BYTES_MAX + 1)
@@ -107,7 +109,7 @@ def test_a_large_value_is_not_passed_on_to_servers_of_an_older_release() -> None
 def test_a_name_that_is_no_utf_8_is_asked_for_only_where_every_server_can_read_it() -> None:
     async def main() -> None:
         address = ("127.0.0.1", 8300)
-        old = KnownServer("id", "s1", address, 0, Presence.ALIVE, store=StoreTag(reads=MESH))
+        old = KnownServer("id", "s1", address, 0, ServerLiveness.ALIVE, store=StoreTag(reads=MESH))
         service = StoreClient(Forwarder(RpcPool(), lambda: [old], None, Random(1)), None)
         with pytest.raises(StoreError, match=r"a name that is no UTF-8: .* Upgrade s1"):
             await service.query("kv.get", "caf\udce9")

@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.config import load_config
 from svcmesh.config.settings.listeners import LimitsConfig
 from svcmesh.errors import SvcmeshError
@@ -28,7 +28,7 @@ from svcmesh.store.results import NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.server.consensus import Consensus
 
 SERVERS = [
-    KnownServer(f"s{n}", f"n{n}", (f"127.0.0.{n}", 8300), 0, Presence.ALIVE) for n in range(3)
+    KnownServer(f"s{n}", f"n{n}", (f"127.0.0.{n}", 8300), 0, ServerLiveness.ALIVE) for n in range(3)
 ]
 WHERE = {server.address: server.id for server in SERVERS}
 LOST = [RpcClosedError("closed"), RpcTimeoutError("late")]

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from svcmesh.store.forwarding.leader_wait import ELECTION_S, QUIET_S, Patience
+from svcmesh.store.forwarding.leader_wait import ELECTION_S, QUIET_S, LeaderWaitPolicy
 from svcmesh.store.results import NoLeaderError
 
 
@@ -14,7 +14,7 @@ def test_the_first_to_miss_a_leader_waits_and_the_others_no_longer_than_that(
     async def scenario() -> None:
         now = 100.0
         monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
-        patience = Patience()
+        patience = LeaderWaitPolicy()
         assert patience.is_left()
         now += ELECTION_S
         assert not patience.is_left()
@@ -35,7 +35,7 @@ def test_a_server_that_knew_a_leader_until_now_waits_for_the_next_though_it_miss
     async def scenario() -> None:
         now, has_leader = 100.0, False
         monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
-        patience = Patience(has_leader=lambda: has_leader)
+        patience = LeaderWaitPolicy(has_leader=lambda: has_leader)
         # At the start, before there was one. What came then was answered without asking.
         assert patience.is_left()
         now, has_leader = now + 2 * ELECTION_S, True
@@ -55,6 +55,6 @@ def test_who_asks_is_told_in_the_end_that_nobody_leads() -> None:
 
     async def scenario() -> None:
         with pytest.raises(NoLeaderError):
-            await Patience(0.05).ask(nobody)
+            await LeaderWaitPolicy(0.05).ask(nobody)
 
     asyncio.run(scenario())

@@ -9,7 +9,7 @@ import pytest
 
 from svcmesh.lib.loop import time_slicing
 from svcmesh.store.forwarding.local_reads import LocalReads
-from svcmesh.store.results import QueryAnswer, ReadMode
+from svcmesh.store.results import ConsistencyMode, ReadResult
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandKind, StoreState, encode_command
 from svcmesh.store.state.queries import QUERIES
@@ -45,11 +45,11 @@ class Local:
 
     def ask(
         self, prefix: str, index: int = 0, wait_s: float = 60.0, *, name: str = "kv.list"
-    ) -> "asyncio.Task[QueryAnswer]":
+    ) -> "asyncio.Task[ReadResult]":
         return asyncio.create_task(
             self.reads.answer(
                 name, QUERIES[name], [prefix],
-                mode=ReadMode.STALE, index=index, wait_s=wait_s,
+                mode=ConsistencyMode.STALE, index=index, wait_s=wait_s,
             )
         )  # fmt: skip
 

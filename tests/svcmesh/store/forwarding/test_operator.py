@@ -8,17 +8,21 @@ from typing import Any
 
 import pytest
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.net.rpc import RpcPool
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.operator import GroupOperator
-from svcmesh.store.results import ReadMode, StoreError
-from svcmesh.store.server.cluster import ServerGroup
+from svcmesh.store.results import ConsistencyMode, StoreError
+from svcmesh.store.server.cluster import RaftCluster
 from svcmesh.store.state import StoreState
 from tests.patience import until
 from tests.svcmesh.store.server.test_consensus import IDS, Group, group
 
-PRESENCE = {IDS[0]: Presence.ALIVE, IDS[1]: Presence.ALIVE, IDS[2]: Presence.FAILED}
+PRESENCE = {
+    IDS[0]: ServerLiveness.ALIVE,
+    IDS[1]: ServerLiveness.ALIVE,
+    IDS[2]: ServerLiveness.FAILED,
+}
 
 
 def known_servers() -> list[KnownServer]:
@@ -35,7 +39,7 @@ async def operating() -> AsyncIterator[tuple[Group, GroupOperator]]:
         first = await servers.grow()
         store, pool = StoreState(), RpcPool()
         forwarder = Forwarder(pool, list, first, Random(1))
-        looked_after = ServerGroup(first, store, pool, known_servers, expects=3)
+        looked_after = RaftCluster(first, store, pool, known_servers, expects=3)
         yield servers, GroupOperator(forwarder, looked_after, known_servers)
         await pool.close()
 
@@ -50,7 +54,7 @@ def run(scenario: Callable[[Group, GroupOperator], Coroutine[Any, Any, None]]) -
 
 def test_the_configuration_names_servers_as_gossip_knows_them() -> None:
     async def scenario(_: Group, operator: GroupOperator) -> None:
-        found = await operator.configuration(ReadMode.DEFAULT)
+        found = await operator.configuration(ConsistencyMode.DEFAULT)
         assert [(s["id"], s["name"], s["address"]) for s in found["servers"]] == [
             (id_, f"n-{id_}", f"127.0.0.{number}:8300") for number, id_ in enumerate(IDS)
         ]

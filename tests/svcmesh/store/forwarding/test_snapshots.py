@@ -16,7 +16,7 @@ from svcmesh.net.rpc import OutcomeUnknownError, RpcError, RpcPool
 from svcmesh.store.forwarding.archive import SnapshotArchive
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.snapshots import SnapshotService
-from svcmesh.store.results import QueryAnswer, ReadMode, StoreError
+from svcmesh.store.results import ConsistencyMode, ReadResult, StoreError
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandKind, StoreState, encode_command
 from svcmesh.store.state.cluster_version import IDENTITY, LATEST, new_in, refusal
@@ -101,8 +101,8 @@ def test_an_older_server_restores_only_what_is_below_its_own_index(
         def refusal(self, kind: CommandKind, _: object) -> str | None:
             return "Upgrade s2" if kind is CommandKind.RESTORE_ABOVE else None
 
-        async def query(self, *_: object) -> QueryAnswer:
-            return QueryAnswer(here, None)
+        async def query(self, *_: object) -> ReadResult:
+            return ReadResult(here, None)
 
         async def write(self, kind: CommandKind, _: object) -> None:
             written.append(kind)
@@ -129,8 +129,8 @@ def test_nothing_of_a_snapshot_is_sent_that_an_older_server_cannot_read() -> Non
         def refusal(self, kind: CommandKind, body: object) -> str | None:
             return refusal(new_in(kind, body), level=None, reads={"s1": LATEST, "s2": IDENTITY})
 
-        async def query(self, *_: object) -> QueryAnswer:
-            return QueryAnswer(7, None)
+        async def query(self, *_: object) -> ReadResult:
+            return ReadResult(7, None)
 
         async def write(self, *_: object) -> None:
             raise AssertionError
@@ -174,7 +174,7 @@ def test_a_disk_without_room_for_a_snapshot_is_said(monkeypatch: pytest.MonkeyPa
         node = LocalNode("n1", "00000000-0000-4000-8000-000000000001", "dc1", 1, 1, False)
         catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
         with pytest.raises(StoreError, match="No space left on device"):
-            await serving(catalog).save(ReadMode.DEFAULT)
+            await serving(catalog).save(ConsistencyMode.DEFAULT)
         await catalog.close()
 
     asyncio.run(main())

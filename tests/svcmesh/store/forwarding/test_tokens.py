@@ -6,16 +6,16 @@ from typing import Any, cast
 
 import pytest
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import GLOBAL_MANAGEMENT, Token, encode_record
 from svcmesh.acl.token_cache import METHOD
 from svcmesh.net.rpc import RpcError
-from svcmesh.raft.cluster_meta import Charter, GroupId
+from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
 from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Term
 from svcmesh.store.forwarding.tokens import StoredTokens
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.server import StoreServer
-from svcmesh.store.server.token_manager import TokenKeeper
+from svcmesh.store.server.token_manager import TokenManager
 from svcmesh.store.state import CommandAnswer, CommandKind, StoreState, encode_command
 from svcmesh.store.state.cluster_version import LATEST
 
@@ -61,7 +61,7 @@ def test_without_a_leader_tokens_count_as_at_the_end_of_the_log() -> None:
     tokens = server.tokens()
     root = tokens.recall("root")
     assert root is not None
-    assert root.rights.allows(Resource.OPERATOR, Access.WRITE)
+    assert root.rights.allows(Resource.OPERATOR, AccessLevel.WRITE)
     assert tokens.recall("revoked") is None
     assert tokens.recall("guessed") is None
     # As soon as somebody leads he is asked.
@@ -99,9 +99,9 @@ def test_the_configured_token_is_not_unknown_before_a_new_group_has_made_it() ->
         async def propose(kind: CommandKind, body: object) -> CommandAnswer:
             return state.apply(state.index + 1, encode_command(kind, body, wall_ms=1))
 
-        raft = SimpleNamespace(term=1, charter=Charter(GroupId("g"), LATEST))
+        raft = SimpleNamespace(term=1, charter=ClusterMeta(GroupId("g"), LATEST))
         leader = SimpleNamespace(is_leader=True, has_lease=True, has_caught_up=True, raft=raft)
-        keeper = TokenKeeper(cast("Consensus", leader), state, propose, management_secret="root")
+        keeper = TokenManager(cast("Consensus", leader), state, propose, management_secret="root")
         settling = SimpleNamespace(settle=nothing)
         server = SimpleNamespace(state=state, consensus=leader, keeper=settling, tokens=keeper)
         tokens = StoredTokens(cast("StoreServer", server), lambda _: False)
@@ -112,6 +112,6 @@ def test_the_configured_token_is_not_unknown_before_a_new_group_has_made_it() ->
         bearer = await asking
         making.cancel()
         assert bearer is not None
-        assert bearer.rights.allows(Resource.ACL, Access.WRITE)
+        assert bearer.rights.allows(Resource.ACL, AccessLevel.WRITE)
 
     asyncio.run(main())

@@ -17,7 +17,7 @@ from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.membership_rules import AutopilotSettings
 from svcmesh.store.state import (
     AUTOPILOT_UNSET,
-    AutopilotPart,
+    AutopilotComponent,
     CommandKind,
     StoreState,
     encode_command,
@@ -76,11 +76,11 @@ def test_the_leader_writes_its_own_when_it_is_one(refusals: int) -> None:
         leader.refusals = refusals
         running = asyncio.create_task(leader.initial(OWN).run())
         await asyncio.sleep(0.01)
-        assert leader.store.part(AutopilotPart).index == AUTOPILOT_UNSET
+        assert leader.store.part(AutopilotComponent).index == AUTOPILOT_UNSET
         leader.has_lease = True
         await running
-        assert unpack_settings(leader.store.part(AutopilotPart).settings) == OWN
-        assert leader.store.part(AutopilotPart).index == 10
+        assert unpack_settings(leader.store.part(AutopilotComponent).settings) == OWN
+        assert leader.store.part(AutopilotComponent).index == 10
 
     run(scenario)
 
@@ -90,7 +90,7 @@ def test_a_later_leader_changes_nothing() -> None:
         leader.has_lease = True
         await leader.initial(OWN).run()
         await leader.initial(LATER).run()
-        assert unpack_settings(leader.store.part(AutopilotPart).settings) == OWN
+        assert unpack_settings(leader.store.part(AutopilotComponent).settings) == OWN
 
     run(scenario)
 
@@ -105,7 +105,7 @@ def test_what_an_operator_writes_at_the_same_time_stays() -> None:
 
         initial = InitialAutopilot(cast("Consensus", leader), leader.store, propose_late, OWN)
         await initial.run()
-        assert unpack_settings(leader.store.part(AutopilotPart).settings) == LATER
+        assert unpack_settings(leader.store.part(AutopilotComponent).settings) == LATER
 
     run(scenario)
 

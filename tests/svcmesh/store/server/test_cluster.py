@@ -5,11 +5,11 @@ from collections.abc import Sequence
 
 import pytest
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.types import ServerId
 from svcmesh.store.log.disk import MemoryDisk
-from svcmesh.store.server.cluster import NO_PART, ServerGroup
+from svcmesh.store.server.cluster import NO_PART, RaftCluster
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.transport import PeerTransport
 from svcmesh.store.state import StoreState
@@ -19,7 +19,7 @@ OWN = ServerId("own")
 
 
 def known(server: str, *, expects: int) -> KnownServer:
-    return KnownServer(server, server, ("127.0.0.9", 1), expects, Presence.ALIVE)
+    return KnownServer(server, server, ("127.0.0.9", 1), expects, ServerLiveness.ALIVE)
 
 
 async def leads_after_a_look(expects: int, servers: Sequence[KnownServer]) -> bool:
@@ -27,7 +27,7 @@ async def leads_after_a_look(expects: int, servers: Sequence[KnownServer]) -> bo
     transport = PeerTransport(OWN, pool, lambda _: None)
     consensus = Consensus(OWN, store, MemoryDisk(), transport)
     try:
-        await ServerGroup(consensus, store, pool, lambda: servers, expects=expects).look()
+        await RaftCluster(consensus, store, pool, lambda: servers, expects=expects).look()
         if not consensus.has_state:
             return False
         # The vote for itself has to be on disk.
@@ -63,7 +63,7 @@ def test_a_server_that_takes_no_part_does_not_speak_of_a_lost_majority() -> None
     async def main() -> list[str]:
         store, pool = StoreState(), RpcPool()
         consensus = Consensus(OWN, store, MemoryDisk(), PeerTransport(OWN, pool, lambda _: None))
-        group = ServerGroup(consensus, store, pool, list, expects=3)
+        group = RaftCluster(consensus, store, pool, list, expects=3)
         await consensus.close()
         await pool.close()
         return group.problems

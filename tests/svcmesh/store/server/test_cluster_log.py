@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.raft.effects import Role, RoleChanged
 from svcmesh.raft.types import Membership, ServerId, Term
-from svcmesh.store.server.cluster_log import GroupLog
+from svcmesh.store.server.cluster_log import ClusterLogger
 
 ONE, TWO, THREE = (ServerId(f"id-{n}") for n in range(1, 4))
 NAMES = {ONE: "n1", TWO: "n2"}
@@ -20,7 +20,7 @@ def role(role: Role, term: int, leader: ServerId | None) -> RoleChanged:
 
 def test_every_change_of_leader_is_one_line(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", logger="raft")
-    log = GroupLog(ONE, Membership((ONE, TWO)), name_of)
+    log = ClusterLogger(ONE, Membership((ONE, TWO)), name_of)
     for change in (
         role(Role.FOLLOWER, 0, None),
         role(Role.PRE_CANDIDATE, 1, None),
@@ -45,7 +45,7 @@ def test_every_change_of_members_says_what_has_become_of_whom(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level("INFO", logger="raft")
-    log = GroupLog(ONE, Membership((ONE,)), name_of)
+    log = ClusterLogger(ONE, Membership((ONE,)), name_of)
     for members in (
         Membership((ONE,), (TWO,)),
         Membership((ONE, TWO)),

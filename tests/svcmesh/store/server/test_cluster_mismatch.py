@@ -3,12 +3,12 @@
 import pytest
 
 from svcmesh.cluster.lan.tags import StoreTag
-from svcmesh.raft.cluster_meta import NAMELESS, Charter, GroupId
-from svcmesh.store.server.cluster_mismatch import Kinship, kinship, state_told
+from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta, GroupId
+from svcmesh.store.server.cluster_mismatch import ClusterMismatch, kinship, state_told
 
 G, H = GroupId("g"), GroupId("h")
-NAMED, HEIR, OTHER = Charter(G, 1), Charter(H, 1, (G,)), Charter(GroupId("x"), 1)
-BEING_NAMED = Charter(G, 0)
+NAMED, HEIR, OTHER = ClusterMeta(G, 1), ClusterMeta(H, 1, (G,)), ClusterMeta(GroupId("x"), 1)
+BEING_NAMED = ClusterMeta(G, 0)
 
 
 @pytest.mark.parametrize(
@@ -16,22 +16,22 @@ BEING_NAMED = Charter(G, 0)
     [
         (NAMED, None, 1, None),
         (NAMED, NAMED, 1, None),
-        (NAMED, None, 0, Kinship.OLDER_RELEASE),
-        (NAMED, NAMED, 0, Kinship.OLDER_RELEASE),
+        (NAMED, None, 0, ClusterMismatch.OLDER_RELEASE),
+        (NAMED, NAMED, 0, ClusterMismatch.OLDER_RELEASE),
         # To upgrade it would not help.
-        (NAMED, OTHER, 0, Kinship.STRANGER),
-        (NAMED, NAMELESS, 1, Kinship.NAMELESS),
-        (NAMED, OTHER, 1, Kinship.STRANGER),
-        (HEIR, NAMED, 1, Kinship.PREDECESSOR),
-        (NAMED, HEIR, 1, Kinship.SUCCESSOR),
-        (NAMELESS, NAMED, 1, Kinship.WE_ARE_NAMELESS),
+        (NAMED, OTHER, 0, ClusterMismatch.STRANGER),
+        (NAMED, NAMELESS, 1, ClusterMismatch.NAMELESS),
+        (NAMED, OTHER, 1, ClusterMismatch.STRANGER),
+        (HEIR, NAMED, 1, ClusterMismatch.PREDECESSOR),
+        (NAMED, HEIR, 1, ClusterMismatch.SUCCESSOR),
+        (NAMELESS, NAMED, 1, ClusterMismatch.WE_ARE_NAMELESS),
         # Without names nobody can tell: as it was before there were any.
         (NAMELESS, NAMELESS, 0, None),
         (BEING_NAMED, NAMELESS, 1, None),
     ],
 )
 def test_why_a_server_is_apart_from_our_group(
-    own: Charter, state: Charter | None, reads: int, why: Kinship | None
+    own: ClusterMeta, state: ClusterMeta | None, reads: int, why: ClusterMismatch | None
 ) -> None:
     assert kinship(own, state, reads) is why
 

@@ -12,7 +12,7 @@ import pytest
 
 from svcmesh.errors import DecodeError, StorageError
 from svcmesh.net.rpc import OutcomeUnknownError
-from svcmesh.raft.cluster_meta import GroupId, Heading
+from svcmesh.raft.cluster_meta import ClusterHeader, GroupId
 from svcmesh.raft.codec import pack_message, unpack_message_untrusted
 from svcmesh.raft.config import RaftConfig
 from svcmesh.raft.effects import Role, SendSnapshot
@@ -95,11 +95,11 @@ class Link:
     def __init__(self, network: Network, sender: ServerId) -> None:
         self._network, self._sender = network, sender
 
-    def send(self, to: ServerId, message: Message, heading: Heading | None) -> None:
+    def send(self, to: ServerId, message: Message, heading: ClusterHeader | None) -> None:
         packed = pack_message(message)
         asyncio.get_running_loop().call_soon(self._deliver, to, packed, heading)
 
-    def _deliver(self, to: ServerId, packed: list[object], heading: Heading | None) -> None:
+    def _deliver(self, to: ServerId, packed: list[object], heading: ClusterHeader | None) -> None:
         if self._network.reaches(self._sender, to):
             message = unpack_message_untrusted(msgpack.unpackb(msgpack.packb(packed)))
             self._network.servers[to].handle_message(self._sender, message, heading)

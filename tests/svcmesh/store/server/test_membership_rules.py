@@ -2,8 +2,8 @@
 
 import pytest
 
-from svcmesh.cluster.lan.servers import Presence
-from svcmesh.raft.cluster_meta import NAMELESS, Charter, GroupId
+from svcmesh.cluster.lan.servers import ServerLiveness
+from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta, GroupId
 from svcmesh.raft.types import LogIndex, Membership, ServerId
 from svcmesh.store.server.membership_rules import (
     AutopilotSettings,
@@ -15,12 +15,12 @@ from svcmesh.store.server.membership_rules import (
 )
 
 A, B, C, D, E = (ServerId(name) for name in "abcde")
-ALIVE, FAILED, LEFT = Presence.ALIVE, Presence.FAILED, Presence.LEFT
+ALIVE, FAILED, LEFT = ServerLiveness.ALIVE, ServerLiveness.FAILED, ServerLiveness.LEFT
 
 
 def after(
     voters: set[ServerId],
-    presence: dict[ServerId, Presence],
+    presence: dict[ServerId, ServerLiveness],
     *,
     learners: set[ServerId] | None = None,
     stable_s: float = 60.0,
@@ -98,11 +98,11 @@ G, H = GroupId("g"), GroupId("h")
 def test_a_group_gets_a_name_and_then_a_level_when_every_server_can_read_them() -> None:
     assert next_charter(NAMELESS, [1, 0, 1], G) is None
     named = next_charter(NAMELESS, [1, 1, 1], G)
-    assert named == Charter(G, 0)
-    assert next_charter(named, [1, 1], H) == Charter(G, 1)
-    assert next_charter(Charter(G, 1), [3, 2], H) == Charter(G, 2)
+    assert named == ClusterMeta(G, 0)
+    assert next_charter(named, [1, 1], H) == ClusterMeta(G, 1)
+    assert next_charter(ClusterMeta(G, 1), [3, 2], H) == ClusterMeta(G, 2)
     # It is never lowered.
-    assert next_charter(Charter(G, 2), [3, 1], H) is None
+    assert next_charter(ClusterMeta(G, 2), [3, 1], H) is None
 
 
 def test_who_has_left_is_taken_out_and_so_is_who_is_unknown() -> None:

@@ -5,18 +5,20 @@ import re
 
 import pytest
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
-from svcmesh.raft.cluster_meta import Charter, GroupId
-from svcmesh.store.server.mismatch_monitor import GroupWatch, problems_of, unfounded
+from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
+from svcmesh.store.server.mismatch_monitor import MismatchMonitor, problems_of, unfounded
 
 G, H = StoreTag(1, "group-g"), StoreTag(1, "group-h")
 HEIR = StoreTag(1, "group-i", ("group-g",))
 BLANK, OLDER = StoreTag(1), StoreTag()
-OWN = Charter(GroupId("group-g"), 1)
+OWN = ClusterMeta(GroupId("group-g"), 1)
 
 
-def server(name: str, store: StoreTag, presence: Presence = Presence.ALIVE) -> KnownServer:
+def server(
+    name: str, store: StoreTag, presence: ServerLiveness = ServerLiveness.ALIVE
+) -> KnownServer:
     return KnownServer(f"id-{name}", name, ("127.0.0.9", 8300), 0, presence, store=store)
 
 
@@ -24,8 +26,13 @@ def test_it_is_said_when_it_lasts_once_with_the_names_and_what_to_do(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.ERROR)
-    watch = GroupWatch()
-    servers = [server("a", G), server("x", H), server("y", H), server("z", H, Presence.FAILED)]
+    watch = MismatchMonitor()
+    servers = [
+        server("a", G),
+        server("x", H),
+        server("y", H),
+        server("z", H, ServerLiveness.FAILED),
+    ]
     watch.look("id-a", OWN, servers, now=0.0)
     assert watch.problems == []
     for now in (3.0, 4.0):
@@ -45,7 +52,7 @@ def test_only_who_has_no_leader_is_told_that_its_group_has_gone_on(
     led: tuple[str, ...], said: str
 ) -> None:
     """It is to give up what it has, so a server that went on by mistake must not bring that up."""
-    watch = GroupWatch()
+    watch = MismatchMonitor()
     for now in (0.0, 3.0):
         watch.look("id-a", OWN, [server("a", G), server("b", HEIR)], led=led, now=now)
     (problem,) = watch.problems
@@ -57,12 +64,14 @@ def test_an_agent_that_is_no_server_says_whom_it_does_not_ask() -> None:
     (problem,) = problems_of(servers[:1], servers)
     assert problem.startswith("x")
     assert problems_of([], []) == []
-    (problem,) = problems_of([], [server("a", G, Presence.FAILED), server("x", H)])
+    (problem,) = problems_of([], [server("a", G, ServerLiveness.FAILED), server("x", H)])
     assert "force-leave" in problem
 
 
 def founder(name: str, expects: int, store: StoreTag = BLANK) -> KnownServer:
-    return KnownServer(f"id-{name}", name, ("127.0.0.9", 1), expects, Presence.ALIVE, store=store)
+    return KnownServer(
+        f"id-{name}", name, ("127.0.0.9", 1), expects, ServerLiveness.ALIVE, store=store
+    )
 
 
 @pytest.mark.parametrize(
@@ -89,7 +98,7 @@ def test_servers_that_cannot_found_a_group_say_what_they_wait_for(
         [founder("a", 1)],
         [founder("a", 3), founder("b", 0, G)],
         [founder("a", 3), founder("b", 3, OLDER)],
-        [founder("a", 3), server("b", G, Presence.FAILED)],
+        [founder("a", 3), server("b", G, ServerLiveness.FAILED)],
     ],
     ids=["none", "enough", "a group", "an older release", "a group that failed"],
 )

@@ -6,7 +6,7 @@ from typing import cast
 
 import pytest
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.types import Membership, ServerId
@@ -40,7 +40,7 @@ def test_one_server_of_the_newest_release_asks_an_older_leader_to_hand_over(
     own: str, reads: dict[str, int], *, asks: bool
 ) -> None:
     servers = [
-        KnownServer(id_, id_, (id_, 8300), 0, Presence.ALIVE, store=StoreTag(level, "g"))
+        KnownServer(id_, id_, (id_, 8300), 0, ServerLiveness.ALIVE, store=StoreTag(level, "g"))
         for id_, level in reads.items()
     ]
     members = Membership.of({ServerId(id_) for id_ in reads})

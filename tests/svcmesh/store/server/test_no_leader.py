@@ -7,29 +7,34 @@ from typing import cast
 
 import pytest
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.net.rpc import RpcPool
-from svcmesh.raft.cluster_meta import Charter, GroupId
+from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
 from svcmesh.raft.types import Membership, ServerId
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.no_leader import Fate, Sighting, further, outlook
-from svcmesh.store.server.peer_discovery import Lookout
-from svcmesh.store.server.status import Silence, Standing
+from svcmesh.store.server.no_leader import NoLeaderCause, PeerObservation, further, outlook
+from svcmesh.store.server.peer_discovery import PeerDiscovery
+from svcmesh.store.server.status import ServerStatus, StatusUnavailable
 
-OWN = Charter(GroupId("g"), 1)
+OWN = ClusterMeta(GroupId("g"), 1)
 TAG, BLANK_TAG = StoreTag(1, "g"), StoreTag(1)
-DROPPED = Silence("cannot reach 10.0.0.2:8300: no answer")
-CLOSED = Silence("cannot reach 10.0.0.2:8300: nothing listens there", listens=False)
-HUNG_UP = Silence("no connection to 10.0.0.2:8300: our certificate has expired", listens=True)
-WELL = Standing(True, OWN, (3, 10))
-ALIVE, FAILED, LEFT = Presence.ALIVE, Presence.FAILED, Presence.LEFT
+DROPPED = StatusUnavailable("cannot reach 10.0.0.2:8300: no answer")
+CLOSED = StatusUnavailable("cannot reach 10.0.0.2:8300: nothing listens there", listens=False)
+HUNG_UP = StatusUnavailable(
+    "no connection to 10.0.0.2:8300: our certificate has expired", listens=True
+)
+WELL = ServerStatus(True, OWN, (3, 10))
+ALIVE, FAILED, LEFT = ServerLiveness.ALIVE, ServerLiveness.FAILED, ServerLiveness.LEFT
 
 
 def seen(
-    name: str, presence: Presence, answer: Standing | Silence, tag: StoreTag = TAG
-) -> Sighting:
-    return Sighting(
+    name: str,
+    presence: ServerLiveness,
+    answer: ServerStatus | StatusUnavailable,
+    tag: StoreTag = TAG,
+) -> PeerObservation:
+    return PeerObservation(
         KnownServer(f"id-{name}", name, ("10.0.0.2", 8300), 0, presence, store=tag), answer
     )
 
@@ -38,32 +43,39 @@ def seen(
 @pytest.mark.parametrize(
     ("presence", "answer", "tag", "fate"),
     [
-        (ALIVE, DROPPED, TAG, Fate.CUT_OFF),
+        (ALIVE, DROPPED, TAG, NoLeaderCause.CUT_OFF),
         # Its port is closed by a firewall that says so.
-        (ALIVE, CLOSED, TAG, Fate.CUT_OFF),
+        (ALIVE, CLOSED, TAG, NoLeaderCause.CUT_OFF),
         # Gossip has not met it, and has no tag of it: it may have anything.
-        (FAILED, HUNG_UP, StoreTag(), Fate.CUT_OFF),
-        (FAILED, WELL, TAG, Fate.UNDECIDED),
-        (ALIVE, Standing(True, OWN, leader="id-c"), TAG, Fate.LED),
-        (FAILED, CLOSED, TAG, Fate.DOWN),
-        (LEFT, DROPPED, TAG, Fate.DOWN),
+        (FAILED, HUNG_UP, StoreTag(), NoLeaderCause.CUT_OFF),
+        (FAILED, WELL, TAG, NoLeaderCause.UNDECIDED),
+        (ALIVE, ServerStatus(True, OWN, leader="id-c"), TAG, NoLeaderCause.LED),
+        (FAILED, CLOSED, TAG, NoLeaderCause.DOWN),
+        (LEFT, DROPPED, TAG, NoLeaderCause.DOWN),
         # It is back without its disk.
-        (ALIVE, Standing(False), BLANK_TAG, Fate.DOWN),
-        (ALIVE, DROPPED, BLANK_TAG, Fate.DOWN),
+        (ALIVE, ServerStatus(False), BLANK_TAG, NoLeaderCause.DOWN),
+        (ALIVE, DROPPED, BLANK_TAG, NoLeaderCause.DOWN),
     ],
 )
 def test_what_has_become_of_a_group_of_three_whose_third_server_is_gone(
-    presence: Presence, answer: Standing | Silence, tag: StoreTag, fate: Fate, *, hears_most: bool
+    presence: ServerLiveness,
+    answer: ServerStatus | StatusUnavailable,
+    tag: StoreTag,
+    fate: NoLeaderCause,
+    *,
+    hears_most: bool,
 ) -> None:
     others = [seen("b", presence, answer, tag), seen("c", FAILED, CLOSED)]
     found = outlook(ServerId("id-a"), OWN, 1, others, hears_most=hears_most)
     assert found.fate is fate
-    assert ("raft recover" in found.text) is (fate is Fate.DOWN)
+    assert ("raft recover" in found.text) is (fate is NoLeaderCause.DOWN)
 
 
-@pytest.mark.parametrize(("hears_most", "fate"), [(False, Fate.UNCERTAIN), (True, Fate.DOWN)])
+@pytest.mark.parametrize(
+    ("hears_most", "fate"), [(False, NoLeaderCause.UNCERTAIN), (True, NoLeaderCause.DOWN)]
+)
 def test_who_hears_nothing_from_two_silent_hosts_needs_others_to_tell_that_they_are_down(
-    fate: Fate, *, hears_most: bool
+    fate: NoLeaderCause, *, hears_most: bool
 ) -> None:
     others = [seen("b", FAILED, DROPPED), seen("c", FAILED, DROPPED)]
     assert outlook(ServerId("id-a"), OWN, 1, others, hears_most=hears_most).fate is fate
@@ -82,7 +94,9 @@ def test_a_server_without_the_beginning_of_its_store_asks_for_it() -> None:
 def test_of_several_that_are_left_the_one_that_has_most_goes_on() -> None:
     end = (3, 10)
     assert further(end, [seen("b", ALIVE, WELL)]) is None
-    assert "b has more" in (further(end, [seen("b", ALIVE, Standing(True, OWN, (3, 11)))]) or "")
+    assert "b has more" in (
+        further(end, [seen("b", ALIVE, ServerStatus(True, OWN, (3, 11)))]) or ""
+    )
     assert "may have more" in (further(end, [seen("b", ALIVE, DROPPED)]) or "")
 
 
@@ -95,5 +109,5 @@ async def test_a_server_that_has_lost_its_node_id_says_which_it_was(
     raft = SimpleNamespace(own_id="new", charter=OWN, members=Membership.of(set(voters)))
     us = KnownServer("new", "r", ("10.0.0.1", 8300), 1, ALIVE)
     consensus, nobody_asked = cast("Consensus", SimpleNamespace(raft=raft)), cast("RpcPool", None)
-    found = await Lookout(consensus, nobody_asked, lambda: [us], folder=tmp_path).look()
+    found = await PeerDiscovery(consensus, nobody_asked, lambda: [us], folder=tmp_path).look()
     assert "its group knows it: former. Write that into the file node-id" in found.text

@@ -5,20 +5,20 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.errors import StorageError
-from svcmesh.raft.cluster_meta import NAMELESS, Charter, GroupId
+from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta, GroupId
 from svcmesh.raft.types import Membership, ServerId
 from svcmesh.store.server.peers_file import PeersFile, Verdict, verdict
-from svcmesh.store.server.status import Standing
+from svcmesh.store.server.status import ServerStatus
 
 A, B, C = (ServerId(name) for name in "abc")
-OLD = Charter(GroupId("old"), 1)
-NEW = Charter(GroupId("new"), 1, (GroupId("old"),))
+OLD = ClusterMeta(GroupId("old"), 1)
+NEW = ClusterMeta(GroupId("new"), 1, (GroupId("old"),))
 
 
 def known(id_: str, host: str) -> KnownServer:
-    return KnownServer(id_, id_, (host, 8300), 0, Presence.ALIVE)
+    return KnownServer(id_, id_, (host, 8300), 0, ServerLiveness.ALIVE)
 
 
 def found(folder: Path, content: object) -> PeersFile:
@@ -74,8 +74,10 @@ def test_node_id_may_be_in_upper_case(tmp_path: Path) -> None:
     assert found(tmp_path, [{"id": id_.upper()}]).lists(known(id_, "10.0.0.1"))
 
 
-def left(end: tuple[int, int] | None, charter: Charter = OLD, *, has_file: bool = True) -> Standing:
-    return Standing(end is not None, charter, end or (0, 0), has_peers_file=has_file)
+def left(
+    end: tuple[int, int] | None, charter: ClusterMeta = OLD, *, has_file: bool = True
+) -> ServerStatus:
+    return ServerStatus(end is not None, charter, end or (0, 0), has_peers_file=has_file)
 
 
 def test_alone_a_server_goes_on() -> None:

@@ -8,13 +8,13 @@ from typing import cast
 
 import pytest
 
-from svcmesh.cluster.lan.servers import KnownServer, Presence
+from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.net.rpc import RpcPool, RpcRefusedError
 from svcmesh.raft.types import Membership
 from svcmesh.store.results import StoreError
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.peer_discovery import Lookout
+from svcmesh.store.server.peer_discovery import PeerDiscovery
 from svcmesh.store.server.peers_file import PeersFile
 from svcmesh.store.server.recovery import Recovery
 from tests.patience import until
@@ -38,7 +38,7 @@ class Left:
 
     def __init__(self, consensus: Consensus, folder: Path) -> None:
         self.consensus, self._folder = consensus, folder
-        self.presence = Presence.FAILED
+        self.presence = ServerLiveness.FAILED
         self.ports = Ports(listens=False)
         self.has_searched = True
 
@@ -46,7 +46,7 @@ class Left:
         return [
             KnownServer(
                 id_, f"n-{id_}", (f"10.0.0.{number}", 8300), 0,
-                Presence.ALIVE if id_ == OWN else self.presence,
+                ServerLiveness.ALIVE if id_ == OWN else self.presence,
                 store=StoreTag(1, self.consensus.raft.charter.group or "-"),
             )
             for number, id_ in enumerate(IDS)
@@ -54,7 +54,7 @@ class Left:
 
     def recovery(self) -> Recovery:
         pool = cast("RpcPool", self.ports)
-        lookout = Lookout(self.consensus, pool, self.servers)
+        lookout = PeerDiscovery(self.consensus, pool, self.servers)
         file = PeersFile.find(self._folder)
         return Recovery(self.consensus, pool, file, lookout, has_searched=lambda: self.has_searched)
 
@@ -88,13 +88,13 @@ def test_when_the_others_are_gone_a_server_goes_on_alone(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     ("presence", "listens", "said"),
     [
-        (Presence.ALIVE, None, "n-s1, n-s2 are alive"),
-        (Presence.ALIVE, False, "n-s1, n-s2 are alive"),
-        (Presence.FAILED, None, "raft/peers.json"),
+        (ServerLiveness.ALIVE, None, "n-s1, n-s2 are alive"),
+        (ServerLiveness.ALIVE, False, "n-s1, n-s2 are alive"),
+        (ServerLiveness.FAILED, None, "raft/peers.json"),
     ],
 )
 def test_while_they_may_be_alive_it_refuses_and_says_what_it_sees(
-    tmp_path: Path, presence: Presence, listens: bool | None, said: str
+    tmp_path: Path, presence: ServerLiveness, listens: bool | None, said: str
 ) -> None:
     async def scenario(left: Left) -> None:
         left.presence, left.ports.listens = presence, listens
@@ -111,12 +111,12 @@ def test_a_file_that_gives_up_who_is_alive_waits(
     (tmp_path / "peers.json").write_text(json.dumps([{"id": OWN}]))
 
     async def scenario(left: Left) -> None:
-        left.presence, left.ports.listens = Presence.ALIVE, None
+        left.presence, left.ports.listens = ServerLiveness.ALIVE, None
         recovery = left.recovery()
         await recovery.go_by_file(left.servers())
         assert "does not list n-s1, n-s2" in caplog.text
         # Gossip has not found anybody yet, and nobody answers.
-        left.presence, left.has_searched = Presence.FAILED, False
+        left.presence, left.has_searched = ServerLiveness.FAILED, False
         await recovery.go_by_file(left.servers())
         assert recovery.is_asked_for
         # Nobody can tell, but the operator has said it.

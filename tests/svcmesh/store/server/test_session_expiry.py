@@ -12,13 +12,13 @@ from svcmesh.catalog.view.rows import NodeRow
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server import session_expiry as sessions_module
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.session_expiry import SessionKeeper, Wellness
+from svcmesh.store.server.session_expiry import SessionHealthChecker, SessionInvalidator
 from svcmesh.store.state import CommandKind, Session, StoreState, encode_command
 
 
 @dataclass
 class Checked:
-    """A node of the catalog as far as `Wellness` looks: check ids and statuses."""
+    """A node of the catalog as far as `SessionHealthChecker` looks: check ids and statuses."""
 
     statuses: dict[str, str] = field(default_factory=dict)
     is_own: bool = True
@@ -43,10 +43,10 @@ class Leader:
         self.now, self.silent_s = 1000.0, 0.0
         loop = asyncio.get_running_loop()
         monkeypatch.setattr(loop, "time", lambda: self.now)
-        self.keeper = SessionKeeper(
+        self.keeper = SessionInvalidator(
             cast("Consensus", self),
             self.store,
-            wellness=Wellness(
+            wellness=SessionHealthChecker(
                 lambda name: cast("NodeRow | None", self.nodes.get(name)),
                 self._stamp,
                 lambda _: self.silent_s,

@@ -7,14 +7,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import Token, encode_record
-from svcmesh.raft.cluster_meta import Charter, GroupId
+from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
 from svcmesh.store.server import token_manager
-from svcmesh.store.server.token_manager import TokenKeeper
-from svcmesh.store.state import AccessPart, CommandAnswer, CommandKind, StoreState, encode_command
+from svcmesh.store.server.token_manager import TokenManager
+from svcmesh.store.state import AclComponent, CommandAnswer, CommandKind, StoreState, encode_command
 from svcmesh.store.state.cluster_version import LARGE_VALUES, LATEST
-from svcmesh.store.state.initial_tokens_component import MadePart
+from svcmesh.store.state.initial_tokens_component import InitialTokensComponent
 from tests.patience import until
 
 
@@ -28,10 +28,10 @@ class World:
 
     def __init__(self, secret: str = "", level: int = LATEST) -> None:
         self.store, self.proposed = StoreState(), list[CommandKind]()
-        raft = SimpleNamespace(term=1, charter=Charter(GroupId("g"), level))
+        raft = SimpleNamespace(term=1, charter=ClusterMeta(GroupId("g"), level))
         self.leader = SimpleNamespace(has_lease=True, raft=raft)
-        self.part = self.store.part(AccessPart)
-        self.keeper = TokenKeeper(self.leader, self.store, self.propose, management_secret=secret)
+        self.part = self.store.part(AclComponent)
+        self.keeper = TokenManager(self.leader, self.store, self.propose, management_secret=secret)
 
     async def propose(self, kind: CommandKind, body: object) -> CommandAnswer:
         self.proposed.append(kind)
@@ -58,10 +58,10 @@ class World:
 
 def test_the_configured_token_is_made_once_and_stays_deleted() -> None:
     world = World("root")
-    world.run_until(lambda: world.store.part(MadePart).has("root"))
+    world.run_until(lambda: world.store.part(InitialTokensComponent).has("root"))
     rights = world.part.rights_of("root", wall_ms=0)
     assert rights is not None
-    assert rights.allows(Resource.ACL, Access.WRITE)
+    assert rights.allows(Resource.ACL, AccessLevel.WRITE)
     world.delete_configured()
     # All servers start again, with what is on their disks.
     again = World("root")

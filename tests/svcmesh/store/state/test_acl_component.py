@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from svcmesh.acl.authorizer import Access, Resource
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import (
     ANONYMOUS_SECRET,
     GLOBAL_MANAGEMENT,
@@ -18,7 +18,7 @@ from svcmesh.acl.records import (
     Token,
     encode_record,
 )
-from svcmesh.store.state import ACCESS, AccessPart, CommandKind, StoreState, encode_command
+from svcmesh.store.state import ACCESS, AclComponent, CommandKind, StoreState, encode_command
 from svcmesh.store.state.acl_component import pack_access
 from svcmesh.store.state.cluster_version import ACCESS_KEY
 
@@ -31,8 +31,8 @@ class World:
 
     def __init__(self) -> None:
         self.store = StoreState()
-        self.part = self.store.part(AccessPart)
-        self.part.judge_as("dc1", Access.DENY)
+        self.part = self.store.part(AclComponent)
+        self.part.judge_as("dc1", AccessLevel.DENY)
 
     def run(self, kind: CommandKind, *body: object) -> Any:
         command = encode_command(kind, body, wall_ms=NOW_MS)
@@ -44,7 +44,9 @@ class World:
     def drop(self, kind: str, *ids: str) -> Any:
         return self.run(CommandKind.ACCESS_DELETE, kind, ids)
 
-    def may(self, secret: str, resource: Resource, access: Access, name: str = "") -> bool | None:
+    def may(
+        self, secret: str, resource: Resource, access: AccessLevel, name: str = ""
+    ) -> bool | None:
         rights = self.part.rights_of(secret, wall_ms=NOW_MS)
         return None if rights is None else rights.allows(resource, access, name)
 
@@ -60,36 +62,36 @@ def test_a_token_may_what_its_policies_roles_and_identities_allow_here(world: Wo
     world.put(Role("r1", "ops", policies=("p1", "p2"), nodes=(NodeIdentity("n1", "DC1"),)))
     world.put(Token("t1", "s1", roles=("r1",), services=(ServiceIdentity("web"),)))
     world.put(Token("t2", "s2", services=(ServiceIdentity("web", ("dc2",)),)))
-    assert world.may("s1", Resource.KEY, Access.READ, "app/x")
-    assert not world.may("s1", Resource.KEY, Access.READ, "x")
-    assert world.may("s1", Resource.NODE, Access.WRITE, "n1")
-    assert world.may("s1", Resource.SERVICE, Access.WRITE, "web-sidecar-proxy")
-    assert not world.may("s2", Resource.SERVICE, Access.READ, "web")
+    assert world.may("s1", Resource.KEY, AccessLevel.READ, "app/x")
+    assert not world.may("s1", Resource.KEY, AccessLevel.READ, "x")
+    assert world.may("s1", Resource.NODE, AccessLevel.WRITE, "n1")
+    assert world.may("s1", Resource.SERVICE, AccessLevel.WRITE, "web-sidecar-proxy")
+    assert not world.may("s2", Resource.SERVICE, AccessLevel.READ, "web")
 
 
 def test_who_changes_a_policy_or_role_changes_what_tokens_may(world: World) -> None:
     seen = world.put(READS_APP)[1]
     world.put(Role("r1", "ops", policies=("p1",)))
     world.put(Token("t1", "s1", roles=("r1",)))
-    assert world.may("s1", Resource.KEY, Access.READ, "app/x")
+    assert world.may("s1", Resource.KEY, AccessLevel.READ, "app/x")
     world.put(Policy("p1", "app-read", text='key "b" { policy = "write" }'), seen=seen)
-    assert not world.may("s1", Resource.KEY, Access.READ, "app/x")
-    assert world.may("s1", Resource.KEY, Access.WRITE, "b")
+    assert not world.may("s1", Resource.KEY, AccessLevel.READ, "app/x")
+    assert world.may("s1", Resource.KEY, AccessLevel.WRITE, "b")
     world.drop("role", "r1")
-    assert not world.may("s1", Resource.KEY, Access.WRITE, "b")
+    assert not world.may("s1", Resource.KEY, AccessLevel.WRITE, "b")
 
 
 def test_a_secret_is_known_until_its_token_is_deleted_replaced_or_over(world: World) -> None:
-    assert world.may("s1", Resource.KEY, Access.READ) is None
+    assert world.may("s1", Resource.KEY, AccessLevel.READ) is None
     seen = world.put(Token("t1", "s1", policies=(GLOBAL_MANAGEMENT,)))[1]
-    assert world.may("s1", Resource.ACL, Access.WRITE)
+    assert world.may("s1", Resource.ACL, AccessLevel.WRITE)
     world.put(Token("t1", "s2"), seen=seen)
-    assert world.may("s1", Resource.ACL, Access.WRITE) is None
-    assert world.may("s2", Resource.ACL, Access.WRITE) is False
+    assert world.may("s1", Resource.ACL, AccessLevel.WRITE) is None
+    assert world.may("s2", Resource.ACL, AccessLevel.WRITE) is False
     assert world.drop("token", "t1", "t1") == ["ok", True]
-    assert world.may("s2", Resource.ACL, Access.WRITE) is None
+    assert world.may("s2", Resource.ACL, AccessLevel.WRITE) is None
     world.put(Token("t3", "s3", expires_ns_utc=NOW_MS * 1_000_000))
-    assert world.may("s3", Resource.ACL, Access.WRITE) is None
+    assert world.may("s3", Resource.ACL, AccessLevel.WRITE) is None
 
 
 def test_nobody_writes_over_what_he_has_not_seen(world: World) -> None:
@@ -139,7 +141,7 @@ def test_a_snapshot_has_all_of_it(world: World) -> None:
     other.store.watch([ACCESS], lambda: woken.append(None))
     other.store.restore(other.store.load(world.store.freeze()))
     assert other.part.index == world.part.index
-    assert other.may("s1", Resource.KEY, Access.READ, "app/x")
+    assert other.may("s1", Resource.KEY, AccessLevel.READ, "app/x")
     assert woken
 
 
@@ -147,7 +149,7 @@ def test_a_state_without_access_control_says_nothing_of_it(world: World) -> None
     """Servers of older releases read it."""
     head = next(iter(world.store.freeze()))
     assert b"access" not in head
-    assert world.may(ANONYMOUS_SECRET, Resource.KEY, Access.READ) is False
+    assert world.may(ANONYMOUS_SECRET, Resource.KEY, AccessLevel.READ) is False
 
 
 # A token as an array of one element more, which is nested too deeply to be passed over.
@@ -165,5 +167,5 @@ def test_two_restored_tokens_with_one_secret_can_be_changed_and_deleted(world: W
     world.part.take({ACCESS_KEY: pack_access(tokens, index=1, bootstrap_index=1)})
     assert world.put(Token("t1", "new"))[0] == "ok"
     assert world.drop("token", "t3", "t2") == ["ok", True]
-    assert world.may("s", Resource.KEY, Access.READ) is None
-    assert world.may("new", Resource.KEY, Access.READ) is False
+    assert world.may("s", Resource.KEY, AccessLevel.READ) is None
+    assert world.may("new", Resource.KEY, AccessLevel.READ) is False

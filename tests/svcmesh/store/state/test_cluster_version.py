@@ -9,13 +9,15 @@ from svcmesh.store.state.cluster_version import (
     IDENTITY,
     LATEST,
     MESH,
-    Novelty,
+    VersionedFeature,
     new_in,
     refusal,
 )
 
 NOVELTIES = (
-    Novelty(2, "a transaction with get-or-empty", lambda kind, body: "get-or-empty" in str(body)),
+    VersionedFeature(
+        2, "a transaction with get-or-empty", lambda kind, body: "get-or-empty" in str(body)
+    ),
 )
 LARGE = bytes(512 * 1024 + 1)
 PLAIN, NEW = [["get"]], [["get-or-empty"]]

@@ -8,12 +8,12 @@ from svcmesh.store.state import (
     StoreState,
 )
 from svcmesh.store.state.component import COUNTS
-from svcmesh.store.state.cutover_component import CLOSED, CountingPart
+from svcmesh.store.state.cutover_component import CLOSED, CutoverComponent
 from tests.svcmesh.store.state.logs import Log, far, restore_above, restored
 
 
 def counts(store: StoreState) -> list[object]:
-    part = store.part(CountingPart)
+    part = store.part(CutoverComponent)
     return [part.edition, part.phase]
 
 
@@ -64,7 +64,7 @@ def test_a_store_that_goes_back_takes_writes_until_it_is_closed(log: Log) -> Non
     assert log.answer(CommandKind.SET, "late", b"", 0) == ["error", CLOSED]
     log.do(CommandKind.COUNTS_SET, 3, "returned")
     assert log.answer(CommandKind.SET, "late", b"", 0) == ["error", CLOSED]
-    assert restored(b"".join(log.store.freeze())).part(CountingPart).is_closed
+    assert restored(b"".join(log.store.freeze())).part(CutoverComponent).is_closed
     assert log.store.keys.get("late") is None
 
 
@@ -83,7 +83,7 @@ def test_a_person_may_have_consuls_store_count(log: Log, is_moved: bool) -> None
     edition = 2 if is_moved else 1
     log.do(CommandKind.COUNTS_SET, edition, "forced")
     assert counts(log.store) == [edition + 1, "returned" if is_moved else "consul"]
-    assert log.store.part(CountingPart).is_closed is is_moved
+    assert log.store.part(CutoverComponent).is_closed is is_moved
 
 
 def test_a_store_that_nobody_has_gone_on_with_can_count_again(log: Log) -> None:
@@ -111,5 +111,5 @@ def test_what_consul_had_besides_stays_through_other_snapshots(log: Log) -> None
     log.do(CommandKind.RESTORE_PART, "r", b"".join([msgpack.packb(head), *parts[1:]]))
     log.do(CommandKind.RESTORE_MOVED, "r", 1)
     restore_above(log, b"".join(far(Log()).store.freeze()))
-    assert log.store.part(CountingPart).left == b"intentions"
-    assert restored(b"".join(log.store.freeze())).part(CountingPart).left == b"intentions"
+    assert log.store.part(CutoverComponent).left == b"intentions"
+    assert restored(b"".join(log.store.freeze())).part(CutoverComponent).left == b"intentions"

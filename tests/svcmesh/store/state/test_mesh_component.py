@@ -3,8 +3,8 @@
 import msgpack
 import pytest
 
-from svcmesh.mesh.records import Entry, Intention, pack_records
-from svcmesh.store.state import CommandKind, MeshPart, StoreState, encode_command
+from svcmesh.mesh.records import ConfigEntry, Intention, pack_records
+from svcmesh.store.state import CommandKind, MeshComponent, StoreState, encode_command
 from svcmesh.store.state.mesh_component import MESH_KEY
 
 
@@ -19,8 +19,8 @@ class Log:
         return self.store.apply(self.index, command)
 
     @property
-    def part(self) -> MeshPart:
-        return self.store.part(MeshPart)
+    def part(self) -> MeshComponent:
+        return self.store.part(MeshComponent)
 
 
 WEB = Intention("1", "web", "db", "allow")
@@ -39,7 +39,7 @@ def test_two_services_have_one_intention():
     log = Log()
     log.change(WEB)
     other = Intention("2", "web", "db", "deny")
-    status, why = log.change(other, Entry("service-defaults", "web"))
+    status, why = log.change(other, ConfigEntry("service-defaults", "web"))
     assert status == "error"
     assert why.startswith("duplicate intention found: ALLOW default/web => default/db")
     assert log.part.table.entries("service-defaults") == []
@@ -60,4 +60,4 @@ def test_a_frozen_state_has_it_only_if_there_is_something():
 @pytest.mark.parametrize("packed", [b"", b"x", 7, msgpack.packb([1, 2, b"x"])])
 def test_a_damaged_one_is_refused(packed):
     with pytest.raises((ValueError, TypeError)):
-        MeshPart.check_untrusted({MESH_KEY: packed})
+        MeshComponent.check_untrusted({MESH_KEY: packed})

@@ -10,7 +10,7 @@ from svcmesh.store.state import (
     CommandKind,
     StoreState,
 )
-from svcmesh.store.state.autopilot_component import AutopilotPart
+from svcmesh.store.state.autopilot_component import AutopilotComponent
 from svcmesh.store.state.snapshot import PART_BYTES, ROWS_PER_PART, StateReader
 from svcmesh.store.state.steps import at_once
 from tests.svcmesh.store.state.logs import Log, restored, rich
@@ -76,7 +76,7 @@ def test_a_state_of_the_first_format_is_read() -> None:
     state = msgpack.packb(head) + msgpack.packb([["k", b"v", 0, 0, "", 5, 6]])
     store = restored(state)
     assert [(e.key, e.value, e.modify_index) for e in store.keys.below("")] == [("k", b"v", 6)]
-    assert store.part(AutopilotPart).settings["min_quorum"] == 3
+    assert store.part(AutopilotComponent).settings["min_quorum"] == 3
 
 
 @given(st.binary(max_size=200))

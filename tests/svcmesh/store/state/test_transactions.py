@@ -5,7 +5,7 @@ from svcmesh.store.state import (
     KvEntry,
     Topic,
 )
-from svcmesh.store.state.queries import QUERIES, Found
+from svcmesh.store.state.queries import QUERIES, StateQueryResult
 from svcmesh.store.state.steps import at_once
 from tests.svcmesh.store.state.logs import Log
 
@@ -34,7 +34,7 @@ def test_a_transaction_reads_all_trees_as_they_were_at_one_moment(log: Log) -> N
         log.do(CommandKind.SET, f"t/{number:04}", b"old", 0)
     trees = [["get-tree", prefix, b"", 0, 0, ""] for prefix in ("t/", "")]
     steps = QUERIES["txn.read"].begin(log.store, trees)
-    assert not isinstance(steps, Found)
+    assert not isinstance(steps, StateQueryResult)
     next(steps)
     log.do(CommandKind.SET, "t/1199", b"new", 0)
     log.do(CommandKind.DELETE_TREE, "t/0")

@@ -3,7 +3,7 @@
 import pytest
 
 from svcmesh.acl.records import Token, encode_record
-from svcmesh.store.state import AccessPart, CommandKind, StoreState, encode_command
+from svcmesh.store.state import AclComponent, CommandKind, StoreState, encode_command
 from svcmesh.store.state.uncommitted_acls import access_ahead
 
 
@@ -19,7 +19,7 @@ def test_a_token_that_the_end_of_the_log_revokes_counts_no_more() -> None:
     store = StoreState()
     for index, command in (made(1, "kept"), made(2, "revoked")):
         store.apply(index, command)
-    part = store.part(AccessPart)
+    part = store.part(AclComponent)
     ahead = access_ahead(
         part,
         [
@@ -39,4 +39,4 @@ def test_a_token_that_the_end_of_the_log_revokes_counts_no_more() -> None:
 @pytest.mark.parametrize("kind", [CommandKind.RESTORE_END, CommandKind.RESTORE_ABOVE])
 def test_behind_a_snapshot_that_is_being_restored_nothing_is_known(kind: CommandKind) -> None:
     end = entry(1, kind, ["id"])
-    assert access_ahead(StoreState().part(AccessPart), [end]) is None
+    assert access_ahead(StoreState().part(AclComponent), [end]) is None
