@@ -24,7 +24,9 @@ def test_every_kind_is_in_the_list() -> None:
         for one in pkgutil.iter_modules(probes.__path__)
     ]
     classes = {one for module in modules for one in vars(module).values() if hasattr(one, "TYPE")}
-    assert classes - {Probe} == {*KINDS}, "add it to KINDS in svcmesh/services/probes/kinds.py"
+    # A subclass of a listed kind is a variant that the agent chooses; definitions never name it.
+    variants = {one for one in classes if {*one.__mro__[1:]} & {*KINDS}}
+    assert classes - variants - {Probe} == {*KINDS}, "add it to KINDS in probes/kinds.py"
 
 
 @pytest.mark.parametrize("kind", KINDS)
