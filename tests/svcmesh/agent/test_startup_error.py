@@ -26,7 +26,7 @@ def test_what_a_host_may_still_get_is_tried_again_and_a_mistake_is_not(
     no_pem.write_text("-----BEGIN CERTIFICATE-----")
     mistakes = [
         refusal(bind="10.0.0.300"),
-        refusal(bind='{{ GetInterfaceIPs "lo" }}'),
+        refusal(bind='{{ NoSuchFunction "eth0" }}'),
         refusal(hcl=f'cert_file = "{no_pem}"\nkey_file = "{no_pem}"'),
     ]
     late = [
