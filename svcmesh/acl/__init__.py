@@ -1,11 +1,12 @@
-"""Access control: who may do what, decided by every agent on its own.
+"""The ACL system. Every agent authorizes requests locally.
 
-`authorizer.py` is what a token comes to, and the one thing that every way into the agent asks.
-`records.py` is what is written down about that (the servers keep it, `store/state/acl_component.py`),
-`rules.py` reads the text of a policy, `logins.py` a JWT. `resolver.py` says of a secret who has it.
+`resolver.py` resolves a token's secret ID to an `Authorizer` (`authorizer.py`), which every
+interface of the agent consults. `records.py` defines the ACL records that servers store
+(`store/state/acl_component.py`). `rules.py` parses policies, and `logins.py` validates JWTs.
 
-Agents that are no servers keep a book of all tokens (`token_replica.py`). Each has a question for what is
-new waiting at a server (`server_sync.py`, `store/forwarding/token_sync_endpoint.py`), and so learns of a revoked token
-within a second. A hint by gossip would take longer in a large pool, cost every member something for
-every login, those of Serf and Consul too, and leave all agents with the same question to ask.
+Client agents hold a local token replica (`token_replica.py`). Each keeps a blocking query open at a
+server (`server_sync.py`, `store/forwarding/token_sync_endpoint.py`), and so learns of a revoked
+token within a second. A gossip notification would be slower in a large pool, would load every
+member (including Serf and Consul members) on every login, and would still leave every agent to send
+the same query.
 """

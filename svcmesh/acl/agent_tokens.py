@@ -1,4 +1,4 @@
-"""The secrets that an agent has of its own: configured, or set while it runs."""
+"""The agent's own ACL tokens, from the configuration or set at runtime."""
 
 import asyncio
 import json
@@ -20,37 +20,42 @@ FILE: Final = "acl-tokens.json"
 """In the data directory, readable by the agent's user only."""
 
 BESIDE: Final = " beside"
-"""Ends the name of what was configured when a token was set."""
+"""Key suffix in `FILE` for the digest of the token that was configured when another was set."""
 SAVE_S: Final = 2.0
 SAVE_RETRY_S: Final = 60.0
 
 
 class TokenKind(StrEnum):
-    """What such a secret is for, as `acl.tokens` and Consul's API name it."""
+    """The purpose of an agent token, as named in `acl.tokens` and in Consul's API."""
 
     DEFAULT = "default"
     """For requests without a token, and DNS."""
     AGENT = "agent"
-    """For what the agent does by itself."""
+    """For the agent's internal operations."""
     AGENT_MASTER = "agent_master"
-    """Reads and writes this agent, and is unknown to everybody else."""
+    """Emergency read and write access to this agent. Other agents do not recognize it."""
     REPLICATION = "replication"
-    """Reads access control in the primary data center, to copy it."""
+    """For replicating ACLs from the primary datacenter."""
 
 
 class TokenReplacedError(SvcmeshError):
-    """What was under way by one of the agent's tokens has to be done by another one."""
+    """An agent token was replaced while in use. Retry the operation with the new token."""
 
 
 class AgentTokenStore:
-    """An agent's own tokens. What was set while it runs counts until the configured one changes."""
+    """The agent's own ACL tokens.
+
+    A token set at runtime overrides the configured one until the configured one changes.
+    """
 
     def __init__(self, config: AclConfig, disk: GroupCommitter) -> None:
-        """Begin with what earlier runs have kept, if any is (`acl.enable_token_persistence`)."""
+        """Load the tokens saved by earlier runs, if `acl.enable_token_persistence` is set."""
         self._disk, self._is_kept = disk, config.enable_token_persistence
         self._set: dict[str, str] = {}
         self._beside: dict[str, str] = {}
-        """What was configured when one was set, so that a change of it is seen after a restart."""
+        """Digest of the configured token at the time of each override, to detect a change after a
+        restart.
+        """
         self._askings: set[asyncio.Timeout] = set()
         self._is_saved = True
         self._configured: dict[str, str] = {}
@@ -65,13 +70,13 @@ class AgentTokenStore:
         for kind, secret in self._set.items():
             if self._configured[kind] not in ("", secret):
                 logger.warning(
-                    "acl.tokens.%s: the configured token does not count, since `svcmesh acl "
-                    "set-agent-token` has set another one, which was kept",
+                    "acl.tokens.%s: the configured token is ignored because a token saved by "
+                    "`svcmesh acl set-agent-token` overrides it",
                     kind,
                 )
 
     def get(self, kind: TokenKind) -> str:
-        """The secret that is set for this; empty: there is none."""
+        """Return the secret ID of the agent token of this kind, or "" if none is set."""
         return self._set.get(kind, self._configured[kind])
 
     @property
@@ -81,17 +86,17 @@ class AgentTokenStore:
 
     @property
     def agent(self) -> str:
-        """The agent's token, or else the default one."""
+        """The secret ID of the `agent` token, falling back to the default token."""
         return self.get(TokenKind.AGENT) or self.default
 
     @property
     def has_shared_recovery(self) -> bool:
-        """Whether the secret for this agent in an emergency is also that of a token."""
+        """Whether `agent_master` has the same secret as the master, default or agent token."""
         own = self.get(TokenKind.AGENT_MASTER)
         return bool(own) and own in (self._master, self.default, self.agent)
 
     def reconfigure(self, config: AclConfig) -> None:
-        """Take what the configuration says now."""
+        """Apply reloaded token settings. A newly configured token replaces its override."""
         self._configured = {kind: getattr(config.tokens, kind) for kind in TokenKind}
         self._master = config.tokens.master
         for kind, secret in [*self._set.items()]:
@@ -102,17 +107,17 @@ class AgentTokenStore:
                 self._is_saved = False
                 if configured != secret:
                     logger.info(
-                        "acl.tokens.%s: the configured token has changed, and counts instead of "
-                        "the one that was set by `svcmesh acl set-agent-token`",
+                        "acl.tokens.%s: the configured token has changed and replaces "
+                        "the token that was set by `svcmesh acl set-agent-token`",
                         kind,
                     )
         self._end_askings()
 
     async def put(self, kind: TokenKind, secret: str) -> None:
-        """Set one; empty: there is none, until the configuration names another than now.
+        """Override an agent token until its configured value changes. "" means no token.
 
         Raises:
-            StorageError: The disk refuses. It is in force all the same.
+            StorageError: The token could not be saved. It takes effect anyway.
         """
         self._set[kind] = secret
         self._beside[kind] = _digest(self._configured[kind])
@@ -120,14 +125,14 @@ class AgentTokenStore:
         await self._save()
 
     async def keep(self) -> None:
-        """Have on disk what a changed configuration has made of them, until cancelled."""
+        """Save the overrides after a reload or a failed write, until cancelled."""
         while True:
             pause_s = SAVE_S
             if not self._is_saved:
                 try:
                     await self._save()
                 except StorageError as error:
-                    logger.warning("the agent's own tokens are not kept: %s", error)
+                    logger.warning("failed to save agent tokens to disk: %s", error)
                     pause_s = SAVE_RETRY_S
             await next_tick(pause_s)
 
@@ -143,12 +148,12 @@ class AgentTokenStore:
 
     @asynccontextmanager
     async def in_use(self) -> AsyncGenerator[None, None]:
-        """Ask by one of them, and stop when another one is set.
+        """Run a block that uses an agent token, and cancel it if the tokens are set or reloaded.
 
-        The answer would be about a token that does not count any more.
+        Otherwise the block could get a response for a token that no longer applies.
 
         Raises:
-            TokenReplacedError: One was.
+            TokenReplacedError: The block was cancelled for that reason.
         """
         asking = asyncio.timeout(None)
         try:
@@ -177,6 +182,6 @@ def _digest(secret: str) -> str:
 def _parse(raw: bytes) -> dict[str, str]:
     found = json.loads(raw)
     if not isinstance(found, Mapping) or not all(isinstance(one, str) for one in found.values()):
-        # Without what it says: those are secrets.
-        raise ValueError("expected an object of texts")
+        # The error omits the content, which contains secrets.
+        raise ValueError("expected a JSON object with string values")
     return dict(found)

@@ -1,8 +1,8 @@
-"""What the bearer of a token may do: the rules of all its policies as one table.
+"""Evaluates a token's permissions from the merged rules of all its policies.
 
-For a name, the rule for exactly this name decides, else that of the longest prefix, else the
-default. Where several policies have the same rule, the strictest does: deny, then write, list,
-read. All as in Consul.
+An exact-match rule takes precedence, then the longest matching prefix rule, then the default
+policy. If several policies have a rule for the same name, the order of precedence is deny, write,
+list, read. Consul behaves the same way.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -11,13 +11,13 @@ from typing import Final, NamedTuple
 
 
 class Resource(StrEnum):
-    """What rules are about, by the names that they have in a policy."""
+    """The resource types of ACL rules, as named in policies."""
 
     ACL = "acl"
     AGENT = "agent"
     EVENT = "event"
     INTENTION = "intention"
-    """Who may call a service. Rules say it beside those of the service, as `intentions`."""
+    """Set by the `intentions` field of a service rule."""
     KEY = "key"
     KEYRING = "keyring"
     NODE = "node"
@@ -27,20 +27,20 @@ class Resource(StrEnum):
     SESSION = "session"
 
     __hash__ = object.__hash__
-    """An enum's own is written in Python, and each request needs some."""
+    """Enum's default hash is implemented in Python, which is slow on this hot path."""
 
 
 WHOLE: Final = frozenset({Resource.ACL, Resource.KEYRING, Resource.OPERATOR})
-"""There is one of each: their rules have no name."""
+"""Resources whose rules have no name, such as `operator = "read"`."""
 
 
 class AccessLevel(IntEnum):
-    """How much is allowed; each includes those before it."""
+    """The access that an ACL rule grants. Each level includes the lower levels."""
 
     DENY = 0
     READ = 1
     LIST = 2
-    """All keys below a prefix at once. Asked for only with `acl.enable_key_list_policy`."""
+    """List all keys under a prefix. Required only with `acl.enable_key_list_policy`."""
     WRITE = 3
 
 
@@ -49,15 +49,15 @@ class Rule(NamedTuple):
 
     resource: Resource
     name: str
-    """Empty for a resource of `WHOLE`."""
+    """Empty for `UNNAMED_RESOURCES`."""
     is_prefix: bool
     access: AccessLevel
     policy: str = ""
-    """Whose it is, for whoever asks why."""
+    """The name of the policy that contains the rule, for diagnostics."""
 
 
 class RequiredAccess(NamedTuple):
-    """What a request takes."""
+    """An ACL permission that a request requires."""
 
     resource: Resource
     access: AccessLevel
@@ -65,20 +65,20 @@ class RequiredAccess(NamedTuple):
 
 
 class RequiredPrefixAccess(RequiredAccess):
-    """What it takes of all names that begin with `name`."""
+    """An ACL permission that is required on every name that starts with `name`."""
 
     __slots__ = ()
 
 
 Readable = frozenset[tuple[str, bool, bool]]
-"""Which names of a resource may be read: name, whether it is a prefix, and the verdict.
+"""The readable names of a resource, as a set of (name, is prefix, is readable).
 
-Two are equal exactly when they allow the same, so answers can be kept by them.
+Two sets are equal exactly when they allow the same names, so they can serve as cache keys.
 """
 
 
 class Authorizer:
-    """Answers whether something is allowed. Never changes."""
+    """An immutable set of ACL rules that decides whether an access is allowed."""
 
     def __init__(
         self,
@@ -87,7 +87,10 @@ class Authorizer:
         default: AccessLevel = AccessLevel.DENY,
         manages: bool = False,
     ) -> None:
-        """`default` is for names without a rule; `manages`: also for access control itself."""
+        """Merge `rules`. `default` applies to names that match no rule.
+
+        `default` applies to the `acl` resource only if `manages` is true.
+        """
         self._default, self._manages = default, manages
         self._tables: dict[Resource, _Table] = {}
         for rule in rules:
@@ -101,17 +104,17 @@ class Authorizer:
         self._readable_together: dict[tuple[Resource, ...], tuple[Readable, ...]] = {}
 
     def allows(self, resource: Resource, access: AccessLevel, name: str = "") -> bool:
-        """Whether this much of `name` is allowed."""
+        """Return whether the rules grant at least `access` on the resource called `name`."""
         rule = self.deciding(resource, name)
         return (self._unruled(resource) if rule is None else rule.access) >= access
 
     def missing(self, need: RequiredAccess) -> RequiredAccess | None:
-        """The need, if it is not allowed."""
+        """Return `need` if that permission is denied, or None if it is granted."""
         allows = self.allows_tree if isinstance(need, RequiredPrefixAccess) else self.allows
         return None if allows(*need) else need
 
     def deciding(self, resource: Resource, name: str = "") -> Rule | None:
-        """The rule that decides about `name`; None: the default does."""
+        """Return the rule that applies to `name`, or None if the default policy applies."""
         table = self._tables.get(resource)
         if table is not None:
             return table.deciding(name)
@@ -121,15 +124,15 @@ class Authorizer:
         return None
 
     def allows_tree(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
-        """Whether this much is allowed of every name that begins with `prefix`."""
+        """Return whether `access` is granted on every name that starts with `prefix`."""
         return all(allowed >= access for allowed in self._in_tree(resource, prefix))
 
     def allows_some(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
-        """Whether this much may be allowed of any name that begins with `prefix`."""
+        """Return whether `access` might be granted on some name that starts with `prefix`."""
         return any(allowed >= access for allowed in self._in_tree(resource, prefix))
 
     def _in_tree(self, resource: Resource, prefix: str) -> Iterator[AccessLevel]:
-        """What is allowed of names that begin with `prefix`, by the rule above it and their own."""
+        """Yield the access level that `prefix` inherits, then that of each rule under it."""
         table = self._tables.get(resource)
         above = None if table is None else table.longest_prefix(prefix)
         yield self._unruled(resource) if above is None else above.access
@@ -137,37 +140,37 @@ class Authorizer:
             yield from (rule.access for rule in table.rules() if rule.name.startswith(prefix))
 
     def with_more(self, rules: Iterable[Rule]) -> "Authorizer":
-        """These rights, and what other rules allow; what one of both denies is denied."""
+        """Return a new authorizer with `rules` added. For the same name, deny takes precedence."""
         return Authorizer((*self.rules(), *rules), default=self._default, manages=self._manages)
 
     def rules(self) -> list[Rule]:
-        """The rules that count: of several for one name the strictest."""
+        """Return the effective rules: for each name, the rule with the highest precedence."""
         return [rule for table in self._tables.values() for rule in table.rules()]
 
     def readable(self, resource: Resource) -> Readable:
-        """Which names may be read."""
+        """Return the canonical set of rules that says which names of `resource` are readable."""
         found = self._readable.get(resource)
         if found is None:
             found = self._readable[resource] = self._reduce(resource)
         return found
 
     def readable_together(self, resources: tuple[Resource, ...]) -> tuple[Readable, ...]:
-        """`readable` of each; asked for every request about the same few of them."""
+        """Return `readable` for each of `resources`. Cached, because every request needs it."""
         found = self._readable_together.get(resources)
         if found is None:
             found = self._readable_together[resources] = tuple(map(self.readable, resources))
         return found
 
     def reads_all(self, resource: Resource) -> bool:
-        """Whether every name may be read, so that there is nothing to leave out."""
+        """Return whether every name of `resource` is readable, so results need no filtering."""
         return self.readable(resource) == ALL_READABLE
 
     def _unruled(self, resource: Resource) -> AccessLevel:
-        # As in Consul, "allow" by default does not open access control itself.
+        # As in Consul, a default policy of "allow" does not grant access to the ACL system.
         return AccessLevel.DENY if resource is Resource.ACL and not self._manages else self._default
 
     def _reduce(self, resource: Resource) -> Readable:
-        """Leave out each rule that says what the next shorter prefix says anyway."""
+        """Compute `readable`, omitting each rule that agrees with the next shorter prefix."""
         kept: dict[str, bool] = {"": self._unruled(resource) >= AccessLevel.READ}
         table = self._tables.get(resource, _Table())
         for rule in sorted(table.prefixes.values(), key=lambda one: len(one.name)):
@@ -179,14 +182,14 @@ class Authorizer:
             may_read = rule.access >= AccessLevel.READ
             if _nearest(kept, rule.name) != may_read:
                 reduced.add((rule.name, False, may_read))
-        # The same object for most tokens: it is found by in less time than an equal one.
+        # Most tokens share this object, and cache lookups by identity are faster than by equality.
         return ALL_READABLE if reduced == ALL_READABLE else frozenset(reduced)
 
 
 ALL_READABLE: Final[Readable] = frozenset({("", True, True)})
 
 EVERYTHING: Final = Authorizer((), default=AccessLevel.WRITE, manages=True)
-"""For everybody while access control is off."""
+"""The authorizer for all requests while ACLs are disabled."""
 
 _STRICTEST: Final[Mapping[AccessLevel, int]] = {
     AccessLevel.READ: 0,
@@ -203,7 +206,7 @@ class _Table:
         self.exact: dict[str, Rule] = {}
         self.prefixes: dict[str, Rule] = {}
         self._lengths: list[int] = []
-        """Of the prefixes, the longest first."""
+        """The distinct prefix lengths, longest first."""
 
     def add(self, rule: Rule) -> None:
         table = self.prefixes if rule.is_prefix else self.exact
@@ -215,7 +218,7 @@ class _Table:
             self._lengths = sorted([*self._lengths, len(rule.name)], reverse=True)
 
     def has(self, rule: Rule) -> bool:
-        """Whether there is one for the same names."""
+        """Return whether the table has a rule with the same name and match type as `rule`."""
         return rule.name in (self.prefixes if rule.is_prefix else self.exact)
 
     def rules(self) -> list[Rule]:
@@ -232,13 +235,13 @@ class _Table:
 
 
 def _of_intentions(rule: Rule) -> Rule:
-    """What a rule for services says of their intentions, if it says nothing else."""
+    """Return the intention rule implied by a service rule that has no `intentions` field."""
     access = min(rule.access, AccessLevel.READ)
     return rule._replace(resource=Resource.INTENTION, access=access)
 
 
 def _nearest(verdicts: Mapping[str, bool], name: str) -> bool:
-    """The verdict of the longest prefix of `name`; there is one for the empty prefix."""
+    """Return the value for the longest prefix of `name`. `verdicts` must contain ""."""
     while name not in verdicts:
         name = name[:-1]
     return verdicts[name]

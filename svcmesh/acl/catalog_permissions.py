@@ -1,7 +1,7 @@
-"""What a write to the catalog takes, for nodes without an agent.
+"""The ACL permissions required for catalog writes to external nodes.
 
-Whoever replaces or removes something needs the right for what is there, too: names in the catalog
-know no letter case, and ids can be taken over.
+Replacing or deleting a record also requires permission on the existing record, because catalog
+names are case-insensitive and a write can reuse an existing ID.
 """
 
 from collections.abc import Iterator
@@ -17,12 +17,15 @@ from svcmesh.services.external_txn import Operation, node_name
 
 
 def first_missing(rights: Authorizer, needs: Iterator[RequiredAccess]) -> RequiredAccess | None:
-    """The first need that is not allowed."""
+    """Return the first permission in `needs` that is denied, or None if all are granted."""
     return next((need for need in needs if not rights.allows(*need)), None)
 
 
 def of_registration(registration: Registration, view: CatalogView) -> Iterator[RequiredAccess]:
-    """As in Consul, a node that stays as it is needs no right."""
+    """Yield the permissions that a catalog registration requires.
+
+    As in Consul, `node:write` is not required for a node record that stays unchanged.
+    """
     node = _node(registration.node, view)
     record = None if node is None else node.record
     wanted = replace(
@@ -45,7 +48,10 @@ def of_registration(registration: Registration, view: CatalogView) -> Iterator[R
 def of_deregistration(
     deregistration: Deregistration, rights: Authorizer, view: CatalogView
 ) -> RequiredAccess:
-    """As in Consul, who may write a node may take away all that is on it."""
+    """Return the permission that a catalog deregistration requires.
+
+    As in Consul, `node:write` is enough to deregister any service or check on the node.
+    """
     node = _node(deregistration.node, view)
     of_node = RequiredAccess(
         Resource.NODE, AccessLevel.WRITE, deregistration.node if node is None else node.name
@@ -63,7 +69,7 @@ def of_deregistration(
 
 
 def of_operation(operation: Operation, view: CatalogView) -> Iterator[RequiredAccess]:
-    """What an operation of a transaction takes, if it writes."""
+    """Yield the permissions that a transaction operation requires if it is a write."""
     name = node_name(operation, view)
     node = _node(name, view)
     match operation.kind:
@@ -110,7 +116,10 @@ def _check_write(
     node: NodeRow | None,
     beside: ServiceRecord | None,
 ) -> Iterator[RequiredAccess]:
-    """A check belongs to its service, or else to the node; `beside` is written with it."""
+    """Yield the permissions required to write a check: on its service, or else on its node.
+
+    `new_service` is the service that is registered in the same request, if any.
+    """
     there = None if node is None else node.checks.get(check_id)
     for one in (check, None if there is None else there.record):
         if one is None:

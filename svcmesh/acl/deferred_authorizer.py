@@ -1,6 +1,6 @@
-"""Rights of which not all is known here: somebody has to be asked whether something is allowed.
+"""Support for authorizers that need a remote call to decide on some permissions.
 
-Whoever judges by such rights is told so by an error, has it decided, and begins again:
+Such an authorizer raises `UndecidedError`. The caller fetches the decision and retries:
 
     return await decided(lambda: handle(call))
 """
@@ -14,14 +14,14 @@ from svcmesh.errors import SvcmeshError
 T = TypeVar("T")
 
 ATTEMPTS_MAX: Final = 32
-"""How often one thing is begun: each decision may lead to another question."""
+"""Maximum attempts per operation. Each retry may need another undecided permission."""
 
 IS_DECIDING: Final[ContextVar[bool]] = ContextVar("is_deciding", default=False)
-"""Whether somebody up the stack waits for `UndecidedError`. Others are told "no" meanwhile."""
+"""Whether a caller up the stack handles `UndecidedError`. If not, undecided access is denied."""
 
 
 class UndecidedError(Exception):
-    """Nobody here knows whether this is allowed; `decide` finds out, or raises."""
+    """A permission cannot be decided locally. Await `decide` to fetch the decision, then retry."""
 
     def __init__(self, decide: Callable[[], Awaitable[None]]) -> None:
         super().__init__()
@@ -29,10 +29,12 @@ class UndecidedError(Exception):
 
 
 async def decided(begin: Callable[[], Awaitable[T] | T]) -> T:
-    """Do something that asks for rights first, and changes nothing before it has them.
+    """Call `begin` and return its result, retrying after each `UndecidedError` is resolved.
+
+    `begin` must check all its permissions before it has any side effect.
 
     Raises:
-        AclUnavailableError: Nobody can decide.
+        AclUnavailableError: No server is reachable to decide on a permission.
     """
     token = IS_DECIDING.set(True)
     try:
@@ -42,6 +44,6 @@ async def decided(begin: Callable[[], Awaitable[T] | T]) -> T:
                 return await found if isinstance(found, Awaitable) else found
             except UndecidedError as error:
                 await error.decide()
-        raise SvcmeshError("it asks for too many rights, one after the other")
+        raise SvcmeshError("the request needs too many successive ACL permission lookups")
     finally:
         IS_DECIDING.reset(token)

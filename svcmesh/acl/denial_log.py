@@ -1,7 +1,7 @@
-"""Leaves a trace of each refusal: in the log, in a metric, and among what tokens lack.
+"""Records each ACL denial in the log, in a metric and in the token's missing permissions.
 
-Whoever is refused may ask again a thousand times a second. The log has the first refusals of each
-token, and a line now and then that says how many came after; `acl denied` has what is missing.
+A denied client may retry a thousand times a second. Only the first denials of each token are
+logged, followed by a periodic count of the rest. `acl denied` lists the missing permissions.
 """
 
 import logging
@@ -15,52 +15,56 @@ from svcmesh.acl.denials import Denials
 logger = logging.getLogger("acl")
 
 PERIOD_S: Final = 600.0
-"""So long nothing is logged twice."""
+"""The rate-limiting period. The same denial is logged at most once per period."""
 LINES_MAX: Final = 200
-"""In one period, for all together."""
+"""Maximum log lines per period in total."""
 LINES_OF_ONE_MAX: Final = 10
-"""In one period, about one token; or for unknown ones, about one address."""
+"""Maximum log lines per period for one token, or for one source address if the token is unknown."""
 
 WHY_CHARS_MAX: Final = 400
-"""Of a reason, in the log: names can be long."""
+"""Maximum length of a logged reason, which can contain long names."""
 
 
 class DenialLog:
-    """What one agent refuses. `clock` gives monotonic seconds."""
+    """A rate-limited log of this agent's ACL denials. `clock` returns monotonic seconds."""
 
     def __init__(self, denials: Denials, clock: Callable[[], float]) -> None:
         self.counted: Counter[str] = Counter()
-        """Since the start, by what was missing."""
+        """Denials since startup, by missing permission."""
         self._denials, self._clock = denials, clock
         self._ends_at = 0.0
         self._said: dict[str, set[str]] = {}
-        """What was logged in this period, by whom it was about."""
+        """The denials logged in this period, by accessor ID or source address."""
         self._lines = self._unsaid = 0
 
     def note(self, accessor: str, need: RequiredAccess, what: str, why: str) -> None:
-        """The bearer of a token lacks something. `what` he was denied, and where he is."""
+        """Record that a token lacks the permission `need`, and log the denial.
+
+        `what` describes the request and its source. `why` is the error text.
+        """
         self._denials.note(accessor, need)
         self.log(accessor, need, what, why)
 
     def log(self, accessor: str, need: RequiredAccess, what: str, why: str) -> None:
-        """The same for what is among the denials already, or does not belong there."""
+        """Count and log a denial without adding it to the token's missing permissions."""
         self.counted[f"refused.{need.resource.value}:{need.access.name.lower()}"] += 1
         self._say(accessor, what, why)
 
     def note_unknown(self, source: str, what: str, why: str) -> None:
-        """Somebody at `source` has shown a token that there is not."""
+        """Count and log a request from `source` that presented an unknown token."""
         self.counted["refused.unknown-token"] += 1
-        # Not once for all: each may be another program that needs a new token.
+        # Deduplicate by request, not by reason: each may be a different client that needs a new
+        # token.
         self._say(source, what, why, once=what)
 
     def sum_up(self) -> None:
-        """Say how many were not logged, once a period is over."""
+        """If the period has elapsed, log the count of suppressed denials and reset it."""
         if self._clock() < self._ends_at:
             return
         if self._unsaid:
             logger.warning(
-                "refused %d more requests in the last %d minutes: `svcmesh acl denied` lists what "
-                "tokens lack",
+                "ACLs denied %d more requests in the last %d minutes: `svcmesh acl denied` lists "
+                "the missing permissions",
                 self._unsaid,
                 PERIOD_S // 60,
             )

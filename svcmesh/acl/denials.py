@@ -1,7 +1,7 @@
-"""What tokens were refused, or would be if access control were enforced: the rules they lack.
+"""Tracks the permissions that tokens were denied, or would be denied if ACLs were enforced.
 
-Kept by token, so that it is known what has to be allowed. Agents tell it to the servers
-(`reports.py`).
+Denials are grouped by token so that operators can see which rules to add. Agents report them to the
+servers (`reports.py`).
 """
 
 import os
@@ -26,47 +26,46 @@ from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.rpc.bodies import read_untrusted
 
 NAMES_MAX: Final = 20
-"""Of one kind for one token; with more, a rule about what many begin with takes their place."""
+"""Maximum names per token and permission. Beyond that, names are merged into a common prefix."""
 NAME_CHARS_MAX: Final = 200
-"""Of a longer name, a rule about what it begins with is missing."""
+"""A longer name is truncated and recorded as a prefix."""
 DENIALS_MAX: Final = 10_000
-"""Kinds of all tokens together; those that nobody has met for the longest time go first."""
+"""Maximum (token, permission) pairs in total. The least recently denied are evicted first."""
 
 UTC_END: Final = 2**33
-"""Later times are none that anybody has seen."""
+"""Timestamps from this value on are rejected as implausible."""
 
 Key = tuple[str, Resource, AccessLevel]
-"""The accessor, and what it lacks."""
+"""The accessor ID and the permission that the token lacks."""
 
 _Access = Literal["DENY", "READ", "LIST", "WRITE"]
 _Packed = tuple[str, Resource, _Access, float, float, int, list[tuple[str, bool]]]
-"""A key, when it was missing first and last, how often, and the names, each with whether it is a
-prefix."""
+"""A `Key`, the first and last denial times, the count, and a list of (name, is prefix)."""
 
 
 class DenialStats(Struct):
-    """How often a rule was missing, and when."""
+    """How often access to one name or prefix was denied, and the first and last time."""
 
     is_prefix: bool
-    """Whether it is about all names that begin so."""
+    """Whether the entry covers all names that start with its name."""
     since_utc: float
     last_utc: float
     count: int = 0
 
     def add(self, other: "DenialStats") -> None:
-        """Take in another one, which this one includes."""
+        """Merge the count and time range of `other` into this entry."""
         self.since_utc = min(self.since_utc, other.since_utc)
         self.last_utc = max(self.last_utc, other.last_utc)
         self.count += other.count
 
 
 class Denial(Struct):
-    """One kind of thing that a token lacks."""
+    """The names on which one token was denied one permission."""
 
     names: dict[str, DenialStats] = {}
 
     def find(self, name: str, *, is_prefix: bool = False) -> DenialStats | None:
-        """The missing rule that a name, or all that begin with it, would need."""
+        """Return the entry that covers `name` (as a prefix if `is_prefix`), or None."""
         found = self.names.get(name)
         if found is not None and (found.is_prefix or not is_prefix):
             return found
@@ -76,7 +75,7 @@ class Denial(Struct):
         return None
 
     def add(self, name: str, lack: DenialStats) -> None:
-        """Take in that a rule was missing."""
+        """Record denials on `name`, merging names into a prefix if there are too many."""
         if len(name) > NAME_CHARS_MAX:
             name, lack.is_prefix = name[:NAME_CHARS_MAX], True
         if (found := self.find(name, is_prefix=lack.is_prefix)) is not None:
@@ -91,7 +90,7 @@ class Denial(Struct):
             for one in self.names:
                 alike.setdefault(one[:1], []).append(one)
             most = max(alike.values(), key=len)
-            # Letter by letter: names are no paths.
+            # Compare character by character, because names are not paths.
             self._sum_up(os.path.commonprefix(most if len(most) > 1 else [*self.names]))  # noqa: RUF071  # no paths
 
     def _sum_up(self, prefix: str, lack: DenialStats | None = None) -> None:
@@ -103,18 +102,21 @@ class Denial(Struct):
 
 
 class Denials:
-    """What one agent, or many together, have noted. `clock` gives the time in seconds."""
+    """The permissions denied to each token, on one agent or merged from several.
+
+    `clock` returns wall-clock seconds.
+    """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._denials: BoundedDict[Key, Denial] = BoundedDict(DENIALS_MAX)
         self.noted = 0
-        """How often something was missing."""
+        """The number of calls to `record`."""
         self.version = 0
-        """Rises when another rule is missing."""
+        """Incremented when a denial is recorded that no existing entry covers."""
 
     def note(self, accessor: str, need: RequiredAccess) -> None:
-        """Note that a token lacks a right."""
+        """Record that the token with this accessor ID was denied the permission `need`."""
         now_utc, is_tree = self._clock(), isinstance(need, RequiredPrefixAccess)
         denial = self._touch((accessor, need.resource, need.access))
         self.noted += 1
@@ -130,7 +132,7 @@ class Denials:
         return denial
 
     def pack(self) -> list[Any]:
-        """All of them, for a file or another agent."""
+        """Serialize all denials as plain lists, for a file or another agent."""
         return [
             [accessor, resource.value, access.name, one.since_utc, one.last_utc, one.count,
              [[name, one.is_prefix]]]
@@ -139,22 +141,22 @@ class Denials:
         ]  # fmt: skip
 
     def merge_untrusted(self, packed: object) -> None:
-        """Add what `pack` gave, here or elsewhere.
+        """Merge in denials that `pack` serialized on this or another agent.
 
         Raises:
-            DecodeError: It is something else.
+            DecodeError: `packed` is malformed.
         """
         rows: list[_Packed] = read_untrusted(packed, list[_Packed], "denials")
         for accessor, resource, access, since, last, count, names in rows:
             if not 0 <= since <= last < UTC_END:
-                raise DecodeError("denials", "a time out of range")
+                raise DecodeError("denials", "timestamp out of range")
             denial = self._touch((accessor, resource, AccessLevel[access]))
-            # Earlier releases have all names of a kind in one row.
+            # Earlier releases put all names for one permission in a single row.
             for number, (name, is_prefix) in enumerate(names):
                 denial.add(name, DenialStats(is_prefix, since, last, 0 if number else count))
 
     def by_token(self) -> Mapping[str, list[tuple[Resource, AccessLevel, Denial]]]:
-        """By accessor, the one that was met last at the end."""
+        """Return the denials grouped by accessor ID, with the most recent last in each list."""
         found: dict[str, list[tuple[Resource, AccessLevel, Denial]]] = {}
         for (accessor, resource, access), one in self._denials.items():
             found.setdefault(accessor, []).append((resource, access, one))
@@ -164,9 +166,9 @@ class Denials:
 def missing_rules(
     denials: Iterable[tuple[Resource, AccessLevel, Denial]], rights: Authorizer | None = None
 ) -> list[tuple[str, DenialStats]]:
-    """The smallest rules that would have allowed it, as they are written in a policy.
+    """Return the narrowest rules, in policy syntax, that would have allowed the denied requests.
 
-    Without those that `rights` have by now.
+    Permissions that `authorizer` already grants are omitted.
     """
     wanted: dict[tuple[Resource, str, bool], tuple[AccessLevel, DenialStats]] = {}
     for resource, access, name, lack in _lacking(denials, rights):
@@ -197,7 +199,7 @@ def _lacking(
 
 
 def rule_text(rule: Rule) -> str:
-    """A rule as it is written in a policy."""
+    """Format a rule in HCL policy syntax."""
     policy = rule.access.name.lower()
     if rule.resource in WHOLE:
         return f'{rule.resource.value} = "{policy}"'
@@ -206,54 +208,62 @@ def rule_text(rule: Rule) -> str:
 
 
 class PermissiveAuthorizer(Authorizer):
-    """Allows everything but access control itself, and notes what `rights` would not have.
+    """Allows every access except to the ACL system, and records what enforcement would deny.
 
-    Who could change that now, or read its secrets, would be let in when it is enforced.
+    The ACL system stays protected, because a client that could modify it or read its secrets would
+    retain access after enforcement is enabled.
     """
 
     def __init__(
         self, rights: Authorizer, accessor: str, denials: Denials, *, edition: int = 0
     ) -> None:
-        """With another `edition` kept answers are made anew, and what is left out noted again."""
+        """Wrap the token's real authorizer.
+
+        A different `edition` invalidates cached responses, so that results which enforcement would
+        filter out are recorded again.
+        """
         super().__init__(())
         self._edition = edition
         self.strict = rights
-        """What would count if it were enforced."""
+        """The authorizer that would apply if ACLs were enforced."""
         self._accessor, self._denials = accessor, denials
 
     def allows(self, resource: Resource, access: AccessLevel, name: str = "") -> bool:
-        """Whether it is allowed as long as nothing is enforced."""
+        """Record the access if enforcement would deny it, and allow it unless it is to ACLs."""
         if self.strict.allows(resource, access, name):
             return True
         self._denials.note(self._accessor, RequiredAccess(resource, access, name))
         return resource is not Resource.ACL
 
     def allows_tree(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
-        """Always: reads are not refused as long as nothing is enforced."""
+        """Return True, and record the access if enforcement would deny it."""
         if not self.strict.allows_tree(resource, access, prefix):
             self._denials.note(self._accessor, RequiredPrefixAccess(resource, access, prefix))
         return True
 
     def deciding(self, resource: Resource, name: str = "") -> Rule | None:
-        """The rule that would decide."""
+        """Return the rule that would apply to `name` if ACLs were enforced."""
         return self.strict.deciding(resource, name)
 
     def rules(self) -> list[Rule]:
-        """The rules that would count."""
+        """Return the rules that would apply if ACLs were enforced."""
         return self.strict.rules()
 
     def readable(self, resource: Resource) -> Readable:
-        """The readable names, different for each token so that each is asked about what it gets."""
+        """Return the readable names, made unique per token unless all names are readable.
+
+        Tokens then do not share cached responses, so each token's denials are recorded.
+        """
         readable = self.strict.readable(resource)
         if self.reads_all(resource):
             return readable
         return readable | {(f"{self._accessor} {self._edition}", False, True)}
 
     def reads_all(self, resource: Resource) -> bool:
-        """Whether all could be read if rights were enforced: what would be left out is noted."""
+        """Return whether every name would be readable if ACLs were enforced."""
         return self.strict.reads_all(resource)
 
 
 def strict(rights: Authorizer) -> Authorizer:
-    """The rights themselves, where everything is allowed for now."""
+    """Return the authorizer that applies under enforcement, unwrapping a permissive one."""
     return rights.strict if isinstance(rights, PermissiveAuthorizer) else rights

@@ -1,7 +1,7 @@
-"""Who a JWT says that somebody is: the configuration of an auth method, and its verdict.
+"""JWT auth methods: parses their configuration and validates login tokens.
 
-The signature is checked by PyJWT; times, issuer and audience here, by Consul's rules. Nothing is
-fetched: who calls brings the issuer's keys.
+PyJWT verifies the signature. This module checks the times, issuer and audience by Consul's rules.
+It fetches nothing: the caller supplies the issuer's keys.
 """
 
 from collections.abc import Mapping, Sequence
@@ -18,27 +18,27 @@ ALGORITHMS: Final = (
     *("RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "PS256", "PS384", "PS512"),
     "EdDSA",
 )
-"""All with a public key: who can check a login must not be able to make one."""
+"""Only asymmetric algorithms, so that a party that can verify a JWT cannot forge one."""
 LEEWAY_S: Final = 150.0
-"""How long a JWT counts that does not say it."""
+"""Default lifetime of a JWT that has no `exp` claim."""
 SKEW_S: Final = 60.0
-"""By how much clocks may differ."""
+"""Default tolerance for clock skew."""
 SECONDS_END: Final = 2**53
 SOURCES: Final = ("JWTValidationPubKeys", "JWKSURL", "OIDCDiscoveryURL")
 LISTS: Final = (SOURCES[0], "JWTSupportedAlgs", "BoundAudiences")
 
 
 class LoginError(SvcmeshError):
-    """A configuration makes no sense, or a JWT proves nothing. The text says why."""
+    """An auth method's configuration is invalid, or a JWT failed validation."""
 
 
 class LoginConfig(Struct, frozen=True, forbid_unknown_fields=True, rename="pascal"):
-    """What an auth method of type `jwt` is configured with, by Consul's names."""
+    """The configuration of an auth method of type `jwt`, with Consul's field names."""
 
     jwt_validation_pub_keys: tuple[str, ...] = msgspec.field(
         default=(), name="JWTValidationPubKeys"
     )
-    """Keys of the issuer, in PEM."""
+    """The issuer's public keys, in PEM format."""
     jwks_url: str = msgspec.field(default="", name="JWKSURL")
     jwks_ca_cert: str = msgspec.field(default="", name="JWKSCACert")
     oidc_discovery_url: str = msgspec.field(default="", name="OIDCDiscoveryURL")
@@ -47,39 +47,39 @@ class LoginConfig(Struct, frozen=True, forbid_unknown_fields=True, rename="pasca
     bound_audiences: tuple[str, ...] = ()
     bound_issuer: str = ""
     claim_mappings: dict[str, str] = {}
-    """From a claim to what binding rules call it: `value.NAME`."""
+    """Maps a claim to the NAME that binding rules use in `value.NAME`."""
     list_claim_mappings: dict[str, str] = {}
-    """From a claim that is a list to what binding rules call it: `list.NAME`."""
+    """Maps a list claim to the NAME that binding rules use in `list.NAME`."""
     expiration_leeway: int = 0
     not_before_leeway: int = 0
     clock_skew_leeway: int = 0
-    """In nanoseconds; 0 is the default, and below that there is none."""
+    """Leeways are in nanoseconds. 0 selects the default, and a negative value means no leeway."""
 
 
 _NAMES: Final = {name.lower(): name for name in LoginConfig.__struct_encode_fields__}
 
 
 class LoginIdentity(Struct, frozen=True):
-    """Who somebody is, by the names that an auth method gives to claims."""
+    """The claims of a validated JWT, under the names that the auth method maps them to."""
 
     values: Mapping[str, str]
     lists: Mapping[str, Sequence[str]]
 
 
 def load_libraries() -> None:
-    """Import what reads keys and checks signatures: on a thread, or the loop stands for 0.3 s."""
+    """Import the JWT and cryptography libraries. Call in a worker thread: it takes 0.3 s."""
     import_module("cryptography.x509")
     import_module("jwt")
 
 
 def read_config(given: Mapping[str, Any]) -> LoginConfig:
-    """Read the configuration of an auth method.
+    """Parse and validate the configuration of a JWT auth method.
 
     Raises:
-        LoginError: It makes no sense; the text names the field.
+        LoginError: The configuration is invalid. The message names the field.
     """
     fields = {name: value for name, value in given.items() if value is not None}
-    # As in Consul, names know no letter case, and one text does for a list.
+    # As in Consul, field names are case-insensitive, and a single string is accepted as a list.
     fields = {_NAMES.get(name.lower(), name): value for name, value in fields.items()}
     fields |= {name: [fields[name]] for name in LISTS if isinstance(fields.get(name), str)}
     try:
@@ -112,7 +112,7 @@ def read_config(given: Mapping[str, Any]) -> LoginConfig:
 
 
 def load_key(text: str) -> Any:  # noqa: ANN401 -- a public key of one of several kinds
-    """A public key, or that of a certificate, in PEM; None: it is neither."""
+    """Return the public key from a PEM public key or certificate, or None if `text` is neither."""
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.serialization import load_pem_public_key
     from cryptography.x509 import load_pem_x509_certificate
@@ -129,14 +129,14 @@ def load_key(text: str) -> Any:  # noqa: ANN401 -- a public key of one of severa
 def identify(
     token: str, config: LoginConfig, keys: Sequence[Any], *, now_utc: float
 ) -> LoginIdentity:
-    """Who has shown a JWT; `keys` are the issuer's. It takes processor time.
+    """Validate a JWT against the issuer's `keys` and return its mapped claims. CPU-intensive.
 
     Raises:
-        LoginError: It proves nothing.
+        LoginError: The JWT is invalid.
     """
     claims = _verified(token, config.jwt_supported_algs or ALGORITHMS, keys)
     _check_times(claims, config, now_utc)
-    # Discovery tells the keys of one issuer, which others may share with it.
+    # Keys from OIDC discovery may be shared with other issuers, so check the issuer as well.
     for issuer in (config.bound_issuer, config.oidc_discovery_url):
         if issuer and claims.get("iss") != issuer:
             raise LoginError("error validating claims: invalid issuer (iss) claim")
@@ -146,8 +146,8 @@ def identify(
         raise LoginError("audience claim found in JWT but no audiences are bound")
     if config.bound_audiences and not set(config.bound_audiences) & set(map(str, audiences)):
         raise LoginError("error validating claims: aud claim does not match any bound audience")
-    # Differs from Consul, where a selector such as `value.team matches "^ops"` is for everybody
-    # without a team, too: a claim that is missing is an empty one.
+    # Differs from Consul, where a selector such as `value.team matches "^ops"` also matches a JWT
+    # without that claim. Here a missing claim is treated as an empty string.
     values = {
         name: "" if (found := _find(claims, claim)) is None else _text(claim, found)
         for claim, name in config.claim_mappings.items()
@@ -160,7 +160,7 @@ def identify(
 
 
 def _verified(token: str, algorithms: Sequence[str], keys: Sequence[Any]) -> dict[str, Any]:
-    """The claims of a token that one of the keys has signed."""
+    """Return the claims of a JWT after verifying that one of `keys` signed it."""
     import jwt
 
     if not token:
@@ -174,7 +174,7 @@ def _verified(token: str, algorithms: Sequence[str], keys: Sequence[Any]) -> dic
                 token, key, algorithms=[*algorithms], options=unchecked
             )
         except (jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError):
-            # Of another key, or of a key of another kind.
+            # The JWT was signed with a different key or key type.
             continue
         except (jwt.InvalidTokenError, ValueError, RecursionError) as error:
             raise LoginError(f"error parsing token: {error}") from None
@@ -185,9 +185,10 @@ def _verified(token: str, algorithms: Sequence[str], keys: Sequence[Any]) -> dic
 
 
 def _check_times(claims: Mapping[str, Any], config: LoginConfig, now_utc: float) -> None:
-    """As in Consul: what a token leaves out follows from what it says.
+    """Validate a JWT's time claims, deriving missing ones from the others as Consul does.
 
-    But one that only says when it ends counts at once: Consul takes it for the last 150 seconds.
+    A JWT with only `exp` is valid immediately by default. Consul accepts it only during its last
+    150 seconds.
     """
     issued, starts, ends = (_seconds(claims, name) for name in ("iat", "nbf", "exp"))
     if not (issued or starts or ends):
@@ -206,9 +207,9 @@ def _check_times(claims: Mapping[str, Any], config: LoginConfig, now_utc: float)
 def _seconds(claims: Mapping[str, Any], name: str) -> float:
     value = claims.get(name, 0)
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
-    # Python reads `NaN` in JSON, which is below nothing: a token that ends then would never end.
+    # Python's JSON parser accepts `NaN`, which fails every comparison and so would never expire.
     if not (is_number and abs(value) < SECONDS_END):
-        raise LoginError(f"error parsing token: {name} is no time")
+        raise LoginError(f"error parsing token: {name} is not a valid timestamp")
     return float(value)
 
 
@@ -217,7 +218,7 @@ def _leeway_s(given_ns: int, default_s: float) -> float:
 
 
 def _find(claims: Mapping[str, Any], claim: str) -> object:
-    """A claim by its name, or by a JSON pointer such as `/realm/roles`."""
+    """Look up a claim by name or by a JSON pointer such as `/realm/roles`. None if absent."""
     if not claim.startswith("/"):
         return claims.get(claim)
     found: object = claims

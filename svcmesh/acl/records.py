@@ -1,7 +1,7 @@
-"""What access control is made of, as the store keeps it: policies, roles, tokens and logins.
+"""The stored ACL records: policies, roles, tokens, auth methods and binding rules.
 
-Records refer to each other by id; what has gone is left out when they are read. Fields are only
-ever appended: each has a default, and an older release passes over those it does not know.
+Records refer to each other by ID, and links to deleted records are omitted on read. New fields must
+be appended and have a default. Older releases ignore fields that they do not know.
 """
 
 from base64 import b64encode
@@ -17,54 +17,54 @@ from svcmesh.net.rpc.bodies import decoded_untrusted
 
 GLOBAL_MANAGEMENT: Final = "00000000-0000-0000-0000-000000000001"
 ANONYMOUS: Final = "00000000-0000-0000-0000-000000000002"
-"""The policy that allows everything, and the token of who gives none: both are always there."""
+"""IDs of the built-in global-management policy and anonymous token, which always exist."""
 ANONYMOUS_SECRET: Final = token_context.ANONYMOUS
 RESERVED: Final = "00000000-0000-0000-0000-0000000000"
-"""Ids that begin so are ours."""
+"""IDs with this prefix are reserved for built-in records."""
 
 
 class ServiceIdentity(Struct, frozen=True, array_like=True):
-    """Stands for the rules that a service needs (`rules.service_rules`)."""
+    """Shorthand for the ACL rules that a service needs (`rules.service_rules`)."""
 
     service: str
     datacenters: tuple[str, ...] = ()
-    """Where it counts; empty: everywhere."""
+    """The datacenters in which the identity applies. Empty means all."""
 
 
 class NodeIdentity(Struct, frozen=True, array_like=True):
-    """Stands for the rules that an agent needs (`rules.node_rules`)."""
+    """Shorthand for the ACL rules that a node's agent needs (`rules.node_rules`)."""
 
     node: str
     datacenter: str
 
 
 class Policy(Struct, frozen=True, array_like=True, tag="policy"):
-    """Rules under a name."""
+    """An ACL policy: a named set of rules."""
 
     id: str
     name: str
     description: str = ""
     text: str = ""
-    """The rules, as they were written."""
+    """The source text of the rules."""
     datacenters: tuple[str, ...] = ()
-    """Where they count; empty: everywhere."""
+    """The datacenters in which the policy applies. Empty means all."""
     create_index: int = 0
     modify_index: int = 0
 
     @property
     def hash(self) -> str:
-        """A text that changes with the content."""
+        """A base64 hash of the policy's content."""
         return _hash(self.name, self.description, self.text, *self.datacenters)
 
 
 class Role(Struct, frozen=True, array_like=True, tag="role"):
-    """Policies and identities under a name."""
+    """An ACL role: a named set of policies, service identities and node identities."""
 
     id: str
     name: str
     description: str = ""
     policies: tuple[str, ...] = ()
-    """Ids of policies."""
+    """Policy IDs."""
     services: tuple[ServiceIdentity, ...] = ()
     nodes: tuple[NodeIdentity, ...] = ()
     create_index: int = 0
@@ -72,15 +72,15 @@ class Role(Struct, frozen=True, array_like=True, tag="role"):
 
     @property
     def hash(self) -> str:
-        """A text that changes with the content."""
+        """A base64 hash of the role's content."""
         return _hash(self.name, self.description, *self.policies, *_texts(self))
 
 
 class Token(Struct, frozen=True, array_like=True, tag="token"):
-    """What somebody shows to be let in."""
+    """An ACL token, with its secret ID and links to policies, roles and identities."""
 
     id: str
-    """The accessor, in small letters: it names the token, and lets nobody in."""
+    """The accessor ID in lowercase. It identifies the token but grants no access."""
     secret: str = ""
     description: str = ""
     policies: tuple[str, ...] = ()
@@ -88,74 +88,76 @@ class Token(Struct, frozen=True, array_like=True, tag="token"):
     services: tuple[ServiceIdentity, ...] = ()
     nodes: tuple[NodeIdentity, ...] = ()
     is_local: bool = False
-    """It counts in this data center only."""
+    """Whether the token is valid only in this datacenter."""
     auth_method: str = ""
-    """Whose login made it; empty: none did."""
+    """The auth method whose login created the token, or empty."""
     created_ns_utc: int = 0
     expires_ns_utc: int = 0
-    """0: never."""
+    """0 if the token never expires."""
     create_index: int = 0
     modify_index: int = 0
     given_id: str = ""
-    """The accessor in the letters in which it was given, if those are not small ones. It is only
-    shown: earlier releases leave it out."""
+    """The accessor ID in its original case, if that is not lowercase.
+
+    It is only displayed, and earlier releases omit it.
+    """
 
     @property
     def accessor(self) -> str:
-        """The accessor as people are shown it: Consul's clients compare it with what they gave."""
+        """The accessor ID in its original case, which Consul clients compare with their input."""
         return self.given_id or self.id
 
     @property
     def hash(self) -> str:
-        """A text that changes with the content."""
+        """A base64 hash of the token's description and links."""
         return _hash(self.description, *self.policies, *self.roles, *_texts(self))
 
     def is_expired(self, *, wall_ms: int) -> bool:
-        """Whether it has ended by a clock."""
+        """Return whether the token has expired at `wall_ms` (Unix time in milliseconds)."""
         return 0 < self.expires_ns_utc <= wall_ms * 1_000_000
 
     def __repr__(self) -> str:
-        """Without the secret: this may end up in a log."""
+        """Omit the secret ID, because the result may be logged."""
         return f"Token({self.id})"
 
 
 class AuthMethod(Struct, frozen=True, array_like=True, tag="auth-method"):
-    """A way to log in: whose word is taken for who somebody is."""
+    """An ACL auth method: a trusted identity provider whose credentials can be used to log in."""
 
     name: str
     kind: str
-    """The type of that word: `jwt`."""
+    """The method type: `jwt`."""
     display_name: str = ""
     description: str = ""
     token_ttl_ns: int = 0
-    """How long a token of its logins lasts; 0: until it is deleted."""
+    """The lifetime of tokens created by a login. 0 means that they do not expire."""
     locality: str = ""
-    """`global`: its tokens count in every data center; else in this one."""
+    """`global` creates tokens that are valid in every datacenter. Otherwise they are local."""
     config: dict[str, Any] = {}
-    """As it was given: `logins.py` reads it."""
+    """The configuration as submitted. `logins.py` parses it."""
     create_index: int = 0
     modify_index: int = 0
 
     @property
     def id(self) -> str:
-        """The name, by which a method is known."""
+        """The auth method's name, which serves as its ID."""
         return self.name
 
     @property
     def makes_global(self) -> bool:
-        """Whether its tokens count in every data center."""
+        """Whether logins create global tokens, which are valid in every datacenter."""
         return self.locality == "global"
 
 
 class BindingRule(Struct, frozen=True, array_like=True, tag="binding-rule"):
-    """What somebody gets who has logged in."""
+    """An ACL binding rule, which grants a role or identity to tokens created by a login."""
 
     id: str
     auth_method: str
     bind_type: str
     bind_name: str
     selector: str = ""
-    """Whom it is for, as a filter on what the method says of them; empty: everybody."""
+    """A filter expression on the login's claims. Empty matches every login."""
     description: str = ""
     create_index: int = 0
     modify_index: int = 0
@@ -165,25 +167,25 @@ Record = Policy | Role | Token | AuthMethod | BindingRule
 KINDS: Final[Mapping[str, type[Record]]] = {
     kind.__struct_config__.tag: kind for kind in get_args(Record)
 }
-"""By the tags that they have in the log."""
+"""Record types by their tag in the Raft log."""
 
 
 def kind_of(record: Record) -> str:
-    """The tag of a record."""
+    """Return the record's type tag, such as "policy" or "token"."""
     return str(record.__struct_config__.tag)
 
 
 def is_global(record: Record) -> bool:
-    """Whether a record counts in every data center that copies its own."""
+    """Return whether a record is replicated to secondary datacenters."""
     return isinstance(record, Policy | Role) or (isinstance(record, Token) and not record.is_local)
 
 
 def digest_of(record: Record) -> bytes:
-    """A hash that is the same for records that say the same, whenever they were written."""
+    """Return a hash of the record's content that ignores its create and modify indexes."""
     content = msgspec.structs.replace(record, create_index=0, modify_index=0)
     packed = encode_record(content)
     if isinstance(content, Token):
-        # As earlier releases pack it, with which it is compared.
+        # Encode only the fields that earlier releases know, so that their digests match.
         fields = msgspec.structs.astuple(content)[:_COMPARED]
         packed = msgspec.msgpack.encode((kind_of(record), *fields))
     return blake2b(packed, digest_size=16).digest()
@@ -194,15 +196,15 @@ _DECODER: Final = msgspec.msgpack.Decoder(Record)
 
 
 def encode_record(record: Record) -> bytes:
-    """Encode a record as it stands in the log."""
+    """Encode an ACL record as msgpack for the Raft log."""
     return msgspec.msgpack.encode(record)
 
 
 def decode_record_untrusted(data: bytes) -> Record:
-    """Read what `encode_record` of this or another release wrote.
+    """Decode an ACL record that `encode_record` of this or another release wrote.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: `data` is not a valid record.
     """
     return decoded_untrusted(_DECODER.decode, data, "access-record")
 

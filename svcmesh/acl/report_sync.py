@@ -1,7 +1,7 @@
-"""What each agent has noted, told to all servers: one answer has all of it.
+"""Sends each agent's report to all servers, so that any server can answer for the cluster.
 
-A report has everything that its agent knows, also from before a restart. It comes soon after
-something new, and at least every `ALIVE_S`: of whom there is none, nobody knows.
+A report contains all of the agent's data, including data from before a restart. It is sent soon
+after a change and at least every `ALIVE_S`. Nothing is known about an agent without a report.
 """
 
 import asyncio
@@ -22,21 +22,21 @@ from svcmesh.net.rpc.packing import pack
 LOOK_S: Final = 1.0
 ALIVE_S: Final = 30.0
 SAVE_S: Final = 5.0
-"""Between two writes to the disk: so much a crash can cost."""
+"""Minimum interval between disk writes, and so the most data that a crash can lose."""
 REPORTS_MAX: Final = 20_000
 REPORTS_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of all agents together; what would be beyond is not taken."""
+"""Limit for all agents together. Reports that would exceed it are rejected."""
 
 
 class _Report(Struct, frozen=True):
     words: list[Body]
     size_bytes: int
     at: float
-    """On the loop's clock."""
+    """When the report arrived, in event loop time."""
 
 
 class AgentReports:
-    """Keeps and tells what this agent has noted, and as a server what all others have."""
+    """Persists and sends this agent's report. On a server, also collects other agents' reports."""
 
     def __init__(
         self,
@@ -47,19 +47,22 @@ class AgentReports:
         form: Any,  # noqa: ANN401 -- a type
         file: str,
     ) -> None:
-        """`method` tells a server: [node, words...], which are of `form`; `file` is on the disk."""
+        """Set up reporting through the RPC `method`, whose body is [node, *fields] of type `form`.
+
+        `file` is the name of the file in the data directory that stores this agent's report.
+        """
         self._servers, self._file = servers, WriteBehindFile(disk, file)
         self._method, self._form = method, form
         self._reports: dict[str, _Report] = {}
         self._size_bytes = 0
-        """Of all reports."""
+        """The total size of all reports."""
 
     def methods(self, takes: Missing = takes_node) -> Offers:
-        """What other agents may tell a server."""
+        """Return the RPC method by which a server receives reports."""
         return {self._method: RpcMethod(self._handle, takes)}
 
     def others(self) -> Mapping[str, list[Body]]:
-        """The latest words of each other agent, by node; those that are too old are left out."""
+        """Return the latest report of every other agent by node name, omitting stale reports."""
         self._forget_silent()
         return {node: one.words for node, one in self._reports.items()}
 
@@ -69,9 +72,13 @@ class AgentReports:
         words: Callable[[], list[Body]],
         kept: Callable[[], bytes],
     ) -> None:
-        """Tell and keep what is new, until cancelled: soon if the `version` is another.
+        """Send and save this agent's report periodically and after changes, until cancelled.
 
-        None: there is nothing to tell yet.
+        Args:
+            version: Returns a value that changes with the report, or None if there is no report
+                yet.
+            fields: Returns the report's fields to send to the servers.
+            serialize: Returns the bytes to save to disk.
         """
         told: Hashable = None
         is_saved, saved, saved_at, told_at = True, kept(), -SAVE_S, -ALIVE_S
@@ -89,7 +96,7 @@ class AgentReports:
             await next_tick(LOOK_S)
 
     def _forget_silent(self) -> None:
-        """Drop reports that are too old, or agents that are gone would take the room of others."""
+        """Evict stale reports, so that departed agents do not use up the capacity."""
         oldest = _now() - 2 * ALIVE_S
         self._reports = {node: one for node, one in self._reports.items() if one.at >= oldest}
         self._size_bytes = sum(one.size_bytes for one in self._reports.values())
@@ -101,7 +108,9 @@ class AgentReports:
         size_bytes = len(pack(words))
         is_room = self._size_bytes + size_bytes <= REPORTS_BYTES_MAX
         if not is_room or len(self._reports) >= REPORTS_MAX:
-            raise RpcError("refused", f"{self._method}: there is no room for {node}")
+            raise RpcError(
+                "refused", f"{self._method}: cannot store report of {node}: limit reached"
+            )
         self._reports[node] = _Report(words, size_bytes, _now())
         self._size_bytes += size_bytes
         return None

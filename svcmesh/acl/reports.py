@@ -1,4 +1,4 @@
-"""What agents refuse, or would if it were enforced, as they tell it to all servers."""
+"""Reports each agent's ACL denials to all servers, including denials that are not enforced."""
 
 import json
 import logging
@@ -18,24 +18,24 @@ from svcmesh.net.rpc import Body
 logger = logging.getLogger("acl")
 
 METHOD: Final = "acl.report"
-"""Tells a server: [node, whether nothing is refused there, packed denials]."""
+"""RPC to a server. The body is [node, whether ACL enforcement is off, packed denials]."""
 FILE: Final = "acl-denied.json"
 
 
 class Report(Struct, frozen=True):
-    """What an agent has said last."""
+    """An agent's latest report of ACL denials."""
 
     is_lenient: bool
     packed: Body
 
 
 def missing_to_report(rights: Authorizer, body: Body) -> RequiredAccess | None:
-    # While nobody is refused, agents without a token report too: none is missing for that.
+    # While ACLs are not enforced, agents without a token may report too. That is not a denial.
     return takes_node(rights, body) if rights is strict(rights) else None
 
 
 class DenialReports:
-    """Keeps and tells our own, and as a server those of all agents."""
+    """Persists and reports this agent's ACL denials. On a server, also collects other agents'."""
 
     def __init__(
         self,
@@ -45,27 +45,30 @@ class DenialReports:
         *,
         is_lenient: Callable[[], bool],
     ) -> None:
-        """Begin with what earlier runs have kept."""
+        """Load the denials saved by earlier runs into `denials`."""
         self._denials, self._is_lenient, self._node_name = denials, is_lenient, servers.node_name
         form = tuple[str, bool, list[Any]]
         self._told = AgentReports(servers, disk, method=METHOD, form=form, file=FILE)
         try:
             denials.merge_untrusted(disk.data_dir.load(FILE, json.loads) or [])
         except ValueError as error:
-            logger.warning("%s: %s", FILE, error)
+            logger.warning("failed to load saved ACL denials from %s: %s", FILE, error)
 
     @property
     def methods(self) -> Offers:
-        """What other agents may tell a server."""
+        """The RPC method by which a server receives denial reports."""
         return self._told.methods(missing_to_report)
 
     def reports(self) -> Mapping[str, Report]:
-        """The latest of each agent, ours included, by node; those that are too old are left out."""
+        """Return the latest report of each agent, including this one, by node.
+
+        Omit stale reports.
+        """
         told = {**self._told.others(), self._node_name: self._words()}
         return {node: Report(*words) for node, words in told.items()}
 
     async def run(self) -> None:
-        """Keep and tell what is new, until cancelled: soon if another rule is missing."""
+        """Send and save the denials periodically and when a new one appears, until cancelled."""
         await self._told.run(
             lambda: (self._denials.version, self._is_lenient()),
             self._words,

@@ -1,8 +1,8 @@
-"""From the secret that somebody shows to what he may do. Every way into the agent asks here.
+"""Resolves a token's secret ID to its permissions, for every interface of the agent.
 
-Who has which token is known to a `TokenSource`: the store on a server
-(`store/forwarding/tokens.py`), a server's answers elsewhere (`token_cache.py`). Nobody is let in for
-want of an answer.
+Tokens come from a `TokenSource`: the state store on a server (`store/forwarding/tokens.py`), and
+data fetched from servers on a client agent (`token_cache.py`). While ACLs are enforced, a token
+that cannot be resolved is never granted access.
 """
 
 import asyncio
@@ -24,16 +24,17 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 LOOK_S: Final = 0.5
-"""Between two looks at what the agent's own tokens may do."""
+"""Interval between refreshes of the agent tokens' permissions."""
 LOOKS_TO_NOTE: Final = 1200
-"""Every ten minutes what is missing is noted again, also where answers are kept."""
+"""Cached responses are invalidated every ten minutes, so that ongoing denials are recorded again.
+"""
 
 
 class ResolvedToken(Struct, frozen=True):
-    """Who has a token."""
+    """The accessor ID and permissions of an ACL token."""
 
     accessor: str
-    """Names the token, and lets nobody in."""
+    """Identifies the token but grants no access."""
     rights: Authorizer
 
 
@@ -47,27 +48,27 @@ class UnknownTokenError(SvcmeshError):
 
 
 class AclUnavailableError(SvcmeshError):
-    """No server can be asked about a token: this is neither yes nor no."""
+    """No server is reachable to resolve a token, so its validity is unknown."""
 
     http_status = 500
 
     def __init__(self) -> None:
-        super().__init__("No server can be asked about this token now")
+        super().__init__("No server is reachable to resolve the ACL token")
 
 
 UNKNOWN: Final = ResolvedToken("unknown token", Authorizer(()))
-"""Who shows a token that nobody knows, while nobody is refused."""
+"""Stands in for an unknown token while ACLs are not enforced."""
 NOT_FOUND_YET: Final = ResolvedToken(ANONYMOUS_ACCESSOR, Authorizer(()))
-"""Who shows no token, while nobody is refused and no server says what that allows."""
+"""Stands in for the anonymous token while ACLs are not enforced and it cannot be resolved."""
 LENIENT_MAX: Final = 10_000
 DENIED: Final = "Permission denied"
 NOT_FOUND: Final = "ACL not found"
 REFUSALS: Final = (DENIED, NOT_FOUND)
-"""How the texts of refusals begin, whoever refuses; Consul's clients look for these words."""
+"""Every ACL denial message starts with one of these. Consul clients match on them."""
 
 
 def denial(accessor: str, need: RequiredAccess) -> str:
-    """Why somebody is refused, in the words of later releases of Consul."""
+    """Return the "Permission denied" message, in the format of recent Consul releases."""
     who = f"token with AccessorID '{accessor}'"
     if accessor == ANONYMOUS_ACCESSOR:
         who = "anonymous token"
@@ -77,55 +78,61 @@ def denial(accessor: str, need: RequiredAccess) -> str:
 
 
 class TokenSource(Protocol):
-    """Who has which token."""
+    """Looks up ACL tokens by secret ID or accessor ID."""
 
     def known(self, secret: str) -> ResolvedToken | None:
-        """Who it is, as far as that is known here at this moment."""
+        """Return the token if it can be resolved from local state right now, else None."""
 
     async def find(self, secret: str) -> ResolvedToken | None:
-        """Who it is, after asking if need be; None: there is no such token.
+        """Resolve a secret ID, querying a server if needed. Return None if no such token exists.
 
         Raises:
-            AclUnavailableError: Nobody can be asked.
+            AclUnavailableError: No server is reachable.
         """
 
     async def find_accessor(self, accessor: str) -> ResolvedToken | None:
-        """Who has a token that is known by its accessor.
+        """Resolve an accessor ID. Return None if no such token exists.
 
         Raises:
-            AclUnavailableError: As `find`.
+            AclUnavailableError: No server is reachable.
         """
 
     def secret_of(self, accessor: str) -> str | None:
-        """The secret of a token, if that is known here."""
+        """Return the token's secret ID if it is available locally, else None."""
 
     async def find_secrets(self, accessors: Collection[str]) -> Mapping[str, str]:
-        """Secrets by accessor, after asking if need be; without those that nobody tells."""
+        """Return secret IDs by accessor ID, querying a server if needed. Omit unavailable ones."""
 
     def left_s(self, secret: str) -> float | None:
-        """How long a token goes on, of which `find` has just said who has it; None: without end."""
+        """Return the seconds until a token expires, or None if it never does.
+
+        Call this only right after `find` has resolved the token.
+        """
 
 
 class OwnBearer:
-    """What one of the agent's own tokens may do, kept up to date by `look`."""
+    """Tracks the permissions of one agent token. Call `refresh` to update them."""
 
     def __init__(self, find: Callable[[], Awaitable[ResolvedToken]]) -> None:
         self._find = find
         self.bearer: ResolvedToken | None = None
-        """None: nobody can say now. `UNKNOWN`: the token has ended."""
+        """None if the token cannot be resolved now.
+
+        `UNKNOWN` if it does not exist or has expired.
+        """
         self._listeners: list[Callable[[], None]] = []
 
     @property
     def rights(self) -> Authorizer | None:
-        """What it may do; None: nobody can say now."""
+        """The token's authorizer, or None if the token cannot be resolved now."""
         return None if self.bearer is None else self.bearer.rights
 
     def listen(self, on_change: Callable[[], None]) -> None:
-        """Call `on_change` whenever it may do something else."""
+        """Call `on_change` whenever the token's permissions change."""
         self._listeners.append(on_change)
 
     async def look(self) -> None:
-        """See what it may do now."""
+        """Resolve the token again, and notify the listeners if its permissions changed."""
         before = self.rights
         try:
             self.bearer = await self._find()
@@ -137,19 +144,19 @@ class OwnBearer:
             self.tell()
 
     def forget(self) -> None:
-        """Nobody has said yet what it may do."""
+        """Mark the token as unresolved until the next refresh, and notify the listeners."""
         if self.bearer is not None:
             self.bearer = None
             self.tell()
 
     def tell(self) -> None:
-        """Have all who depend on it look anew."""
+        """Call all listeners."""
         for on_change in self._listeners:
             on_change()
 
 
 class AclResolver:
-    """Says of a secret who has it."""
+    """Resolves secret IDs to ACL tokens, and records denials."""
 
     def __init__(
         self,
@@ -161,50 +168,53 @@ class AclResolver:
         recall: Callable[[str], ResolvedToken | None] = lambda _: None,
         asks_others: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Begin.
+        """Create the resolver.
 
         Args:
-            tokens: The agent's own.
-            source: Knows all others.
-            node_name: Of the agent.
-            is_lenient: Whether nothing is refused now (`acl.enforce`).
-            recall: On a server that nobody leads, says who had a secret by what is on its disk.
-            asks_others: Whether rights may be undecided now (`deferred_authorizer.py`).
+            tokens: The agent's own tokens.
+            source: Looks up tokens.
+            node_name: This agent's node name.
+            is_lenient: Returns True while ACLs are not enforced (`acl.enforce`).
+            recall: On a server without a leader, resolves a secret ID from the data on disk.
+            asks_others: Returns True while some permissions need a remote decision
+                (`deferred_authorizer.py`).
         """
         self.denials = Denials(time.time)
-        """What tokens lack."""
+        """The permissions that each token was denied."""
         self.refusals = DenialLog(self.denials, time.monotonic)
         self.recall = recall
         self._is_lenient, self._asks_others = is_lenient, asks_others
         self._lenient: dict[str, ResolvedToken] = {}
-        """While nothing is refused: who was asked about, by accessor."""
+        """Permissive wrappers by accessor ID, used while ACLs are not enforced."""
         self._edition = 0
-        """Rises when they are forgotten."""
+        """Incremented whenever cached responses are invalidated."""
         self._has_hidden = False
-        """Whether something was hidden from who cannot have a token, since then."""
+        """Whether results were hidden from a tokenless client since the last invalidation."""
         self.tokens, self._source = tokens, source
         self._recovery = ResolvedToken("agent-master-token", _recovery_rights(node_name))
         self._both = self._recovery, self._recovery
-        """A token that has the same secret, and what both together may do."""
+        """Cache: the token that shares the `agent_master` secret, and their combined permissions.
+        """
         self.default = OwnBearer(lambda: self.find(tokens.default))
-        """Who asks and cannot have a token, as by DNS."""
+        """The token for clients that cannot present one, such as DNS clients."""
         self.agent = OwnBearer(lambda: self.find(tokens.agent))
-        """The agent itself."""
+        """The token for the agent's internal operations."""
 
     @property
     def asks_others(self) -> bool:
-        """Whether somebody else has to be asked what a token may do."""
+        """Whether some permissions currently need a remote call to be decided."""
         return self._asks_others()
 
     @property
     def by_default(self) -> Authorizer | None:
-        """What requests may do that cannot have a token, as those of DNS; None: not known now."""
+        """The authorizer for tokenless requests such as DNS queries. None if unresolved."""
         return self.default.rights
 
     def known(self, secret: str, *, of_agent: bool = False) -> ResolvedToken | None:
-        """Who has a secret, if that is known at once; `find` will know more.
+        """Resolve a secret ID from local state. Return None if `find` is needed.
 
-        `of_agent`: asked about this agent itself, which `acl.tokens.agent_master` is for.
+        `of_agent` means that the request targets this agent, so `acl.tokens.agent_master` is
+        accepted.
         """
         bearer = self._source.known(secret or ANONYMOUS)
         if of_agent and self._is_recovery(secret):
@@ -215,11 +225,11 @@ class AclResolver:
         return self._leniently(bearer) if bearer is not None and self._is_lenient() else bearer
 
     async def find(self, secret: str, *, of_agent: bool = False) -> ResolvedToken:
-        """Who has a secret; without one, who is anonymous.
+        """Resolve a secret ID, querying a server if needed. "" resolves to the anonymous token.
 
         Raises:
-            UnknownTokenError: Nobody.
-            AclUnavailableError: Nobody can be asked.
+            UnknownTokenError: No such token exists.
+            AclUnavailableError: No server is reachable.
         """
         if (known := self.known(secret, of_agent=of_agent)) is not None:
             return known
@@ -245,10 +255,11 @@ class AclResolver:
         return found
 
     async def find_accessor(self, accessor: str) -> ResolvedToken:
-        """Who has the token with this accessor.
+        """Resolve a token by its accessor ID.
 
         Raises:
-            UnknownTokenError, NotKnownNowError: As `find`.
+            UnknownTokenError: No such token exists.
+            AclUnavailableError: No server is reachable.
         """
         return await self._found(self._source.find_accessor(accessor))
 
@@ -268,28 +279,31 @@ class AclResolver:
         return bearer
 
     def refuse(self, bearer: ResolvedToken, need: RequiredAccess, what: str) -> str:
-        """Leave a trace of a refusal, and say why; `what` is refused, and where that comes from."""
+        """Record and log a denial, and return its error message.
+
+        `what` describes the request and its source.
+        """
         why = denial(bearer.accessor, need)
-        # What is let in elsewhere is noted there, and the agent's own token cannot be given rules.
+        # A permissive authorizer records its own denials, and `agent_master` cannot be given rules.
         is_noted = isinstance(bearer.rights, PermissiveAuthorizer) or bearer is self._recovery
         trace = self.refusals.log if is_noted else self.refusals.note
         trace(bearer.accessor, need, f"refused {what}", why)
         return why
 
     def hide(self, bearer: ResolvedToken, need: RequiredAccess, what: str) -> None:
-        """Leave a trace of a question that is answered as if there were nothing."""
+        """Record and log that ACL filtering left the query described by `what` with no results."""
         if not isinstance(bearer.rights, PermissiveAuthorizer):
             why = denial(bearer.accessor, need)
             self.refusals.note(bearer.accessor, need, f"found nothing for {what}", why)
 
     def hide_by_default(self, need: RequiredAccess, what: str) -> None:
-        """Leave a trace, as `hide`, for a client that cannot have a token."""
+        """Record that ACLs hid all results from a client that uses the default token."""
         self._has_hidden = True
         if self.default.bearer is not None:
             self.hide(self.default.bearer, need, what)
 
     async def hide_from_token(self, secret: str, need: RequiredAccess, what: str) -> None:
-        """Like `hide`, for a client that is known by its token's secret."""
+        """Record that ACLs hid all results from the client whose token has this secret ID."""
         try:
             self.hide(await self.find(secret), need, what)
         except UnknownTokenError as error:
@@ -298,9 +312,10 @@ class AclResolver:
             pass  # It is not known which token to attribute this to.
 
     async def callers_sight(self) -> ResultFilter:
-        """What of the catalog is seen by whoever has made the call that is being worked on.
+        """Return the result filter for the token of the current RPC.
 
-        Also by a server of another data center: that has no part in our tokens.
+        An unresolvable token gets a filter that hides everything. Servers of other datacenters are
+        filtered by their token too.
         """
         try:
             return ResultFilter((await self.find(TOKEN.get() or "")).rights)
@@ -308,22 +323,22 @@ class AclResolver:
             return ResultFilter(Authorizer(()))
 
     def secret_of(self, accessor: str) -> str | None:
-        """The secret of a token, where it is known: on servers."""
+        """Return the token's secret ID if it is available locally (on servers), else None."""
         return self._source.secret_of(accessor)
 
     async def find_secrets(self, accessors: Collection[str]) -> Mapping[str, str]:
-        """Secrets by accessor, as far as whoever makes this request may see them."""
+        """Return secret IDs by accessor ID, omitting those that the requester may not read."""
         return await self._source.find_secrets(accessors)
 
     def listen(self, on_change: Callable[[], None]) -> None:
-        """Call `on_change` whenever `by_default` is another."""
+        """Call `on_change` whenever the default token's permissions change."""
         self.default.listen(on_change)
 
     async def put_own(self, kind: TokenKind, secret: str) -> None:
-        """Set one of the agent's own tokens; it counts when this returns.
+        """Set an agent token. It is in effect when this returns.
 
         Raises:
-            StorageError: The disk refuses. It counts all the same.
+            StorageError: The token could not be saved. It takes effect anyway.
         """
         try:
             await self.tokens.put(kind, secret)
@@ -331,7 +346,7 @@ class AclResolver:
             await self.look()
 
     async def own_left_s(self) -> dict[TokenKind, float]:
-        """Those of the agent's own tokens that end, and in how many seconds; 0: nobody knows it."""
+        """Return the seconds left for each expiring agent token, and 0 for an unknown token."""
         found = dict[TokenKind, float]()
         for kind in (TokenKind.DEFAULT, TokenKind.AGENT, TokenKind.REPLICATION):
             if not (secret := self.tokens.get(kind)):
@@ -341,13 +356,13 @@ class AclResolver:
             except AclUnavailableError:
                 continue
             left_s = None if bearer is None else self._source.left_s(secret)
-            # One for replication may be known only where it replicates from.
+            # The replication token may exist only in the primary datacenter.
             if left_s is not None or (bearer is None and kind is not TokenKind.REPLICATION):
                 found[kind] = left_s or 0.0
         return found
 
     async def run(self) -> None:
-        """Keep up to date what our own tokens may do, and say what was refused."""
+        """Refresh the agent tokens' permissions and log denial summaries, until cancelled."""
         while True:
             for _ in range(LOOKS_TO_NOTE):
                 await self.look()
@@ -356,24 +371,24 @@ class AclResolver:
             self.note_again()
 
     def note_again(self) -> None:
-        """Have answers that are kept made anew: who still lacks something would not be noticed."""
+        """Invalidate cached responses, so that ongoing denials are recorded again."""
         self._lenient, self._edition = {}, self._edition + 1
         if self._has_hidden:
             self._has_hidden = False
             self.default.tell()
 
     def forget_own(self) -> None:
-        """Know nothing of our own tokens until the next look: somebody else judges them now."""
+        """Mark the agent tokens as unresolved. Call this when the token source changes."""
         self.default.forget()
         self.agent.forget()
 
     async def look(self) -> None:
-        """See what our own tokens may do now."""
+        """Resolve the default token and the agent token again."""
         await self.default.look()
         await self.agent.look()
 
     def _with_recovery(self, bearer: ResolvedToken) -> ResolvedToken:
-        """Who has a token whose secret is that for this agent, too."""
+        """Return `bearer` with the permissions of `agent_master`, whose secret it shares, added."""
         known, found = self._both
         if known is not bearer:
             rules = self._recovery.rights.rules()

@@ -1,6 +1,6 @@
-"""What of the catalog somebody may see: tests of its rows.
+"""Filters that hide catalog rows a token is not allowed to read.
 
-An instance is seen by who may read its service and its node, and so is a check.
+A service instance or check is visible if the token can read both its service and its node.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -18,9 +18,9 @@ _SAMPLE_ROWS: Final = 1000
 
 
 class ResultFilter:
-    """The tests for one answer; it knows afterwards whether something was left out.
+    """ACL filters for one response. `has_hidden` records whether any row was filtered out.
 
-    A test is None where there is nothing to leave out.
+    A predicate is None if the token can read every row.
     """
 
     def __init__(self, rights: Authorizer) -> None:
@@ -31,26 +31,29 @@ class ResultFilter:
 
     @property
     def nodes(self) -> Callable[[NodeRow], bool] | None:
-        """Whether a node is seen."""
+        """A predicate for readable nodes, or None if all are readable."""
         return None if self._sees_nodes else lambda row: self.node(row.name)
 
     @property
     def instances(self) -> Callable[[ServiceRow], bool] | None:
-        """Whether an instance is seen."""
+        """A predicate for readable service instances, or None if all are readable."""
         if self._sees_nodes and self._sees_services:
             return None
         return lambda row: self.service(row.record.name) and self.node(row.node.name)
 
     @property
     def checks(self) -> Callable[[CheckRow], bool] | None:
-        """Whether a check is seen."""
+        """A predicate for readable checks, or None if all are readable."""
         if self._sees_nodes and self._sees_services:
             return None
         return lambda row: self.service(row.record.service_name) and self.node(row.node.name)
 
     @property
     def queries(self) -> Callable[[QueryRow], bool] | None:
-        """Whether a prepared query is seen; the id of one without a name is a secret."""
+        """A predicate for readable prepared queries, or None if all are readable.
+
+        Unnamed queries require `acl:write`, because their IDs are secrets.
+        """
         if self._rights.allows(Resource.ACL, AccessLevel.WRITE):
             return None
         return lambda row: (
@@ -60,31 +63,31 @@ class ResultFilter:
     def named(
         self, resource: Resource, name_of: Callable[[Any], str]
     ) -> Callable[[Any], bool] | None:
-        """Whether something else is seen, by the name that it is known by."""
+        """Return a predicate for items whose `name_of` is readable, or None if all are readable."""
         if self._rights.reads_all(resource):
             return None
         return lambda one: self.may_read(resource, name_of(one))
 
     def change(self, one: Change) -> bool:
-        """Whether a change is seen."""
+        """Return whether the token can read both the node and the service of a catalog change."""
         return self.node(one.node) and self.service(one.service)
 
     def by_service(self, found: Mapping[str, T]) -> Mapping[str, T]:
-        """What is known of services that are seen, by their names."""
+        """Filter a mapping keyed by service name down to the services that the token can read."""
         if self._sees_services:
             return found
         return {name: value for name, value in found.items() if self.service(name)}
 
     def node(self, name: str) -> bool:
-        """Whether a node of this name is seen."""
+        """Return whether the token can read the node with this name."""
         return self._sees_nodes or self.may_read(Resource.NODE, name)
 
     def service(self, name: str) -> bool:
-        """Whether a service of this name is seen; a check of a node has none."""
+        """Return whether the token can read this service. True for "" (node checks)."""
         return self._sees_services or not name or self.may_read(Resource.SERVICE, name)
 
     def missing_for(self, row: ServiceRow) -> RequiredAccess:
-        """What it takes to see an instance that is not seen."""
+        """Return the permission that the token lacks to read a hidden service instance."""
         if not self.service(row.record.name):
             return RequiredAccess(Resource.SERVICE, AccessLevel.READ, row.record.name)
         return RequiredAccess(Resource.NODE, AccessLevel.READ, row.node.name)
@@ -104,7 +107,7 @@ class ResultFilter:
         return None if hidden is None else self.missing_for(hidden)
 
     def may_read(self, resource: Resource, name: str = "") -> bool:
-        """Whether anything else is; what is not counts as left out."""
+        """Return whether the token can read the named resource. If not, set `has_hidden`."""
         if self._rights.allows(resource, AccessLevel.READ, name):
             return True
         self.has_hidden = True

@@ -1,7 +1,7 @@
-"""Methods that agents call of each other at port 8300, each with what it takes of its caller.
+"""Declarations of the RPC methods on port 8300, with the permissions that they require.
 
-A call names the token that it is made for (`net/rpc/token_context.py`). One that names none is a server's own,
-which has shown that it is one. Who stands before the methods is `agent/rpc_authorization.py`.
+A call carries the token on whose behalf it is made (`net/rpc/token_context.py`). A call without a
+token comes from an authenticated server. `agent/rpc_authorization.py` enforces the permissions.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -16,74 +16,77 @@ from svcmesh.net.rpc.serving import Reply
 
 Handler = Callable[[Body, float], Awaitable[Body]]
 Missing = Callable[[Authorizer, Body], RequiredAccess | None]
-"""What is not allowed of a call. The body may be of any form: the method refuses a wrong one."""
+"""Returns the permission that a call lacks, or None.
+
+Must accept malformed bodies, which the handler rejects.
+"""
 
 
 class AllowedCallers(Enum):
-    """Who may call a method, if no right is needed."""
+    """The callers allowed to use an RPC method that requires no ACL permission."""
 
     ALL = auto()
-    """Everybody; or it is judged where it is answered."""
+    """Any caller. The method is public, or its handler authorizes the call."""
     SERVERS = auto()
-    """Only servers: the answers hold all there is."""
+    """Only servers, because the responses are unfiltered."""
 
 
 class Caller(Protocol):
-    """For whom a call is made."""
+    """The identity on whose behalf an RPC is made."""
 
     async def rights(self) -> Authorizer:
-        """What that may do now.
+        """Return the authorizer for the caller's token.
 
         Raises:
-            RpcError: Nobody knows the token.
+            RpcError: The token is unknown.
         """
 
     def check(self, need: RequiredAccess | None) -> None:
-        """Go on if nothing is missing.
+        """Deny the call because it lacks `need`. Do nothing if `need` is None.
 
         Raises:
-            RpcError: It is refused.
+            RpcError: The call is denied.
         """
 
     def refusal(self, need: RequiredAccess) -> str:
-        """What a refusal says; it leaves a trace."""
+        """Record that the caller was denied `need`, and return the error message."""
 
 
 class SelfAuthorizing(Struct, frozen=True):
-    """A method that looks itself at what its caller may do and see."""
+    """Marks an RPC method whose handler authorizes the caller and filters results itself."""
 
     handler: Callable[[Caller, Body, float], Awaitable[Body]]
-    """What answers, in place of `RpcMethod.handler`."""
+    """Called instead of `RpcMethod.handler`."""
 
 
 class RpcMethod(Struct, frozen=True):
-    """A method: it gets the body and the seconds left, and returns the answer."""
+    """An RPC method and its access rule. `handler` receives the body and the seconds left."""
 
     handler: Handler
     takes: AllowedCallers | Missing | SelfAuthorizing
     direct: Callable[[Body, Reply], bool] | None = None
-    """Answers without a task, if it can (`rpc.Methods`)."""
+    """Fast path that responds without creating a task, if it can (`rpc.Methods`)."""
 
 
 class RpcNotification(Struct, frozen=True):
-    """A method without an answer."""
+    """A one-way RPC method, which sends no response."""
 
     handler: Callable[[Body], None]
     takes: AllowedCallers
 
 
 Offers = Mapping[str, RpcMethod | RpcNotification]
-"""By name."""
+"""RPC methods by name."""
 
 
 def takes(resource: Resource, access: AccessLevel) -> Missing:
-    """Let in whoever has a right."""
+    """Return a permission check that requires `access` on `resource`."""
     need = RequiredAccess(resource, access)
     return lambda rights, _: rights.missing(need)
 
 
 def takes_named(resource: Resource) -> Missing:
-    """Let in whoever may write what the first word of the body names."""
+    """Return a check that requires write access to the name in the body's first element."""
 
     def missing(rights: Authorizer, body: Body) -> RequiredAccess | None:
         name = body[0] if isinstance(body, list) and body and isinstance(body[0], str) else ""
@@ -93,4 +96,4 @@ def takes_named(resource: Resource) -> Missing:
 
 
 takes_node: Final = takes_named(Resource.NODE)
-"""For the agent of that node."""
+"""For calls that an agent makes about its own node."""

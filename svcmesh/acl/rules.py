@@ -1,6 +1,6 @@
-"""The text of a policy, in HCL or JSON as Consul reads it, and the rules that it makes.
+"""Parses ACL policies in Consul's HCL or JSON syntax into rules.
 
-What identities stand for is here too: rules that nobody has to write.
+Also generates the rules for service identities and node identities.
 """
 
 import json
@@ -23,33 +23,33 @@ _HEADS: Final[Mapping[str, tuple[Resource, bool]]] = {
     **{one.value: (one, False) for one in Resource if one is not Resource.INTENTION},
     **{f"{one.value}_prefix": (one, True) for one in Resource if one not in _WITHOUT_PREFIX},
 }
-"""What a rule may begin with: what it is about, and whether its name is a prefix."""
+"""Maps each rule keyword to its resource and whether it matches by prefix."""
 
 _PREFIXED: Final = {
     one.value: f"{one.value}_prefix" for one in Resource if one not in _WITHOUT_PREFIX
 }
 
 _TEXT_OR_LAST_COMMA: Final = re.compile(r'"(?:[^"\\]|\\.)*+"?|,(?=\s*[}\]])', re.DOTALL)
-"""A text, whatever is in it, or a comma after which nothing comes."""
+"""Matches a JSON string or a trailing comma."""
 
 
 class RulesError(SvcmeshError):
-    """The text is no policy. It begins with Consul's words, and names the rule."""
+    """A policy is invalid. The message starts with Consul's error text and identifies the rule."""
 
 
 class PolicyText(Struct, frozen=True):
-    """What a text says."""
+    """The result of parsing a policy."""
 
     rules: tuple[Rule, ...]
     unknown: tuple[str, ...] = ()
-    """Resources that we do not have. Consul accepts them in silence, so old policies have some."""
+    """Unknown resource types. Consul accepts them silently, so existing policies may have some."""
 
 
 def parse_policy(text: str, *, policy: str = "") -> PolicyText:
-    """Read the text of a policy; `policy` is its name, for the rules to remember.
+    """Parse a policy in HCL or JSON. `policy` is its name, which is stored in each rule.
 
     Raises:
-        RulesError: It is none.
+        RulesError: The policy is invalid.
     """
     text = text.removeprefix("\ufeff")
     fields = _parse_json(text) if text.lstrip().startswith("{") else _parse_hcl(text)
@@ -75,10 +75,10 @@ def parse_policy(text: str, *, policy: str = "") -> PolicyText:
 
 
 def translate_rules(text: str) -> str:
-    """Rules of a token from before Consul 1.4, in which every name was a prefix, for a policy.
+    """Translate legacy (pre-1.4) Consul rules, where every name is a prefix, into a policy.
 
     Raises:
-        RulesError: They cannot be read.
+        RulesError: The rules cannot be parsed.
     """
     from svcmesh.lib.golang.hcl import HclError
     from svcmesh.lib.golang.hcl_layout import lay_out
@@ -103,7 +103,7 @@ def _as_hcl(fields: Mapping[str, object]) -> Iterator[str]:
 
 
 def service_rules(name: str) -> tuple[Rule, ...]:
-    """What the identity of a service may do: publish it, and find all others."""
+    """Return a service identity's rules: write the service and its proxy, read the catalog."""
     identity = f"service identity {name}"
     return (
         Rule(Resource.SERVICE, name, False, AccessLevel.WRITE, identity),
@@ -114,7 +114,7 @@ def service_rules(name: str) -> tuple[Rule, ...]:
 
 
 def node_rules(name: str) -> tuple[Rule, ...]:
-    """What the identity of a node may do: publish it, and see all services."""
+    """Return a node identity's rules: write the node and read all services."""
     identity = f"node identity {name}"
     return (
         Rule(Resource.NODE, name, False, AccessLevel.WRITE, identity),
@@ -123,7 +123,7 @@ def node_rules(name: str) -> tuple[Rule, ...]:
 
 
 def _parse_hcl(text: str) -> Mapping[str, object]:
-    # Imported here: an agent without access control never needs it.
+    # Imported lazily, because an agent without ACLs never needs it.
     from svcmesh.lib.golang.hcl import HclError, parse_hcl
 
     try:
@@ -149,7 +149,7 @@ def _parse_json(text: str) -> Mapping[str, object]:
 
 
 def _joined(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    """An object; what a key has twice counts twice, as in HCL: one of them may deny something."""
+    """Build a JSON object, merging blocks with duplicate keys as HCL does so no deny is lost."""
     found: dict[str, object] = {}
     for key, value in pairs:
         before = found.get(key)
@@ -164,7 +164,7 @@ def _joined(pairs: list[tuple[str, object]]) -> dict[str, object]:
 
 
 def _blocks(value: object, head: str) -> Iterator[tuple[str, Mapping[str, object]]]:
-    """Names and bodies of one kind of rule, each of which may be repeated."""
+    """Yield the name and body of each rule block under the keyword `head`. Names may repeat."""
     for named in _objects(value, head):
         for name, bodies in named.items():
             for body in _objects(bodies, head):
@@ -181,7 +181,7 @@ def _objects(value: object, head: str) -> list[Mapping[str, object]]:
 
 
 def _field(body: Mapping[str, object], name: str) -> object:
-    """A field in any letter case; the last one counts."""
+    """Return the last field that matches `name` case-insensitively, or None."""
     return next((body[key] for key in reversed([*body]) if key.lower() == name), None)
 
 

@@ -1,8 +1,8 @@
-"""What an agent asks and tells the servers of its data center for itself, by its own token.
+"""Exchanges data between an agent and its datacenter's servers, using the agent token.
 
-It tells all of them what it has noted (`report_sync.py`), and has copies of what they decide. For each
-copy a question waits at a server all the time. It names what is known here, and is answered with
-what has changed since. Agents are answered whose own token may write their node.
+The agent sends its reports to all servers (`report_sync.py`) and replicates state from one. For
+each replica it keeps a blocking query open, which carries the local version and returns the changes
+since then. Servers require `node:write` on the agent's node.
 """
 
 import asyncio
@@ -24,36 +24,36 @@ logger = logging.getLogger("acl")
 
 TELL_S: Final = 2.0
 ANSWER_S: Final = 10.0
-"""What an answer may take longer than the question may wait."""
+"""Time allowed for a response in addition to the blocking query's wait time."""
 SPREAD_S: Final = 0.1
-"""Agents that were answered together ask again at moments of their own."""
+"""Maximum random delay, so that agents that got a response together do not query together."""
 RETRY_S: Final = 1.0
 REFUSED_S: Final = 5.0
 UNTOLD_S: Final = 300.0
-"""A server that could not be told anything for so long is named in the log."""
+"""A warning is logged if sending to a server has failed for this long."""
 REPEAT_LOG_S: Final = 3600.0
 
 
 class Replicated(Protocol):
-    """A copy of something that servers decide."""
+    """A local replica of state that the servers own."""
 
     @property
     def edition(self) -> Edition:
-        """Of what is known here."""
+        """The version of the replicated state."""
 
     async def take_untrusted(self, answer: Body) -> None:
-        """Take what a server says is new.
+        """Apply an update from a server.
 
         Raises:
-            DecodeError: It is something else. Nothing has changed.
+            DecodeError: The update is malformed. The replica is unchanged.
         """
 
     def miss(self, error: SvcmeshError, *, is_refused: bool) -> None:
-        """Nobody answers; or this agent may not have it, or not any more."""
+        """Handle a failed update. `is_refused` means that the server denied this agent access."""
 
 
 class ServerSync:
-    """The way to them."""
+    """Sends reports to the servers and replicates state from them, using the agent token."""
 
     def __init__(
         self,
@@ -64,18 +64,21 @@ class ServerSync:
         node_name: str,
         rng: Random,
     ) -> None:
-        """`alive` gives those that are, `tokens` are the agent's, and `node_name` is its name.
+        """Create the client without connecting.
 
-        `rng` chooses whom to ask, and when.
+        `alive` returns the addresses of the live servers. `rng` chooses the server and the jitter.
         """
         self.calls, self.alive, self.rng = calls, alive, rng
         self.node_name, self._tokens = node_name, tokens
         self._untold_since: dict[str, dict[Address, float]] = {}
-        """By method, the servers that could not be told the last time, and since when."""
+        """For each method, the servers whose last call failed and when the failures started."""
         self._complaints = RepeatSuppressor(REPEAT_LOG_S)
 
     async def tell(self, method: str, *words: Body) -> None:
-        """Tell every one something about this node; a server that has no token is trusted."""
+        """Call `method` on every live server with [node name, *fields]. Failures are only logged.
+
+        If this agent is a server, it is trusted without a token.
+        """
         TOKEN.set(self._tokens.agent)
         now = asyncio.get_running_loop().time()
         before, untold = self._untold_since.get(method, {}), dict[Address, float]()
@@ -83,12 +86,12 @@ class ServerSync:
             try:
                 await self.calls.call(server, method, [self.node_name, *words], timeout_s=TELL_S)
             except SvcmeshError as error:
-                logger.debug("%s: a server was not told: %s", method, error)
+                logger.debug("%s: failed to send report to a server: %s", method, error)
                 since = untold[server] = before.get(server, now)
                 if now - since >= UNTOLD_S and self._complaints.is_due(method, now=now):
                     minutes, at = (now - since) / 60, join_host_port(*server)
                     logger.warning(
-                        "the server at %s has not taken what this agent has noted (%s) for %d "
+                        "the server at %s has not accepted this agent's reports (%s) for %d "
                         "minutes: %s", at, method, minutes, error,
                     )  # fmt: skip
         self._untold_since[method] = untold
@@ -96,18 +99,18 @@ class ServerSync:
     async def follow(
         self, method: str, copy: Replicated, *, wait_s: float, interval_s: float = 0.0
     ) -> None:
-        """Keep a copy up to date, until cancelled.
+        """Keep a replica up to date with blocking queries to a server, until cancelled.
 
         Args:
-            method: Asks a server for what is new: [node, *edition].
-            copy: What it is told of.
-            wait_s: After which a server answers that nothing is.
-            interval_s: From one question to the next, at least.
+            method: The RPC that returns changes. Its body is [node, *edition].
+            replica: Receives the updates and errors.
+            wait_s: How long the server blocks if nothing changes.
+            interval_s: Minimum time between the starts of two queries.
         """
         clock = asyncio.get_running_loop().time
         server = None
         while True:
-            # A new token of ours is used at once, whatever we wait for.
+            # Restart the query immediately if the agent token changes.
             with suppress(TokenReplacedError):
                 async with self._tokens.in_use():
                     asked_at, pause_s, alive = clock(), interval_s, self.alive()
@@ -116,7 +119,7 @@ class ServerSync:
                     try:
                         await copy.take_untrusted(await self._ask(server, method, copy, wait_s))
                     except SvcmeshError as error:
-                        logger.debug("%s: no news: %s", method, error)
+                        logger.debug("%s: failed to fetch updates from a server: %s", method, error)
                         is_refused = isinstance(error, RpcError) and error.code == "refused"
                         copy.miss(error, is_refused=is_refused)
                         server, pause_s = None, REFUSED_S if is_refused else RETRY_S

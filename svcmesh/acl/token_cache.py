@@ -1,7 +1,7 @@
-"""Who has which token, as servers say: for agents that are none.
+"""Resolves tokens on client agents by querying servers and caching the results.
 
-An answer counts for `FRESH_S`, so that a revoked token is refused within a second. While no server
-answers, what they said last goes on counting: known tokens keep their rights, others get none.
+A result is cached for `FRESH_S`, so a revoked token is denied within a second. While no server
+responds, cached tokens keep their permissions and other tokens get none.
 """
 
 import asyncio
@@ -22,46 +22,51 @@ from svcmesh.net.rpc import Address, Body, RpcPool
 from svcmesh.net.rpc.packing import pack, reader_of
 
 METHOD: Final = "acl.bearer"
-"""Asks a server: ["secret" or "accessor", which]; answers [accessor, rules, milliseconds left or
-0], or None when there is no such token. By an accessor, which is no secret, only rules about
-services and nodes are told: prepared queries need no others."""
+"""RPC to a server.
+
+The body is ["secret" or "accessor", ID]. The response is [accessor, rules, milliseconds left or 0],
+or None if there is no such token. Accessor IDs are not secret, so a lookup by accessor returns only
+the service and node rules, which prepared queries need.
+"""
 SECRETS: Final = "acl.secrets"
-"""Asks a server for secrets, for somebody who may manage tokens: [accessor, ...]; answers [secret
-or None, ...]."""
+"""RPC that returns secret IDs to a caller that may manage tokens.
+
+The body is [accessor, ...], and the response is [secret or None, ...].
+"""
 SECRET, ACCESSOR = "secret", "accessor"
 FRESH_S: Final = 0.5
 AWAY_S: Final = 2.0
-"""So long nobody is asked again after no server has answered."""
+"""How long a stale entry is served without retrying after no server responded."""
 KEPT_MAX: Final = 10_000
-"""Tokens; the least recently used go first."""
+"""Maximum cached tokens. The least recently used are evicted first."""
 ASK_S: Final = 2.0
-"""How long one server may take to answer."""
+"""Timeout for each server."""
 ASKED_MAX: Final = 3
-"""How many servers are asked, one after the other."""
+"""Maximum number of servers to try, one at a time."""
 
 
 _read_rules: Final = reader_of(list[Rule])
 
 _Key = tuple[str, str]
-"""What is known of a token, its secret or its accessor, and that."""
+"""`SECRET` or `ACCESSOR`, and the corresponding ID."""
 
 
 class _Kept(Struct):
     bearer: ResolvedToken | None = None
     rules: bytes = b""
-    """What the bearer was made from."""
+    """The packed rules from which `bearer` was built."""
     ends_at: float = inf
-    """By `boot_time`, as the token does."""
+    """When the token expires, in `boot_time` seconds."""
     fresh_until: float = 0.0
 
 
 def boot_time() -> float:
-    """Seconds by a clock that nobody sets, and that goes on while the machine sleeps."""
+    """Return monotonic seconds from a clock that keeps running while the host is suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class TokenCache:
-    """Asks servers and keeps what they say."""
+    """Resolves ACL tokens by querying servers, and caches the results briefly."""
 
     def __init__(
         self,
@@ -71,13 +76,13 @@ class TokenCache:
         default: AccessLevel,
         joined: Callable[[], Awaitable[object]],
     ) -> None:
-        """Prepare.
+        """Create an empty cache.
 
         Args:
-            calls: The way to servers.
-            servers: Gives those that are alive.
-            default: What is allowed that no rule is about.
-            joined: Returns when this agent has met the others, or has tried for long enough.
+            calls: The RPC connection pool.
+            servers: Returns the addresses of the live servers.
+            default: The default policy, for names that match no rule.
+            joined: Returns once this agent has joined the cluster or has tried for long enough.
         """
         self._calls, self._servers, self._default = calls, servers, default
         self._joined = joined
@@ -86,36 +91,36 @@ class TokenCache:
         self._asking = SharedTasks[_Key, ResolvedToken | None]()
 
     def known(self, secret: str) -> ResolvedToken | None:
-        """Who it is, if a server has said so just now."""
+        """Return the token if the cache has a fresh entry for it, else None."""
         kept = self._kept.get((SECRET, secret))
         if kept is None or kept.fresh_until <= self._loop.time():
             return None
         return kept.bearer
 
     async def find(self, secret: str) -> ResolvedToken | None:
-        """Ask; with all servers away, who it was.
+        """Resolve a secret ID. If no server responds, fall back to a stale cache entry.
 
         Raises:
-            AclUnavailableError: No server answers, and none has before.
+            AclUnavailableError: No server responds, and no unexpired token is cached.
         """
         return await self._find((SECRET, secret))
 
     async def find_accessor(self, accessor: str) -> ResolvedToken | None:
-        """Ask who has a token that is known by its accessor.
+        """Resolve an accessor ID. Return None if no such token exists.
 
         Raises:
-            AclUnavailableError: As `find`.
+            AclUnavailableError: No server responds, and no unexpired token is cached.
         """
         return await self._find((ACCESSOR, accessor))
 
     def forget(self, accessors: Collection[str]) -> None:
-        """Somebody knows better who has these tokens, or that nobody has."""
+        """Evict the tokens with these accessor IDs, because they were changed or deleted."""
         for key, kept in [*self._kept.items()]:
             if kept.bearer is not None and kept.bearer.accessor in accessors:
                 del self._kept[key]
 
     async def find_secrets(self, accessors: Collection[str]) -> Mapping[str, str]:
-        """Ask for secrets, by accessor; empty when no server tells."""
+        """Fetch secret IDs by accessor ID. The result is empty if no server returns them."""
         asked = [*accessors]
         for server in self._servers()[:ASKED_MAX]:
             with suppress(SvcmeshError):
@@ -126,7 +131,7 @@ class TokenCache:
         return {}
 
     def left_s(self, secret: str) -> float | None:
-        """How long a token goes on; None: without end."""
+        """Return the seconds until a cached token expires, or None if no expiration is known."""
         kept = self._kept.get((SECRET, secret))
         return None if kept is None or kept.ends_at == inf else kept.ends_at - boot_time()
 
@@ -144,7 +149,7 @@ class TokenCache:
                 answer = await self._calls.call(server, METHOD, list(key), timeout_s=ASK_S)
                 return self._keep_untrusted(key, answer)
             except SvcmeshError:
-                # It does not answer, or does not know now either: another may.
+                # This server is unreachable or cannot resolve tokens now. Try the next.
                 continue
         kept = self._kept.get(key)
         if kept is None or kept.bearer is None or boot_time() >= kept.ends_at:
@@ -158,7 +163,7 @@ class TokenCache:
             case None:
                 kept.bearer = None
             case [str() as accessor, bytes() as rules, int() as left_ms]:
-                # The same object for the same rights: whoever depends on them sees no change.
+                # Reuse the object if the rules are unchanged, so that watchers see no change.
                 if kept.bearer is None or (kept.bearer.accessor, kept.rules) != (accessor, rules):
                     rights = Authorizer(unpack_rules_untrusted(rules), default=self._default)
                     kept.bearer, kept.rules = ResolvedToken(accessor, rights), rules
@@ -171,19 +176,19 @@ class TokenCache:
 
 
 INTENTIONS: Final = "\0intentions "
-"""Begins the names of such services."""
+"""Prefix of the fake service names that carry intention rules on the wire."""
 
 
 def pack_rules(rules: Sequence[Rule]) -> bytes:
-    """Pack them for another agent, which has a default of its own."""
+    """Serialize rules for another agent, which applies its own default policy."""
     return pack([_as_known(rule) for rule in rules])
 
 
 def unpack_rules_untrusted(packed: bytes) -> list[Rule]:
-    """Read what `pack_rules` has made.
+    """Decode rules that `pack_rules` serialized.
 
     Raises:
-        DecodeError: It is something else.
+        DecodeError: `packed` is malformed.
     """
     try:
         return [_as_meant(rule) for rule in _read_rules(packed)]
@@ -192,9 +197,9 @@ def unpack_rules_untrusted(packed: bytes) -> list[Rule]:
 
 
 def _as_known(rule: Rule) -> Rule:
-    """A rule for intentions as one for a service that nobody has.
+    """Encode an intention rule as a rule for a service name that cannot exist.
 
-    Earlier releases know no such rules, and would take the whole token for unknown.
+    Earlier releases cannot decode intention rules, and would treat the whole token as unknown.
     """
     if rule.resource is not Resource.INTENTION:
         return rule

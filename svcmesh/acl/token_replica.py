@@ -1,10 +1,12 @@
-"""What an agent knows of all tokens, in memory and on disk, so that no server has to be there.
+"""A client agent's replica of the ACL tokens, in memory and on disk, for use without servers.
 
-Those that could be guessed are not in it (`token_sync.py`). They are asked for one by one (`token_cache.py`),
-and so is a token that is newer than the book. Agents get it whose own token may write their node.
+Tokens with guessable secrets are not replicated (`token_sync.py`). They are resolved individually
+(`token_cache.py`), as are tokens newer than the replica. Replication requires an agent token with
+`node:write` on the agent's node.
 
-It is told what is new (`server_sync.py`), and everything if the server knows of no such edition, even
-after it has asked its leader: tokens were restored, or are another group's.
+Servers send incremental updates (`server_sync.py`). A server sends the full set if it does not
+recognize the replica's version even after checking with the leader, which happens after a snapshot
+restore or with a different Raft cluster.
 """
 
 import asyncio
@@ -32,28 +34,29 @@ logger = logging.getLogger("acl")
 
 FILE: Final = "acl-book"
 INTERVAL_S: Final = 0.5
-"""From one question to the next, at least."""
+"""Minimum time between two queries for updates."""
 SAVE_S: Final = 1.0
 SAVED_PER_S: Final = 10_000
-"""Tokens: a larger book is written less often."""
+"""Tokens written per second on average, so a larger replica is saved less often."""
 SAVE_TIME_S: Final = 60.0
-"""So often the latest time is kept, if nothing else has changed."""
+"""Interval for saving the current time when no token has changed."""
 
 REFUSED: Final = (
-    "without servers it will know nobody's token, as its own may not write its node: make one "
-    "with -node-identity, and set it with `svcmesh acl set-agent-token agent SECRET`"
+    "cannot replicate ACL tokens for use during a server outage, because the agent token lacks "
+    "node:write on its node: create a token with -node-identity, and set it with "
+    "`svcmesh acl set-agent-token agent SECRET`"
 )
 
 
 class ReplicaClock:
-    """Seconds that go on while the machine sleeps, and never back, whoever sets its clock."""
+    """A wall clock that keeps running during suspend and ignores changes to the system time."""
 
     def __init__(self, latest: float = 0.0) -> None:
-        """`latest` is what an earlier run has seen last."""
+        """Start at the system time, or at `latest` (saved by an earlier run) if that is later."""
         self._offset = max(latest, time.time()) - boot_time()
 
     def __call__(self) -> float:
-        """The time now."""
+        """Return the current time in seconds since the Unix epoch."""
         return self._offset + boot_time()
 
 
@@ -61,18 +64,18 @@ class _Entry(Struct):
     accessor: str
     rules: bytes
     ends_at: float
-    """0: never."""
+    """0 if the token never expires."""
     bearer: ResolvedToken | None = None
-    """Made when somebody asks."""
+    """Built on first use."""
 
 
 class _Kept(Struct, frozen=True, array_like=True):
-    """The book on disk."""
+    """The on-disk format of the token replica."""
 
     latest: float
-    """When it was written; what tokens have left is counted from then."""
+    """When the file was written. Remaining token lifetimes are relative to this time."""
     datacenter: str
-    """In another one other rules count."""
+    """The rules are valid only in this datacenter."""
     news: TokenUpdate
 
     def pack(self) -> bytes:
@@ -81,18 +84,18 @@ class _Kept(Struct, frozen=True, array_like=True):
 
     @classmethod
     def unpack(cls, raw: bytes) -> "_Kept":
-        """Read a file.
+        """Decode the content of the replica file.
 
         Raises:
-            ValueError: It was not written so.
+            ValueError: The file is corrupt.
         """
         if crc32(raw[4:]).to_bytes(4) != raw[:4]:
-            raise ValueError("it is damaged")
+            raise ValueError("checksum mismatch")
         return msgspec.msgpack.decode(raw[4:], type=cls)
 
 
 class TokenReplica:
-    """The tokens that are known here; a `judge.TokenSource`."""
+    """A `TokenSource` that resolves ACL tokens from a local replica of the servers' tokens."""
 
     def __init__(
         self,
@@ -103,28 +106,28 @@ class TokenReplica:
         datacenter: str,
         default: AccessLevel,
     ) -> None:
-        """Begin with what earlier runs have kept.
+        """Load the replica saved by an earlier run, if there is one for this datacenter.
 
         Args:
-            asked: For tokens that are not in it.
-            servers: Who tells us what is new.
-            disk: Where it is kept.
-            datacenter: Ours.
-            default: What is allowed that no rule is about.
+            cache: Resolves tokens that are not in the replica.
+            servers: Fetches updates.
+            disk: Stores the replica.
+            datacenter: This agent's datacenter.
+            default: The default policy, for names that match no rule.
         """
         self._asked, self._servers, self._file = asked, servers, WriteBehindFile(disk, FILE)
         self._datacenter, self._default = datacenter, default
         self._loop = asyncio.get_running_loop()
         self.edition = NOTHING
-        """Of the tokens that are known here."""
+        """The version of the replicated tokens."""
         self._entries: dict[bytes, _Entry] = {}
         self._accessors: dict[str, bytes] = {}
         self._found: dict[str, _Entry] = {}
-        """By secret: those that were asked for since the last change."""
+        """Entries looked up since the last update, by secret ID."""
         self._clock = ReplicaClock()
         self._is_saved, self._saved_at = True, 0.0
         self._is_refused = False
-        """Whether servers do not give it to us."""
+        """Whether the servers deny this agent access to token replication."""
         kept = disk.data_dir.load(FILE, _Kept.unpack)
         if kept is not None and kept.datacenter == datacenter:
             self._clock = ReplicaClock(kept.latest)
@@ -135,7 +138,7 @@ class TokenReplica:
     # -- looking up -----------------------------------------------------------------------------
 
     def known(self, secret: str) -> ResolvedToken | None:
-        """Who it is, as far as that is known here."""
+        """Return the token if it is in the replica or freshly cached, else None."""
         entry = self._found.get(secret)
         if entry is None:
             entry = self._entries.get(hash_of(secret))
@@ -145,33 +148,33 @@ class TokenReplica:
         return self._bearer(entry)
 
     async def find(self, secret: str) -> ResolvedToken | None:
-        """Who it is, after asking if need be.
+        """Resolve a secret ID, querying a server if needed. Return None if no such token exists.
 
         Raises:
-            AclUnavailableError: Nobody can be asked.
+            AclUnavailableError: No server is reachable.
         """
         return self.known(secret) or await self._asked.find(secret)
 
     async def find_accessor(self, accessor: str) -> ResolvedToken | None:
-        """Who has a token that is known by its accessor.
+        """Resolve an accessor ID, querying a server if needed. Return None if it does not exist.
 
         Raises:
-            AclUnavailableError: As `find`.
+            AclUnavailableError: No server is reachable.
         """
         digest = self._accessors.get(accessor)
         bearer = None if digest is None else self._bearer(self._entries[digest])
         return bearer or await self._asked.find_accessor(accessor)
 
     def secret_of(self, accessor: str) -> str | None:
-        """Nothing: a book has no secrets."""
+        """Return None, because the replica stores no secret IDs."""
         return None
 
     async def find_secrets(self, accessors: Collection[str]) -> Mapping[str, str]:
-        """Ask a server for secrets, by accessor."""
+        """Fetch secret IDs from a server, by accessor ID."""
         return await self._asked.find_secrets(accessors)
 
     def left_s(self, secret: str) -> float | None:
-        """How long a token goes on; None: without end."""
+        """Return the seconds until a token expires, or None if it never does."""
         entry = self._entries.get(hash_of(secret))
         if entry is None:
             return self._asked.left_s(secret)
@@ -184,33 +187,33 @@ class TokenReplica:
             try:
                 rules = unpack_rules_untrusted(entry.rules)
             except DecodeError:
-                # Of a later release.
+                # The rules were encoded by a newer release.
                 return None
             entry.bearer = ResolvedToken(entry.accessor, Authorizer(rules, default=self._default))
         return entry.bearer
 
-    # -- keeping up -----------------------------------------------------------------------------
+    # -- replication ----------------------------------------------------------------------------
 
     @property
     def problems(self) -> list[str]:
-        """Why tokens may be unknown here, in sentences."""
+        """Messages that explain why this agent may be unable to resolve tokens."""
         if self._is_refused:
             return [REFUSED]
         if not self._servers.alive():
             return [
-                "no server is alive: who shows a token that is new to this agent gets status 500"
+                "no server is alive: requests with a token that is new to this agent get status 500"
             ]
         return []
 
     async def run(self) -> None:
-        """Ask for what is new, until cancelled."""
+        """Replicate token updates from the servers, until cancelled."""
         await self._servers.follow(METHOD, self, wait_s=WAIT_S, interval_s=INTERVAL_S)
 
     async def take_untrusted(self, answer: Body) -> None:
-        """Take what a server says is new.
+        """Apply a token update from a server.
 
         Raises:
-            DecodeError: It is something else. Nothing has changed.
+            DecodeError: The update is malformed. The replica is unchanged.
         """
         news = TokenUpdate.unpack_untrusted(answer)
         found, slices = dict[bytes, _Entry](), TimeSlicer()
@@ -221,7 +224,7 @@ class TokenReplica:
         told = {*news.gone, *(one.accessor for one in found.values())}
         if news.is_whole:
             if self.edition != NOTHING:
-                logger.info("all tokens are taken anew: the servers have others than we knew")
+                logger.info("replacing the token replica: the servers sent a full set of tokens")
             told |= self._accessors.keys()
         for accessor in told:
             if (known := self._accessors.pop(accessor, None)) is not None:
@@ -238,25 +241,25 @@ class TokenReplica:
             ends_at = now + left_ms / 1000 if left_ms else 0.0
             entry = _Entry(accessor, news.rules[which], ends_at)
             before = self._entries.get(digest)
-            # The same object for the same rights: whoever depends on them sees no change.
+            # Reuse the object if the rules are unchanged, so that watchers see no change.
             if before and (before.accessor, before.rules) == (accessor, entry.rules):
                 entry.bearer = before.bearer
             yield digest, entry
 
     def miss(self, error: SvcmeshError, *, is_refused: bool) -> None:
-        """Forget all tokens if this agent may not have them, or not any more."""
+        """Clear the replica if the server denied this agent access. Ignore other errors."""
         if not is_refused:
             return
         if not self._is_refused:
             self._is_refused = True
-            logger.warning("this agent: %s", REFUSED)
+            logger.warning("this agent %s", REFUSED)
         if self._entries:
             self._entries, self._accessors, self._found = {}, {}, {}
             self._is_saved = False
         self.edition = NOTHING
 
     async def keep(self) -> None:
-        """Write what has changed, until cancelled."""
+        """Periodically save the replica to disk, until cancelled."""
         while True:
             await asyncio.sleep(max(SAVE_S, len(self._entries) / SAVED_PER_S))
             is_old = self._loop.time() - self._saved_at >= SAVE_TIME_S
@@ -264,7 +267,7 @@ class TokenReplica:
                 await self.save()
 
     async def save(self) -> None:
-        """Write the book to disk, with the time."""
+        """Write the replica and the current time to disk."""
         self._is_saved, self._saved_at = True, self._loop.time()
         now, edition = self._clock(), self.edition
         rules: dict[bytes, int] = {}

@@ -1,8 +1,8 @@
-"""The consistent store: keys, sessions and locks, on top of Raft.
+"""The Raft state store: KV entries, sessions, locks and other strongly consistent data.
 
-For what must never disagree. Discovery does not ask it, and goes on without a majority of servers.
+Service discovery does not depend on it and keeps working without a quorum.
 
-`raft/` is the protocol without I/O, `state/` what its log is applied to, `log/` both on disk.
-`server/` runs them on a server; `forwarding/` brings reads and writes there from any agent. What
-may have happened is never tried twice: then the error says that the outcome is unknown.
+`raft/` is the protocol without I/O, `state/` is the state machine, and `log/` persists both.
+`server/` runs them on a server, and `forwarding/` routes reads and writes from any agent. A write
+that may have been applied is never retried: the error then says that the outcome is unknown.
 """

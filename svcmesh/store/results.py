@@ -1,4 +1,4 @@
-"""What the consistent store answers, and how it refuses."""
+"""Results, errors and consistency modes of the Raft state store."""
 
 from collections.abc import AsyncGenerator
 from enum import StrEnum
@@ -11,39 +11,42 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.raft.types import ServerId
 
 NO_LEADER: Final = "No cluster leader"
-"""Consul's words, which programs look for."""
+"""Consul's error text, which clients match on."""
 
 
 class NoLeaderError(SvcmeshError):
-    """There is no leader to ask, or not here, or no way to it. Nothing was done."""
+    """No leader is known or reachable. The request was not executed."""
 
     http_status = 500
 
     def __init__(self, leader: ServerId | None = None, *, cause: str = "") -> None:
-        """`cause`: why no server can be asked, where that is known: there may be a leader then."""
+        """`cause` explains why no server is reachable, if known.
+
+        A leader may exist in that case.
+        """
         super().__init__(f"{NO_LEADER} can be reached: {cause}" if cause else NO_LEADER)
         self.cause = cause
         self.leader = leader
-        """Who may be the leader; None when nobody is known."""
+        """The probable leader, or None if unknown."""
 
     @classmethod
     def told(cls, text: str) -> "NoLeaderError":
-        """What another agent has met, by its text."""
+        """Rebuild the error from the message that another agent returned."""
         _, _, cause = text.partition(" can be reached: ")
         return cls(cause=cause)
 
 
 class StoreError(SvcmeshError):
-    """The store refused, in Consul's words; nothing was changed."""
+    """The store rejected a request, with Consul's error text. Nothing was changed."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
-        # A server knows of a revoked token before we do.
+        # A server may know that a token is revoked before this agent does.
         self.http_status = 403 if text.startswith(REFUSALS) else 500
 
 
 class RateLimitedError(StoreError):
-    """This agent has asked the servers more often than it may (`limits.rpc_rate`)."""
+    """This agent exceeded its rate limit for RPCs to servers (`limits.rpc_rate`)."""
 
     def __init__(self) -> None:
         super().__init__("RPC rate limit exceeded: see limits.rpc_rate")
@@ -51,36 +54,39 @@ class RateLimitedError(StoreError):
 
 
 class ConsistencyMode(StrEnum):
-    """How fresh a read is."""
+    """The consistency mode of a read, as in Consul."""
 
     DEFAULT = "default"
-    """By the leader on its lease: fresh as long as clocks run alike (`RaftConfig.lease_s`)."""
+    """Served by the leader under its lease.
+
+    Current if clock drift is bounded (`RaftConfig.lease_s`).
+    """
     CONSISTENT = "consistent"
-    """By the leader, after a majority has confirmed that it still is."""
+    """Served by the leader after a quorum has confirmed its leadership."""
     STALE = "stale"
-    """By any server, of what it knows."""
+    """Served by any server from its local state."""
 
 
 class ReadResult(Struct, frozen=True):
-    """What was found, and how far it can be trusted."""
+    """The value and index that a read returned, with metadata about its staleness."""
 
     index: int
     value: Any  # what msgpack carries
     has_leader: bool = True
     last_contact_ms: int = 0
-    """How long ago the server that answered last heard its leader."""
+    """Time since the responding server last heard from the leader."""
     server: str = ""
-    """Its name, if that was another agent; of a read that may be stale."""
+    """For a stale read served by another agent, that server's name."""
 
 
 class SavedSnapshot(Struct, frozen=True):
-    """A snapshot file on its way."""
+    """A snapshot archive that is being streamed, with its metadata."""
 
     index: int
-    """Of the last entry in it."""
+    """The index of the last log entry in the snapshot."""
     has_leader: bool
     last_contact_ms: int
-    """As of the server that made it."""
+    """Leader contact as seen by the server that created the snapshot."""
     size_bytes: int
     pieces: AsyncGenerator[bytes, None]
-    """To be closed by whoever has it."""
+    """The archive's chunks. The consumer must close the generator."""

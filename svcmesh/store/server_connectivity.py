@@ -1,7 +1,7 @@
-"""Whether this agent reaches any server of its data center, which the others are to know if not.
+"""Detects and announces that this agent cannot reach any server in its datacenter.
 
-Such an agent looks well from outside: gossip has it alive, and discovery goes on. But it reads no
-key, holds no lock and, with access control, registers nothing.
+Such an agent appears healthy: it is alive in gossip, and service discovery works. But it cannot
+read KV entries, hold locks or, with ACLs enabled, register anything.
 """
 
 import asyncio
@@ -15,23 +15,23 @@ from svcmesh.net.rpc import RpcPool
 from svcmesh.store.server.status import StatusUnavailable, ask_standing
 
 LOOK_S: Final = 1.0
-"""From the beginning of a look to that of the next, while no server answers."""
+"""Interval between the starts of two probes while no server responds."""
 REST_S: Final = 4.0
-"""How much longer the next one has time while one does: an open connection says when it ends."""
+"""Added to the interval while a server responds, because a closed connection is noticed anyway."""
 AGENTS_PER_S: Final = 200
-"""In a large pool each agent looks less often: so many ask their servers in a second."""
+"""Total probe rate for the pool. In a large pool, each agent probes less often."""
 TOLD_AFTER: Final = 2
-"""Looks in a row that end with a refusal."""
+"""Consecutive failed probes before announcing, if a server rejected the connection."""
 SILENT_AFTER: Final = 6
-"""The same where nobody says why: a server may be busy, or start again."""
+"""The same if no reason is known. It is higher because a server may be busy or restarting."""
 
 CLOSED: Final = "closed"
 SILENT: Final = "silent"
-"""Reasons besides those of `rpc/security.py`."""
+"""Failure reasons in addition to those in `net/rpc/security.py`."""
 
 
 class ConnectivityMonitor:
-    """Looks for ever, and tells `announce` in a word why no server answers; empty: one does."""
+    """Probes the servers and passes `announce` a reason code if none responds, or else ""."""
 
     def __init__(
         self,
@@ -42,23 +42,23 @@ class ConnectivityMonitor:
         agents: Callable[[], int],
         rng: Random,
     ) -> None:
-        """Prepare.
+        """Create the monitor without probing.
 
         Args:
-            calls: How servers are asked.
-            others: Those that are alive, without us; none where we miss nobody.
-            announce: Is told after each look, also the same again.
-            agents: How many there are.
-            rng: Spreads them over the time, and over the servers.
+            calls: The RPC connection pool.
+            others: Returns the other live servers, or an empty list if this agent needs none.
+            announce: Receives the reason code after a probe, even if it is unchanged.
+            agents: Returns the number of agents in the pool.
+            rng: Randomizes the timing and the order of servers.
         """
         self._calls, self._others, self._announce = calls, others, announce
         self._agents, self._rng = agents, rng
         self._failures = 0
         self._asked = ""
-        """The id of who answered last."""
+        """The ID of the server that last responded."""
 
     async def keep_told(self) -> None:
-        """Go on until cancelled."""
+        """Probe the servers periodically, until cancelled."""
         clock = asyncio.get_running_loop().time
         looked_at = clock()
         while True:
@@ -74,10 +74,10 @@ class ConnectivityMonitor:
             await self.look()
 
     async def look(self) -> None:
-        """Ask one server after the other until one answers."""
+        """Try the servers one at a time until one responds, and announce the result."""
         servers = self._others()
         self._rng.shuffle(servers)
-        # Who answered last has a connection to us.
+        # Prefer the server that last responded, because a connection to it is open.
         servers.sort(key=lambda one: one.id != self._asked)
         reasons: list[str] = []
         for server in servers:
@@ -92,7 +92,7 @@ class ConnectivityMonitor:
             self._announce("")
             return
         self._failures += 1
-        # Who refuses says more than who is silent.
+        # An explicit rejection is more informative than a timeout.
         refusals = [reason for reason in reasons if reason not in (CLOSED, SILENT)]
         if self._failures >= (TOLD_AFTER if refusals else SILENT_AFTER):
             self._announce((refusals or reasons)[0])

@@ -1,6 +1,6 @@
-"""The consistent store on one agent: keys, sessions, locks, and what operators do to the group.
+"""Assembles an agent's Raft state store: KV entries, sessions, locks and operator commands.
 
-A server carries it together with others; any other agent has only the way to them.
+A server holds a replica of the store. A client agent only forwards requests to servers.
 """
 
 import asyncio
@@ -42,13 +42,13 @@ if TYPE_CHECKING:
     from svcmesh.store.server.server import ServerSettings, StoreServer
 
 HEALTH_S: Final = ELECTION_S + 1.0
-"""How long the leader may take to say how the servers do, if another has to be elected first."""
+"""Timeout for fetching server health from the leader, allowing for an election first."""
 SILENT_S: Final = 5.0
-"""A server that the leader has not heard for so long has more than a hiccup."""
+"""A server is reported as a problem if the leader has not heard from it for this long."""
 
 
 class ConsistentStore:
-    """The agent's part in the consistent store, from `start` to `close`."""
+    """An agent's access to the Raft state store, including the Raft node if it is a server."""
 
     def __init__(
         self,
@@ -59,24 +59,25 @@ class ConsistentStore:
         settings: "ServerSettings | None",
         rate: CallRate | None = None,
     ) -> None:
-        """On a server, load what is on disk; blocking.
+        """Create the store. On a server, this blocks while it loads the state from disk.
 
         Args:
-            node_id: Ours.
-            catalog: It decides about sessions; what belongs to no agent is saved with the store.
-            servers: Those of our data center.
-            calls: How they are asked.
-            settings: A server's; None: we are no server.
-            rate: How often we may ask servers, if we are none.
+            node_id: This agent's node ID.
+            catalog: Provides the health that sessions depend on. Its external records are included
+                in snapshots.
+            servers: The servers of the local datacenter.
+            calls: The RPC connection pool.
+            settings: The server settings, or None on a client agent.
+            rate: Limits a client agent's RPCs to servers.
 
         Raises:
-            StorageError: The log or snapshot is damaged, or the disk refuses.
+            StorageError: The log or snapshot is corrupt, or disk I/O failed.
         """
         self._node_id, self._servers, self._calls = node_id, servers, calls
         self.server: StoreServer | None = None
         consensus = group = None
         if settings is not None:
-            # Not for other agents: it would take them a megabyte.
+            # Imported lazily to save client agents a megabyte of memory.
             from svcmesh.store.server import server
 
             own_id = ServerId(node_id)
@@ -91,7 +92,7 @@ class ConsistentStore:
             why_alone=self._why_alone,
         )
         self.forwarder = forwarder
-        """The way to the leader, for what is built on top of the store."""
+        """Routes requests to the leader, for components built on the store."""
         self.service = StoreClient(forwarder, self.server)
         self.attendance = PauseTracker(forwarder, self.server)
         self.snapshots = SnapshotService(
@@ -112,12 +113,12 @@ class ConsistentStore:
         self._book = None if self.server is None else TokenSyncEndpoint(self.server)
 
     def start(self) -> None:
-        """As a server, look after the group and its sessions."""
+        """On a server, start managing the Raft cluster and its sessions."""
         if self.server is not None:
             self.server.start()
 
     async def problems(self) -> Sequence[str]:
-        """What is wrong with the servers while one leads, in sentences; none is well."""
+        """Return messages about unhealthy or misconfigured servers, or none if none are known."""
         found = self._apart()
         if found:
             return found
@@ -125,23 +126,26 @@ class ConsistentStore:
             async with asyncio.timeout(HEALTH_S):
                 servers = (await self.operator.health())["servers"]
         except (SvcmeshError, TimeoutError):
-            return []  # also where the caller may not know
+            return []  # Also when the caller lacks permission.
         return [
             f"{one['name']} has not answered the leader for {one['last_contact_s']:.0f} s, and "
-            "takes no part in the store: its log says why"
+            "is not participating in Raft: see that server's log"
             for one in servers
             if one["presence"] == ServerLiveness.ALIVE.value and one["last_contact_s"] > SILENT_S
         ]
 
     def _apart(self) -> Sequence[str]:
-        """Why this server, or another one, is in no group or in another than ours."""
+        """Return messages about servers that belong to no Raft cluster or to a different one."""
         if self.server is None:
             return problems_of(self._servers.alive(), self._servers.known())
         twin = self.server.twins.problem
         return self.server.group.apart if twin is None else [twin]
 
     def _silent(self) -> NoLeaderDiagnosis | None:
-        """As no server: all of them have failed, for us, and nobody would know better."""
+        """Diagnose a client agent that sees all servers, and much of the pool, as failed.
+
+        Return None if that is not the case.
+        """
         known = self._servers.known()
         failed = [one.name for one in known if one.presence is ServerLiveness.FAILED]
         if self.server is not None or len(failed) < len(known) or self._servers.hears_most():
@@ -149,13 +153,13 @@ class ConsistentStore:
         return uncertain(failed) if failed else None
 
     def _why_alone(self) -> str:
-        """Why there is no server to ask, though one may lead; empty: none does."""
+        """Return why this agent reaches no server although a leader may exist, or ""."""
         if self.server is not None:
             return self.server.group.why_alone
         return "" if (silent := self._silent()) is None else silent.cause
 
     async def unreached(self) -> dict[str, str]:
-        """Servers that gossip has alive and that do not take our calls: why, by name."""
+        """Probe the other live servers, and return the error for each unreachable one by name."""
         servers = [one for one in self._servers.alive() if one.id != self._node_id]
         answers = await asyncio.gather(*(ask_standing(self._calls, s.address) for s in servers))
         return {
@@ -165,13 +169,13 @@ class ConsistentStore:
         }
 
     def missed_servers(self) -> list[KnownServer]:
-        """Those alive that this agent needs: none, if it is a server that has a leader."""
+        """Return the other live servers, or none if this agent is a server that has a leader."""
         if self.leader_id is not None:
             return []
         return [one for one in self._servers.alive() if one.id != self._node_id]
 
     async def outlook(self) -> NoLeaderDiagnosis | None:
-        """Why there is no leader to ask; None: no more is known than that nobody leads."""
+        """Diagnose why no leader is reachable. Return None if no specific cause is found."""
         if self.server is not None and (apart := self._apart()):
             return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, "; ".join(apart), "")
         if self.server is not None and self.server.consensus.has_state:
@@ -182,23 +186,22 @@ class ConsistentStore:
         others = [one for one in self._servers.alive() if one.id != self._node_id]
         if unreached and len(unreached) == len(others):
             cause = "; ".join(unreached.values())
-            why = (
-                f"this agent reaches no server, though {', '.join(sorted(unreached))} run: {cause}"
-            )
+            names = ", ".join(sorted(unreached))
+            why = f"this agent reaches no server, although gossip reports {names} as alive: {cause}"
             return NoLeaderDiagnosis(NoLeaderCause.CUT_OFF, why, "", cause)
         return None
 
     def meet_twin(self, address: Address) -> None:
-        """There is another server with our node id, at an address."""
+        """Record that another server at `address` has this server's node ID."""
         if self.server is not None:
             self.server.twins.meet(address)
 
     async def hand_over(self) -> None:
-        """Lead no more, if another server can: one that stops without a word costs an election."""
+        """Transfer leadership to another server if possible, to avoid an election at shutdown."""
         await self.operator.hand_over()
 
     async def close(self) -> None:
-        """Take no part any more."""
+        """Close open snapshots and, on a server, stop the Raft node."""
         self.snapshots.close()
         if self._book is not None:
             await self._book.close()
@@ -207,7 +210,7 @@ class ConsistentStore:
 
     @property
     def methods(self) -> Offers:
-        """What other agents may call of a server."""
+        """The store's RPC methods. Empty on a client agent."""
         if self.server is None:
             return {}
         from svcmesh.store.server.duplicate_ids import METHOD as TWIN
@@ -224,14 +227,15 @@ class ConsistentStore:
             RAFT: RpcNotification(group.handle_raft, AllowedCallers.SERVERS),
             SNAPSHOT: RpcMethod(group.handle_snapshot, AllowedCallers.SERVERS),
             STATUS: RpcMethod(group.handle_status, AllowedCallers.ALL),
-            # It holds no secret, and tokens may be of the store that does not count any more.
+            # The call exposes no secrets, and its token may come from the store that is no longer
+            # authoritative.
             ATTEND: RpcMethod(self.attendance.handle, AllowedCallers.ALL),
             TWIN: RpcMethod(self.server.twins.handle, AllowedCallers.SERVERS),
             OPERATE: RpcMethod(self.operator.handle, missing_to_operate),
             snapshots.OPEN: RpcMethod(
                 self.snapshots.handle_open, takes(Resource.ACL, AccessLevel.WRITE)
             ),
-            # By an id that only its opener knows.
+            # Authorized by the handle ID, which only the caller that opened the snapshot knows.
             snapshots.READ: RpcMethod(self.snapshots.handle_read, AllowedCallers.ALL),
             snapshots.CLOSE: RpcMethod(self.snapshots.handle_close, AllowedCallers.ALL),
             **self.tokens.methods,
@@ -240,15 +244,15 @@ class ConsistentStore:
         }
 
     def stats(self) -> Mapping[str, object]:
-        """Where our part of it stands: the group `raft` of `info`; empty on other agents."""
+        """Return the `raft` section of `svcmesh info`. Empty on a client agent."""
         return {} if self.server is None else raft_stats(self.server.consensus)
 
     def counters(self) -> Mapping[str, int]:
-        """What Raft has done here since the start; empty on other agents."""
+        """Return this server's Raft counters since startup. Empty on a client agent."""
         return {} if self.server is None else self.server.consensus.measures.counters
 
     def gauges(self) -> dict[str, float]:
-        """How it stands now, by the names of metrics; of the whole group only as its leader."""
+        """Return the store's gauges by metric name. Only the leader reports cluster-wide gauges."""
         found = {} if self.server is None else raft_gauges(self.server.consensus)
         if (group := self.operator.own_view()) is not None:
             found["autopilot.healthy"] = int(group["is_healthy"])
@@ -259,20 +263,20 @@ class ConsistentStore:
 
     @property
     def is_server(self) -> bool:
-        """Whether this agent carries the store."""
+        """Whether this agent is a server."""
         return self.server is not None
 
     def known_servers(self) -> Sequence[KnownServer]:
-        """Every server agent in the member table."""
+        """Return every server in the gossip member list."""
         return self._servers.known()
 
     @property
     def leader_id(self) -> ServerId | None:
-        """Whom this server takes for the leader; None on other agents."""
+        """The leader's ID according to this server. None if unknown or on a client agent."""
         return None if self.server is None else self.server.consensus.leader
 
     async def find_leader(self) -> ServerId | None:
-        """Who leads as far as this server knows, or one that this agent asks."""
+        """Return the leader's ID from local Raft state or by querying servers. None if unknown."""
         if self.server is not None and self.server.consensus.takes_part:
             return self.leader_id
         for server in self._servers.alive():
@@ -282,7 +286,7 @@ class ConsistentStore:
         return None
 
 
-# How a server's part in the consistent store stands, in Consul's words: for `info` and metrics.
+# A server's Raft status under Consul's names, for `info` and metrics.
 
 PROTOCOL_VERSION: Final = 3
 
@@ -290,7 +294,7 @@ _STATES: Final = {Role.PRE_CANDIDATE: "Candidate"}
 
 
 def raft_stats(consensus: "Consensus") -> dict[str, object]:
-    """The group `raft` of `info`."""
+    """Return the `raft` section of `svcmesh info`."""
     raft, log = consensus.raft, consensus.raft.log
     is_leader, leader = consensus.is_leader, consensus.leader
     contact = duration_string(consensus.last_contact_ms / 1000) if leader else "never"
@@ -314,7 +318,7 @@ def raft_stats(consensus: "Consensus") -> dict[str, object]:
 
 
 def raft_gauges(consensus: "Consensus") -> dict[str, float]:
-    """What is the case now, by the names of metrics."""
+    """Return a server's current Raft gauges by metric name."""
     log = consensus.raft.log
     return {
         "raft.applied_index": consensus.applied,

@@ -41,7 +41,7 @@ async def test_one_that_was_set_counts_until_the_configured_one_changes(
     assert own.agent == "set"
     own = AgentTokenStore(configured("old"), disk)
     assert own.agent == "set"
-    assert "the configured token does not count" in caplog.text
+    assert "the configured token is ignored" in caplog.text
     # Nobody has taken it back by taking it out of the files.
     own.reconfigure(configured(""))
     assert own.agent == "set"

@@ -65,7 +65,7 @@ def test_a_server_that_takes_no_reports_for_long_is_named_once_an_hour(
         found = list[int]()
         for until_s in (UNTOLD_S - 1, HOUR_S, 4 * HOUR_S):
             await asyncio.sleep(until_s - loop_time())
-            found.append(caplog.text.count("10.0.0.2:8300 has not taken"))
+            found.append(caplog.text.count("10.0.0.2:8300 has not accepted"))
         running.cancel()
         assert found == [0, 1, 2]
         assert "10.0.0.1" not in caplog.text

@@ -423,7 +423,7 @@ def test_after_a_restart_without_servers_known_tokens_keep_their_rights(tmp_path
         (tmp_path / FILE).write_bytes(kept.replace(b"k", b"x"))
         assert book(disk).known(SECRET) is None
         assert data_dir.warnings == [
-            "acl-book is not readable (it is damaged); set aside as acl-book.corrupt"
+            "acl-book is not readable (checksum mismatch); set aside as acl-book.corrupt"
         ]
         data_dir.close()
 

@@ -213,7 +213,7 @@ async def test_what_is_on_the_last_servers_disk_lets_in_to_look_around_and_to_re
         ):
             answer = await by(client, "root", method, path, b"")
             assert answer.status == status, (path, answer.text)
-            is_let_in = "can be asked about this token" not in answer.text
+            is_let_in = "is reachable to resolve the ACL token" not in answer.text
             assert is_let_in is (status == 200 or path.endswith("recover")), path
             assert (await by(client, "other", method, path, b"")).status == 500
         assert not agent.has_left

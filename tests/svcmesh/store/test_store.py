@@ -120,7 +120,7 @@ def test_server_rejects_reads_until_its_state_is_loaded(
 
     async def scenario() -> None:
         store = server_store()
-        with pytest.raises(SvcmeshError, match=r"No cluster leader|No server can be asked"):
+        with pytest.raises(SvcmeshError, match=r"No cluster leader|No server is reachable"):
             await UNLOADED_READS[read](store)
         await store.close()
 
