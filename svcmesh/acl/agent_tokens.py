@@ -19,7 +19,7 @@ logger = logging.getLogger("acl")
 FILE: Final = "acl-tokens.json"
 """In the data directory, readable by the agent's user only."""
 
-BESIDE: Final = " beside"
+CONFIGURED_SUFFIX: Final = " beside"
 """Key suffix in `FILE` for the digest of the token that was configured when another was set."""
 SAVE_S: Final = 2.0
 SAVE_RETRY_S: Final = 60.0
@@ -50,24 +50,26 @@ class AgentTokenStore:
 
     def __init__(self, config: AclConfig, disk: GroupCommitter) -> None:
         """Load the tokens saved by earlier runs, if `acl.enable_token_persistence` is set."""
-        self._disk, self._is_kept = disk, config.enable_token_persistence
-        self._set: dict[str, str] = {}
-        self._beside: dict[str, str] = {}
+        self._disk, self._is_persistent = disk, config.enable_token_persistence
+        self._overrides: dict[str, str] = {}
+        self._configured_digests: dict[str, str] = {}
         """Digest of the configured token at the time of each override, to detect a change after a
         restart.
         """
-        self._askings: set[asyncio.Timeout] = set()
+        self._active_uses: set[asyncio.Timeout] = set()
         self._is_saved = True
         self._configured: dict[str, str] = {}
-        if self._is_kept:
+        if self._is_persistent:
             disk.data_dir.protect(FILE)
-            kept = disk.data_dir.load(FILE, _parse) or {}
-            self._set = {kind: kept[kind] for kind in TokenKind if kind in kept}
-            self._beside = {
-                kind: kept[kind + BESIDE] for kind in self._set if kind + BESIDE in kept
+            saved = disk.data_dir.load(FILE, _parse) or {}
+            self._overrides = {kind: saved[kind] for kind in TokenKind if kind in saved}
+            self._configured_digests = {
+                kind: saved[kind + CONFIGURED_SUFFIX]
+                for kind in self._overrides
+                if kind + CONFIGURED_SUFFIX in saved
             }
         self.reconfigure(config)
-        for kind, secret in self._set.items():
+        for kind, secret in self._overrides.items():
             if self._configured[kind] not in ("", secret):
                 logger.warning(
                     "acl.tokens.%s: the configured token is ignored because a token saved by "
@@ -77,7 +79,7 @@ class AgentTokenStore:
 
     def get(self, kind: TokenKind) -> str:
         """Return the secret ID of the agent token of this kind, or "" if none is set."""
-        return self._set.get(kind, self._configured[kind])
+        return self._overrides.get(kind, self._configured[kind])
 
     @property
     def default(self) -> str:
@@ -99,11 +101,11 @@ class AgentTokenStore:
         """Apply reloaded token settings. A newly configured token replaces its override."""
         self._configured = {kind: getattr(config.tokens, kind) for kind in TokenKind}
         self._master = config.tokens.master
-        for kind, secret in [*self._set.items()]:
+        for kind, secret in [*self._overrides.items()]:
             configured = self._configured[kind]
-            beside = self._beside.setdefault(kind, _digest(configured))
-            if configured and _digest(configured) != beside:
-                del self._set[kind], self._beside[kind]
+            previous_digest = self._configured_digests.setdefault(kind, _digest(configured))
+            if configured and _digest(configured) != previous_digest:
+                del self._overrides[kind], self._configured_digests[kind]
                 self._is_saved = False
                 if configured != secret:
                     logger.info(
@@ -111,7 +113,7 @@ class AgentTokenStore:
                         "the token that was set by `svcmesh acl set-agent-token`",
                         kind,
                     )
-        self._end_askings()
+        self._cancel_active_uses()
 
     async def put(self, kind: TokenKind, secret: str) -> None:
         """Override an agent token until its configured value changes. "" means no token.
@@ -119,9 +121,9 @@ class AgentTokenStore:
         Raises:
             StorageError: The token could not be saved. It takes effect anyway.
         """
-        self._set[kind] = secret
-        self._beside[kind] = _digest(self._configured[kind])
-        self._end_askings()
+        self._overrides[kind] = secret
+        self._configured_digests[kind] = _digest(self._configured[kind])
+        self._cancel_active_uses()
         await self._save()
 
     async def keep(self) -> None:
@@ -138,10 +140,13 @@ class AgentTokenStore:
 
     async def _save(self) -> None:
         self._is_saved = True
-        if self._is_kept:
-            beside = {kind + BESIDE: digest for kind, digest in self._beside.items()}
+        if self._is_persistent:
+            digests = {
+                kind + CONFIGURED_SUFFIX: digest
+                for kind, digest in self._configured_digests.items()
+            }
             try:
-                await self._disk.commit({FILE: json.dumps(self._set | beside).encode()})
+                await self._disk.commit({FILE: json.dumps(self._overrides | digests).encode()})
             except StorageError:
                 self._is_saved = False
                 raise
@@ -155,23 +160,23 @@ class AgentTokenStore:
         Raises:
             TokenReplacedError: The block was cancelled for that reason.
         """
-        asking = asyncio.timeout(None)
+        scope = asyncio.timeout(None)
         try:
-            async with asking:
-                self._askings.add(asking)
+            async with scope:
+                self._active_uses.add(scope)
                 try:
                     yield
                 finally:
-                    self._askings.discard(asking)
+                    self._active_uses.discard(scope)
         except TimeoutError as error:
-            if not asking.expired():
+            if not scope.expired():
                 raise
             raise TokenReplacedError from error
 
-    def _end_askings(self) -> None:
-        for asking in self._askings:
-            asking.reschedule(0.0)
-        self._askings.clear()
+    def _cancel_active_uses(self) -> None:
+        for scope in self._active_uses:
+            scope.reschedule(0.0)
+        self._active_uses.clear()
 
 
 def _digest(secret: str) -> str:

@@ -99,14 +99,14 @@ class Authorizer:
             services = self._tables.get(Resource.SERVICE, _Table())
             for rule in services.rules():
                 if not given.has(rule):
-                    given.add(_of_intentions(rule))
+                    given.add(_implied_intention_rule(rule))
         self._readable: dict[Resource, Readable] = {}
         self._readable_together: dict[tuple[Resource, ...], tuple[Readable, ...]] = {}
 
     def allows(self, resource: Resource, access: AccessLevel, name: str = "") -> bool:
         """Return whether the rules grant at least `access` on the resource called `name`."""
         rule = self.deciding(resource, name)
-        return (self._unruled(resource) if rule is None else rule.access) >= access
+        return (self._default_access(resource) if rule is None else rule.access) >= access
 
     def missing(self, need: RequiredAccess) -> RequiredAccess | None:
         """Return `need` if that permission is denied, or None if it is granted."""
@@ -120,7 +120,7 @@ class Authorizer:
             return table.deciding(name)
         if resource is Resource.INTENTION:
             rule = self.deciding(Resource.SERVICE, name)
-            return None if rule is None else _of_intentions(rule)
+            return None if rule is None else _implied_intention_rule(rule)
         return None
 
     def allows_tree(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
@@ -135,7 +135,7 @@ class Authorizer:
         """Yield the access level that `prefix` inherits, then that of each rule under it."""
         table = self._tables.get(resource)
         above = None if table is None else table.longest_prefix(prefix)
-        yield self._unruled(resource) if above is None else above.access
+        yield self._default_access(resource) if above is None else above.access
         if table is not None:
             yield from (rule.access for rule in table.rules() if rule.name.startswith(prefix))
 
@@ -165,22 +165,22 @@ class Authorizer:
         """Return whether every name of `resource` is readable, so results need no filtering."""
         return self.readable(resource) == ALL_READABLE
 
-    def _unruled(self, resource: Resource) -> AccessLevel:
+    def _default_access(self, resource: Resource) -> AccessLevel:
         # As in Consul, a default policy of "allow" does not grant access to the ACL system.
         return AccessLevel.DENY if resource is Resource.ACL and not self._manages else self._default
 
     def _reduce(self, resource: Resource) -> Readable:
         """Compute `readable`, omitting each rule that agrees with the next shorter prefix."""
-        kept: dict[str, bool] = {"": self._unruled(resource) >= AccessLevel.READ}
+        prefixes: dict[str, bool] = {"": self._default_access(resource) >= AccessLevel.READ}
         table = self._tables.get(resource, _Table())
-        for rule in sorted(table.prefixes.values(), key=lambda one: len(one.name)):
+        for rule in sorted(table.prefixes.values(), key=lambda rule: len(rule.name)):
             may_read = rule.access >= AccessLevel.READ
-            if not rule.name or _nearest(kept, rule.name) != may_read:
-                kept[rule.name] = may_read
-        reduced = {(name, True, may_read) for name, may_read in kept.items()}
+            if not rule.name or _nearest(prefixes, rule.name) != may_read:
+                prefixes[rule.name] = may_read
+        reduced = {(name, True, may_read) for name, may_read in prefixes.items()}
         for rule in table.exact.values():
             may_read = rule.access >= AccessLevel.READ
-            if _nearest(kept, rule.name) != may_read:
+            if _nearest(prefixes, rule.name) != may_read:
                 reduced.add((rule.name, False, may_read))
         # Most tokens share this object, and cache lookups by identity are faster than by equality.
         return ALL_READABLE if reduced == ALL_READABLE else frozenset(reduced)
@@ -234,7 +234,7 @@ class _Table:
         return None
 
 
-def _of_intentions(rule: Rule) -> Rule:
+def _implied_intention_rule(rule: Rule) -> Rule:
     """Return the intention rule implied by a service rule that has no `intentions` field."""
     access = min(rule.access, AccessLevel.READ)
     return rule._replace(resource=Resource.INTENTION, access=access)

@@ -36,8 +36,8 @@ def of_registration(registration: Registration, view: CatalogView) -> Iterator[R
     if record is None or not (registration.keeps_node or record == wanted):
         yield from _node_write(registration.node, node)
         for former in view.external_nodes_with(wanted.id) if wanted.id else ():
-            if (there := view.external_node(former)) is not None:
-                yield RequiredAccess(Resource.NODE, AccessLevel.WRITE, _name_of(there))
+            if (existing := view.external_node(former)) is not None:
+                yield RequiredAccess(Resource.NODE, AccessLevel.WRITE, _name_of(existing))
     service = registration.service
     if service is not None:
         yield from _service_write(service, service.id, node)
@@ -90,9 +90,9 @@ def _node(name: str, view: CatalogView) -> NodeRow | None:
     return view.external_node(name) or view.node(name)
 
 
-def _node_write(name: str, there: NodeRow | None) -> Iterator[RequiredAccess]:
-    for one in dict.fromkeys((name, name if there is None else _name_of(there))):
-        yield RequiredAccess(Resource.NODE, AccessLevel.WRITE, one)
+def _node_write(name: str, existing: NodeRow | None) -> Iterator[RequiredAccess]:
+    for node_name in dict.fromkeys((name, name if existing is None else _name_of(existing))):
+        yield RequiredAccess(Resource.NODE, AccessLevel.WRITE, node_name)
 
 
 def _name_of(node: NodeRow) -> str:
@@ -103,9 +103,9 @@ def _name_of(node: NodeRow) -> str:
 def _service_write(
     service: ServiceRecord | None, service_id: str, node: NodeRow | None
 ) -> Iterator[RequiredAccess]:
-    there = None if node is None else node.services.get(service_id)
-    records = (service, None if there is None else there.record)
-    for name in dict.fromkeys(one.name for one in records if one is not None):
+    existing = None if node is None else node.services.get(service_id)
+    records = (service, None if existing is None else existing.record)
+    for name in dict.fromkeys(record.name for record in records if record is not None):
         yield RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, name)
 
 
@@ -114,23 +114,23 @@ def _check_write(
     check_id: str,
     check: CheckRecord | None,
     node: NodeRow | None,
-    beside: ServiceRecord | None,
+    new_service: ServiceRecord | None,
 ) -> Iterator[RequiredAccess]:
     """Yield the permissions required to write a check: on its service, or else on its node.
 
     `new_service` is the service that is registered in the same request, if any.
     """
-    there = None if node is None else node.checks.get(check_id)
-    for one in (check, None if there is None else there.record):
-        if one is None:
+    existing = None if node is None else node.checks.get(check_id)
+    for record in (check, None if existing is None else existing.record):
+        if record is None:
             continue
-        if not one.service_id:
+        if not record.service_id:
             yield from _node_write(node_name, node)
-        elif beside is not None and beside.id == one.service_id:
-            yield RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, beside.name)
+        elif new_service is not None and new_service.id == record.service_id:
+            yield RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, new_service.name)
         else:
-            row = None if node is None else node.services.get(one.service_id)
-            name = one.service_name if row is None else row.record.name
+            row = None if node is None else node.services.get(record.service_id)
+            name = record.service_name if row is None else row.record.name
             yield RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, name)
-    if check is None and there is None:
+    if check is None and existing is None:
         yield from _node_write(node_name, node)

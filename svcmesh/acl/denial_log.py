@@ -21,7 +21,7 @@ LINES_MAX: Final = 200
 LINES_OF_ONE_MAX: Final = 10
 """Maximum log lines per period for one token, or for one source address if the token is unknown."""
 
-WHY_CHARS_MAX: Final = 400
+REASON_CHARS_MAX: Final = 400
 """Maximum length of a logged reason, which can contain long names."""
 
 
@@ -33,9 +33,9 @@ class DenialLog:
         """Denials since startup, by missing permission."""
         self._denials, self._clock = denials, clock
         self._ends_at = 0.0
-        self._said: dict[str, set[str]] = {}
+        self._logged: dict[str, set[str]] = {}
         """The denials logged in this period, by accessor ID or source address."""
-        self._lines = self._unsaid = 0
+        self._lines = self._suppressed = 0
 
     def note(self, accessor: str, need: RequiredAccess, what: str, why: str) -> None:
         """Record that a token lacks the permission `need`, and log the denial.
@@ -48,36 +48,36 @@ class DenialLog:
     def log(self, accessor: str, need: RequiredAccess, what: str, why: str) -> None:
         """Count and log a denial without adding it to the token's missing permissions."""
         self.counted[f"refused.{need.resource.value}:{need.access.name.lower()}"] += 1
-        self._say(accessor, what, why)
+        self._log_limited(accessor, what, why)
 
     def note_unknown(self, source: str, what: str, why: str) -> None:
         """Count and log a request from `source` that presented an unknown token."""
         self.counted["refused.unknown-token"] += 1
         # Deduplicate by request, not by reason: each may be a different client that needs a new
         # token.
-        self._say(source, what, why, once=what)
+        self._log_limited(source, what, why, once=what)
 
     def sum_up(self) -> None:
         """If the period has elapsed, log the count of suppressed denials and reset it."""
         if self._clock() < self._ends_at:
             return
-        if self._unsaid:
+        if self._suppressed:
             logger.warning(
                 "ACLs denied %d more requests in the last %d minutes: `svcmesh acl denied` lists "
                 "the missing permissions",
-                self._unsaid,
+                self._suppressed,
                 PERIOD_S // 60,
             )
         self._ends_at = self._clock() + PERIOD_S
-        self._said, self._lines, self._unsaid = {}, 0, 0
+        self._logged, self._lines, self._suppressed = {}, 0, 0
 
-    def _say(self, whom: str, what: str, why: str, *, once: str = "") -> None:
+    def _log_limited(self, subject: str, what: str, why: str, *, once: str = "") -> None:
         self.sum_up()
-        why = why[:WHY_CHARS_MAX]
-        said, once = self._said.get(whom, set()), once or why
-        if once in said or len(said) >= LINES_OF_ONE_MAX or self._lines >= LINES_MAX:
-            self._unsaid += 1
+        why = why[:REASON_CHARS_MAX]
+        logged, once = self._logged.get(subject, set()), once or why
+        if once in logged or len(logged) >= LINES_OF_ONE_MAX or self._lines >= LINES_MAX:
+            self._suppressed += 1
             return
-        self._said[whom] = said | {once}
+        self._logged[subject] = logged | {once}
         self._lines += 1
         logger.warning("%s: %s", what, why)

@@ -69,36 +69,38 @@ class Denial(Struct):
         found = self.names.get(name)
         if found is not None and (found.is_prefix or not is_prefix):
             return found
-        for one, lack in self.names.items():
-            if lack.is_prefix and name.startswith(one):
-                return lack
+        for prefix, stats in self.names.items():
+            if stats.is_prefix and name.startswith(prefix):
+                return stats
         return None
 
-    def add(self, name: str, lack: DenialStats) -> None:
+    def add(self, name: str, stats: DenialStats) -> None:
         """Record denials on `name`, merging names into a prefix if there are too many."""
         if len(name) > NAME_CHARS_MAX:
-            name, lack.is_prefix = name[:NAME_CHARS_MAX], True
-        if (found := self.find(name, is_prefix=lack.is_prefix)) is not None:
-            found.add(lack)
+            name, stats.is_prefix = name[:NAME_CHARS_MAX], True
+        if (found := self.find(name, is_prefix=stats.is_prefix)) is not None:
+            found.add(stats)
             return
-        if lack.is_prefix:
-            self._sum_up(name, lack)
+        if stats.is_prefix:
+            self._merge_under_prefix(name, stats)
         else:
-            self.names[name] = lack
+            self.names[name] = stats
         if len(self.names) > NAMES_MAX:
-            alike: dict[str, list[str]] = {}
-            for one in self.names:
-                alike.setdefault(one[:1], []).append(one)
-            most = max(alike.values(), key=len)
+            by_initial: dict[str, list[str]] = {}
+            for known_name in self.names:
+                by_initial.setdefault(known_name[:1], []).append(known_name)
+            largest_group = max(by_initial.values(), key=len)
             # Compare character by character, because names are not paths.
-            self._sum_up(os.path.commonprefix(most if len(most) > 1 else [*self.names]))  # noqa: RUF071  # no paths
+            self._merge_under_prefix(
+                os.path.commonprefix(largest_group if len(largest_group) > 1 else [*self.names])
+            )  # noqa: RUF071  # no paths
 
-    def _sum_up(self, prefix: str, lack: DenialStats | None = None) -> None:
-        alike = [self.names.pop(one) for one in [*self.names] if one.startswith(prefix)]
-        whole = lack or DenialStats(True, alike[0].since_utc, alike[0].last_utc)
-        for one in alike:
-            whole.add(one)
-        self.names[prefix] = whole
+    def _merge_under_prefix(self, prefix: str, stats: DenialStats | None = None) -> None:
+        covered = [self.names.pop(one) for one in [*self.names] if one.startswith(prefix)]
+        merged = stats or DenialStats(True, covered[0].since_utc, covered[0].last_utc)
+        for one in covered:
+            merged.add(one)
+        self.names[prefix] = merged
 
 
 class Denials:
@@ -134,10 +136,10 @@ class Denials:
     def pack(self) -> list[Any]:
         """Serialize all denials as plain lists, for a file or another agent."""
         return [
-            [accessor, resource.value, access.name, one.since_utc, one.last_utc, one.count,
-             [[name, one.is_prefix]]]
+            [accessor, resource.value, access.name, stats.since_utc, stats.last_utc, stats.count,
+             [[name, stats.is_prefix]]]
             for (accessor, resource, access), denial in self._denials.items()
-            for name, one in denial.names.items()
+            for name, stats in denial.names.items()
         ]  # fmt: skip
 
     def merge_untrusted(self, packed: object) -> None:
@@ -158,8 +160,8 @@ class Denials:
     def by_token(self) -> Mapping[str, list[tuple[Resource, AccessLevel, Denial]]]:
         """Return the denials grouped by accessor ID, with the most recent last in each list."""
         found: dict[str, list[tuple[Resource, AccessLevel, Denial]]] = {}
-        for (accessor, resource, access), one in self._denials.items():
-            found.setdefault(accessor, []).append((resource, access, one))
+        for (accessor, resource, access), denial in self._denials.items():
+            found.setdefault(accessor, []).append((resource, access, denial))
         return found
 
 
@@ -171,13 +173,13 @@ def missing_rules(
     Permissions that `authorizer` already grants are omitted.
     """
     wanted: dict[tuple[Resource, str, bool], tuple[AccessLevel, DenialStats]] = {}
-    for resource, access, name, lack in _lacking(denials, rights):
-        key = (resource, name, lack.is_prefix)
-        most, whole = wanted.get(
-            key, (access, DenialStats(lack.is_prefix, lack.since_utc, lack.last_utc))
+    for resource, access, name, stats in _still_missing(denials, rights):
+        key = (resource, name, stats.is_prefix)
+        highest, merged = wanted.get(
+            key, (access, DenialStats(stats.is_prefix, stats.since_utc, stats.last_utc))
         )
-        whole.add(lack)
-        wanted[key] = max(access, most), whole
+        merged.add(stats)
+        wanted[key] = max(access, highest), merged
     return [
         (rule_text(Rule(resource, name, is_prefix, access)), lack)
         for (resource, name, is_prefix), (access, lack) in sorted(
@@ -186,16 +188,16 @@ def missing_rules(
     ]
 
 
-def _lacking(
+def _still_missing(
     denials: Iterable[tuple[Resource, AccessLevel, Denial]], rights: Authorizer | None
 ) -> Iterator[tuple[Resource, AccessLevel, str, DenialStats]]:
     for resource, access, denial in denials:
-        for name, lack in denial.names.items():
+        for name, stats in denial.names.items():
             if rights is not None:
-                allows = rights.allows_tree if lack.is_prefix else rights.allows
+                allows = rights.allows_tree if stats.is_prefix else rights.allows
                 if allows(resource, access, name):
                     continue
-            yield resource, access, name, lack
+            yield resource, access, name, stats
 
 
 def rule_text(rule: Rule) -> str:

@@ -101,9 +101,9 @@ def read_config(given: Mapping[str, Any]) -> LoginConfig:
         ("ListClaimMappings", config.list_claim_mappings),
     ):
         names_given = list(mappings.values())
-        twice = next((one for one in names_given if names_given.count(one) > 1), None)
-        if twice is not None:
-            raise LoginError(f'{name} contains multiple mappings for key "{twice}"')
+        duplicate = next((mapped for mapped in names_given if names_given.count(mapped) > 1), None)
+        if duplicate is not None:
+            raise LoginError(f'{name} contains multiple mappings for key "{duplicate}"')
     for number, text in enumerate(config.jwt_validation_pub_keys):
         if load_key(text) is None:
             problem = "data does not contain any valid RSA, ECDSA, or ED25519 public keys"
@@ -153,7 +153,7 @@ def identify(
         for claim, name in config.claim_mappings.items()
     }
     lists = {
-        name: [_text(claim, one) for one in _as_list(_find(claims, claim))]
+        name: [_text(claim, item) for item in _as_list(_find(claims, claim))]
         for claim, name in config.list_claim_mappings.items()
     }
     return LoginIdentity(values, lists)
@@ -225,7 +225,7 @@ def _find(claims: Mapping[str, Any], claim: str) -> object:
     for part in claim[1:].split("/"):
         name = part.replace("~1", "/").replace("~0", "~")
         if isinstance(found, list):
-            found = {str(number): one for number, one in enumerate(found)}
+            found = {str(number): item for number, item in enumerate(found)}
         found = found.get(name) if isinstance(found, dict) else None
     return found
 

@@ -210,7 +210,9 @@ def decode_record_untrusted(data: bytes) -> Record:
 
 
 def _texts(holder: Role | Token) -> tuple[str, ...]:
-    services = (text for one in holder.services for text in (one.service, *one.datacenters))
+    services = (
+        text for identity in holder.services for text in (identity.service, *identity.datacenters)
+    )
     nodes = (text for one in holder.nodes for text in (one.node, one.datacenter))
     return (*services, *nodes)
 

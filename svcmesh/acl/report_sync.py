@@ -19,7 +19,7 @@ from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.net.rpc.packing import pack
 
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 ALIVE_S: Final = 30.0
 SAVE_S: Final = 5.0
 """Minimum interval between disk writes, and so the most data that a crash can lose."""
@@ -63,13 +63,13 @@ class AgentReports:
 
     def others(self) -> Mapping[str, list[Body]]:
         """Return the latest report of every other agent by node name, omitting stale reports."""
-        self._forget_silent()
-        return {node: one.words for node, one in self._reports.items()}
+        self._evict_stale()
+        return {node: report.words for node, report in self._reports.items()}
 
     async def run(
         self,
         version: Callable[[], Hashable],
-        words: Callable[[], list[Body]],
+        fields: Callable[[], list[Body]],
         kept: Callable[[], bytes],
     ) -> None:
         """Send and save this agent's report periodically and after changes, until cancelled.
@@ -80,38 +80,40 @@ class AgentReports:
             fields: Returns the report's fields to send to the servers.
             serialize: Returns the bytes to save to disk.
         """
-        told: Hashable = None
-        is_saved, saved, saved_at, told_at = True, kept(), -SAVE_S, -ALIVE_S
+        sent_version: Hashable = None
+        is_saved, saved, saved_at, sent_at = True, kept(), -SAVE_S, -ALIVE_S
         while True:
             now, at = version(), _now()
-            if now is not None and (now != told or at - told_at >= ALIVE_S):
-                told, told_at, is_saved = now, at, False
-                self._forget_silent()
-                await self._servers.tell(self._method, *words())
+            if now is not None and (now != sent_version or at - sent_at >= ALIVE_S):
+                sent_version, sent_at, is_saved = now, at, False
+                self._evict_stale()
+                await self._servers.tell(self._method, *fields())
             if not is_saved and at - saved_at >= SAVE_S:
                 is_saved, saved_at = True, at
                 if (packed := kept()) != saved:
                     saved = packed
                     await self._file.keep(packed)
-            await next_tick(LOOK_S)
+            await next_tick(POLL_S)
 
-    def _forget_silent(self) -> None:
+    def _evict_stale(self) -> None:
         """Evict stale reports, so that departed agents do not use up the capacity."""
         oldest = _now() - 2 * ALIVE_S
-        self._reports = {node: one for node, one in self._reports.items() if one.at >= oldest}
+        self._reports = {
+            node: report for node, report in self._reports.items() if report.at >= oldest
+        }
         self._size_bytes = sum(one.size_bytes for one in self._reports.values())
 
     async def _handle(self, body: Body, _: float) -> Body:
-        node, *words = read_call_untrusted(body, self._form, self._method)
+        node, *fields = read_call_untrusted(body, self._form, self._method)
         if (before := self._reports.pop(node, None)) is not None:
             self._size_bytes -= before.size_bytes
-        size_bytes = len(pack(words))
-        is_room = self._size_bytes + size_bytes <= REPORTS_BYTES_MAX
-        if not is_room or len(self._reports) >= REPORTS_MAX:
+        size_bytes = len(pack(fields))
+        fits = self._size_bytes + size_bytes <= REPORTS_BYTES_MAX
+        if not fits or len(self._reports) >= REPORTS_MAX:
             raise RpcError(
                 "refused", f"{self._method}: cannot store report of {node}: limit reached"
             )
-        self._reports[node] = _Report(words, size_bytes, _now())
+        self._reports[node] = _Report(fields, size_bytes, _now())
         self._size_bytes += size_bytes
         return None
 

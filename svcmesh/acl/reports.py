@@ -48,7 +48,7 @@ class DenialReports:
         """Load the denials saved by earlier runs into `denials`."""
         self._denials, self._is_lenient, self._node_name = denials, is_lenient, servers.node_name
         form = tuple[str, bool, list[Any]]
-        self._told = AgentReports(servers, disk, method=METHOD, form=form, file=FILE)
+        self._reports = AgentReports(servers, disk, method=METHOD, form=form, file=FILE)
         try:
             denials.merge_untrusted(disk.data_dir.load(FILE, json.loads) or [])
         except ValueError as error:
@@ -57,23 +57,23 @@ class DenialReports:
     @property
     def methods(self) -> Offers:
         """The RPC method by which a server receives denial reports."""
-        return self._told.methods(missing_to_report)
+        return self._reports.methods(missing_to_report)
 
     def reports(self) -> Mapping[str, Report]:
         """Return the latest report of each agent, including this one, by node.
 
         Omit stale reports.
         """
-        told = {**self._told.others(), self._node_name: self._words()}
-        return {node: Report(*words) for node, words in told.items()}
+        by_node = {**self._reports.others(), self._node_name: self._fields()}
+        return {node: Report(*fields) for node, fields in by_node.items()}
 
     async def run(self) -> None:
         """Send and save the denials periodically and when a new one appears, until cancelled."""
-        await self._told.run(
+        await self._reports.run(
             lambda: (self._denials.version, self._is_lenient()),
-            self._words,
+            self._fields,
             lambda: json.dumps(self._denials.pack()).encode(),
         )
 
-    def _words(self) -> list[Any]:
+    def _fields(self) -> list[Any]:
         return [self._is_lenient(), self._denials.pack()]

@@ -23,9 +23,9 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
-LOOK_S: Final = 0.5
+REFRESH_S: Final = 0.5
 """Interval between refreshes of the agent tokens' permissions."""
-LOOKS_TO_NOTE: Final = 1200
+REFRESHES_PER_INVALIDATION: Final = 1200
 """Cached responses are invalidated every ten minutes, so that ongoing denials are recorded again.
 """
 
@@ -110,7 +110,7 @@ class TokenSource(Protocol):
         """
 
 
-class OwnBearer:
+class AgentTokenWatcher:
     """Tracks the permissions of one agent token. Call `refresh` to update them."""
 
     def __init__(self, find: Callable[[], Awaitable[ResolvedToken]]) -> None:
@@ -195,9 +195,9 @@ class AclResolver:
         self._both = self._recovery, self._recovery
         """Cache: the token that shares the `agent_master` secret, and their combined permissions.
         """
-        self.default = OwnBearer(lambda: self.find(tokens.default))
+        self.default = AgentTokenWatcher(lambda: self.find(tokens.default))
         """The token for clients that cannot present one, such as DNS clients."""
-        self.agent = OwnBearer(lambda: self.find(tokens.agent))
+        self.agent = AgentTokenWatcher(lambda: self.find(tokens.agent))
         """The token for the agent's internal operations."""
 
     @property
@@ -222,7 +222,7 @@ class AclResolver:
                 bearer = self._with_recovery(bearer)
             elif not self.tokens.has_shared_recovery:
                 bearer = self._recovery
-        return self._leniently(bearer) if bearer is not None and self._is_lenient() else bearer
+        return self._permissive(bearer) if bearer is not None and self._is_lenient() else bearer
 
     async def find(self, secret: str, *, of_agent: bool = False) -> ResolvedToken:
         """Resolve a secret ID, querying a server if needed. "" resolves to the anonymous token.
@@ -239,10 +239,10 @@ class AclResolver:
             with suppress(AclUnavailableError):
                 bearer = await self._source.find(secret)
             found = self._recovery if bearer is None else self._with_recovery(bearer)
-            return self._leniently(found) if self._is_lenient() else found
+            return self._permissive(found) if self._is_lenient() else found
         return await self._found(self._source.find(secret), is_anonymous=secret == ANONYMOUS)
 
-    def _leniently(self, bearer: ResolvedToken) -> ResolvedToken:
+    def _permissive(self, bearer: ResolvedToken) -> ResolvedToken:
         known = self._lenient.get(bearer.accessor)
         if known is not None and strict(known.rights) is bearer.rights:
             return known
@@ -273,7 +273,7 @@ class AclResolver:
                 raise
             bearer = None
         if self._is_lenient():
-            return self._leniently(bearer or (NOT_FOUND_YET if is_anonymous else UNKNOWN))
+            return self._permissive(bearer or (NOT_FOUND_YET if is_anonymous else UNKNOWN))
         if bearer is None:
             raise UnknownTokenError
         return bearer
@@ -285,8 +285,8 @@ class AclResolver:
         """
         why = denial(bearer.accessor, need)
         # A permissive authorizer records its own denials, and `agent_master` cannot be given rules.
-        is_noted = isinstance(bearer.rights, PermissiveAuthorizer) or bearer is self._recovery
-        trace = self.refusals.log if is_noted else self.refusals.note
+        is_log_only = isinstance(bearer.rights, PermissiveAuthorizer) or bearer is self._recovery
+        trace = self.refusals.log if is_log_only else self.refusals.note
         trace(bearer.accessor, need, f"refused {what}", why)
         return why
 
@@ -364,10 +364,10 @@ class AclResolver:
     async def run(self) -> None:
         """Refresh the agent tokens' permissions and log denial summaries, until cancelled."""
         while True:
-            for _ in range(LOOKS_TO_NOTE):
+            for _ in range(REFRESHES_PER_INVALIDATION):
                 await self.look()
                 self.refusals.sum_up()
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(REFRESH_S)
             self.note_again()
 
     def note_again(self) -> None:

@@ -66,7 +66,7 @@ class ResultFilter:
         """Return a predicate for items whose `name_of` is readable, or None if all are readable."""
         if self._rights.reads_all(resource):
             return None
-        return lambda one: self.may_read(resource, name_of(one))
+        return lambda item: self.may_read(resource, name_of(item))
 
     def change(self, one: Change) -> bool:
         """Return whether the token can read both the node and the service of a catalog change."""

@@ -20,7 +20,11 @@ NOT_PARSED: Final = "Failed to parse ACL rules"
 _ACCESS: Final = {access.name.lower(): access for access in AccessLevel}
 _WITHOUT_PREFIX: Final = WHOLE | {Resource.INTENTION}
 _HEADS: Final[Mapping[str, tuple[Resource, bool]]] = {
-    **{one.value: (one, False) for one in Resource if one is not Resource.INTENTION},
+    **{
+        resource.value: (resource, False)
+        for resource in Resource
+        if resource is not Resource.INTENTION
+    },
     **{f"{one.value}_prefix": (one, True) for one in Resource if one not in _WITHOUT_PREFIX},
 }
 """Maps each rule keyword to its resource and whether it matches by prefix."""
@@ -173,7 +177,7 @@ def _blocks(value: object, head: str) -> Iterator[tuple[str, Mapping[str, object
 
 def _objects(value: object, head: str) -> list[Mapping[str, object]]:
     given = value if isinstance(value, list) else [value]
-    objects: list[Mapping[str, object]] = [one for one in given if isinstance(one, dict)]
+    objects: list[Mapping[str, object]] = [item for item in given if isinstance(item, dict)]
     if len(objects) < len(given):
         expected = f'{head} "NAME" {{ policy = "read" }}'
         raise RulesError(f"{NOT_PARSED}: {head}: expected {expected}")
@@ -186,11 +190,13 @@ def _field(body: Mapping[str, object], name: str) -> object:
 
 
 def _access(value: object, head: str, name: str | None = None) -> AccessLevel:
-    takes_list = head.startswith(Resource.KEY.value) and not head.startswith(Resource.KEYRING.value)
+    allows_list = head.startswith(Resource.KEY.value) and not head.startswith(
+        Resource.KEYRING.value
+    )
     access = _ACCESS.get(value.lower()) if isinstance(value, str) else None
-    if access is None or (access is AccessLevel.LIST and not takes_list):
-        words = "deny, read, list or write" if takes_list else "deny, read or write"
+    if access is None or (access is AccessLevel.LIST and not allows_list):
+        expected = "deny, read, list or write" if allows_list else "deny, read or write"
         given = "nothing" if value is None else json.dumps(value)
         rule = "" if name is None else f" for {json.dumps(name)}"
-        raise RulesError(f"Invalid {head} policy: {given}{rule}: expected {words}")
+        raise RulesError(f"Invalid {head} policy: {given}{rule}: expected {expected}")
     return access

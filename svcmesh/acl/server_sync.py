@@ -22,13 +22,13 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 logger = logging.getLogger("acl")
 
-TELL_S: Final = 2.0
-ANSWER_S: Final = 10.0
+SEND_TIMEOUT_S: Final = 2.0
+RESPONSE_GRACE_S: Final = 10.0
 """Time allowed for a response in addition to the blocking query's wait time."""
-SPREAD_S: Final = 0.1
+JITTER_S: Final = 0.1
 """Maximum random delay, so that agents that got a response together do not query together."""
 RETRY_S: Final = 1.0
-REFUSED_S: Final = 5.0
+DENIED_RETRY_S: Final = 5.0
 UNTOLD_S: Final = 300.0
 """A warning is logged if sending to a server has failed for this long."""
 REPEAT_LOG_S: Final = 3600.0
@@ -70,34 +70,36 @@ class ServerSync:
         """
         self.calls, self.alive, self.rng = calls, alive, rng
         self.node_name, self._tokens = node_name, tokens
-        self._untold_since: dict[str, dict[Address, float]] = {}
+        self._failing_since: dict[str, dict[Address, float]] = {}
         """For each method, the servers whose last call failed and when the failures started."""
-        self._complaints = RepeatSuppressor(REPEAT_LOG_S)
+        self._warnings = RepeatSuppressor(REPEAT_LOG_S)
 
-    async def tell(self, method: str, *words: Body) -> None:
+    async def tell(self, method: str, *fields: Body) -> None:
         """Call `method` on every live server with [node name, *fields]. Failures are only logged.
 
         If this agent is a server, it is trusted without a token.
         """
         TOKEN.set(self._tokens.agent)
         now = asyncio.get_running_loop().time()
-        before, untold = self._untold_since.get(method, {}), dict[Address, float]()
+        before, failing = self._failing_since.get(method, {}), dict[Address, float]()
         for server in self.alive():
             try:
-                await self.calls.call(server, method, [self.node_name, *words], timeout_s=TELL_S)
+                await self.calls.call(
+                    server, method, [self.node_name, *fields], timeout_s=SEND_TIMEOUT_S
+                )
             except SvcmeshError as error:
                 logger.debug("%s: failed to send report to a server: %s", method, error)
-                since = untold[server] = before.get(server, now)
-                if now - since >= UNTOLD_S and self._complaints.is_due(method, now=now):
+                since = failing[server] = before.get(server, now)
+                if now - since >= UNTOLD_S and self._warnings.is_due(method, now=now):
                     minutes, at = (now - since) / 60, join_host_port(*server)
                     logger.warning(
                         "the server at %s has not accepted this agent's reports (%s) for %d "
                         "minutes: %s", at, method, minutes, error,
                     )  # fmt: skip
-        self._untold_since[method] = untold
+        self._failing_since[method] = failing
 
     async def follow(
-        self, method: str, copy: Replicated, *, wait_s: float, interval_s: float = 0.0
+        self, method: str, replica: Replicated, *, wait_s: float, interval_s: float = 0.0
     ) -> None:
         """Keep a replica up to date with blocking queries to a server, until cancelled.
 
@@ -113,24 +115,26 @@ class ServerSync:
             # Restart the query immediately if the agent token changes.
             with suppress(TokenReplacedError):
                 async with self._tokens.in_use():
-                    asked_at, pause_s, alive = clock(), interval_s, self.alive()
+                    sent_at, pause_s, alive = clock(), interval_s, self.alive()
                     if server not in alive:
                         server = self.rng.choice(alive) if alive else None
                     try:
-                        await copy.take_untrusted(await self._ask(server, method, copy, wait_s))
+                        await replica.take_untrusted(
+                            await self._query(server, method, replica, wait_s)
+                        )
                     except SvcmeshError as error:
                         logger.debug("%s: failed to fetch updates from a server: %s", method, error)
                         is_refused = isinstance(error, RpcError) and error.code == "refused"
-                        copy.miss(error, is_refused=is_refused)
-                        server, pause_s = None, REFUSED_S if is_refused else RETRY_S
-                    rest_s = max(0.0, asked_at + pause_s - clock())
-                    await asyncio.sleep(rest_s + self.rng.uniform(0.0, SPREAD_S))
+                        replica.miss(error, is_refused=is_refused)
+                        server, pause_s = None, DENIED_RETRY_S if is_refused else RETRY_S
+                    rest_s = max(0.0, sent_at + pause_s - clock())
+                    await asyncio.sleep(rest_s + self.rng.uniform(0.0, JITTER_S))
 
-    async def _ask(
-        self, server: Address | None, method: str, copy: Replicated, wait_s: float
+    async def _query(
+        self, server: Address | None, method: str, replica: Replicated, wait_s: float
     ) -> Body:
         if server is None:
             raise SvcmeshError("no server is alive")
         TOKEN.set(self._tokens.agent or ANONYMOUS)
-        question = [self.node_name, *copy.edition]
-        return await self.calls.call(server, method, question, timeout_s=wait_s + ANSWER_S)
+        request = [self.node_name, *replica.edition]
+        return await self.calls.call(server, method, request, timeout_s=wait_s + RESPONSE_GRACE_S)

@@ -37,11 +37,11 @@ SECRET, ACCESSOR = "secret", "accessor"
 FRESH_S: Final = 0.5
 AWAY_S: Final = 2.0
 """How long a stale entry is served without retrying after no server responded."""
-KEPT_MAX: Final = 10_000
+ENTRIES_MAX: Final = 10_000
 """Maximum cached tokens. The least recently used are evicted first."""
-ASK_S: Final = 2.0
+QUERY_TIMEOUT_S: Final = 2.0
 """Timeout for each server."""
-ASKED_MAX: Final = 3
+SERVERS_TRIED_MAX: Final = 3
 """Maximum number of servers to try, one at a time."""
 
 
@@ -51,7 +51,7 @@ _Key = tuple[str, str]
 """`SECRET` or `ACCESSOR`, and the corresponding ID."""
 
 
-class _Kept(Struct):
+class _CacheEntry(Struct):
     bearer: ResolvedToken | None = None
     rules: bytes = b""
     """The packed rules from which `bearer` was built."""
@@ -87,15 +87,15 @@ class TokenCache:
         self._calls, self._servers, self._default = calls, servers, default
         self._joined = joined
         self._loop = asyncio.get_running_loop()
-        self._kept: BoundedDict[_Key, _Kept] = BoundedDict(KEPT_MAX)
-        self._asking = SharedTasks[_Key, ResolvedToken | None]()
+        self._entries: BoundedDict[_Key, _CacheEntry] = BoundedDict(ENTRIES_MAX)
+        self._in_flight = SharedTasks[_Key, ResolvedToken | None]()
 
     def known(self, secret: str) -> ResolvedToken | None:
         """Return the token if the cache has a fresh entry for it, else None."""
-        kept = self._kept.get((SECRET, secret))
-        if kept is None or kept.fresh_until <= self._loop.time():
+        entry = self._entries.get((SECRET, secret))
+        if entry is None or entry.fresh_until <= self._loop.time():
             return None
-        return kept.bearer
+        return entry.bearer
 
     async def find(self, secret: str) -> ResolvedToken | None:
         """Resolve a secret ID. If no server responds, fall back to a stale cache entry.
@@ -115,64 +115,71 @@ class TokenCache:
 
     def forget(self, accessors: Collection[str]) -> None:
         """Evict the tokens with these accessor IDs, because they were changed or deleted."""
-        for key, kept in [*self._kept.items()]:
-            if kept.bearer is not None and kept.bearer.accessor in accessors:
-                del self._kept[key]
+        for key, entry in [*self._entries.items()]:
+            if entry.bearer is not None and entry.bearer.accessor in accessors:
+                del self._entries[key]
 
     async def find_secrets(self, accessors: Collection[str]) -> Mapping[str, str]:
         """Fetch secret IDs by accessor ID. The result is empty if no server returns them."""
-        asked = [*accessors]
-        for server in self._servers()[:ASKED_MAX]:
+        requested = [*accessors]
+        for server in self._servers()[:SERVERS_TRIED_MAX]:
             with suppress(SvcmeshError):
-                answer = await self._calls.call(server, SECRETS, asked, timeout_s=ASK_S)
+                answer = await self._calls.call(
+                    server, SECRETS, requested, timeout_s=QUERY_TIMEOUT_S
+                )
                 if isinstance(answer, list):
-                    told = zip(asked, answer, strict=False)
-                    return {one: secret for one, secret in told if isinstance(secret, str)}
+                    pairs = zip(requested, answer, strict=False)
+                    return {one: secret for one, secret in pairs if isinstance(secret, str)}
         return {}
 
     def left_s(self, secret: str) -> float | None:
         """Return the seconds until a cached token expires, or None if no expiration is known."""
-        kept = self._kept.get((SECRET, secret))
-        return None if kept is None or kept.ends_at == inf else kept.ends_at - boot_time()
+        entry = self._entries.get((SECRET, secret))
+        return None if entry is None or entry.ends_at == inf else entry.ends_at - boot_time()
 
     async def _find(self, key: _Key) -> ResolvedToken | None:
-        kept = self._kept.get(key)
-        if kept is not None and kept.fresh_until > self._loop.time():
-            return kept.bearer
-        return await asyncio.shield(self._asking.begin(key, lambda: self._ask(key)))
+        entry = self._entries.get(key)
+        if entry is not None and entry.fresh_until > self._loop.time():
+            return entry.bearer
+        return await asyncio.shield(self._in_flight.begin(key, lambda: self._query(key)))
 
-    async def _ask(self, key: _Key) -> ResolvedToken | None:
+    async def _query(self, key: _Key) -> ResolvedToken | None:
         if not self._servers():
             await self._joined()
-        for server in self._servers()[:ASKED_MAX]:
+        for server in self._servers()[:SERVERS_TRIED_MAX]:
             try:
-                answer = await self._calls.call(server, METHOD, list(key), timeout_s=ASK_S)
-                return self._keep_untrusted(key, answer)
+                answer = await self._calls.call(
+                    server, METHOD, list(key), timeout_s=QUERY_TIMEOUT_S
+                )
+                return self._store_untrusted(key, answer)
             except SvcmeshError:
                 # This server is unreachable or cannot resolve tokens now. Try the next.
                 continue
-        kept = self._kept.get(key)
-        if kept is None or kept.bearer is None or boot_time() >= kept.ends_at:
+        entry = self._entries.get(key)
+        if entry is None or entry.bearer is None or boot_time() >= entry.ends_at:
             raise AclUnavailableError
-        kept.fresh_until = self._loop.time() + AWAY_S
-        return kept.bearer
+        entry.fresh_until = self._loop.time() + AWAY_S
+        return entry.bearer
 
-    def _keep_untrusted(self, key: _Key, answer: Body) -> ResolvedToken | None:
-        kept = self._kept.get(key) or _Kept()
+    def _store_untrusted(self, key: _Key, answer: Body) -> ResolvedToken | None:
+        entry = self._entries.get(key) or _CacheEntry()
         match answer:
             case None:
-                kept.bearer = None
+                entry.bearer = None
             case [str() as accessor, bytes() as rules, int() as left_ms]:
                 # Reuse the object if the rules are unchanged, so that watchers see no change.
-                if kept.bearer is None or (kept.bearer.accessor, kept.rules) != (accessor, rules):
+                if entry.bearer is None or (entry.bearer.accessor, entry.rules) != (
+                    accessor,
+                    rules,
+                ):
                     rights = Authorizer(unpack_rules_untrusted(rules), default=self._default)
-                    kept.bearer, kept.rules = ResolvedToken(accessor, rights), rules
-                kept.ends_at = boot_time() + left_ms / 1000 if left_ms else inf
+                    entry.bearer, entry.rules = ResolvedToken(accessor, rights), rules
+                entry.ends_at = boot_time() + left_ms / 1000 if left_ms else inf
             case _:
                 raise DecodeError("acl-bearer", "expected [accessor, rules, milliseconds left]")
-        kept.fresh_until = self._loop.time() + FRESH_S
-        self._kept[key] = kept
-        return kept.bearer
+        entry.fresh_until = self._loop.time() + FRESH_S
+        self._entries[key] = entry
+        return entry.bearer
 
 
 INTENTIONS: Final = "\0intentions "
@@ -181,7 +188,7 @@ INTENTIONS: Final = "\0intentions "
 
 def pack_rules(rules: Sequence[Rule]) -> bytes:
     """Serialize rules for another agent, which applies its own default policy."""
-    return pack([_as_known(rule) for rule in rules])
+    return pack([_to_wire(rule) for rule in rules])
 
 
 def unpack_rules_untrusted(packed: bytes) -> list[Rule]:
@@ -191,12 +198,12 @@ def unpack_rules_untrusted(packed: bytes) -> list[Rule]:
         DecodeError: `packed` is malformed.
     """
     try:
-        return [_as_meant(rule) for rule in _read_rules(packed)]
+        return [_from_wire(rule) for rule in _read_rules(packed)]
     except ValueError as error:
         raise DecodeError("acl-rules", str(error)) from None
 
 
-def _as_known(rule: Rule) -> Rule:
+def _to_wire(rule: Rule) -> Rule:
     """Encode an intention rule as a rule for a service name that cannot exist.
 
     Earlier releases cannot decode intention rules, and would treat the whole token as unknown.
@@ -206,7 +213,7 @@ def _as_known(rule: Rule) -> Rule:
     return rule._replace(resource=Resource.SERVICE, name=INTENTIONS + rule.name)
 
 
-def _as_meant(rule: Rule) -> Rule:
+def _from_wire(rule: Rule) -> Rule:
     if rule.resource is not Resource.SERVICE or not rule.name.startswith(INTENTIONS):
         return rule
     return rule._replace(resource=Resource.INTENTION, name=rule.name.removeprefix(INTENTIONS))

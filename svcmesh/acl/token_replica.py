@@ -115,7 +115,7 @@ class TokenReplica:
             datacenter: This agent's datacenter.
             default: The default policy, for names that match no rule.
         """
-        self._asked, self._servers, self._file = asked, servers, WriteBehindFile(disk, FILE)
+        self._cache, self._servers, self._file = asked, servers, WriteBehindFile(disk, FILE)
         self._datacenter, self._default = datacenter, default
         self._loop = asyncio.get_running_loop()
         self.edition = NOTHING
@@ -128,11 +128,11 @@ class TokenReplica:
         self._is_saved, self._saved_at = True, 0.0
         self._is_refused = False
         """Whether the servers deny this agent access to token replication."""
-        kept = disk.data_dir.load(FILE, _Kept.unpack)
-        if kept is not None and kept.datacenter == datacenter:
-            self._clock = ReplicaClock(kept.latest)
-            self.edition = kept.news.edition
-            self._entries = dict(self._read(kept.news, now=kept.latest))
+        saved = disk.data_dir.load(FILE, _Kept.unpack)
+        if saved is not None and saved.datacenter == datacenter:
+            self._clock = ReplicaClock(saved.latest)
+            self.edition = saved.news.edition
+            self._entries = dict(self._read(saved.news, now=saved.latest))
             self._accessors = {one.accessor: digest for digest, one in self._entries.items()}
 
     # -- looking up -----------------------------------------------------------------------------
@@ -143,7 +143,7 @@ class TokenReplica:
         if entry is None:
             entry = self._entries.get(hash_of(secret))
             if entry is None:
-                return self._asked.known(secret)
+                return self._cache.known(secret)
             self._found[secret] = entry
         return self._bearer(entry)
 
@@ -153,7 +153,7 @@ class TokenReplica:
         Raises:
             AclUnavailableError: No server is reachable.
         """
-        return self.known(secret) or await self._asked.find(secret)
+        return self.known(secret) or await self._cache.find(secret)
 
     async def find_accessor(self, accessor: str) -> ResolvedToken | None:
         """Resolve an accessor ID, querying a server if needed. Return None if it does not exist.
@@ -163,7 +163,7 @@ class TokenReplica:
         """
         digest = self._accessors.get(accessor)
         bearer = None if digest is None else self._bearer(self._entries[digest])
-        return bearer or await self._asked.find_accessor(accessor)
+        return bearer or await self._cache.find_accessor(accessor)
 
     def secret_of(self, accessor: str) -> str | None:
         """Return None, because the replica stores no secret IDs."""
@@ -171,13 +171,13 @@ class TokenReplica:
 
     async def find_secrets(self, accessors: Collection[str]) -> Mapping[str, str]:
         """Fetch secret IDs from a server, by accessor ID."""
-        return await self._asked.find_secrets(accessors)
+        return await self._cache.find_secrets(accessors)
 
     def left_s(self, secret: str) -> float | None:
         """Return the seconds until a token expires, or None if it never does."""
         entry = self._entries.get(hash_of(secret))
         if entry is None:
-            return self._asked.left_s(secret)
+            return self._cache.left_s(secret)
         return entry.ends_at - self._clock() if entry.ends_at else None
 
     def _bearer(self, entry: _Entry) -> ResolvedToken | None:
@@ -215,31 +215,31 @@ class TokenReplica:
         Raises:
             DecodeError: The update is malformed. The replica is unchanged.
         """
-        news = TokenUpdate.unpack_untrusted(answer)
+        update = TokenUpdate.unpack_untrusted(answer)
         found, slices = dict[bytes, _Entry](), TimeSlicer()
-        for digest, entry in self._read(news, now=self._clock()):
+        for digest, entry in self._read(update, now=self._clock()):
             found[digest] = entry
             if slices.is_over:
                 await slices.pause()
-        told = {*news.gone, *(one.accessor for one in found.values())}
-        if news.is_whole:
+        changed = {*update.gone, *(one.accessor for one in found.values())}
+        if update.is_whole:
             if self.edition != NOTHING:
                 logger.info("replacing the token replica: the servers sent a full set of tokens")
-            told |= self._accessors.keys()
-        for accessor in told:
+            changed |= self._accessors.keys()
+        for accessor in changed:
             if (known := self._accessors.pop(accessor, None)) is not None:
                 del self._entries[known]
         self._entries |= found
         self._accessors |= {one.accessor: digest for digest, one in found.items()}
-        self._asked.forget(told)
+        self._cache.forget(changed)
         self._found.clear()
-        self.edition, self._is_refused = news.edition, False
-        self._is_saved = self._is_saved and not told
+        self.edition, self._is_refused = update.edition, False
+        self._is_saved = self._is_saved and not changed
 
-    def _read(self, news: TokenUpdate, *, now: float) -> Iterator[tuple[bytes, _Entry]]:
-        for digest, accessor, which, left_ms in news.tokens:
+    def _read(self, update: TokenUpdate, *, now: float) -> Iterator[tuple[bytes, _Entry]]:
+        for digest, accessor, rules_index, left_ms in update.tokens:
             ends_at = now + left_ms / 1000 if left_ms else 0.0
-            entry = _Entry(accessor, news.rules[which], ends_at)
+            entry = _Entry(accessor, update.rules[rules_index], ends_at)
             before = self._entries.get(digest)
             # Reuse the object if the rules are unchanged, so that watchers see no change.
             if before and (before.accessor, before.rules) == (accessor, entry.rules):
@@ -272,10 +272,12 @@ class TokenReplica:
         now, edition = self._clock(), self.edition
         rules: dict[bytes, int] = {}
         tokens, slices = list[Told](), TimeSlicer()
-        for digest, one in [*self._entries.items()]:
-            left_ms = max(1, int(1000 * (one.ends_at - now))) if one.ends_at else 0
-            tokens.append((digest, one.accessor, rules.setdefault(one.rules, len(rules)), left_ms))
+        for digest, entry in [*self._entries.items()]:
+            left_ms = max(1, int(1000 * (entry.ends_at - now))) if entry.ends_at else 0
+            tokens.append(
+                (digest, entry.accessor, rules.setdefault(entry.rules, len(rules)), left_ms)
+            )
             if slices.is_over:
                 await slices.pause()
-        kept = _Kept(now, self._datacenter, TokenUpdate(edition, True, [*rules], tokens, []))
-        await self._file.keep(kept.pack() if tokens else None)
+        saved = _Kept(now, self._datacenter, TokenUpdate(edition, True, [*rules], tokens, []))
+        await self._file.keep(saved.pack() if tokens else None)

@@ -76,10 +76,10 @@ class TokenUpdate(Struct, frozen=True, array_like=True):
         Raises:
             DecodeError: `packed` is malformed.
         """
-        news = decoded_untrusted(_DECODER.decode, packed, "acl-news")
-        if any(not 0 <= which < len(news.rules) for _, _, which, _ in news.tokens):
+        update = decoded_untrusted(_DECODER.decode, packed, "acl-news")
+        if any(not 0 <= rules_index < len(update.rules) for _, _, rules_index, _ in update.tokens):
             raise DecodeError("acl-news", "a token refers to a missing rule set")
-        return news
+        return update
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(TokenUpdate)

@@ -14,9 +14,9 @@ from svcmesh.cluster.lan.servers import KnownServer
 from svcmesh.net.rpc import RpcPool
 from svcmesh.store.server.status import StatusUnavailable, ask_standing
 
-LOOK_S: Final = 1.0
+PROBE_INTERVAL_S: Final = 1.0
 """Interval between the starts of two probes while no server responds."""
-REST_S: Final = 4.0
+HEALTHY_EXTRA_S: Final = 4.0
 """Added to the interval while a server responds, because a closed connection is noticed anyway."""
 AGENTS_PER_S: Final = 200
 """Total probe rate for the pool. In a large pool, each agent probes less often."""
@@ -54,23 +54,25 @@ class ConnectivityMonitor:
         self._calls, self._others, self._announce = calls, others, announce
         self._agents, self._rng = agents, rng
         self._failures = 0
-        self._asked = ""
+        self._last_server_id = ""
         """The ID of the server that last responded."""
 
     async def keep_told(self) -> None:
         """Probe the servers periodically, until cancelled."""
         clock = asyncio.get_running_loop().time
-        looked_at = clock()
+        probed_at = clock()
         while True:
-            pause_s = max(LOOK_S, self._agents() / AGENTS_PER_S) * self._rng.uniform(0.8, 1.2)
-            if self._asked and not self._failures:
+            pause_s = max(PROBE_INTERVAL_S, self._agents() / AGENTS_PER_S) * self._rng.uniform(
+                0.8, 1.2
+            )
+            if self._last_server_id and not self._failures:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(REST_S + pause_s):
+                    async with asyncio.timeout(HEALTHY_EXTRA_S + pause_s):
                         await self._calls.loss()
                         await asyncio.sleep(pause_s)
             else:
-                await asyncio.sleep(looked_at + pause_s - clock())
-            looked_at = clock()
+                await asyncio.sleep(probed_at + pause_s - clock())
+            probed_at = clock()
             await self.look()
 
     async def look(self) -> None:
@@ -78,12 +80,12 @@ class ConnectivityMonitor:
         servers = self._others()
         self._rng.shuffle(servers)
         # Prefer the server that last responded, because a connection to it is open.
-        servers.sort(key=lambda one: one.id != self._asked)
+        servers.sort(key=lambda server: server.id != self._last_server_id)
         reasons: list[str] = []
         for server in servers:
             answer = await ask_standing(self._calls, server.address)
             if not isinstance(answer, StatusUnavailable):
-                self._asked = server.id
+                self._last_server_id = server.id
                 reasons.clear()
                 break
             reasons.append(answer.reason or (CLOSED if answer.listens is False else SILENT))
@@ -93,6 +95,6 @@ class ConnectivityMonitor:
             return
         self._failures += 1
         # An explicit rejection is more informative than a timeout.
-        refusals = [reason for reason in reasons if reason not in (CLOSED, SILENT)]
-        if self._failures >= (TOLD_AFTER if refusals else SILENT_AFTER):
-            self._announce((refusals or reasons)[0])
+        rejections = [reason for reason in reasons if reason not in (CLOSED, SILENT)]
+        if self._failures >= (TOLD_AFTER if rejections else SILENT_AFTER):
+            self._announce((rejections or reasons)[0])

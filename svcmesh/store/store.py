@@ -89,7 +89,7 @@ class ConsistentStore:
             consensus,
             Random(),
             rate=rate,
-            why_alone=self._why_alone,
+            why_alone=self._isolation_cause,
         )
         self.forwarder = forwarder
         """Routes requests to the leader, for components built on the store."""
@@ -110,7 +110,7 @@ class ConsistentStore:
         self.tokens = None if self.server is None else StoredTokens(self.server, is_named)
         if self.server is not None and self.tokens is not None:
             self.server.commands.accessor = self.tokens.author
-        self._book = None if self.server is None else TokenSyncEndpoint(self.server)
+        self._token_sync = None if self.server is None else TokenSyncEndpoint(self.server)
 
     def start(self) -> None:
         """On a server, start managing the Raft cluster and its sessions."""
@@ -119,7 +119,7 @@ class ConsistentStore:
 
     async def problems(self) -> Sequence[str]:
         """Return messages about unhealthy or misconfigured servers, or none if none are known."""
-        found = self._apart()
+        found = self._membership_problems()
         if found:
             return found
         try:
@@ -128,39 +128,40 @@ class ConsistentStore:
         except (SvcmeshError, TimeoutError):
             return []  # Also when the caller lacks permission.
         return [
-            f"{one['name']} has not answered the leader for {one['last_contact_s']:.0f} s, and "
+            f"{server['name']} has not answered the leader for {server['last_contact_s']:.0f} s, and "
             "is not participating in Raft: see that server's log"
-            for one in servers
-            if one["presence"] == ServerLiveness.ALIVE.value and one["last_contact_s"] > SILENT_S
+            for server in servers
+            if server["presence"] == ServerLiveness.ALIVE.value
+            and server["last_contact_s"] > SILENT_S
         ]
 
-    def _apart(self) -> Sequence[str]:
+    def _membership_problems(self) -> Sequence[str]:
         """Return messages about servers that belong to no Raft cluster or to a different one."""
         if self.server is None:
             return problems_of(self._servers.alive(), self._servers.known())
         twin = self.server.twins.problem
         return self.server.group.apart if twin is None else [twin]
 
-    def _silent(self) -> NoLeaderDiagnosis | None:
+    def _diagnose_failed_servers(self) -> NoLeaderDiagnosis | None:
         """Diagnose a client agent that sees all servers, and much of the pool, as failed.
 
         Return None if that is not the case.
         """
         known = self._servers.known()
-        failed = [one.name for one in known if one.presence is ServerLiveness.FAILED]
+        failed = [server.name for server in known if server.presence is ServerLiveness.FAILED]
         if self.server is not None or len(failed) < len(known) or self._servers.hears_most():
             return None
         return uncertain(failed) if failed else None
 
-    def _why_alone(self) -> str:
+    def _isolation_cause(self) -> str:
         """Return why this agent reaches no server although a leader may exist, or ""."""
         if self.server is not None:
             return self.server.group.why_alone
-        return "" if (silent := self._silent()) is None else silent.cause
+        return "" if (silent := self._diagnose_failed_servers()) is None else silent.cause
 
     async def unreached(self) -> dict[str, str]:
         """Probe the other live servers, and return the error for each unreachable one by name."""
-        servers = [one for one in self._servers.alive() if one.id != self._node_id]
+        servers = [server for server in self._servers.alive() if server.id != self._node_id]
         answers = await asyncio.gather(*(ask_standing(self._calls, s.address) for s in servers))
         return {
             server.name: answer.why
@@ -172,18 +173,18 @@ class ConsistentStore:
         """Return the other live servers, or none if this agent is a server that has a leader."""
         if self.leader_id is not None:
             return []
-        return [one for one in self._servers.alive() if one.id != self._node_id]
+        return [server for server in self._servers.alive() if server.id != self._node_id]
 
     async def outlook(self) -> NoLeaderDiagnosis | None:
         """Diagnose why no leader is reachable. Return None if no specific cause is found."""
-        if self.server is not None and (apart := self._apart()):
+        if self.server is not None and (apart := self._membership_problems()):
             return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, "; ".join(apart), "")
         if self.server is not None and self.server.consensus.has_state:
             return await self.server.group.look_around()
-        if (silent := self._silent()) is not None:
+        if (silent := self._diagnose_failed_servers()) is not None:
             return silent
         unreached = await self.unreached()
-        others = [one for one in self._servers.alive() if one.id != self._node_id]
+        others = [server for server in self._servers.alive() if server.id != self._node_id]
         if unreached and len(unreached) == len(others):
             cause = "; ".join(unreached.values())
             names = ", ".join(sorted(unreached))
@@ -203,8 +204,8 @@ class ConsistentStore:
     async def close(self) -> None:
         """Close open snapshots and, on a server, stop the Raft node."""
         self.snapshots.close()
-        if self._book is not None:
-            await self._book.close()
+        if self._token_sync is not None:
+            await self._token_sync.close()
         if self.server is not None:
             await self.server.close()
 
@@ -218,7 +219,7 @@ class ConsistentStore:
 
         group, state, service = self.server.methods, self.server.state, self.service
         assert self.tokens is not None
-        assert self._book is not None
+        assert self._token_sync is not None
         writes, query, renew = service.handle_writes, service.handle_query, service.handle_renew
         return {
             WRITES: RpcMethod(writes, judged_writes(writes, state), service.begin_writes),
@@ -239,7 +240,7 @@ class ConsistentStore:
             snapshots.READ: RpcMethod(self.snapshots.handle_read, AllowedCallers.ALL),
             snapshots.CLOSE: RpcMethod(self.snapshots.handle_close, AllowedCallers.ALL),
             **self.tokens.methods,
-            **self._book.methods,
+            **self._token_sync.methods,
             **self.search.methods,
         }
 
@@ -309,7 +310,7 @@ def raft_stats(consensus: "Consensus") -> dict[str, object]:
         "last_snapshot_term": log.snapshot.term,
         "latest_configuration_index": log.members_index,
         "log_bytes": consensus.log_bytes,
-        "num_peers": len([one for one in log.members.voters if one != consensus.id]),
+        "num_peers": len([voter for voter in log.members.voters if voter != consensus.id]),
         "protocol_version": PROTOCOL_VERSION,
         "state": _STATES.get(raft.role, raft.role.capitalize()),
         "takes_part": consensus.takes_part,
