@@ -91,8 +91,8 @@ def _node(name: str, view: CatalogView) -> NodeRow | None:
 
 
 def _node_write(name: str, existing: NodeRow | None) -> Iterator[RequiredAccess]:
-    for node_name in dict.fromkeys((name, name if existing is None else _name_of(existing))):
-        yield RequiredAccess(Resource.NODE, AccessLevel.WRITE, node_name)
+    for spelling in dict.fromkeys((name, name if existing is None else _name_of(existing))):
+        yield RequiredAccess(Resource.NODE, AccessLevel.WRITE, spelling)
 
 
 def _name_of(node: NodeRow) -> str:

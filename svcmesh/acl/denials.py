@@ -91,9 +91,8 @@ class Denial(Struct):
                 by_initial.setdefault(known_name[:1], []).append(known_name)
             largest_group = max(by_initial.values(), key=len)
             # Compare character by character, because names are not paths.
-            self._merge_under_prefix(
-                os.path.commonprefix(largest_group if len(largest_group) > 1 else [*self.names])
-            )  # noqa: RUF071  # no paths
+            names = largest_group if len(largest_group) > 1 else [*self.names]
+            self._merge_under_prefix(os.path.commonprefix(names))  # noqa: RUF071  # not paths
 
     def _merge_under_prefix(self, prefix: str, stats: DenialStats | None = None) -> None:
         covered = [self.names.pop(one) for one in [*self.names] if one.startswith(prefix)]

@@ -128,8 +128,8 @@ class ConsistentStore:
         except (SvcmeshError, TimeoutError):
             return []  # Also when the caller lacks permission.
         return [
-            f"{server['name']} has not answered the leader for {server['last_contact_s']:.0f} s, and "
-            "is not participating in Raft: see that server's log"
+            f"{server['name']} has not answered the leader for {server['last_contact_s']:.0f} s, "
+            "and is not participating in Raft: see that server's log"
             for server in servers
             if server["presence"] == ServerLiveness.ALIVE.value
             and server["last_contact_s"] > SILENT_S

@@ -1,4 +1,4 @@
-"""The state machine on top of Raft: the public names."""
+"""The state machine to which the Raft log is applied."""
 
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.autopilot_component import AUTOPILOT_UNSET, AutopilotComponent

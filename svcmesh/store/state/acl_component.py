@@ -1,7 +1,7 @@
-"""Access control in the state: who has which token, and what that comes to.
+"""The ACL component of the state machine: stores ACL records and computes token permissions.
 
-What a record says has been decided by whoever wrote it. Here is only what must hold for all of them
-at one moment: names and secrets are there once, and nobody writes over what he has not seen.
+Callers validate a record's content before they write it. This module enforces only the constraints
+between records: names and secret IDs are unique, and every write is a check-and-set.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -36,11 +36,11 @@ from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.sessions import SessionTable
 
 BUILT_IN: Final = 1
-"""The index of what was never written."""
+"""The index of built-in records that have never been modified."""
 CHANGES_MAX: Final = 10_000
-"""The latest that are remembered."""
+"""The number of recent versions whose changes are retained."""
 Changed = tuple[type[Record], str]
-"""Kind and id of a record that was written or dropped."""
+"""The type and ID of a record that was written or deleted."""
 
 MANAGEMENT_RULES: Final = """
 acl = "write"
@@ -68,7 +68,7 @@ service_prefix "" {
 session_prefix "" {
 	policy = "write"
 }"""
-"""As Consul shows them, since tools send them back."""
+"""Formatted exactly as Consul returns them, because tools send them back."""
 
 _BUILT_IN: Final[tuple[Record, ...]] = (
     Policy(
@@ -91,20 +91,23 @@ N = TypeVar("N", Policy, Role, AuthMethod)
 
 
 class Records:
-    """All of them, by kind and id."""
+    """All ACL records, by type and ID."""
 
     def __init__(self, records: Collection[Record] = ()) -> None:
         self.tables: dict[type[Record], dict[str, Any]] = {kind: {} for kind in KINDS.values()}
-        """Each has one kind, by id."""
+        """One table for each record type, keyed by ID."""
         self.by_secret: dict[str, str] = {}
-        """Accessors. Python compares texts only if their hashes, made with a key of this process,
-        are the same: how long it takes says nothing of a secret that is nearly right."""
+        """Accessor IDs by secret ID.
+
+        Python compares strings only if their randomly keyed hashes match, so lookup time reveals
+        nothing about a nearly correct secret.
+        """
         self.highest_index = 0
-        """Of any change of these."""
+        """The highest modify index of any record stored so far."""
         self.put(records)
 
     def put(self, records: Collection[Record]) -> None:
-        """Put records into their tables, in place of older ones."""
+        """Insert records, replacing existing ones with the same ID."""
         for record in records:
             table = self.tables[type(record)]
             if isinstance(record, Token):
@@ -115,18 +118,19 @@ class Records:
         self.highest_index = max([self.highest_index, *(one.modify_index for one in records)])
 
     def forget_secret(self, token: Token) -> None:
-        """Let nobody in by the secret of this token."""
-        # Of two tokens in a restored snapshot that have the same, the other one may have it.
+        """Remove the token's secret ID from the lookup index."""
+        # A restored snapshot may have two tokens with the same secret. Keep the other token's
+        # entry.
         if self.by_secret.get(token.secret) == token.id:
             del self.by_secret[token.secret]
 
     def every(self) -> list[Record]:
-        """All records of all kinds."""
+        """Return all ACL records of all types."""
         return [record for table in self.tables.values() for record in table.values()]
 
 
 class Frozen(Struct, array_like=True):
-    """All of it, in the head of a frozen state."""
+    """The ACL state as stored in a snapshot header."""
 
     index: int
     bootstrap_index: int
@@ -136,10 +140,10 @@ class Frozen(Struct, array_like=True):
 
 
 class LoadedAccess(Struct):
-    """All of it, as it was read."""
+    """The ACL state decoded from a snapshot header."""
 
     about: Frozen
-    """Its own list of records does not count."""
+    """Its `records` field is unused."""
     records: Records
 
 
@@ -147,13 +151,15 @@ _FROZEN: Final = msgspec.msgpack.Decoder(Frozen)
 
 
 class AclComponent:
-    """All policies, roles, tokens, auth methods and binding rules, by kind and id."""
+    """The state machine's ACL policies, roles, tokens, auth methods and binding rules."""
 
     def __init__(self, shared: SharedState) -> None:
         self._fire = shared.fire
         self._datacenter, self._default = "", AccessLevel.DENY
         self.version = 0
-        """Rises with every change, also by a restored snapshot, which may have our `index`."""
+        """Incremented on every change, including a snapshot restore, which may leave `index` the
+        same.
+        """
         self._begin(None)
 
     def _begin(self, access: LoadedAccess | None) -> None:
@@ -163,28 +169,31 @@ class AclComponent:
         about = access.about
         self.edition: Edition = (about.index, about.changed_ms)
         self.global_index = about.global_index
-        """Of the last change of what other data centers copy."""
+        """The index of the last change to records that other datacenters replicate."""
         self.bootstrap_index = about.bootstrap_index
-        """When the first management token was made, or the last by a reset; 0: there was none."""
+        """The index of the last ACL bootstrap, or 0 if there has been none."""
         self._changes: BoundedDict[Edition, list[Changed]] = BoundedDict(CHANGES_MAX)
-        """By the edition that came of them; first, where we began."""
+        """The changed records, by the version that resulted.
+
+        The first entry is the initial version.
+        """
         self._changes[self.edition] = []
         self._urgent_index = about.index
-        """Of the last change that takes something away, or may."""
+        """The index of the last change that may have revoked a permission."""
         self._all = access.records
         self._records, self._by_secret = self._all.tables, self._all.by_secret
         self._rules: dict[str, tuple[Rule, ...] | None] = {}
-        """Of policies that somebody has asked for, by id; None: the text cannot be read."""
+        """Cache of parsed rules by policy ID. None means that the policy cannot be parsed."""
         self._rights: dict[str, Authorizer] = {}
-        """Of tokens, by accessor, as long as no policy or role is another."""
+        """Cache of authorizers by accessor ID, cleared when a policy or role changes."""
 
     def judge_as(self, datacenter: str, default: AccessLevel) -> None:
-        """Say where we are, and what is allowed without a rule: the log says neither."""
+        """Set the local datacenter and the default policy, which are not in the Raft log."""
         self._datacenter, self._default = datacenter.lower(), default
         self._rights.clear()
 
     def copy(self) -> "AclComponent":
-        """The same records, which nobody watches."""
+        """Return a copy with the same records and no watchers."""
         copy = AclComponent(SharedState(KeySpace(), SessionTable(), lambda _: None))
         copy.take(self.head())
         copy.judge_as(self._datacenter, self._default)
@@ -194,16 +203,16 @@ class AclComponent:
 
     @property
     def index(self) -> int:
-        """Of the last change of anything here; 0: there was none."""
+        """The index of the last ACL change, or 0 if there has been none."""
         return self.edition[0]
 
     @property
     def is_bootstrapped(self) -> bool:
-        """Whether there has been a management token."""
+        """Whether the ACL system has been bootstrapped with a management token."""
         return self.bootstrap_index > 0
 
     def rights_of(self, secret: str, *, wall_ms: int) -> Authorizer | None:
-        """What the bearer of a secret may do; None: there is no such token, or it has expired."""
+        """Return the authorizer for a secret ID, or None if the token is unknown or expired."""
         token = self.token(secret, wall_ms=wall_ms)
         if token is None:
             return None
@@ -215,13 +224,13 @@ class AclComponent:
         return rights
 
     def token(self, secret: str, *, wall_ms: int) -> Token | None:
-        """The token with this secret, unless it has expired."""
+        """Return the token with this secret ID, or None if it is unknown or expired."""
         accessor = self._by_secret.get(secret)
         token = None if accessor is None else self.get(Token, accessor)
         return None if token is None or token.is_expired(wall_ms=wall_ms) else token
 
     def rules_of(self, token: Token) -> tuple[Rule, ...]:
-        """The rules of all that a token has, as far as they count in our data center."""
+        """Return the rules of a token's policies, roles and identities for this datacenter."""
         holders: list[Token | Role] = [token, *self.known(Role, token.roles)]
         rules: list[Rule] = []
         for holder in holders:
@@ -229,7 +238,7 @@ class AclComponent:
                 if self._counts(policy.datacenters):
                     found = self._rules_in(policy)
                     if found is None:
-                        # It may have denied something.
+                        # The unparsable policy may contain deny rules, so deny everything.
                         return _NOTHING
                     rules += found
             for service in holder.services:
@@ -241,44 +250,47 @@ class AclComponent:
         return tuple(dict.fromkeys(rules))
 
     def has_token_id(self, id_: str) -> bool:
-        """Whether some token has this for its accessor or its secret."""
+        """Return whether any token has `id_` as its accessor ID or secret ID."""
         return id_ in self._by_secret or self.get(Token, id_) is not None
 
     def get(self, kind: type[R], id_: str) -> R | None:
-        """One record by its id."""
+        """Return the record of type `kind` with this ID, or None."""
         found: R | None = self._records[kind].get(id_ if kind is AuthMethod else id_.lower())
         return found
 
     def all(self, kind: type[R]) -> list[R]:
-        """Every record of a kind, by id."""
+        """Return all records of type `kind`, sorted by ID."""
         table = self._records[kind]
         return [table[id_] for id_ in sorted(table)]
 
     def find(self, tag: str, id_: str) -> Record | None:
-        """One record by the tag of its kind and its id."""
+        """Return the record with this type tag and ID, or None."""
         found: Record | None = self._records[KINDS[tag]].get(id_)
         return found
 
     def every(self) -> list[Record]:
-        """All records of all kinds."""
+        """Return all ACL records of all types."""
         return self._all.every()
 
     def known(self, kind: type[R], ids: Iterable[str]) -> list[R]:
-        """The records of these ids that are there."""
+        """Return the records of type `kind` with these IDs, skipping those that do not exist."""
         return [record for id_ in ids if (record := self.get(kind, id_)) is not None]
 
     def named(self, kind: type[N], name: str) -> N | None:
-        """A policy, role or auth method by its name, in any letter case."""
+        """Return the policy, role or auth method with this name (case-insensitive), or None."""
         wanted = name.lower()
         table = self._records[kind].values()
         return next((one for one in table if one.name.lower() == wanted), None)
 
     def is_urgent_since(self, edition: Edition) -> bool:
-        """Whether there is more than new tokens, and without more than those that are over."""
+        """Return whether a change since `edition` may have revoked a permission.
+
+        Creating tokens and deleting expired tokens do not. An unknown `edition` gives True.
+        """
         return edition not in self._changes or edition[0] < self._urgent_index
 
     def changed_since(self, edition: Edition) -> set[Changed] | None:
-        """What may not be as it was then; None: nobody here remembers."""
+        """Return the records changed since `edition`, or None if that version is not retained."""
         if edition not in self._changes:
             return None
         later = takewhile(lambda made: made != edition, reversed(self._changes))
@@ -289,7 +301,7 @@ class AclComponent:
             try:
                 rules = parse_policy(policy.text, policy=policy.name).rules
             except RulesError:
-                # It was checked before it was written, by a release that reads texts otherwise.
+                # The policy was validated by a release whose parser differs.
                 rules = None
             self._rules[policy.id] = rules
         return self._rules[policy.id]
@@ -297,11 +309,11 @@ class AclComponent:
     def _counts(self, datacenters: tuple[str, ...]) -> bool:
         return not datacenters or self._datacenter in map(str.lower, datacenters)
 
-    # -- as a part of the state -----------------------------------------------------------------
+    # -- StateComponent interface----------------------------------------------------------------
 
     @property
     def commands(self) -> Mapping[CommandKind, Apply]:
-        """What can be done to them."""
+        """The handlers for ACL commands."""
         return {
             CommandKind.ACCESS_SET: self._set,
             CommandKind.ACCESS_DELETE: self._delete,
@@ -309,7 +321,10 @@ class AclComponent:
         }
 
     def head(self) -> dict[str, Any]:
-        """Everything; nothing before the first command, which not every release can read."""
+        """Return the ACL fields for a snapshot header.
+
+        The result is empty before the first ACL change, because older releases cannot read it.
+        """
         if not self.index:
             return {}
         index, changed_ms = self.edition
@@ -318,17 +333,17 @@ class AclComponent:
 
     @staticmethod
     def check_untrusted(head: Head) -> None:
-        """Records of the right types."""
+        """Raise ValueError if the ACL fields in a snapshot header are malformed."""
         access_in(head)
 
     def take(self, head: Head) -> None:
-        """Take them over."""
+        """Replace all ACL state with that in a snapshot header."""
         self._begin(access_in(head))
 
     # -- commands -------------------------------------------------------------------------------
 
     def _set(self, body: Decoded, index: int, wall_ms: int) -> int:
-        """Answers the index of the change; 0: the record is another than the caller has seen."""
+        """Write a record. Return the new index, or 0 if the check-and-set failed."""
         packed, expected = body
         record = decode_record_untrusted(packed)
         if not self._write(record, expected=expected, edition=(index, wall_ms)):
@@ -336,7 +351,7 @@ class AclComponent:
         return index
 
     def _bootstrap(self, body: Decoded, index: int, wall_ms: int) -> int:
-        """Answers the index of the change; 0: there was a first token already."""
+        """Write the bootstrap token. Return its index, or 0 if bootstrapping is not allowed."""
         packed, reset_index = body
         record = decode_record_untrusted(packed)
         if reset_index != self.bootstrap_index:
@@ -347,11 +362,11 @@ class AclComponent:
         return index
 
     def _delete(self, body: Decoded, index: int, wall_ms: int) -> bool:
-        """Answers whether any was there."""
+        """Delete records by ID. Return True if any existed."""
         kind_name, ids = body
         kind = KINDS.get(kind_name)
         if kind is None:
-            raise CommandError(f"access control has no {kind_name}")
+            raise CommandError(f"unknown ACL record type: {kind_name}")
         table = self._records[kind]
         gone = [record for id_ in dict.fromkeys(ids) if (record := table.get(id_)) is not None]
         for record in gone:
@@ -378,10 +393,10 @@ class AclComponent:
         return True
 
     def _check(self, record: Record) -> None:
-        """Refuse what cannot be beside the others.
+        """Check that a record's name or secret is unique, or that its auth method exists.
 
         Raises:
-            CommandError: In Consul's words.
+            CommandError: The check failed. The message is Consul's.
         """
         match record:
             case Policy() | Role():
@@ -404,12 +419,12 @@ class AclComponent:
                 pass
 
     def _keep(self, record: Record) -> None:
-        """Put a record into its table, in place of an older one."""
+        """Insert or replace a record, and invalidate the caches that depend on it."""
         self._all.put([record])
         self._forget_rights(record)
 
     def _drop(self, record: Record, *, edition: Edition) -> None:
-        """Take a record out, and what cannot be without it."""
+        """Delete a record. For an auth method, also delete its binding rules and tokens."""
         if is_global(record):
             self.global_index, _ = edition
         is_over = isinstance(record, Token) and record.is_expired(wall_ms=edition[1])
@@ -425,7 +440,7 @@ class AclComponent:
                     self._drop(one, edition=edition)
 
     def _forget_rights(self, record: Record) -> None:
-        """Have worked out anew what depends on a record."""
+        """Invalidate the cached rules and authorizers that depend on a record."""
         match record:
             case Token():
                 self._rights.pop(record.id, None)
@@ -449,7 +464,7 @@ class AclComponent:
 
 
 def count_access(head: Head) -> list[tuple[str, int, int]]:
-    """What a head has of access control: a name, how many records, and their bytes."""
+    """Return [(label, record count, size in bytes)] for a snapshot header's ACLs, or []."""
     access = access_in(head)
     if access is None:
         return []
@@ -458,22 +473,22 @@ def count_access(head: Head) -> list[tuple[str, int, int]]:
 
 
 def pack_access(records: Iterable[Record], *, index: int, bootstrap_index: int) -> bytes:
-    """What a head has under `ACCESS_KEY`, with what is always there besides these records."""
+    """Encode `records` plus the built-in records as a snapshot header's `ACCESS_KEY` value."""
     known = Records((*_BUILT_IN, *records)).every()
     return msgspec.msgpack.encode(Frozen(index, bootstrap_index, known, index))
 
 
 def access_index(head: Head) -> int:
-    """The highest index of what a head has of access control."""
+    """Return the highest index in a snapshot header's ACL state, or 0 if it has none."""
     access = access_in(head)
     return 0 if access is None else max(access.about.index, access.records.highest_index)
 
 
 def access_in(head: Head) -> LoadedAccess | None:
-    """What a head has of access control.
+    """Decode the ACL state in a snapshot header. Return None if it has none.
 
     Raises:
-        ValueError: It is something else.
+        ValueError: The ACL state is malformed.
     """
     found = head.get(ACCESS_KEY)
     if found is None or isinstance(found, LoadedAccess):

@@ -1,4 +1,4 @@
-"""The settings of autopilot: how the group of servers is looked after."""
+"""The state machine component that stores the autopilot configuration."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -16,13 +16,16 @@ AUTOPILOT_DEFAULTS: Final[dict[str, Any]] = {
     "server_stabilization_time": "10s",
     "upgrade_version_tag": "",
 }
-"""Three are of Consul Enterprise: kept and shown as Consul does, for tools that set them all."""
+"""Three are Consul Enterprise settings.
+
+They are only stored and returned, for tools that set all.
+"""
 AUTOPILOT_UNSET: Final = 1
-"""The index of settings that nobody has written yet."""
+"""The index of the configuration before it is first written."""
 
 
 class AutopilotComponent:
-    """All settings, and when they were written."""
+    """The autopilot configuration and the index of its last change."""
 
     def __init__(self, _: SharedState) -> None:
         self.settings = dict(AUTOPILOT_DEFAULTS)
@@ -30,22 +33,22 @@ class AutopilotComponent:
 
     @property
     def commands(self) -> Mapping[CommandKind, Apply]:
-        """They are written together."""
+        """The handler for the command that replaces the autopilot configuration."""
         return {CommandKind.AUTOPILOT_SET: self._set_autopilot}
 
     def head(self) -> dict[str, Any]:
-        """All settings."""
+        """Return the autopilot fields for a snapshot header."""
         return {"autopilot": dict(self.settings), "autopilot_index": self.index}
 
     @staticmethod
     def check_untrusted(head: Head) -> None:
-        """Only settings that we know, of the right types."""
+        """Check that a snapshot header has only known autopilot settings of the right types."""
         if type(head["autopilot_index"]) is not int:
-            raise ValueError("autopilot_index is no number")
+            raise ValueError("autopilot_index is not an integer")
         _check_settings(dict(head["autopilot"]))
 
     def take(self, head: Head) -> None:
-        """Take them over; those that an earlier release did not have are as they always are."""
+        """Load the settings from a snapshot header, using defaults for those that it lacks."""
         self.settings = {**AUTOPILOT_DEFAULTS, **head["autopilot"]}
         self.index = head["autopilot_index"]
 
@@ -62,4 +65,4 @@ class AutopilotComponent:
 def _check_settings(settings: Mapping[str, Any]) -> None:
     for name, value in settings.items():
         if type(value) is not type(AUTOPILOT_DEFAULTS.get(name)):
-            raise ValueError(f"an unknown setting: {name}")
+            raise ValueError(f"unknown or mistyped autopilot setting: {name}")

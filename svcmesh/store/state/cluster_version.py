@@ -1,9 +1,11 @@
-"""What not every release can read: each novelty, and the level from which a group may use it.
+"""Version-gated features, and the cluster version from which each may be used.
 
-A server that does not know a command answers it with an error and goes on, in another state than
-the rest. So a group has a level (`raft/cluster_meta.py`): its leader raises it when the last member has
-a release that knows it, and before that what needs it is refused. Whoever adds something to the
-log, to snapshots or to calls raises `LATEST`, and adds a line here if it is a command.
+A server that does not know a command returns an error and continues, so its state would diverge. A
+Raft cluster therefore has a cluster version (`raft/cluster_meta.py`). The leader raises it once
+every server supports it, and until then commands that need it are rejected.
+
+When you add something to the log, snapshots or RPCs, raise `LATEST`. If it is a command, also add
+it to `VERSIONED_FEATURES`.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -13,64 +15,64 @@ from svcmesh.net.rpc.packing import has_raw_text, pack
 from svcmesh.store.state.commands import CommandKind
 
 IDENTITY: Final = 1
-"""The group has a name: in the log, in snapshots' meta data, in what servers send each other."""
+"""The cluster ID, in the log, snapshot metadata and messages between servers."""
 
 ACCESS: Final = 2
-"""Access control: in the log and in snapshots."""
+"""ACLs, in the log and in snapshots."""
 
 LARGE_VALUES: Final = 3
-"""Values of more than `SMALL_BYTES_MAX`, which servers refused before."""
+"""Values larger than `SMALL_BYTES_MAX`, which older servers reject."""
 
 MADE: Final = 4
-"""Which tokens were made for the configuration, so that who deletes one does so for good."""
+"""A record of the tokens created from the configuration, so that deleting one is permanent."""
 
 ABOVE: Final = 4
-"""Indexes that are ahead of the log's, since a snapshot with higher ones was restored."""
+"""Indexes ahead of the Raft log's, after restoring a snapshot with higher indexes."""
 
 MOVING: Final = 5
-"""Taking the place of Consul's store, with changes that follow its snapshot."""
+"""Store cutover from Consul, including changes made after its snapshot."""
 
 MARKS: Final = 5
-"""When and for whom keys were changed: in commands and in snapshots."""
+"""Modification metadata (time and token) for KV entries, in commands and in snapshots."""
 
 MESH: Final = 5
 """The service mesh: in the log and in snapshots."""
 
 RAW_NAMES: Final = 6
-"""Names that are no UTF-8 (`rpc/packing.py`): in commands and in snapshots."""
+"""Names that are not valid UTF-8 (`net/rpc/packing.py`), in commands and in snapshots."""
 
 SEQUENCE_PRUNING: Final = 7
 """Counters of deleted sequential keys are replaced by one high-water mark (`sequences.py`)."""
 
 LATEST: Final = SEQUENCE_PRUNING
-"""What this release can read."""
+"""The highest cluster version that this release supports."""
 
 
 Test = Callable[[CommandKind | None, Any], bool]
-"""Whether a command, given by its kind and body, has something; or a question, without a kind."""
+"""Tests whether a command (kind and body) uses a feature. The kind is None for a query."""
 
 
 class VersionedFeature(NamedTuple):
-    """Something that came with a level."""
+    """A feature that requires a minimum cluster version."""
 
     level: int
     what: str
-    """For the refusal, as "a transaction with get-or-empty"."""
+    """Names the feature in the error message, such as "a transaction with get-or-empty"."""
     is_in: Test
 
 
 ACCESS_KEY: Final = "access-records"
-"""Of access control in the head of a snapshot."""
+"""Snapshot header key for the ACL state."""
 MADE_KEY: Final = "made-tokens"
-"""Likewise, of tokens that were made for the configuration."""
+"""Snapshot header key for the tokens created from the configuration."""
 MARKS_KEY: Final = "marks-of-changes"
-"""Likewise, how many marks there are."""
+"""Snapshot header key for the number of modification metadata rows."""
 MESH_KEY: Final = "mesh-records"
-"""Likewise, of the service mesh."""
+"""Snapshot header key for the service mesh records."""
 RAW_NAMES_KEY: Final = "raw-names"
-"""Likewise, that there may be names which are no UTF-8."""
+"""Snapshot header key that is present if some names may not be valid UTF-8."""
 SEQUENCE_FLOOR_KEY: Final = "sequence-floor"
-"""Likewise, the high-water mark of dropped sequence counters."""
+"""Snapshot header key for the high-water mark of dropped sequence counters."""
 
 SMALL_BYTES_MAX: Final = 512 * 1024
 _WITH_VALUE: Final = frozenset(
@@ -91,7 +93,7 @@ def _is_large(value: object) -> bool:
 
 
 def _is(*kinds: CommandKind, restores: str = "") -> Test:
-    """Whether a command is one of these, or restores a snapshot with this key in its head."""
+    """Return a test for commands of `kinds`, and for restores that contain the key `restores`."""
     packed = pack(restores) if restores else None
 
     def is_in(kind: CommandKind | None, body: Any) -> bool:  # noqa: ANN401 -- as in `VersionedFeature`
@@ -118,25 +120,25 @@ NOVELTIES: Final[tuple[VersionedFeature, ...]] = (
     ),
     VersionedFeature(
         MADE,
-        "tokens that stay deleted though the configuration has them",
+        "permanent deletion of tokens from the configuration",
         _is(CommandKind.ACCESS_MADE, restores=MADE_KEY),
     ),
     VersionedFeature(
-        ABOVE, "a snapshot whose indexes are above those here", _is(CommandKind.RESTORE_ABOVE)
+        ABOVE, "a snapshot with higher indexes than this cluster's", _is(CommandKind.RESTORE_ABOVE)
     ),
     VersionedFeature(
-        ABOVE, "the end of a session that came with a snapshot", _is(CommandKind.SESSION_LOSE)
+        ABOVE, "invalidating a session restored from a snapshot", _is(CommandKind.SESSION_LOSE)
     ),
-    VersionedFeature(MARKS, "a snapshot that says when keys were changed", _is(restores=MARKS_KEY)),
+    VersionedFeature(MARKS, "a snapshot with key modification times", _is(restores=MARKS_KEY)),
     VersionedFeature(MESH, "the service mesh", _is(CommandKind.MESH_CHANGE, restores=MESH_KEY)),
     VersionedFeature(
         MOVING,
-        "taking the place of Consul's store",
+        "store cutover from Consul",
         _is(CommandKind.COUNTS_SET, CommandKind.RESTORE_MOVED),
     ),
     VersionedFeature(
         RAW_NAMES,
-        "a name that is no UTF-8",
+        "a name that is not valid UTF-8",
         lambda kind, body: _restores_raw_names(kind, body) or has_raw_text(body),
     ),
     VersionedFeature(
@@ -150,17 +152,17 @@ NOVELTIES: Final[tuple[VersionedFeature, ...]] = (
 def new_in(
     kind: CommandKind | None, body: object, novelties: Sequence[VersionedFeature] = NOVELTIES
 ) -> list[VersionedFeature]:
-    """What a command has that not every release knows: nothing, mostly."""
+    """Return the version-gated features that a command uses. Usually there are none."""
     return [one for one in novelties if one.is_in(kind, body)]
 
 
 def refusal(
     new: Sequence[VersionedFeature], *, level: int | None, reads: Mapping[str, int]
 ) -> str | None:
-    """Why a command with this in it cannot be in the log of a group of this level; None: it can.
+    """Return why a command that uses the features `new` is rejected, or None if it is allowed.
 
-    `reads` is the level that each server's release can read, by name; without a `level` the lowest
-    of these counts.
+    `level` is the cluster version. `reads` maps each server's name to the highest version that it
+    supports. If `level` is None, the lowest of those is used.
     """
     if level is None:
         level = min(reads.values(), default=LATEST)

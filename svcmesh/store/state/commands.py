@@ -1,9 +1,9 @@
-"""Commands: what is written into the log, and what the state machine answers.
+"""The commands in the Raft log, and the state machine's responses.
 
-A command is msgpack `[kind, wall-clock milliseconds, body]`, and from level `levels.MARKS` on the
-accessor of the token that it is for, which is empty without one. The clock is the proposer's: the
-state machine has none of its own, or servers would disagree. An answer is `["ok", value]` or
-`["error", text]`; both travel from server to server.
+A command is the msgpack array `[kind, wall-clock milliseconds, body]`. From cluster version `MARKS`
+on, it also has the accessor ID of the requesting token, which is empty if there is none. The time
+comes from the proposer, because servers would diverge if the state machine read a clock. A response
+is `["ok", value]` or `["error", text]`. Both are sent between servers.
 """
 
 from collections.abc import Callable
@@ -18,28 +18,28 @@ from svcmesh.net.rpc.packing import pack, reader_of
 CommandAnswer = list[Any]
 
 Decoded = Any
-"""What msgpack has decoded; whoever takes it looks at its types, or `decode_command` has."""
+"""A decoded msgpack value. The receiver must check its types unless `decode_command` has."""
 
 
 class CommandError(SvcmeshError):
-    """The state machine refused a command; nothing has changed. The text is Consul's."""
+    """The state machine rejected a command and nothing changed. Uses Consul's text if any."""
 
 
 class CommandKind(StrEnum):
-    """What a command does; its body."""
+    """The command types in the Raft log. Each member's docstring lists the command's body."""
 
     SET = "kv.set"
     """key, value, flags"""
     CAS = "kv.cas"
-    """key, value, flags, expected index (0: not there); answers whether it was written"""
+    """key, value, flags, expected index (0: must not exist); returns whether it was written"""
     SEQUENCE = "kv.sequence"
-    """prefix, value, flags, session or empty; answers the key that was made"""
+    """prefix, value, flags, session or empty; returns the generated key"""
     PRUNE_SEQUENCES = "sequences.prune"
     """empty; from now on, counters of deleted keys are dropped (`sequences.py`)"""
     LOCK = "kv.lock"
-    """key, value, flags, session; answers whether it holds the lock now"""
+    """key, value, flags, session; returns whether the session now holds the lock"""
     UNLOCK = "kv.unlock"
-    """key, value, flags, session; answers whether it held the lock"""
+    """key, value, flags, session; returns whether the session held the lock"""
     DELETE = "kv.delete"
     """key"""
     DELETE_CAS = "kv.delete-cas"
@@ -51,47 +51,49 @@ class CommandKind(StrEnum):
     SESSION_CREATE = "session.create"
     """a packed session"""
     SESSION_DESTROY = "session.destroy"
-    """id, whether its locks are delayed"""
+    """session ID, whether the lock delay applies"""
     SESSION_LOSE = "session.lose"
-    """the same for one whose holder may be well elsewhere: its keys stay, whatever its behavior"""
+    """like `SESSION_DESTROY`, but never deletes keys, because the holder may be alive elsewhere"""
     AUTOPILOT_SET = "autopilot.set"
-    """settings, expected index or None; answers whether they were written"""
+    """settings, expected index or None; returns whether they were written"""
     ACCESS_SET = "access.set"
-    """a packed record (`svcmesh.acl.records`), the index of the one before it (0: there is none);
-    answers the index of the change, 0 if another is there"""
+    """a packed record (`svcmesh.acl.records`), its expected index (0: must not exist); returns the
+    new index, or 0 on a mismatch
+    """
     ACCESS_DELETE = "access.delete"
-    """kind of records, their ids; answers whether any was there"""
+    """record type, record IDs; returns whether any existed"""
     ACCESS_BOOTSTRAP = "access.bootstrap"
-    """a packed token, the index of the first one before it (0: there is none); answers the same"""
+    """a packed token, the index of the previous bootstrap (0: none); returns like `ACCESS_SET`"""
     ACCESS_MADE = "access.made"
-    """the digest of the secret of a token that the configuration has; see `initial_tokens_component.py`"""
+    """the digest of a configured token's secret ID; see `initial_tokens_component.py`"""
     RESTORE_BEGIN = "restore.begin"
-    """an id of the restoration"""
+    """restore ID"""
     RESTORE_PART = "restore.part"
-    """id, bytes"""
+    """restore ID, a chunk of the snapshot"""
     RESTORE_END = "restore.end"
-    """id; everything is replaced"""
+    """restore ID; replaces the whole state"""
     RESTORE_ABOVE = "restore.above"
-    """the same, and the next index is above all that were restored"""
+    """like `RESTORE_END`, and continues with an index above all restored indexes"""
     RESTORE_MOVED = "restore.moved"
-    """id, the edition of `cutover_component.py`: the same, and from now on this store counts; answers
-    the new edition"""
+    """restore ID, expected cutover version (`cutover_component.py`); like `RESTORE_ABOVE`, and
+    makes this store authoritative; returns the new cutover version
+    """
     MESH_CHANGE = "mesh.change"
-    """packed records (`svcmesh.mesh.records`), keys of those to delete, and keys with the index
-    that the caller has seen of each (0: it is not there); answers the index of the change, 0 if one
-    of these is another by now"""
+    """packed records (`svcmesh.mesh.records`), keys of records to delete, and keys with their
+    expected indexes (0: must not exist); returns the new index, or 0 on a mismatch
+    """
     COUNTS_SET = "counts.set"
-    """the edition that was seen, the phase that follows; answers the new edition"""
+    """expected cutover version, next cutover phase; returns the new version"""
     COUNTS_CLOSE = "counts.close"
-    """the edition that was seen: the store takes no writes any more"""
+    """expected cutover version; closes the store to writes"""
 
 
 Operation = tuple[str, str, bytes, int, int, str]
-"""One of a transaction, see `transactions.py`."""
+"""One operation of a transaction; see `transactions.py`."""
 
 
 class _PackedSession(NamedTuple):
-    """As `Session.pack` has it."""
+    """The format that `Session.pack` produces."""
 
     id: str
     name: str
@@ -104,7 +106,7 @@ class _PackedSession(NamedTuple):
     create_index: int
     modify_index: int
     older_checks: tuple[str, ...] = ()
-    """Those of older releases have none."""
+    """Absent in sessions from older releases."""
 
 
 _READERS: Final[dict[str, tuple[CommandKind, Callable[[msgspec.Raw], Decoded]]]] = {
@@ -138,12 +140,15 @@ _READERS: Final[dict[str, tuple[CommandKind, Callable[[msgspec.Raw], Decoded]]]]
         CommandKind.MESH_CHANGE: tuple[bytes, list[tuple[str, str]], list[tuple[str, str, int]]],
     }.items()
 }
-"""What is in a body. A stranger's must not get further: what is once in the state is in every
-server's. All releases in a group refuse the same, or their states would differ."""
+"""The body type of each command.
+
+Malformed input must stop here, because the state is replicated to every server. All releases in a
+cluster must reject the same bodies, or their states diverge.
+"""
 
 
 class _Entry(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    """A command as it stands in the log."""
+    """The encoding of a command in the Raft log."""
 
     kind: str
     wall_ms: Any
@@ -157,17 +162,17 @@ _read_entry: Final = msgspec.msgpack.Decoder(_Entry).decode
 def encode_command(
     kind: CommandKind, body: object, *, wall_ms: int, accessor: str | None = None
 ) -> bytes:
-    """As it stands in the log; `accessor` is that of the token that it is for, if it says so."""
+    """Encode a command for the Raft log. `accessor` identifies the requesting token, if given."""
     if accessor is None:
         return pack([kind, wall_ms, body])
     return pack([kind, wall_ms, body, accessor])
 
 
 def decode_command(data: bytes) -> tuple[CommandKind, int, Decoded, str | None]:
-    """Read what `encode_command` of this or an older version wrote: kind, time, body, accessor.
+    """Decode a command from the Raft log into (kind, wall-clock ms, body, accessor ID).
 
     Raises:
-        CommandError: It is none that this version knows.
+        CommandError: The command is malformed or unknown to this version.
     """
     try:
         entry = _read_entry(data)
@@ -178,7 +183,7 @@ def decode_command(data: bytes) -> tuple[CommandKind, int, Decoded, str | None]:
 
 
 def is_transaction(body: Decoded) -> bool:
-    """Whether it is a list of operations."""
+    """Return whether `body` is a well-formed list of transaction operations."""
     types = get_args(Operation)
     return isinstance(body, list) and all(
         isinstance(each, list) and tuple(map(type, each)) == types for each in body

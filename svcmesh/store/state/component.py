@@ -1,7 +1,7 @@
-"""What a part of the state is, and what all parts share.
+"""The interface of a state machine component, and the state that components share.
 
-A part is one subject: its commands, and what of it stands in the head of a frozen state. To add
-one, write it beside the others and put it into the table of `components.py`.
+A component covers one subject: its commands and its fields in the snapshot header. To add one,
+create a module in this package and list it in `components.py`.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -15,19 +15,19 @@ from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.sessions import SessionTable
 
 Apply = Callable[[Decoded, int, int], Any]
-"""Applies a command's body at an index and a wall-clock time (ms); its value, or steps to it.
+"""Applies a command's body at an index and a wall-clock time (ms). Returns a value or `Steps`.
 
-It raises `CommandError`, and has changed nothing but keys then: those are undone.
+If it raises `CommandError`, it must have changed only KV entries, which are rolled back.
 """
 
 Head = Mapping[str, Any]
 
 
 class Topic(NamedTuple):
-    """What a query can wait for.
+    """A subject that a blocking query can watch.
 
-    ("key", k), ("prefix", p), ("session", id), ("sessions", ""), ("access", ""),
-    ("counts", ""), ("mesh", "").
+    One of ("key", k), ("prefix", p), ("session", id), ("sessions", ""), ("access", ""), ("counts",
+    "") and ("mesh", "").
     """
 
     part: str
@@ -36,42 +36,42 @@ class Topic(NamedTuple):
 
 SESSIONS: Final = Topic("sessions", "")
 ACCESS: Final = Topic("access", "")
-"""Any change of access control."""
+"""Any ACL change."""
 COUNTS: Final = Topic("counts", "")
-"""Another store counts."""
+"""A change of the store cutover phase."""
 MESH: Final = Topic("mesh", "")
-"""Any change of the service mesh."""
+"""Any change to the service mesh records."""
 
 
 class SharedState(Struct):
-    """What more than one part needs. A restored snapshot brings other keys."""
+    """State that several components use. A snapshot restore replaces `keys` and `marks`."""
 
     keys: KeySpace
     sessions: SessionTable
     fire: Callable[[Iterable[Topic]], None]
-    """Wakes who waits for one of these."""
+    """Wakes the blocking queries that watch any of these topics."""
     marks: KeyAudit = field(default_factory=KeyAudit)
 
 
 class StateComponent(Protocol):
-    """One subject of the state."""
+    """The part of the state machine that handles one subject, such as sessions or ACLs."""
 
     def __init__(self, shared: SharedState) -> None: ...
 
     @property
     def commands(self) -> Mapping[CommandKind, Apply]:
-        """What it can do."""
+        """The handler for each of the component's command types."""
 
     def head(self) -> dict[str, Any]:
-        """Its fields in the head of a frozen state."""
+        """Return the component's fields for the snapshot header."""
 
     @staticmethod
     def check_untrusted(head: Head) -> None:
-        """Look at its fields in the head of a state that comes from elsewhere.
+        """Validate the component's fields in an untrusted snapshot header.
 
         Raises:
-            ValueError, TypeError, KeyError: They have another shape.
+            ValueError, TypeError, KeyError: The fields are malformed.
         """
 
     def take(self, head: Head) -> None:
-        """Take over from a head that was checked; keys and sessions are there already."""
+        """Load state from a validated snapshot header. Keys and sessions are already restored."""

@@ -1,4 +1,4 @@
-"""The parts of the state, in one table."""
+"""The list of all state machine components."""
 
 from typing import Final
 
@@ -20,14 +20,14 @@ PARTS: Final[tuple[type[StateComponent], ...]] = (
     CutoverComponent,
     MeshComponent,
 )
-"""A new subject of the state is a line here."""
+"""Register new components here."""
 
 
 def check_head_untrusted(head: Head) -> None:
-    """Look at the fields of all parts.
+    """Validate the fields of all components in an untrusted snapshot header.
 
     Raises:
-        ValueError, TypeError, KeyError: They have another shape.
+        ValueError, TypeError, KeyError: The fields are malformed.
     """
     for part in PARTS:
         part.check_untrusted(head)

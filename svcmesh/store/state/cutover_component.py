@@ -1,11 +1,11 @@
-"""Whether this store counts, in a group that may take the place of a cluster of Consul's.
+"""Records whether this store or Consul's is authoritative during a migration from Consul.
 
-Only here is it decided: `svcmesh/migration/coexistence/` has what agents know of it. Every change has a number, the
-edition, so whoever has seen a later one takes no earlier one for news. A restored snapshot is of
-another time, and does not change it.
+This is the source of truth. `svcmesh/migration/coexistence/` holds each agent's view of it. Every
+change increments a version (`edition`), so that agents can ignore outdated information. Restoring a
+snapshot does not change the cutover state.
 
-Before Consul's store takes its place again this one is closed: from that entry of the log on
-nothing is written, whoever asks and whatever he knows.
+Before a rollback to Consul's store, this store is closed. From that log entry on, all writes are
+rejected, even from agents with an outdated view.
 """
 
 from collections.abc import Mapping
@@ -16,37 +16,43 @@ from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
 from svcmesh.store.state.component import COUNTS, Apply, Head, SharedState
 
 COUNTS_KEY: Final = "counts"
-"""In the head of a snapshot: edition, phase, and whether it is closed."""
+"""Snapshot header key for [version, phase, whether the store is closed]."""
 LEFT_KEY: Final = "left-at-consul"
-"""Likewise, what Consul's store had that has no place here: for the way back."""
+"""Snapshot header key for the Consul-only records that are kept for rollback."""
 OWN_KEYS: Final = frozenset({COUNTS_KEY, LEFT_KEY})
-"""What of a restored snapshot is of no interest here."""
+"""Header keys that are ignored when an operator restores a snapshot."""
 CLOSED: Final = "this store is closed, since Consul's takes its place again"
 
 
 class CutoverPhase(StrEnum):
-    """Whose store counts."""
+    """The phase of the store cutover, which determines the authoritative store."""
 
     UNSAID = ""
-    """Nobody has said: Consul's for a guest in its cluster, ours for anybody else."""
+    """No cutover was started.
+
+    Agents in coexistence mode use Consul's store, and others use this one.
+    """
     CONSUL = "consul"
     MOVING = "moving"
-    """Nobody's: all wait."""
+    """Cutover in progress. Requests are paused."""
     SVCMESH = "svcmesh"
     RETURNING = "returning"
-    """Nobody's: all wait, and Consul's is to count again."""
+    """Rollback in progress. Requests are paused."""
     RETURNED = "returned"
-    """Consul's again. What its servers had before the store moved is of no use any more."""
+    """Rolled back to Consul's store. Consul's data from before the cutover is obsolete."""
     FORCED = "forced"
-    """Consul's, as a person has said while our servers could not. It becomes one of those here."""
+    """An operator forced Consul's store while the svcmesh servers were unavailable.
+
+    It is stored as `CONSUL` or `RETURNED`.
+    """
 
 
 HELD: Final = frozenset({CutoverPhase.MOVING, CutoverPhase.RETURNING})
-"""While one of these is said requests wait."""
+"""The phases in which requests are paused."""
 CONSULS: Final = frozenset(
     {CutoverPhase.UNSAID, CutoverPhase.CONSUL, CutoverPhase.RETURNED, CutoverPhase.FORCED}
 )
-"""By these Consul's store counts for a guest."""
+"""The phases in which agents in coexistence mode use Consul's store."""
 NEXT: Final[Mapping[CutoverPhase, frozenset[CutoverPhase]]] = {
     CutoverPhase.UNSAID: frozenset({CutoverPhase.MOVING}),
     CutoverPhase.CONSUL: frozenset({CutoverPhase.MOVING}),
@@ -59,8 +65,11 @@ NEXT: Final[Mapping[CutoverPhase, frozenset[CutoverPhase]]] = {
     ),
     CutoverPhase.RETURNED: frozenset({CutoverPhase.MOVING, CutoverPhase.SVCMESH}),
 }
-"""What may follow. `SVCMESH` comes with the state that Consul's store had last, or with what was
-closed here: Consul's servers may not have gone on with it."""
+"""The allowed phase transitions.
+
+`SVCMESH` starts with Consul's last state, or reopens the state that was closed here, because
+Consul's servers may never have continued from it.
+"""
 
 WRITES: Final = frozenset(
     {
@@ -71,40 +80,45 @@ WRITES: Final = frozenset(
         CommandKind.RESTORE_END, CommandKind.RESTORE_ABOVE,
     }
 )  # fmt: skip
-"""What somebody relies on once it is acknowledged. That sessions end is none of it: at Consul they
-end as well."""
+"""The commands that a closed store rejects, because clients rely on them once acknowledged.
+
+Session invalidation is not included, because sessions also expire in Consul.
+"""
 
 
 class CutoverComponent:
-    """The phase, and how many there have been."""
+    """The store cutover's current phase and its version, which counts the phase changes."""
 
     def __init__(self, shared: SharedState) -> None:
         self._fire = shared.fire
         self.edition, self.phase = 0, CutoverPhase.UNSAID
         self.is_closed = False
-        """Whether no `WRITES` are taken. Consul's store counts only when this one is closed, if
-        this one ever did."""
+        """Whether `WRITES` are rejected.
+
+        Once this store has been authoritative, it must be closed before Consul's store is used
+        again.
+        """
         self.left = b""
-        """What Consul's store had that has no place here; see `svcmesh/migration/cutover/`."""
+        """Consul-only records kept for rollback; see `svcmesh/migration/cutover/`."""
 
     @property
     def commands(self) -> Mapping[CommandKind, Apply]:
-        """To go on to the next phase."""
+        """The handlers for changing the cutover phase and closing the store."""
         return {CommandKind.COUNTS_SET: self._set, CommandKind.COUNTS_CLOSE: self._close}
 
     def check(self, edition: int, phase: CutoverPhase) -> None:
-        """Refuse a change that was decided on something else than there is.
+        """Check that `edition` is the current version and that `phase` may come next.
 
         Raises:
-            CommandError: There is a later edition, or the phase cannot follow.
+            CommandError: The version differs, or the transition is not allowed.
         """
         if edition != self.edition:
-            raise CommandError(f"whose store counts was changed since: {self.phase or 'unsaid'}")
+            raise CommandError(f"the cutover phase has changed to {self.phase or 'unset'}")
         if phase not in NEXT[self.phase]:
-            raise CommandError(f"{phase} cannot follow {self.phase or 'unsaid'}")
+            raise CommandError(f"cutover phase {phase} cannot follow {self.phase or 'unset'}")
 
     def go_on(self, phase: CutoverPhase) -> int:
-        """Take the next phase; its edition."""
+        """Move to the next cutover phase, and return the new version."""
         if phase is CutoverPhase.SVCMESH:
             self.is_closed = False
         elif phase not in HELD:
@@ -119,20 +133,25 @@ class CutoverComponent:
         phase = CutoverPhase(name)
         self.check(edition, phase)
         if phase is CutoverPhase.SVCMESH and self.phase is CutoverPhase.MOVING:
-            raise CommandError("a store counts together with what it has taken over")
+            raise CommandError("the cutover can complete only by importing Consul's data")
         if phase is CutoverPhase.RETURNED and not self.is_closed:
-            raise CommandError("this store still takes writes, and would lose them")
+            raise CommandError(
+                "cannot roll back: the store still accepts writes that would be lost"
+            )
         return self.go_on(phase)
 
     def _close(self, body: Decoded, _: int, __: int) -> bool:
         (edition,) = body
         if edition != self.edition or self.phase is not CutoverPhase.RETURNING:
-            raise CommandError("a store is closed only while all wait for Consul's")
+            raise CommandError("the store can be closed only during a rollback to Consul")
         self.is_closed = True
         return True
 
     def head(self) -> dict[str, Any]:
-        """Nothing where nobody has said, as not every release can read it."""
+        """Return the cutover fields for a snapshot header.
+
+        The result is empty before the first cutover, because older releases cannot read it.
+        """
         if not self.edition:
             return {}
         counts = [self.edition, self.phase.value, self.is_closed]
@@ -140,17 +159,17 @@ class CutoverComponent:
 
     @staticmethod
     def check_untrusted(head: Head) -> None:
-        """A number and a phase, and some bytes."""
+        """Raise ValueError if the cutover fields in a snapshot header are malformed."""
         match head.get(COUNTS_KEY, [0, "", False]):
             case [int() as edition, str() as phase, bool()] if edition >= 0:
                 CutoverPhase(phase)
             case _:
-                raise ValueError(f"{COUNTS_KEY}: expected an edition and a phase")
+                raise ValueError(f"{COUNTS_KEY}: expected a version and a phase")
         if not isinstance(head.get(LEFT_KEY, b""), bytes):
             raise ValueError(f"{LEFT_KEY}: expected bytes")
 
     def take(self, head: Head) -> None:
-        """Take them over."""
+        """Load the cutover state from a snapshot header."""
         edition, phase, self.is_closed = head.get(COUNTS_KEY, (0, CutoverPhase.UNSAID, False))
         self.edition, self.phase = edition, CutoverPhase(phase)
         self.left = head.get(LEFT_KEY, b"")

@@ -1,4 +1,4 @@
-"""What a folder of keys shows: of each key below it what a list has room for, of folders less."""
+"""Lists a KV prefix for browsing, with a preview of each key and a summary of each folder."""
 
 from typing import Final, NamedTuple
 
@@ -10,30 +10,30 @@ from svcmesh.store.state.steps import Steps
 SEPARATOR: Final = "/"
 PREVIEW_BYTES: Final = 160
 COUNTED_MAX: Final = 1000
-"""Keys that are counted of a folder; of a larger one it is known that there are more."""
+"""Maximum number of keys counted per folder. Larger folders report this number."""
 
 
 class Listed(NamedTuple):
-    """A key, or a folder, which ends in a slash, with all that is below."""
+    """A row of a KV listing: a key, or a folder (ending in a slash) and the keys under it."""
 
     name: str
     keys: int = 0
-    """Of a folder, how many are in it, at most `COUNTED_MAX`; 0: it is a key."""
+    """The number of keys in a folder, at most `COUNTED_MAX`. 0 for a key."""
     preview: bytes = b""
-    """How the value begins."""
+    """The first bytes of the value."""
     size_bytes: int = 0
     flags: int = 0
     session: str = ""
     modify_index: int = 0
-    """Of a folder, that of the latest change of those that were counted."""
+    """For a folder, the highest modify index of the keys that were counted."""
     changed_ms: int = 0
-    """Wall clock; 0: nobody knows any more."""
+    """Wall-clock time of the last change, or 0 if unknown."""
     accessor: str = ""
-    """Of the token that it was changed with; empty: of none, or nobody knows any more."""
+    """The accessor ID of the token that made the last change. Empty if none or unknown."""
 
 
 def folder_of(name: str, prefix: str) -> str:
-    """The folder below `prefix` that a key is in; empty: it is there itself."""
+    """Return the immediate subfolder of `prefix` that contains the key `name`, or "" if none."""
     at = name.find(SEPARATOR, len(prefix))
     return "" if at < 0 else name[: at + 1]
 
@@ -41,9 +41,9 @@ def folder_of(name: str, prefix: str) -> str:
 def find_listed(
     keys: KeySpace, marks: KeyAudit, prefix: str, *, is_folded: bool
 ) -> Steps[list[Listed]]:
-    """All that begins so, by name; with `is_folded` what is in folders counts as one.
+    """List the keys under `prefix` in order. With `is_folded`, each subfolder is one row.
 
-    Without it, keys in folders have no preview: nobody will see it.
+    Keys in subfolders have no preview, because it is never displayed.
     """
     found: list[Listed] = []
     walk = keys.walk(prefix)
@@ -74,7 +74,7 @@ def find_listed(
 
 
 def add_to_folder(found: list[Listed], folder: str, one: Listed) -> None:
-    """Count a key in its folder, which is the last of those found, or the next."""
+    """Add a key to its folder's summary, which is the last row of `found` or is appended."""
     if not found or found[-1].name != folder:
         found.append(Listed(folder))
     before = found[-1]

@@ -1,6 +1,6 @@
-"""Which tokens the group has made because its servers' configuration has them.
+"""Records which ACL tokens were created from the servers' configuration.
 
-What is there no more of these was deleted, and a restart does not bring it back.
+If such a token no longer exists, it was deleted, and a restart must not recreate it.
 """
 
 from collections.abc import Mapping
@@ -12,27 +12,27 @@ from svcmesh.store.state.commands import CommandKind, Decoded
 from svcmesh.store.state.component import Apply, Head, SharedState
 
 DIGESTS_MAX: Final = 100
-"""The latest are remembered."""
+"""Only the most recent digests are retained."""
 
 
 def digest_of(secret: str) -> str:
-    """What is kept of a secret."""
+    """Return the SHA-256 hex digest that is stored instead of a secret ID."""
     return sha256(secret.encode()).hexdigest()
 
 
 class InitialTokensComponent:
-    """Digests of their secrets, the latest last."""
+    """Digests of the secret IDs of tokens created from the configuration, oldest first."""
 
     def __init__(self, _: SharedState) -> None:
         self._digests: tuple[str, ...] = ()
 
     def has(self, secret: str) -> bool:
-        """Whether the token with this secret was made before."""
+        """Return whether the token with this secret ID was already created."""
         return digest_of(secret) in self._digests
 
     @property
     def commands(self) -> Mapping[CommandKind, Apply]:
-        """What remembers a token that was made."""
+        """The handler that records the creation of a configured token."""
         return {CommandKind.ACCESS_MADE: self._remember}
 
     def _remember(self, body: Decoded, _: int, __: int) -> bool:
@@ -42,18 +42,18 @@ class InitialTokensComponent:
         return True
 
     def head(self) -> dict[str, Any]:
-        """Nothing before the first, as not every release can read it."""
+        """Return the snapshot header fields. Empty if unused, for the sake of older releases."""
         return {MADE_KEY: list(self._digests)} if self._digests else {}
 
     @staticmethod
     def check_untrusted(head: Head) -> None:
-        """A short list of texts."""
+        """Raise ValueError unless the header's digests are a short list of strings."""
         digests = head.get(MADE_KEY, [])
         if not isinstance(digests, list) or len(digests) > DIGESTS_MAX:
-            raise ValueError(f"{MADE_KEY}: expected a short list")
+            raise ValueError(f"{MADE_KEY}: expected a list of at most {DIGESTS_MAX} items")
         if not all(isinstance(one, str) for one in digests):
-            raise ValueError(f"{MADE_KEY}: expected texts")
+            raise ValueError(f"{MADE_KEY}: expected strings")
 
     def take(self, head: Head) -> None:
-        """Take them over."""
+        """Load the digests from a snapshot header."""
         self._digests = tuple(head.get(MADE_KEY, ()))

@@ -1,8 +1,7 @@
-"""Walks over a state that goes on changing, and sees it as it was when the walk began.
+"""Iterates over a point-in-time view of the KV table while the table keeps changing.
 
-Whoever reads much of it, as the writer of a snapshot does, takes one part after another between
-other work. What is about to change and was not reached yet is set aside first, so a walk costs
-memory only for that.
+Large reads, such as writing a snapshot, proceed in batches between other work. An entry that has
+not been reached yet is saved just before it changes, so only changed entries cost memory.
 """
 
 from collections.abc import Iterator
@@ -17,28 +16,31 @@ from svcmesh.store.state.table import RowTable
 
 ENTRIES_PER_PART: Final = 500
 ENTRIES_AFTER_SKIP: Final = 4
-"""In the next part, and twice as many in each one after it: another skip may follow soon."""
+"""The batch size after a skip, since another may follow soon. It doubles with each batch."""
 
 
 class SnapshotIterator:
-    """One walk over the entries of a table, in order. The owner tells it of changes."""
+    """Iterates over a table's entries in key order, as they were when it was created.
+
+    The table's owner must report each change before making it.
+    """
 
     def __init__(self, entries: RowTable, span: Span, *, skips: bool = False) -> None:
-        """`skips`: whoever walks will leave much out."""
+        """Iterate over `span`. Set `skips` to start with small batches if `skip` will be used."""
         self._entries = entries
         self._ahead: Span | None = span
-        """What has not been handed out; None: all has."""
+        """The range not yet returned, or None when finished."""
         self._before: SortedDict[str, Row | None] | None = None
-        """Keys ahead that have changed: what they were, None for nothing. Made for the first."""
+        """The original rows of changed keys in that range (None: did not exist). Created lazily."""
         self._part_entries = ENTRIES_AFTER_SKIP if skips else ENTRIES_PER_PART
         self._sees_hidden = False
 
     def note_hidden(self) -> None:
-        """Entries are about to be hidden: this walk still sees them."""
+        """Keep returning the entries that the table is about to hide."""
         self._sees_hidden = True
 
     def note_change(self, key: str, before: Row | None, *, is_hidden: bool = False) -> None:
-        """A key is about to be another."""
+        """Save the current row of a key that is about to change, if it is still to be returned."""
         if is_hidden and not self._sees_hidden:
             return
         if self._ahead is not None and self._ahead.holds(key):
@@ -47,7 +49,7 @@ class SnapshotIterator:
             self._before.setdefault(key, before)
 
     def parts(self) -> Iterator[list[Row]]:
-        """The entries as they were, part after part; changes may come between two of them."""
+        """Yield the original entries in batches. The table may change between batches."""
         entries = self._entries
         for keys, before in self._parts():
             if before:
@@ -59,21 +61,21 @@ class SnapshotIterator:
                 yield part
 
     def names(self) -> Iterator[list[str]]:
-        """The same, but for their keys alone."""
+        """Yield the original keys in batches. The table may change between batches."""
         for keys, before in self._parts():
             part = [key for key in keys if before.get(key, key) is not None] if before else keys
             if part:
                 yield part
 
     def skip(self, prefix: str) -> None:
-        """Go on behind the keys that begin so; the last part ended before or among them."""
+        """Skip past the keys under `prefix`. The last batch must not have gone beyond them."""
         behind = below(prefix).end
         self._part_entries = ENTRIES_AFTER_SKIP
         if self._ahead is not None:
             self._go_on_from(behind)
 
     def _parts(self) -> Iterator[tuple[list[str], dict[str, Row | None]]]:
-        """Keys in order, with what those of them were that have changed since."""
+        """Yield batches of sorted keys, each with the original rows of those that have changed."""
         while self._ahead is not None:
             most, ahead = self._part_entries, self._ahead
             self._part_entries = min(ENTRIES_PER_PART, 2 * most)
@@ -82,7 +84,7 @@ class SnapshotIterator:
             if self._before is not None:
                 changed = list(islice(self._before.irange(ahead.start), most))
                 if len(changed) == most and (end is None or changed[-1] < end):
-                    # Up to where both are known.
+                    # Stop where both lists are still complete.
                     end = changed[-1]
                 before = {k: self._before.pop(k) for k in changed if end is None or k <= end}
                 keys = [k for k in sorted({*keys, *before}) if end is None or k <= end]
@@ -90,7 +92,7 @@ class SnapshotIterator:
             yield keys, before
 
     def _go_on_from(self, start: str | None) -> None:
-        """`start` is the first key ahead; None: there is none."""
+        """Continue from the key `start`, or finish if it is None."""
         assert self._ahead is not None
         end = self._ahead.end
         is_over = start is None or (end is not None and start >= end)

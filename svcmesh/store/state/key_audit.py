@@ -1,7 +1,7 @@
-"""When keys were changed, and with whose token: of those that were changed last.
+"""Modification metadata for recently changed keys: the time and the token of each change.
 
-Only commands that say for whom they are (`commands.py`) leave a mark, which takes a group of level
-`levels.MARKS`: before that not every server could keep them, and the states would differ.
+Only commands that carry an accessor ID (`commands.py`) are recorded. That requires cluster version
+`MARKS`, because older servers do not store the metadata and their states would diverge.
 """
 
 from collections import OrderedDict
@@ -11,24 +11,25 @@ from sys import intern
 from typing import Final
 
 KEYS_MAX: Final = 65_536
-"""Keys whose last change is known; of others nobody can say any more who it was."""
+"""The number of keys for which the last change is retained."""
 REVISIONS_MAX: Final = 10_000
-"""As many as there are changes in the history."""
+"""Matches the number of changes in the KV history."""
 
 Mark = tuple[str, int, int, str]
-"""The key, or none for all that was changed at once; the index of the change; its wall-clock time
-(ms); the accessor of the token, which may be empty."""
+"""The key (empty in the per-index record), the index of the change, its wall-clock time (ms), and
+the token's accessor ID, which may be empty.
+"""
 
 
 class KeyAudit:
-    """By key for what keys are now, and by index for what they were."""
+    """The time and token of KV changes: by key for the latest, and by index for history."""
 
     def __init__(self) -> None:
         self._by_key: OrderedDict[str, Mark] = OrderedDict()
         self._by_index: OrderedDict[int, Mark] = OrderedDict()
 
     def note(self, keys: Iterable[str], index: int, wall_ms: int, accessor: str) -> None:
-        """Keys have changed; also of those that are gone the index is remembered."""
+        """Record that `keys` changed at `index`. The index is recorded even if `keys` is empty."""
         accessor = intern(accessor)  # few tokens write most keys
         self._by_index[index] = ("", index, wall_ms, accessor)
         if len(self._by_index) > REVISIONS_MAX:
@@ -41,23 +42,23 @@ class KeyAudit:
                 by_key.popitem(last=False)
 
     def find(self, key: str, index: int) -> tuple[int, str]:
-        """The time and the accessor of a change of a key; (0, "") if nobody knows them any more."""
+        """Return the time (ms) and accessor ID of a key's change at `index`, or (0, "")."""
         mark = self._by_key.get(key)
         if mark is None or mark[1] != index:
             mark = self._by_index.get(index, ("", 0, 0, ""))
         return mark[2], mark[3]
 
     def since(self, wall_ms: int) -> list[Mark]:
-        """Those of keys since then, the latest first; of what went all at once, one without key."""
+        """Return the last change of each key modified at or after `wall_ms`, newest first."""
         keys = takewhile(lambda mark: mark[2] >= wall_ms, reversed(self._by_key.values()))
         return list(keys)
 
     def rows(self) -> Sequence[Mark]:
-        """All, for `load`."""
+        """Return all records in the format that `load` accepts."""
         return [*self._by_index.values(), *self._by_key.values()]
 
     def load(self, rows: Iterable[Mark]) -> None:
-        """Take in what `rows` gave, or a part of it."""
+        """Load some or all of the records that `rows` returned."""
         for mark in rows:
             if mark[0]:
                 self._by_key[mark[0]] = mark

@@ -1,4 +1,4 @@
-"""Commands on keys: plain and compared writes, locks, sequences, transactions."""
+"""KV commands: set, check-and-set, delete, locks, sequential keys and transactions."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -12,7 +12,7 @@ from svcmesh.store.state.transactions import run_transaction
 
 
 class KeyComponent:
-    """Keys are shared; the numbers of sequences are its own."""
+    """Applies KV commands to the shared key space, and owns the sequential key counters."""
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
@@ -20,7 +20,7 @@ class KeyComponent:
 
     @property
     def commands(self) -> Mapping[CommandKind, Apply]:
-        """What can be done to keys."""
+        """The handlers for KV commands."""
         return {
             CommandKind.SET: self._set,
             CommandKind.CAS: self._cas,
@@ -35,7 +35,7 @@ class KeyComponent:
         }
 
     def head(self) -> dict[str, Any]:
-        """Where history begins; the keys themselves follow the head."""
+        """Return the KV metadata for a snapshot header. The entries follow the header."""
         keys = self._shared.keys
         return {
             "key_index": keys.index,
@@ -46,15 +46,15 @@ class KeyComponent:
 
     @staticmethod
     def check_untrusted(head: Head) -> None:
-        """Numbers, and names with numbers; earlier formats have no history."""
+        """Validate the KV fields of a snapshot header. Earlier formats have no history fields."""
         number = head["key_index"]
         for name in ("key_index", "history_floor", "forgotten_index"):
             if type(head.get(name, number)) is not int:
-                raise ValueError(f"{name} is no number")
+                raise ValueError(f"{name} is not an integer")
         SequenceCounters.check_untrusted(head)
 
     def take(self, head: Head) -> None:
-        """Go on with the numbers of its sequences."""
+        """Load the sequential key counters from a snapshot header."""
         self.sequences.restore(head)
 
     def _set(self, body: Decoded, index: int, wall_ms: int) -> bool:
@@ -70,7 +70,7 @@ class KeyComponent:
     def _sequence(self, body: Decoded, index: int, wall_ms: int) -> str:
         prefix, value, flags, session = body
         number = self.sequences.next_number(prefix)
-        # Somebody may have written such a key by hand: it stays.
+        # A client may have written such a key directly. Do not overwrite it.
         while self._shared.keys.get(key := sequence_key(prefix, number)) is not None or (
             session and self._shared.sessions.is_delayed(key, wall_ms=wall_ms)
         ):
@@ -103,7 +103,7 @@ class KeyComponent:
     def _delete_cas(self, body: Decoded, index: int, _: int) -> bool:
         key, expected = body
         entry = self._shared.keys.get(key)
-        # One that is not there is as the caller wants it.
+        # Deleting a key that does not exist succeeds.
         if entry is not None and entry.modify_index != expected:
             return False
         self._shared.keys.delete(key, index=index)

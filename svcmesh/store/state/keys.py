@@ -1,7 +1,7 @@
-"""The key/value part of the state: keys in order, what was deleted, and a window of history.
+"""The KV store's data: sorted entries, tombstones and a bounded change history.
 
-What goes over many keys does so in steps (`steps.py`). A great many that are removed at once are
-hidden first, and taken out by `tidy` little by little: for whoever reads it is one change.
+Operations on many keys run incrementally (`steps.py`). A large recursive delete first hides the
+keys, and `tidy` then removes them gradually. Readers see it as one atomic change.
 """
 
 from bisect import bisect_left
@@ -27,22 +27,22 @@ TOMBSTONES_MAX: Final = 65_536
 HISTORY_CHANGES_MAX: Final = 10_000
 HISTORY_BYTES_MAX: Final = 32 * 1024 * 1024
 CHANGES_MAX: Final = 1000
-"""Given at a time, but for those of one index, which are given together."""
+"""Maximum changes per query, except that the changes at one index are never split."""
 DROPPED_MIN: Final = 1000
-"""Fewer keys than that are removed right away."""
+"""Recursive deletes of fewer keys remove them immediately."""
 KEYS_PER_STEP: Final = 200
 
 
 Change = tuple[int, str, Row | None]
-"""The index of a change, its key, and what that was before."""
+"""The index of a change, the key, and its previous row."""
 
 
 Changed = tuple[int, str, KvEntry | None]
-"""The index of a change, its key, and what that is since."""
+"""The index of a change, the key, and its new entry (None if deleted)."""
 
 
 class CompactedError(Exception):
-    """A revision that is no longer known; `floor` is the first that is."""
+    """The requested revision is no longer in the history. `floor` is the oldest one retained."""
 
     def __init__(self, floor: int) -> None:
         super().__init__(f"history begins at {floor}")
@@ -50,44 +50,46 @@ class CompactedError(Exception):
 
 
 class _Dropped(Struct):
-    """Keys that are gone for whoever reads, and not from the tables."""
+    """A range of deleted keys that is hidden from readers but not yet removed from the table."""
 
     span: Span
     index: int
-    """At which they went."""
+    """The index of the delete."""
     left: int
     changed_before: int
-    """How many changes since `begin` came before."""
+    """The number of earlier changes since `begin`."""
 
 
 class KeySpace:
-    """All keys. `index` is that of the last change of any.
+    """All KV entries. `index` is the index of the last change to any key.
 
-    Changes are made between `begin` and either `take_changed` or `undo`.
+    Changes must be made between `begin` and either `commit` or `undo`.
     """
 
     def __init__(self) -> None:
         self.index = 0
         self._entries = RowTable()
         self._deleted: OrderedDict[str, int] = OrderedDict()
-        """Keys that are gone, and the index at which they went, in the order of deletion. What a
-        transaction that failed had brought back stands last."""
+        """Tombstones: deleted keys and the index of each deletion, oldest first.
+
+        Tombstones that a failed transaction restored come last.
+        """
         self._deleted_keys: SortedList[str] = SortedList()
         self._forgotten_index = 0
-        """Of the last deletion that is not in `_deleted` any more."""
+        """The index of the newest tombstone that was reaped."""
         self._history: deque[Change] = deque()
         """Oldest first."""
         self._history_bytes = 0
         self._history_floor = 0
         self._by_session: dict[str, set[str]] = {}
         self._changes: list[tuple[str, Row | None, int | None]] = []
-        """Since `begin`: key, its entry before, and when it had been deleted."""
+        """Undo log since `begin`: the key, its previous row, and its previous tombstone index."""
         self._index_before = 0
         self._dropped: _Dropped | None = None
         self._prefixes = PrefixIndexes()
         self._walks: WeakSet[SnapshotIterator] = WeakSet()
         self.has_raw_names = False
-        """Whether there is or was a key that is no UTF-8, of which history may still know."""
+        """Whether a key that is not valid UTF-8 exists, or existed and may be in the history."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -95,21 +97,20 @@ class KeySpace:
     # -- reading --------------------------------------------------------------------------------
 
     def row(self, key: str) -> Row | None:
-        """The entry of a key as it is stored: another object after every change."""
+        """Return a key's stored row, or None. Every change creates a new row object."""
         return self._entries.get(key)
 
     def get(self, key: str) -> KvEntry | None:
-        """The entry of a key."""
         row = self._entries.get(key)
         return None if row is None else KvEntry._make(row)
 
     def below(self, prefix: str) -> Iterator[KvEntry]:
-        """The entries whose keys begin so, by key."""
+        """Yield the entries whose keys start with `prefix`, in key order."""
         for key in self._keys_below(prefix):
             yield KvEntry._make(self._entries[key])
 
     def find_keys(self, prefix: str, separator: str = "") -> Steps[list[str]]:
-        """The keys that begin so now; those that go on beyond a separator only up to it, once."""
+        """List the keys under `prefix`, truncated after the next `separator` and deduplicated."""
         found: list[str] = []
         walk = self.walk(prefix, skips=bool(separator))
         for names in walk.names():
@@ -120,21 +121,21 @@ class KeySpace:
         return found
 
     def key_index(self, key: str) -> int:
-        """The index of the last change of a key; of all keys when it is not there."""
+        """Return a key's modify index, or the index of the whole KV store if it does not exist."""
         entry = self._entries.get(key)
         return self.index if entry is None else entry[MODIFY_INDEX]
 
     def find_prefix_index(self, prefix: str) -> Steps[int]:
-        """The index of the last change of any key that begins so; of all keys without any.
+        """Return the index of the last change under `prefix`, as of the last step.
 
-        As it is after the last step.
+        If no key has that prefix, return the index of the whole KV store.
         """
         index = yield from self._find_last_change(prefix)
         has_any = next(self._entries.keys(below(prefix)), None) is not None
         return index if has_any else self.index
 
     def _find_last_change(self, prefix: str) -> Steps[int]:
-        """The index of the last change of any key that begins so, also of one that is gone."""
+        """Return the index of the last change under `prefix`, including deletions."""
         while True:
             counted = self._prefixes.get(prefix)
             if not counted.is_whole:
@@ -162,11 +163,11 @@ class KeySpace:
             counted.index = max(counted.index, self._dropped.index)
 
     def held_by(self, session: str) -> Steps[list[str]]:
-        """The keys that a session has locked, in order; the state must not change meanwhile."""
+        """Return the keys that a session has locked, sorted. Do not write between steps."""
         return in_order(self._by_session.get(session, ()))
 
     def find_locked(self, prefix: str) -> Steps[list[Row]]:
-        """The entries below a prefix that sessions have locked, by key, without their values."""
+        """Return the locked entries under `prefix` in key order, without their values."""
         get = self._entries.get
         locked = {
             key: row
@@ -182,10 +183,10 @@ class KeySpace:
         return found
 
     def find_at(self, revision: int, prefix: str, *, is_exact: bool) -> Steps[list[Row]]:
-        """The entries of a prefix, or of one key, as they were after an index.
+        """Return the entries under `prefix` (or that key, if `is_exact`) as of `revision`.
 
         Raises:
-            CompactedError: That is too long ago.
+            CompactedError: The revision is no longer in the history.
         """
         if revision < self._history_floor:
             raise CompactedError(self._history_floor)
@@ -209,12 +210,12 @@ class KeySpace:
         return found + changed
 
     def find_changes(self, after: int, prefix: str, *, is_exact: bool) -> Steps[list[Changed]]:
-        """What has become of a prefix, or of one key, since an index: every change, in order.
+        """Return the changes after an index under `prefix` (or to that key), oldest first.
 
-        The first ones, if there are many: whoever asks goes on from the last one's index.
+        If there are many, only the first are returned. Continue from the index of the last one.
 
         Raises:
-            CompactedError: Some may be forgotten.
+            CompactedError: Some of the changes may no longer be in the history.
         """
         if after < self._history_floor:
             if is_exact:
@@ -240,7 +241,7 @@ class KeySpace:
         return found
 
     def revisions(self, key: str) -> Iterator[tuple[int, Row | None]]:
-        """All that is known of what a key is and was, the latest first, and since which index."""
+        """Yield a key's retained revisions as (index, row or None if deleted), newest first."""
         now = self._entries.get(key)
         for index, name, before in reversed(self._history):
             if name == key:
@@ -250,7 +251,7 @@ class KeySpace:
             yield now[MODIFY_INDEX], now
 
     def _last_change(self, key: str) -> int:
-        """The index of the last change of a key, also of one that is gone."""
+        """Return the index of a key's last change, including a deletion, or 0 if unknown."""
         if self.has_dropped(key, is_exact=True):
             assert self._dropped is not None
             return self._dropped.index
@@ -260,26 +261,27 @@ class KeySpace:
     # -- changing -------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """Note from now on what changes. All is tidied up first."""
+        """Start tracking a new set of changes, after finishing any pending `tidy` work."""
         if self._dropped is not None:
             self.tidy()
         self._changes, self._index_before = [], self.index
 
     @property
     def has_changed(self) -> bool:
-        """Whether anything has since `begin`."""
+        """Whether any key has changed since `begin`."""
         return bool(self._changes) or self._dropped is not None
 
     def take_changed(self) -> list[str]:
-        """The keys that have changed since `begin`; the changes stand.
+        """Commit the changes since `begin`, and return the changed keys.
 
-        Without those that went by `drop_below`: `has_dropped` tells of these.
+        Keys hidden by `drop_below` are not included. Use `has_dropped` for those.
         """
         changes, self._changes = self._changes, []
         if not changes and self._dropped is None:
             return []
         if len(changes) >= HISTORY_CHANGES_MAX and self._history:
-            # There is no room for what was before. To take it out one by one takes long.
+            # The new changes fill the history. Clearing it is faster than evicting entries one by
+            # one.
             self._history_floor = self._history[-1][0]
             self._history.clear()
             self._history_bytes = 0
@@ -306,7 +308,7 @@ class KeySpace:
         return changed
 
     def undo(self) -> Steps[None]:
-        """Take back everything since `begin`."""
+        """Roll back all changes since `begin`."""
         if self._dropped is not None:
             self._entries.show()
             del self._changes[self._dropped.changed_before :]
@@ -335,9 +337,9 @@ class KeySpace:
             self._drop_deletion(entry.key)
 
     def release(self, session: str, *, index: int) -> Steps[list[str]]:
-        """Let go of all locks of a session, whose values stay; the keys, in order.
+        """Release all of a session's locks, keeping the values. Return the keys in order.
 
-        As if each were put, at a quarter of the time: a session may have ten thousand.
+        This is four times as fast as a `put` for each key. A session may hold ten thousand locks.
         """
         held = yield from self.held_by(session)
         entries, changes, walks = self._entries, self._changes, tuple(self._walks)
@@ -355,7 +357,7 @@ class KeySpace:
         return held
 
     def delete(self, key: str, *, index: int) -> bool:
-        """Remove a key; False when there is none."""
+        """Delete a key. Return False if it does not exist."""
         if key not in self._entries:
             return False
         self._note(key, index)
@@ -365,29 +367,28 @@ class KeySpace:
         return True
 
     def delete_all(self, keys: Iterable[str], *, index: int) -> Steps[None]:
-        """Remove keys."""
         for number, key in enumerate(keys, start=1):
             self.delete(key, index=index)
             if number % KEYS_PER_STEP == 0:
                 yield
 
     def delete_below(self, prefix: str, *, index: int) -> Steps[list[str]]:
-        """Remove every key that begins so; which."""
+        """Delete every key that starts with `prefix`, and return the deleted keys."""
         gone = list(self._keys_below(prefix))
         yield from self.delete_all(gone, index=index)
         return gone
 
     def drop_below(self, prefix: str, *, index: int) -> Steps[None]:
-        """Remove every key that begins so, as the last change since `begin`.
+        """Delete every key that starts with `prefix`. Must be the last change before `commit`.
 
-        Many are out of sight at once, and left to `tidy`.
+        If there are many keys, they are hidden immediately and `tidy` removes them later.
         """
         span = below(prefix)
         count = self._entries.count(span)
         if count < DROPPED_MIN:
             yield from self.delete_below(prefix, index=index)
             return
-        # History has no room for those before.
+        # Only the last keys fit in the history.
         last = iter(self._entries.last_keys(span, HISTORY_CHANGES_MAX))
         find = self._entries.peek
         changed_before = len(self._changes)
@@ -402,11 +403,11 @@ class KeySpace:
 
     @property
     def is_tidy(self) -> bool:
-        """Whether `tidy` has nothing to do."""
+        """Whether no hidden keys are waiting for `tidy` to remove them."""
         return self._dropped is None
 
     def tidy(self, is_over: Callable[[], bool] = lambda: False) -> None:
-        """Take what was dropped out of the tables, until `is_over`; the next call goes on."""
+        """Remove hidden keys from the table until `is_over` returns True. Call again to resume."""
         while (dropped := self._dropped) is not None:
             keys = list(islice(self._entries.keys(dropped.span, with_hidden=True), KEYS_PER_STEP))
             walks = tuple(self._walks)
@@ -416,7 +417,7 @@ class KeySpace:
                     walk.note_change(key, row, is_hidden=True)
                 self._unlink(row)
                 if dropped.left > TOMBSTONES_MAX:
-                    # Those after it would push it out.
+                    # Later tombstones would evict this one.
                     self._forgotten_index = dropped.index
                 else:
                     self._add_deletion(key, dropped.index)
@@ -429,7 +430,7 @@ class KeySpace:
                 break
 
     def has_dropped(self, name: str, *, is_exact: bool) -> bool:
-        """Whether a key, or any that begins so, was dropped and is not tidied up yet."""
+        """Return whether the key `name` (or any under it, unless `is_exact`) awaits `tidy`."""
         if is_exact:
             return self._entries.get(name) is None and self._entries.peek(name) is not None
         return self._has_dropped(name)
@@ -437,7 +438,7 @@ class KeySpace:
     def _has_dropped(self, prefix: str) -> bool:
         if self._dropped is None:
             return False
-        # Of two prefixes' spans one is within the other, or they have nothing in common.
+        # The ranges of two prefixes are either nested or disjoint.
         span, dropped = below(prefix), self._dropped.span
         if span.holds(dropped.start):
             return True
@@ -446,26 +447,26 @@ class KeySpace:
     # -- as a whole -----------------------------------------------------------------------------
 
     def parts(self) -> list[object]:
-        """What holds the entries: who has no more use for a great many lets go part by part."""
+        """Return the table's shards, so that a discarded key space can be freed incrementally."""
         return self._entries.parts()
 
     def walk(self, prefix: str = "", *, skips: bool = False) -> SnapshotIterator:
-        """Begin a walk over the entries of a prefix, which later changes do not touch."""
+        """Return an iterator over the entries under `prefix` that later changes do not affect."""
         walk = SnapshotIterator(self._entries, below(prefix), skips=skips)
         self._walks.add(walk)
         return walk
 
     def history(self) -> list[Change]:
-        """What was before each of the last changes, oldest first."""
+        """Return the retained changes with each key's previous row, oldest first."""
         return list(self._history)
 
     def deletions(self) -> list[tuple[str, int]]:
-        """Keys that are gone, and the index at which they went, in the order of deletion."""
+        """Return the tombstones as (key, index of deletion), in order of deletion."""
         return self._all_deletions()[-TOMBSTONES_MAX:]
 
     def _all_deletions(self) -> list[tuple[str, int]]:
-        """What was dropped included; there may be too many."""
-        # Not the ordered view, which is much slower, and has the same order.
+        """Return all tombstones, including hidden keys. May exceed `TOMBSTONES_MAX`."""
+        # The plain dict view has the same order here and is much faster.
         known = list(dict.items(self._deleted))
         if self._dropped is None:
             return known
@@ -474,58 +475,58 @@ class KeySpace:
 
     @property
     def history_floor(self) -> int:
-        """The earliest index as of which `find_at` knows the keys."""
+        """The oldest revision that `find_at` can return."""
         return self._history_floor
 
     @property
     def forgotten_index(self) -> int:
-        """Of the last deletion that is not known any more."""
+        """The index of the newest deletion whose tombstone was reaped."""
         if self._dropped is None:
             return self._forgotten_index
         too_many = self._all_deletions()[:-TOMBSTONES_MAX]
         return max([self._forgotten_index, *(index for _, index in too_many)])
 
     def load(self, rows: Iterable[Row]) -> None:
-        """Take in entries as they are, before `finish_loading`; they come in order."""
+        """Load entries from a snapshot, in key order. Call before `finish_loading`."""
         for row in rows:
             self._entries[row[0]] = row
             self._link(row)
 
     def load_later(self, rows: Iterable[Row]) -> None:
-        """Take in entries that may be there already, before `finish_loading`; in any order."""
+        """Load entries that may replace loaded ones, in any order. Call before `finish_loading`."""
         for row in rows:
             self._unlink(self._entries.get(row[0]))
             self._entries[row[0]] = row
             self._link(row)
 
     def unload(self, keys: Iterable[str]) -> None:
-        """Take out entries, as if they had never been there, before `finish_loading`."""
+        """Remove loaded entries without leaving tombstones. Call before `finish_loading`."""
         for key in keys:
             self._unlink(self._entries.pop(key))
 
     def load_deletions(self, deletions: Iterable[tuple[str, int]]) -> None:
-        """Take in deletions as they are, before `finish_loading`."""
+        """Load tombstones from a snapshot. Call before `finish_loading`."""
         for key, index in deletions:
             self._add_deletion(key, index)
 
     def load_history(self, changes: Iterable[Change]) -> None:
-        """Take in changes as they are, oldest first, before `finish_loading`."""
+        """Load history from a snapshot, oldest first. Call before `finish_loading`."""
         for change in changes:
             self._history.append(change)
             self._history_bytes += _size_bytes(change[2])
 
     def finish_loading(self, *, index: int, floor: int, forgotten: int) -> None:
-        """All is loaded.
+        """Set the indexes after all data from a snapshot has been loaded.
 
         Args:
-            index: Of the last change.
-            floor: Where history begins.
-            forgotten: Of the last deletion that is not known any more.
+            index: The index of the last change.
+            floor: The oldest revision in the history.
+            forgotten: The index of the newest deletion whose tombstone was reaped.
         """
         self.index, self._history_floor, self._forgotten_index = index, floor, forgotten
 
     def forget_history(self, *, index: int) -> None:
-        """Begin anew at `index`: what was before is another cluster's, or another time's."""
+        """Discard the history and tombstones, and restart at `index`, after a snapshot restore."""
         self._history.clear()
         self._history_bytes = 0
         self._deleted.clear()
@@ -540,10 +541,10 @@ class KeySpace:
         return self._entries.keys(below(prefix))
 
     def _note(self, key: str, index: int) -> None:
-        """A key is about to change."""
+        """Save a key's current state for undo and for open iterators, before it changes."""
         before = self._entries.get(key)
         self._changes.append((key, before, self._deleted.get(key)))
-        # Going through an empty one costs more than the rest of a change.
+        # Iterating over an empty WeakSet costs more than the rest of the change.
         if len(self._walks):
             self._tell_walks(key, before)
         if before is not None and before[SESSION]:
@@ -571,7 +572,7 @@ class KeySpace:
 
     def _forget_deletions(self) -> None:
         while len(self._deleted) > TOMBSTONES_MAX:
-            # By the index, because what was brought back and taken back again is out of order.
+            # Use the maximum, because tombstones restored by `undo` are out of order.
             oldest, gone_at = self._deleted.popitem(last=False)
             self._deleted_keys.remove(oldest)
             self._forgotten_index = max(self._forgotten_index, gone_at)

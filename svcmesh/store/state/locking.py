@@ -1,4 +1,4 @@
-"""What a write does to a key: plain, compared, locked (Consul 1.8's rules, oddities included)."""
+"""KV write semantics: set, check-and-set, lock and unlock, as in Consul 1.8, with its quirks."""
 
 from svcmesh.store.state.commands import CommandError
 from svcmesh.store.state.keys import KeySpace
@@ -7,29 +7,29 @@ from svcmesh.store.state.sessions import SessionTable
 
 
 class KeyWriter:
-    """Writes to the keys at one index and instant; made anew for every command."""
+    """Applies KV writes at one index and time. Create a new instance for each command."""
 
     def __init__(self, keys: KeySpace, sessions: SessionTable, *, index: int, wall_ms: int) -> None:
         self._keys, self._sessions = keys, sessions
         self._index, self._wall_ms = index, wall_ms
 
     def put(self, key: str, value: bytes, flags: int) -> KvEntry:
-        """Write a key. Who has it locked keeps it, but the count of its locks begins anew."""
+        """Write a key. A session that holds its lock keeps it, but `lock_index` is reset to 0."""
         old = self._keys.get(key)
         return self._store(key, value, flags, old=old, session="" if old is None else old.session)
 
     def compare_and_put(self, key: str, value: bytes, flags: int, expected: int) -> KvEntry | None:
-        """Write a key whose index is `expected`, or that is not there for 0; None otherwise."""
+        """Write a key if its modify index is `expected` (0: must not exist). Else return None."""
         old = self._keys.get(key)
         if (0 if old is None else old.modify_index) != expected:
             return None
         return self.put(key, value, flags)
 
     def lock(self, key: str, value: bytes, flags: int, session: str) -> KvEntry | None:
-        """Write a key and lock it; None when another session has it, or had until lately.
+        """Write and lock a key. Return None if another session holds it or a lock delay applies.
 
         Raises:
-            CommandError: There is no such session; but for a key that nobody may lock yet.
+            CommandError: The session does not exist. Not raised during a lock delay.
         """
         old = self._keys.get(key)
         holder = "" if old is None else old.session
@@ -45,10 +45,10 @@ class KeyWriter:
         return self._store(key, value, flags, old=old, session=session, lock_index=count)
 
     def unlock(self, key: str, value: bytes, flags: int, session: str) -> KvEntry | None:
-        """Write a key and let go of its lock; None when the session does not have it.
+        """Write a key and release its lock. Return None if the session does not hold the lock.
 
         Raises:
-            CommandError: There is no session, which every unlocked key would be held by.
+            CommandError: `session` is empty, which would match every unlocked key.
         """
         if not session:
             raise CommandError("missing session")
@@ -72,8 +72,8 @@ class KeyWriter:
         created = self._index if old is None else old.create_index
         entry = KvEntry(key, value, flags, lock_index, session, created, self._index)
         if old is not None and entry[:MODIFY_INDEX] == old[:MODIFY_INDEX]:
-            # What is there already is not written again: its index stands, and nobody who waits for
-            # a change is woken for none. Clients that repeat their state all the time are common.
+            # Skip identical writes, so that the index stays the same and no blocking query wakes.
+            # Many clients rewrite the same value repeatedly.
             return old
         self._keys.put(entry)
         return entry

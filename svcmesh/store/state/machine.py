@@ -1,7 +1,7 @@
-"""The state machine of the consistent store: commands in, answers out, watches fired.
+"""The Raft state machine: applies commands, returns their results and fires watches.
 
-A function of the log alone: no clock, no randomness, nothing that differs between servers but who
-watches. Only what is applied here is ever read.
+The state is a function of the log alone. It uses no clock or randomness, and only the watches
+differ between servers. Reads see only applied commands.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -46,9 +46,9 @@ from svcmesh.store.state.steps import Steps, at_once
 
 RESTORE_BYTES_MAX: Final = 4 * 1024 * 1024 * 1024
 RESTORE_IDLE_MS: Final = 600_000
-"""A restoration that nobody goes on with for so long is dropped."""
+"""A snapshot restore that makes no progress for this long is abandoned."""
 RESTORED_INDEX_MAX: Final = 2**62
-"""So many writes are never made: a higher one is wrong, and would leave no room for the next."""
+"""A higher index cannot result from real writes, and would leave too few indexes for new ones."""
 NOTHING_MORE: Final[Mapping[str, object]] = MappingProxyType({})
 
 _REFUSALS: Final = (CommandError, ValueError, TypeError)
@@ -57,31 +57,37 @@ P = TypeVar("P")
 
 
 class StoreState:
-    """All parts of the state, as the log says. The state machine that Raft runs."""
+    """The replicated state machine, which holds all state components and their watches."""
 
     def __init__(self) -> None:
         self.index = 0
-        """Of the last command that was applied, as clients see it."""
+        """The index of the last applied command, as clients see it."""
         self._ahead = 0
-        """By how much it is above the log's: clients have seen the indexes of a restored snapshot,
-        and must not meet them again."""
+        """The offset of `index` from the Raft log index.
+
+        Clients have seen the indexes in a restored snapshot, so those must not be reused.
+        """
         self.moved_index = 0
-        """Where a snapshot was restored last: sessions of before may be of another cluster."""
+        """The index of the last restore above a snapshot's indexes.
+
+        Older sessions may belong to another cluster.
+        """
         self.wall_ms = 0
-        """Of the last command, by the clock of who led then; 0: there has been none since we
-        started."""
+        """The time of the last command, by its proposer's clock. 0 if none was applied since
+        startup.
+        """
         self._watches: WatchRegistry[Topic] = WatchRegistry()
         self._prefix_lengths: dict[int, int] = {}
-        """Lengths of watched prefixes, and how many watches have each."""
+        """The number of prefix watches, by prefix length."""
         self._shared = SharedState(KeySpace(), SessionTable(), self._watches.fire)
         self._parts = [make(self._shared) for make in PARTS]
         self._counting = self.part(CutoverComponent)
         self.sequences = self.part(KeyComponent).sequences
         self._restoring: _Restoration | None = None
         self._author: tuple[int, str] | None = None
-        """Of the present command: its time, and whose it is."""
+        """The time and accessor ID of the current command, if it has an accessor ID."""
         self._replaced: list[object] = []
-        """What is left of keys that others took the place of."""
+        """The shards of replaced key spaces, which `tidy` frees incrementally."""
         self._commands: dict[CommandKind, Apply] = {
             CommandKind.RESTORE_BEGIN: self._begin_restore,
             CommandKind.RESTORE_PART: self._restore_part,
@@ -94,38 +100,37 @@ class StoreState:
 
     @property
     def keys(self) -> KeySpace:
-        """All keys; another object after a snapshot was restored."""
+        """The KV entries. A snapshot restore replaces this object."""
         return self._shared.keys
 
     @property
     def marks(self) -> KeyAudit:
-        """When keys were changed, and by whom."""
+        """The time and token of recent KV changes."""
         return self._shared.marks
 
     @property
     def sessions(self) -> SessionTable:
-        """All sessions."""
         return self._shared.sessions
 
     def part(self, kind: type[P]) -> P:
-        """One of the parts, to read from."""
+        """Return the state component of type `kind`, for reading."""
         return next(part for part in self._parts if isinstance(part, kind))
 
     def index_at(self, log_index: int) -> int:
-        """What clients see as the index of an entry of the log, from the present one on."""
+        """Convert the index of the current or a later log entry to the index that clients see."""
         return log_index + self._ahead
 
     # -- Raft's state machine ---------------------------------------------------------------------
 
     def apply(self, index: int, command: bytes) -> CommandAnswer:
-        """Apply one command; what it answers. A refused one changes nothing."""
+        """Apply a command and return its response. A rejected command changes nothing."""
         begun = self.begin(index, command)
         return begun if isinstance(begun, list) else at_once(begun)
 
     def begin(self, index: int, command: bytes) -> CommandAnswer | Steps[CommandAnswer]:
-        """`apply`, or if that takes long the steps to it.
+        """Start applying a command. Return its response, or the remaining steps if it is slow.
 
-        Nobody may read the state before the last one, or change it.
+        The state must not be read or changed until the last step has run.
         """
         self.index = index = index + self._ahead
         self._shared.keys.begin()
@@ -171,17 +176,17 @@ class StoreState:
         return ["ok", value]
 
     def _refuse(self, error: Exception) -> Steps[CommandAnswer]:
-        # Every server refuses it alike: it says the same everywhere.
+        # Rejection is deterministic, so every server returns the same error.
         yield from self.keys.undo()
         return ["error", str(error)]
 
     @property
     def is_tidy(self) -> bool:
-        """Whether the last command has left nothing for `tidy`."""
+        """Whether no deferred cleanup is left for `tidy`."""
         return self._shared.keys.is_tidy and not self._replaced
 
     def tidy(self, is_over: Callable[[], bool]) -> None:
-        """Do some of what the last command has left to do; `apply` would do all of it first."""
+        """Run deferred cleanup from earlier commands until `is_over` returns True."""
         self.keys.tidy(is_over)
         while self._replaced:
             self._replaced.pop()
@@ -190,13 +195,13 @@ class StoreState:
 
     @property
     def is_restoring(self) -> bool:
-        """Whether another state is on its way that will take the place of this one."""
+        """Whether a snapshot restore is in progress."""
         return self._restoring is not None
 
     def freeze(self, more: Mapping[str, object] = NOTHING_MORE) -> Iterator[bytes]:
-        """The state in parts, as it is now; commands may be applied between two of them.
+        """Serialize the current state in chunks. Commands may be applied between chunks.
 
-        `more` goes into the head with it: whoever loads the state reads over that.
+        `more` is added to the snapshot header, and is ignored when the state is restored.
         """
         restoring = self._restoring
         head: dict[str, Any] = {"index": self.index}
@@ -213,10 +218,10 @@ class StoreState:
         return encode_state(head, self.keys, marks, restoring.parts if restoring else ())
 
     def load(self, state: Iterable[bytes]) -> LoadedState:
-        """Read a frozen state, on any thread; nothing changes.
+        """Decode a serialized state without changing this one. Safe to call on any thread.
 
         Raises:
-            DecodeError: It is none.
+            DecodeError: The data is malformed.
         """
         loader = StateLoader()
         for piece in state:
@@ -224,7 +229,7 @@ class StoreState:
         return loader.finish()
 
     def restore(self, state: LoadedState) -> None:
-        """Take a state that was read for the present one."""
+        """Replace the current state with one that `load` returned."""
         head = state.head
         self.index, self._ahead = head["index"], head.get(AHEAD_KEY, 0)
         self.moved_index = head.get(MOVED_KEY, 0)
@@ -246,7 +251,7 @@ class StoreState:
         return watch
 
     def cancel_watch(self, watch: Watch[Topic]) -> None:
-        """Forget a watch, fired or not; call it once for every watch."""
+        """Remove a watch, whether or not it has fired. Call this exactly once per watch."""
         self._watches.cancel(watch)
         for topic in watch.topics:
             if topic.part == "prefix":
@@ -275,7 +280,7 @@ class StoreState:
                     topics[Topic("prefix", key[:length])] = None
         keyspace = self._shared.keys
         if not keyspace.is_tidy:
-            # There are fewer watches than keys that have gone.
+            # There are fewer watches than deleted keys.
             has_dropped = keyspace.has_dropped
             topics |= dict.fromkeys(
                 topic
@@ -316,25 +321,25 @@ class StoreState:
     def _restore_moved(self, body: Decoded, index: int, _: int) -> int:
         restore_id, edition = body
         if self._counting.phase is not CutoverPhase.MOVING:
-            raise CommandError("Consul's store is taken over only while all wait for that")
+            raise CommandError("Consul's data can be imported only during a store cutover")
         self._counting.check(edition, CutoverPhase.SVCMESH)
         state = self._go_above(restore_id, index)
         self._counting.left = state.head.get(LEFT_KEY, b"")
         return self._counting.go_on(CutoverPhase.SVCMESH)
 
     def _go_above(self, restore_id: str, index: int) -> LoadedState:
-        """Take what was restored, and go on above all its indexes."""
+        """Install the restored state, and continue with an index above all of its indexes."""
         state = self._restored(restore_id)
         highest = state.highest_index
         if highest > RESTORED_INDEX_MAX:
-            raise CommandError(f"snapshot: {highest} is no index")
+            raise CommandError(f"snapshot: index {highest} is too large")
         self._ahead += max(0, highest + 1 - index)
         self.index = self.moved_index = max(index, highest + 1)
         self._replace(state, index=self.index)
         return state
 
     def _restored(self, restore_id: str) -> LoadedState:
-        """What has come of a restoration, which ends with it."""
+        """End the pending restore and return the decoded state."""
         restoring = self._under_way(restore_id)
         self._restoring = None
         try:
@@ -344,7 +349,7 @@ class StoreState:
 
     def _replace(self, state: LoadedState, *, index: int) -> None:
         state.keys.forget_history(index=index)
-        # It may be of a time, or a cluster, in which another store counted.
+        # The snapshot may come from a time or cluster in which a different store was authoritative.
         head = {name: value for name, value in state.head.items() if name not in OWN_KEYS}
         head |= self._counting.head()
         self._take(structs.replace(state, head=head), session_index=index)
@@ -356,32 +361,32 @@ class StoreState:
 
     def _take(self, state: LoadedState, *, session_index: int) -> None:
         head = state.head
-        # To free a hundred thousand at once takes long.
+        # Freeing a hundred thousand entries at once would block the event loop.
         self._replaced += self.keys.parts()
         self._shared.keys, self._shared.marks = state.keys, state.marks
         self.sessions.restore(state.sessions, head["delays"], index=session_index)
         for part in self._parts:
             part.take(head)
         self._restoring = None
-        # Everything may be another: to compare would take longer than to wake everybody.
+        # Anything may have changed, and waking all watchers is faster than comparing.
         self._watches.fire(self._watches.topics())
 
 
 class _Restoration:
-    """A state that comes in parts, and takes the place of the present one when it is whole."""
+    """A snapshot that arrives in chunks and replaces the state once it is complete."""
 
     def __init__(self, id_: str, ends_at_ms: int) -> None:
         self.id, self.ends_at_ms = id_, ends_at_ms
         self.loader = StateLoader()
         self.parts: list[bytes] = []
-        """All so far, for a snapshot that is taken meanwhile."""
+        """The chunks so far, for inclusion in any Raft snapshot taken during the restore."""
         self._bytes = 0
 
     def add(self, part: bytes) -> None:
-        """Take the next part.
+        """Add the next chunk of the snapshot.
 
         Raises:
-            DecodeError: It is of no state, or too much.
+            DecodeError: The chunk is malformed, or the snapshot is too large.
         """
         self._bytes += len(part)
         if self._bytes > RESTORE_BYTES_MAX:

@@ -1,4 +1,4 @@
-"""The service mesh in the state. What a record says has been decided by whoever wrote it."""
+"""The service mesh component of the state machine. Callers validate records before writing."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -13,11 +13,11 @@ from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
 from svcmesh.store.state.component import MESH, Apply, Head, SharedState
 
 _FROZEN: Final = msgspec.msgpack.Decoder(tuple[int, int, bytes])
-"""Index and time of the last change, and all records."""
+"""The index and time of the last change, and all packed records."""
 
 
 class MeshComponent:
-    """All records of the mesh."""
+    """The state machine's service mesh records."""
 
     def __init__(self, shared: SharedState) -> None:
         self._fire = shared.fire
@@ -25,16 +25,16 @@ class MeshComponent:
 
     @property
     def index(self) -> int:
-        """Of the last change; 0: there was none."""
+        """The index of the last mesh change, or 0 if there has been none."""
         return self.table.index
 
     @property
     def commands(self) -> Mapping[CommandKind, Apply]:
-        """To write and delete several at a time."""
+        """The handler that writes and deletes several mesh records atomically."""
         return {CommandKind.MESH_CHANGE: self._change}
 
     def head(self) -> dict[str, Any]:
-        """Nothing before the first change, as not every release can read it."""
+        """Return the snapshot header fields. Empty if unused, for the sake of older releases."""
         if not self.table.index:
             return {}
         frozen = (*self.table.edition, pack_records(self.table.every()))
@@ -42,15 +42,15 @@ class MeshComponent:
 
     @staticmethod
     def check_untrusted(head: Head) -> None:
-        """Records of the right types."""
+        """Validate the mesh records in a snapshot header."""
         _table(head)
 
     def take(self, head: Head) -> None:
-        """Take them over."""
+        """Replace all mesh records with those in a snapshot header."""
         self.table = _table(head)
 
     def _change(self, body: Decoded, index: int, wall_ms: int) -> int:
-        """Answers the index of the change; 0: a record is another than the caller has seen."""
+        """Write and delete records. Return the new index, or 0 if a check-and-set failed."""
         packed, gone, expected = body
         for tag, id_, seen in expected:
             before = self.table.get((tag, id_))
@@ -78,7 +78,7 @@ class MeshComponent:
 
 
 def pack_mesh(records: list[Record], *, index: int) -> bytes:
-    """Write what a head has under `MESH_KEY`, with these records."""
+    """Encode mesh records as a snapshot header's `MESH_KEY` value."""
     return msgspec.msgpack.encode((index, 0, pack_records(records)))
 
 

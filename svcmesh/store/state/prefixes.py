@@ -1,4 +1,4 @@
-"""The index of the last change below a prefix: counted when it is first asked for, then kept."""
+"""Caches the index of the last change under each KV prefix, computed on first use."""
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
@@ -7,26 +7,26 @@ from typing import Final
 from msgspec import Struct
 
 PREFIXES_MAX: Final = 1024
-"""Those asked for the longest time ago are forgotten, and counted again when they are needed."""
+"""The least recently used prefixes are evicted, and recomputed when needed."""
 
 
 class Counted(Struct):
-    """One prefix. Changes are noted while it is still being counted."""
+    """The last change index of one prefix. It is also updated during the initial scan."""
 
     index: int = 0
     is_whole: bool = False
 
 
 class PrefixIndexes:
-    """Indexes by prefix."""
+    """An LRU cache of the index of the last change under each KV prefix."""
 
     def __init__(self) -> None:
         self._counted: OrderedDict[str, Counted] = OrderedDict()
         self._lengths: dict[int, int] = {}
-        """Of the prefixes, and how many have each."""
+        """The number of cached prefixes, by length."""
 
     def get(self, prefix: str) -> Counted:
-        """What is known of a prefix; whoever asks counts it, unless it is whole."""
+        """Return the prefix's entry, creating it if needed. The caller scans an incomplete one."""
         counted = self._counted.get(prefix)
         if counted is None:
             counted = self._counted[prefix] = Counted()
@@ -38,11 +38,11 @@ class PrefixIndexes:
         return counted
 
     def is_current(self, prefix: str, counted: Counted) -> bool:
-        """Whether changes are still noted in what `get` gave."""
+        """Return whether the entry that `get` returned is still cached, and so still updated."""
         return self._counted.get(prefix) is counted
 
     def note(self, keys: Iterable[str], index: int) -> None:
-        """Keys have changed."""
+        """Set the index of every cached prefix of any of `keys`."""
         if not self._counted:
             return
         for key in keys:
@@ -52,7 +52,10 @@ class PrefixIndexes:
                     counted.index = index
 
     def note_where(self, has_changed: Callable[[str], bool], index: int) -> None:
-        """More keys have changed than can be looked at; the prefixes can."""
+        """Set the index of every cached prefix for which `has_changed` returns True.
+
+        Use this when too many keys have changed to check them individually.
+        """
         for prefix, counted in self._counted.items():
             if has_changed(prefix):
                 counted.index = index

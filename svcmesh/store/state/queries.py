@@ -1,6 +1,6 @@
-"""What can be asked of the state: each query names what it waits for, its index, and its answer.
+"""The read queries on the state, with the topics that each one watches.
 
-Answers are what msgpack carries, because a server may be asked by another agent.
+Results consist of msgpack types, because a server may return them to another agent.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,35 +20,38 @@ from svcmesh.store.state.steps import Steps, at_once
 from svcmesh.store.state.transactions import WRITES, run_transaction
 
 REVISIONS_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of all values of one key that are given at once; the latest is always there."""
+"""Maximum total size of a key's revisions in one response. The newest is always included."""
 
 
 class StateQueryResult(Struct, frozen=True):
-    """One answer, as of now."""
+    """The result of a query on the current state."""
 
     index: int
-    """Of the last change of what was asked for."""
-    value: Any  # what msgpack carries
+    """The index of the last change to the queried data."""
+    value: Any  # Any msgpack value.
 
 
 class StoreQuery(Struct, frozen=True):
-    """How one kind of question is answered."""
+    """The definition of one query type: its arguments, watch topics and implementation."""
 
     arguments: tuple[type, ...]
-    """Of another agent; nothing else gets to the functions below."""
+    """The argument types. Arguments from other agents are validated against them."""
     topics: Callable[..., tuple[Topic, ...]]
     begin: Callable[..., StateQueryResult | Steps[StateQueryResult]]
-    """The answer, or steps to one that may be long."""
+    """Returns the result, or the steps that compute a potentially large one."""
     index: Callable[..., Steps[int]] | None = None
-    """That of such an answer, for much less than the answer. Who can wait for one needs it."""
+    """Computes only the result's index, which is much cheaper.
+
+    Blocking queries on large results need it.
+    """
 
     def find(self, store: StoreState, *arguments: object) -> StateQueryResult:
-        """The answer, at once."""
+        """Run the query to completion and return its result."""
         found = self.begin(store, *arguments)
         return found if isinstance(found, StateQueryResult) else at_once(found)
 
     def takes_untrusted(self, arguments: Sequence[object]) -> bool:
-        """Whether these are what is asked with; a transaction's operations included."""
+        """Return whether the arguments, including transaction operations, have the right types."""
         return tuple(map(type, arguments)) == self.arguments and all(
             is_transaction(one) for one in arguments if isinstance(one, list)
         )
@@ -63,7 +66,7 @@ def _list(store: StoreState, prefix: str) -> Steps[StateQueryResult]:
     keys = store.keys
     index = yield from keys.find_prefix_index(prefix)
     entries: list[Row] = []
-    # It begins with the index: there is no step between.
+    # No step separates the index from the start of the iteration, so both see the same state.
     for rows in keys.walk(prefix).parts():
         entries += rows
         yield
@@ -77,7 +80,10 @@ def _keys(store: StoreState, prefix: str, separator: str) -> Steps[StateQueryRes
 
 
 def _locks(store: StoreState, prefix: str) -> Steps[StateQueryResult]:
-    """Who holds what, without the values; with the sessions, among which are those that wait."""
+    """Return the locked entries under `prefix`, without values.
+
+    The index also covers sessions, because those include the clients waiting for a lock.
+    """
     index = yield from _locks_index(store, prefix)
     return StateQueryResult(index, (yield from store.keys.find_locked(prefix)))
 
@@ -92,7 +98,7 @@ def _prefix_index(store: StoreState, prefix: str, *_: str) -> Steps[int]:
 
 
 def _at(store: StoreState, prefix: str, revision: int, is_exact: bool) -> Steps[StateQueryResult]:
-    """Answers [where history begins, entries], or None in their place for what it forgot."""
+    """Return [oldest revision, entries at `revision`]. The entries are None if compacted."""
     index, floor = min(revision, store.index), store.keys.history_floor
     try:
         entries = yield from store.keys.find_at(revision, prefix, is_exact=is_exact)
@@ -108,31 +114,34 @@ def _listed(store: StoreState, prefix: str, is_folded: bool) -> Steps[StateQuery
 
 
 def _news(store: StoreState, since_ms: int) -> Steps[StateQueryResult]:
-    # What changes meanwhile is news to whoever has this answer.
+    # Read the index first, so that the client's next query reports changes made during this one.
     index = store.keys.index
     return StateQueryResult(index, (yield from find_news(store.keys, store.marks, since_ms)))
 
 
 def _revisions(store: StoreState, key: str) -> StateQueryResult:
-    """What a key is and was, the latest first: [index, entry or None, time (ms), accessor]."""
+    """Return a key's revisions as [index, entry or None, time (ms), accessor], newest first."""
     found, size_bytes = list[Any](), 0
     for index, row in store.keys.revisions(key):
         size_bytes += 0 if row is None else len(row[1])
         if found and size_bytes > REVISIONS_BYTES_MAX:
             break
         found.append([index, row, *store.marks.find(key, index)])
-    # Of a key that is gone, too, this is its own: that of all keys would be news all the time.
+    # Use the key's own index even if it is deleted, because the global index changes constantly.
     return StateQueryResult(found[0][0] if found else store.keys.key_index(key), found)
 
 
 def _changes(store: StoreState, prefix: str, after: int, is_exact: bool) -> Steps[StateQueryResult]:
-    """Answers [where history begins, changes]; None in their place if some may be forgotten."""
+    """Return [floor, changes after the index `after`]. The changes are None if compacted.
+
+    `floor` is the oldest retained revision if `after` is 0 or was compacted, and otherwise 0.
+    """
     if not after:
         return StateQueryResult(store.keys.index, [store.keys.history_floor, []])
     try:
         found = yield from store.keys.find_changes(after, prefix, is_exact=is_exact)
     except CompactedError as error:
-        # An index above `after`, or a question that waits would go on waiting.
+        # The index must exceed `after`, or a blocking query would keep blocking.
         return StateQueryResult(max(store.index, after + 1), [error.floor, None])
     changes = [[index, key, None if now is None else now.pack()] for index, key, now in found]
     return StateQueryResult(found[-1][0] if found else min(after, store.index), [0, changes])
@@ -140,7 +149,7 @@ def _changes(store: StoreState, prefix: str, after: int, is_exact: bool) -> Step
 
 def _read_transaction(store: StoreState, operations: list[Any]) -> Steps[StateQueryResult]:
     if any(operation[0] in WRITES for operation in operations):
-        raise CommandError("a transaction that writes is no query")
+        raise CommandError("a read-only transaction cannot contain writes")
     index = store.index
     found = yield from run_transaction(
         operations, store.keys, store.sessions, index=index, wall_ms=0

@@ -1,4 +1,4 @@
-"""Which keys have been changed since some time, each once, however often it was."""
+"""Lists the keys that have changed since a given time, each only once."""
 
 from typing import Final, NamedTuple
 
@@ -8,7 +8,7 @@ from svcmesh.store.state.records import CREATE_INDEX
 from svcmesh.store.state.steps import Steps
 
 KEYS_MAX: Final = 10_000
-"""The latest."""
+"""Only the most recently changed keys are returned."""
 KEYS_PER_STEP: Final = 500
 
 CREATED: Final = "created"
@@ -17,20 +17,20 @@ DELETED: Final = "deleted"
 
 
 class RecentKeys(NamedTuple):
-    """What has become of a key."""
+    """The most recent change to one key."""
 
     key: str
     what: str
     changed_ms: int
-    """Wall clock, of the last change."""
+    """Wall-clock time of the change."""
     accessor: str
-    """Of the token that it was changed with; empty: of none."""
+    """The accessor ID of the token that made the change, or empty if none was used."""
     changed_at: int
     """The index of that change."""
 
 
 def find_news(keys: KeySpace, marks: KeyAudit, since_ms: int) -> Steps[list[RecentKeys]]:
-    """The keys that are different from then, as far as anybody remembers, the latest first."""
+    """Return the keys changed since `since_ms`, newest first, as far as records are retained."""
     found: list[RecentKeys] = []
     for count, (key, index, changed_ms, accessor) in enumerate(marks.since(since_ms)):
         row = keys.row(key)
@@ -44,7 +44,7 @@ def find_news(keys: KeySpace, marks: KeyAudit, since_ms: int) -> Steps[list[Rece
             break
         if count % KEYS_PER_STEP == 0:
             yield
-    # Those that went with a large folder have no marks of their own.
+    # Keys removed by a large recursive delete have no per-key metadata.
     known = {one.key for one in found}
     for key, index in reversed(keys.deletions()):
         changed_ms, accessor = marks.find("", index)

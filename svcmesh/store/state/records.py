@@ -1,79 +1,85 @@
-"""What the consistent store holds: entries of the key/value store, and sessions."""
+"""The KV entry and session records of the state store."""
 
 from typing import Any, Final, NamedTuple
 
 from msgspec import convert
 
 VALUE_BYTES_MAX = 3 * 1024 * 1024
-"""Agents may have a lower bound (`limits.kv_max_value_size`)."""
+"""Agents may enforce a lower limit (`limits.kv_max_value_size`)."""
 
 Packed = list[Any]
-"""What msgpack carries."""
+"""A list of msgpack values."""
 
 
 class KvEntry(NamedTuple):
-    """One key. Replaced whole, never changed: a frozen state may share it."""
+    """An entry of the KV store. It is immutable, so that point-in-time views can share it."""
 
     key: str
     value: bytes
     flags: int = 0
-    """Opaque to us, 64 bits."""
+    """An opaque 64-bit value for clients."""
     lock_index: int = 0
-    """How often the key was locked: a fencing token while it is."""
+    """The number of times the key was locked. Serves as a fencing token while it is locked."""
     session: str = ""
-    """The session that holds the lock; empty: none."""
+    """The ID of the session that holds the lock, or empty."""
     create_index: int = 0
     modify_index: int = 0
 
     def pack(self) -> Packed:
-        """As a list, in the order of the fields."""
+        """Return the fields as a list."""
         return list(self)
 
 
 Row = tuple[str, bytes, int, int, str, int, int]
-"""An entry's fields, as they are kept: the garbage collector goes over a named tuple in every full
-pass, and over this in none, which with a million of them is the longest that the loop stands."""
+"""The stored form of a `KvEntry`.
+
+The garbage collector scans named tuples in every full collection but skips these plain tuples. With
+a million entries, that scan would be the longest event loop stall.
+"""
 
 SESSION: Final = 4
 CREATE_INDEX: Final = 5
 MODIFY_INDEX: Final = 6
-"""Where they stand in a row."""
+"""Field positions in a `Row`."""
 
 
 class Session(NamedTuple):
-    """Somebody's claim to be alive: locks last as long as it does."""
+    """A Consul session: a client's lease, which holds locks until it is invalidated."""
 
     id: str
     name: str
     node: str
     node_checks: tuple[str, ...]
-    """Checks of the node that end it when they turn critical."""
+    """Node checks that invalidate the session when they become critical."""
     service_checks: tuple[tuple[str, str], ...]
-    """(check id, namespace) of checks of services, likewise."""
+    """(check ID, namespace) of service checks that do the same."""
     lock_delay_ns: int
-    """How long a key that it held cannot be locked when it ends otherwise than by leave."""
+    """How long the session's keys cannot be locked after it ends with a lock delay."""
     behavior: str
-    """"release" or "delete": what becomes of the keys that it holds."""
+    """What happens to the locked keys when the session ends: "release" or "delete"."""
     ttl: str
-    """A duration as it was given; empty: none."""
+    """The TTL as the client specified it, or empty for none."""
     create_index: int = 0
     modify_index: int = 0
     older_checks: tuple[str, ...] = ()
-    """Those given in the older field `Checks`, which shows them again: they end it too."""
+    """Checks from the legacy `Checks` field, which the API returns there.
+
+    They also invalidate it.
+    """
 
     @property
     def check_ids(self) -> tuple[str, ...]:
-        """All checks that end it when they turn critical."""
+        """All checks that invalidate the session when they become critical."""
         of_services = (check for check, _ in self.service_checks)
         return (*self.node_checks, *self.older_checks, *of_services)
 
     def pack(self) -> Packed:
-        """As a list, in the order of the fields; without the last one if it is empty."""
+        """Return the fields as a list, omitting `older_checks` if it is empty."""
         packed = list(self)
         return packed if self.older_checks else packed[:-1]
 
     @classmethod
     def unpack(cls, packed: Packed) -> "Session":
-        """From `pack`, as this program wrote it."""
-        # One without older checks may be of a version that did not keep them apart.
+        """Build a session from trusted output of `pack`."""
+        # Older versions did not store `older_checks` separately.
         return convert(packed, cls)

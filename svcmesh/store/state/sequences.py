@@ -70,7 +70,7 @@ class SequenceCounters:
     def check_untrusted(head: Head) -> None:
         """Raise ValueError, TypeError or KeyError if the fields in `head` are malformed."""
         if any((type(k), type(v)) != (str, int) for k, v in dict(head["sequences"]).items()):
-            raise ValueError("sequences of another shape")
+            raise ValueError("sequences: expected a map of strings to integers")
         if type(head.get(SEQUENCE_FLOOR_KEY, 0)) is not int:
             raise ValueError(f"{SEQUENCE_FLOOR_KEY}: expected an integer")
 

@@ -1,4 +1,4 @@
-"""Commands on sessions: making one, and ending it, with what becomes of its locks."""
+"""Session commands: create a session, or destroy it and release or delete its locked keys."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -11,14 +11,14 @@ from svcmesh.store.state.steps import Steps
 
 
 class SessionComponent:
-    """The commands about sessions. The sessions are shared with other parts."""
+    """Applies session commands to the session table, which other components share."""
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
 
     @property
     def commands(self) -> Mapping[CommandKind, Apply]:
-        """What can be done to sessions."""
+        """The handlers for session commands."""
         return {
             CommandKind.SESSION_CREATE: self._create_session,
             CommandKind.SESSION_DESTROY: self._destroy_session,
@@ -26,7 +26,7 @@ class SessionComponent:
         }
 
     def head(self) -> dict[str, Any]:
-        """All sessions, and the keys that cannot be locked yet."""
+        """Return the sessions and lock delays for a snapshot header."""
         sessions = self._shared.sessions
         return {
             "session_index": sessions.index,
@@ -36,14 +36,14 @@ class SessionComponent:
 
     @staticmethod
     def check_untrusted(head: Head) -> None:
-        """The sessions themselves are looked at where they are unpacked."""
+        """Validate a snapshot header's session index and lock delays, but not its sessions."""
         if type(head["session_index"]) is not int:
-            raise ValueError("session_index is no number")
+            raise ValueError("session_index is not an integer")
         if any((type(k), type(v)) != (str, int) for k, v in dict(head["delays"]).items()):
-            raise ValueError("delays of another shape")
+            raise ValueError("delays: expected a map of strings to integers")
 
     def take(self, _: Head) -> None:
-        """All of it is shared."""
+        """Do nothing, because the state machine restores the shared session table."""
 
     def _create_session(self, body: Decoded, index: int, _: int) -> str:
         session = Session.unpack(body)._replace(create_index=index, modify_index=index)
@@ -69,7 +69,8 @@ class SessionComponent:
             yield from keys.delete_all(held, index=index)
         else:
             held = yield from keys.release(session_id, index=index)
-        # Sessions are read by who does not wait for the last step: they change in one.
+        # Some readers of sessions do not wait for the last step, so sessions change in a single
+        # step.
         self._shared.sessions.remove(session_id, index=index)
         if held and is_delayed and session.lock_delay_ns:
             until_ms = wall_ms + session.lock_delay_ns // 1_000_000

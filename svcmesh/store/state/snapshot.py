@@ -1,9 +1,9 @@
-"""The state as bytes: what a snapshot holds, written in parts and read in parts.
+"""The snapshot encoding of the state, written and read in chunks.
 
-A msgpack stream: the head (a map), then `[kind, rows]` for entries, deletions, history, marks, and
-parts of another state that is being restored. Format 1 had nothing but entries, without a kind. A
-state that is being restored may go on with what has changed since it was read: entries, keys that
-are gone, and another head in place of the first.
+It is a msgpack stream: a header (a map), then `[kind, rows]` items for entries, tombstones,
+history, modification metadata and the chunks of a pending restore. Format 1 had only entries,
+without a kind. A snapshot being restored may continue with later changes: updated entries, deleted
+keys, and a header that replaces the first.
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
@@ -30,23 +30,23 @@ FORMAT: Final = 2
 FORMATS: Final = (1, 2)
 ROWS_PER_PART: Final = 500
 PART_BYTES: Final = 1024 * 1024
-"""A part of larger values has fewer rows: it is made in one go, while the event loop stands."""
+"""A chunk with large values has fewer rows, because encoding it blocks the event loop."""
 ITEM_BYTES_MAX: Final = 512 * 1024 * 1024
 
 _NIL: Final = msgpack.packb(None)
 
 SESSIONS: Final = "sessions"
-"""In the head, all of them."""
+"""Header key for the list of sessions."""
 AHEAD_KEY: Final = "ahead"
-"""In the head, by how much its indexes are above the log's; absent: not at all."""
+"""Header key for the offset of the state's indexes from the log's. Absent if 0."""
 MOVED_KEY: Final = "moved"
-"""In the head, at which index a snapshot was restored last; absent: never."""
+"""Header key for `StoreState.moved_index`. Absent if 0."""
 ENTRIES, DELETIONS, HISTORY, RESTORING, MARKS = "k", "d", "h", "r", "a"
 LATER, GONE, HEAD = "l", "g", "m"
-"""Changes of what was read before."""
+"""Item kinds that amend earlier data: updated entries, deleted keys and a new header."""
 
 _LENGTH_BYTES: Final = {0xC4: 1, 0xC5: 2, 0xC6: 4}
-"""How long the length of msgpack's bytes is, by what stands before it."""
+"""The size of the length field for each msgpack bin type byte."""
 _BEGINNING_BYTES_MAX: Final = 5
 _RECORDS: Final = Frozen.__struct_fields__.index("records")
 
@@ -56,10 +56,10 @@ T = TypeVar("T")
 def encode_state(
     head: dict[str, Any], keys: KeySpace, marks: Sequence[Mark], restoring: Iterable[bytes]
 ) -> Iterator[bytes]:
-    """Give a state in parts.
+    """Return an iterator over the encoded chunks of a snapshot of the current state.
 
-    The head and what is listed is taken now; keys may change between two parts, which the walk over
-    them does not see. Whoever asks for a part and whoever changes keys is the same thread.
+    Keys may change between chunks without affecting the snapshot. The iterator must be consumed on
+    the thread that changes the keys.
     """
     walk = keys.walk()
     changes, deletions = keys.history(), keys.deletions()
@@ -82,13 +82,13 @@ def encode_state(
 
 
 def _packed_head(head: Mapping[str, Any]) -> Iterator[bytes]:
-    """One map, in more than one part if there are many sessions."""
+    """Encode the header as one msgpack map, split into chunks if there are many sessions."""
     packer = msgpack.Packer()
     part = [packer.pack_map_header(len(head))]
     for name, value in head.items():
         part.append(pack(name))
         if name != SESSIONS:
-            # What is a value by itself is read by those who know it.
+            # A Struct is nested as bytes, which only releases that know it decode.
             part.append(pack(encode(value) if isinstance(value, Struct) else value))
             continue
         part.append(packer.pack_array_header(len(value)))
@@ -117,7 +117,7 @@ def _value_bytes(row: Row | None) -> int:
 
 
 class LoadedState(Struct, frozen=True):
-    """A state that was read, and belongs to nobody yet."""
+    """A state decoded from a snapshot and not yet installed in a state machine."""
 
     head: dict[str, Any]
     sessions: list[Session]
@@ -125,14 +125,17 @@ class LoadedState(Struct, frozen=True):
     marks: KeyAudit
     restoring: list[bytes]
     highest_index: int
-    """Of all that are in it. A key's may be above the head's: earlier releases went on counting
-    below a restored snapshot."""
+    """The highest index in the state.
+
+    A key's index may exceed the header's, because earlier releases continued with lower indexes
+    after a restore.
+    """
 
 
 class StateReader:
-    """Takes a state apart, in pieces of any size; rows are not looked at.
+    """An incremental snapshot parser that accepts chunks of any size. It does not validate rows.
 
-    Whoever feeds it does so on the event loop, perhaps: of a long head each piece brings a part.
+    It may run on the event loop, so even a large header is parsed incrementally.
     """
 
     def __init__(self) -> None:
@@ -141,15 +144,15 @@ class StateReader:
         )
         self._items = self._read()
         self._fed_bytes = self._whole_bytes = 0
-        """All that has come, and where the last item ends."""
+        """The bytes received so far, and the offset at which the last complete item ends."""
         self.head: dict[str, Any] | None = None
         self.sessions: list[Session] = []
 
     def feed_untrusted(self, data: bytes | memoryview) -> Iterator[tuple[Any, Any]]:
-        """Take the next bytes; what is whole by now: kinds and rows.
+        """Parse the next bytes, and yield (kind, rows) for each item that is now complete.
 
         Raises:
-            DecodeError: They are of no state; this reader is of no use any more.
+            DecodeError: The data is malformed. The reader is then unusable.
         """
         try:
             self._unpacker.feed(data)
@@ -160,17 +163,17 @@ class StateReader:
             raise DecodeError("store-state", str(error) or type(error).__name__) from error
 
     def finish(self) -> dict[str, Any]:
-        """The head, when all of the state was fed.
+        """Return the header after all data has been fed.
 
         Raises:
-            DecodeError: It is not whole.
+            DecodeError: The snapshot is truncated.
         """
         if self.head is None or self._whole_bytes < self._fed_bytes:
-            raise DecodeError("store-state", "it is cut short")
+            raise DecodeError("store-state", "the snapshot is truncated")
         return self.head
 
     def _read(self) -> Iterator[tuple[Any, Any] | None]:
-        """Kinds and rows, and None wherever more bytes are needed."""
+        """Yield (kind, rows) for each item, and None whenever more bytes are needed."""
         unpacker = self._unpacker
         self.head = yield from self._read_head()
         while True:
@@ -198,12 +201,12 @@ class StateReader:
             else:
                 head[name] = yield from _once_there(unpacker.unpack)
         if head.get("format") not in FORMATS or SESSIONS not in head:
-            raise ValueError("not a state of this version")
+            raise ValueError("unsupported snapshot format")
         _check_head(head)
         return head
 
     def _read_access(self) -> Generator[None, None, LoadedAccess]:
-        """Read a value by itself as if it were none: so its records can be taken as they come."""
+        """Parse the nested ACL bytes in place, so that records are loaded as they arrive."""
         while self._fed_bytes - self._unpacker.tell() < _BEGINNING_BYTES_MAX:
             yield
         (kind,) = self._unpacker.read_bytes(1)
@@ -220,7 +223,7 @@ class StateReader:
     def _read_rows(
         self, form: type[list[T]], take: Callable[[list[T]], None]
     ) -> Generator[None, None, None]:
-        """Read a list; `take` is given the rows that have come by now."""
+        """Parse a list incrementally, passing each batch of rows to `on_rows`."""
         left = yield from _once_there(self._unpacker.read_array_header)
         while True:
             rows = list[Any]()
@@ -235,7 +238,7 @@ class StateReader:
 
 
 def _once_there(read: Callable[[], T]) -> Generator[None, None, T]:
-    """Read the next thing, as soon as all of it has come."""
+    """Return the result of `read`, yielding until enough data has arrived."""
     while True:
         try:
             return read()
@@ -244,7 +247,7 @@ def _once_there(read: Callable[[], T]) -> Generator[None, None, T]:
 
 
 class StateLoader:
-    """Builds a state from pieces of any size."""
+    """Builds a `LoadedState` from snapshot chunks of any size."""
 
     def __init__(self) -> None:
         self._reader = StateReader()
@@ -252,22 +255,22 @@ class StateLoader:
         self._marks = KeyAudit()
         self._restoring: list[bytes] = []
         self._key_index = 0
-        """The highest of any key."""
+        """The highest modify index of any key."""
 
     def feed_untrusted(self, data: bytes | memoryview) -> None:
-        """Take the next bytes.
+        """Parse and load the next bytes of the snapshot.
 
         Raises:
-            DecodeError: They are of no state; this loader is of no use any more.
+            DecodeError: The data is malformed. The loader is then unusable.
         """
         for kind, rows in self._reader.feed_untrusted(data):
             self._take_rows(kind, rows)
 
     def finish(self) -> LoadedState:
-        """The state, when all of it was fed.
+        """Return the loaded state after all data has been fed.
 
         Raises:
-            DecodeError: It is not whole.
+            DecodeError: The snapshot is truncated.
         """
         head = self._reader.finish()
         index = head["key_index"]
@@ -312,17 +315,17 @@ class StateLoader:
             case "r" if type(rows) is bytes:
                 self._restoring.append(rows)
             case _:
-                raise DecodeError("store-state", "a part of another kind")
+                raise DecodeError("store-state", "the snapshot has an item of an unknown kind")
 
 
 def _check_head(head: dict[str, Any]) -> None:
-    """Go on if all of it has the right shape."""
+    """Raise ValueError, TypeError or KeyError if the snapshot header is malformed."""
     indexes = head["index"], head.get(AHEAD_KEY, 0), head.get(MOVED_KEY, 0)
     if any(type(index) is not int for index in indexes):
-        raise ValueError("index is no number")
+        raise ValueError("index is not an integer")
     check_head_untrusted(head)
     match head.get("restoring"):
         case None | [str(), int()]:
             pass
         case _:
-            raise ValueError("a restoration of another shape")
+            raise ValueError("restoring: expected a restore ID and a deadline")

@@ -1,4 +1,4 @@
-"""Ranges of keys in order, as prefixes make them."""
+"""Key ranges and prefix operations on sorted keys."""
 
 import sys
 from bisect import bisect_left
@@ -8,30 +8,33 @@ from typing import Final, NamedTuple
 LAST: Final = chr(sys.maxunicode)
 
 MANY: Final = 1000
-"""Of more keys than that, it is quicker to ask for each text whether one begins so."""
+"""With more keys than this, testing each prefix against the keys is faster than the reverse."""
 
 
 class Span(NamedTuple):
-    """The keys from `start` up to `end`, which is none of them."""
+    """A half-open key range: from `start` up to but not including `end`."""
 
     start: str = ""
     end: str | None = None
-    """None: there is no end."""
+    """None means unbounded."""
 
     def holds(self, key: str) -> bool:
-        """Whether a key is one of them."""
+        """Return whether the key is in the range."""
         return key >= self.start and (self.end is None or key < self.end)
 
 
 def below(prefix: str) -> Span:
-    """The keys that begin so."""
-    # What ends with the greatest character has no successor of its own length.
+    """Return the range of all keys that start with `prefix`."""
+    # A string that ends with the highest character has no successor of the same length.
     stem = prefix.rstrip(LAST)
     return Span(prefix, stem[:-1] + chr(ord(stem[-1]) + 1) if stem else None)
 
 
 def prefixes_of(keys: Iterable[str]) -> Callable[[str], bool]:
-    """Tells of a text whether any of these keys begins so: for more keys than there are texts."""
+    """Return a function that tests whether any of `keys` starts with a given prefix.
+
+    Each test is a binary search. Use this when there are more keys than prefixes to test.
+    """
     ordered = sorted(keys)
 
     def begins_any(prefix: str) -> bool:
@@ -42,7 +45,7 @@ def prefixes_of(keys: Iterable[str]) -> Callable[[str], bool]:
 
 
 def folded(keys: Iterable[str], prefix: str, separator: str) -> Iterable[str]:
-    """These keys of a prefix, those that go on beyond a separator only up to it, once."""
+    """Truncate each key after the first `separator` that follows `prefix`, and deduplicate."""
     start, size = len(prefix), len(separator)
     return {
         key if (at := key.find(separator, start)) < 0 else key[: at + size]: None for key in keys
@@ -50,5 +53,5 @@ def folded(keys: Iterable[str], prefix: str, separator: str) -> Iterable[str]:
 
 
 def after(key: str) -> str:
-    """The first text that comes behind a key."""
+    """Return the smallest string that sorts after `key`."""
     return key + "\0"

@@ -1,7 +1,7 @@
-"""Long work in short steps, for whoever has other things to do in between.
+"""Splits long operations into short steps, so that the event loop can run in between.
 
-A generator yields after every step, each a fraction of a millisecond, and returns what it found.
-The state may change between two steps: what is found is the state of one moment all the same.
+A generator yields after each step, which takes a fraction of a millisecond, and returns its result.
+The state may change between steps, but the result still reflects a single point in time.
 """
 
 from collections.abc import Generator, Iterable
@@ -18,7 +18,7 @@ MERGED_PER_STEP: Final = 500
 
 
 def at_once(steps: "Steps[T]") -> T:
-    """Take all steps now."""
+    """Run all steps without pausing, and return the result."""
     while True:
         try:
             next(steps)
@@ -28,7 +28,7 @@ def at_once(steps: "Steps[T]") -> T:
 
 
 def in_order(texts: Iterable[str]) -> Steps[list[str]]:
-    """Sort."""
+    """Sort strings incrementally."""
     ahead, runs = iter(texts), list[list[str]]()
     while run := sorted(islice(ahead, SORTED_PER_STEP)):
         runs.append(run)

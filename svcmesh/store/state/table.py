@@ -1,4 +1,4 @@
-"""Rows by key, in order, in a table that never takes long to grow."""
+"""A sorted table of KV rows that grows without long pauses."""
 
 from collections.abc import Iterable, Iterator
 from itertools import chain
@@ -14,20 +14,20 @@ EVERYTHING: Final = Span()
 
 
 class _Shard(dict[str, Row]):
-    """A part of the table.
+    """One shard of the table.
 
-    Not a plain dictionary: the garbage collector lets go of one that holds nothing of interest, and
-    takes it up again, young and whole, with the next row. This it leaves out once it is frozen.
+    The garbage collector untracks a plain dict that holds only untracked values, and tracks all of
+    it again as a young object on the next insert. A subclass stays out of collections once frozen.
     """
 
     __slots__ = ()
 
 
 class RowTable:
-    """Rows of keys. One span of them may be hidden: they are there for `peek` and `hidden` only.
+    """KV rows by key, in key order. One key range can be hidden from normal reads.
 
-    A dictionary that outgrows its room moves all that it holds: with 700,000 keys that is 30 ms, in
-    which the event loop stands. Of 64 dictionaries each moves its own part, at a moment of its own.
+    Resizing a dict of 700,000 keys blocks the event loop for 30 ms. The table therefore has 64
+    shards, which resize independently.
     """
 
     def __init__(self) -> None:
@@ -42,17 +42,17 @@ class RowTable:
         return self.get(key) is not None
 
     def get(self, key: str) -> Row | None:
-        """The row of a key; None when there is none."""
+        """Return a key's row, or None if it does not exist or is hidden."""
         if self._hidden is not None and self._hidden.holds(key):
             return None
         return self._shards[hash(key) % SHARDS].get(key)
 
     def peek(self, key: str) -> Row | None:
-        """The row of a key, hidden or not."""
+        """Return a key's row even if it is hidden, or None if it does not exist."""
         return self._shards[hash(key) % SHARDS].get(key)
 
     def rows(self, keys: Iterable[str]) -> list[Row]:
-        """The rows of keys that are there, hidden or not."""
+        """Return the rows of `keys`, including hidden ones. All keys must exist."""
         shards = self._shards
         return [shards[hash(key) % SHARDS][key] for key in keys]
 
@@ -70,14 +70,14 @@ class RowTable:
         shard[key] = row
 
     def pop(self, key: str) -> Row | None:
-        """Take a row out, hidden or not; None when there is none."""
+        """Remove and return a key's row even if it is hidden. Return None if it does not exist."""
         row = self._shards[hash(key) % SHARDS].pop(key, None)
         if row is not None:
             self._keys.remove(key)
         return row
 
     def keys(self, span: Span = EVERYTHING, *, with_hidden: bool = False) -> Iterator[str]:
-        """The keys of a span, in order. The table must not change meanwhile."""
+        """Iterate over the keys in a range, in order. The table must not change meanwhile."""
         hidden = self._hidden
         if hidden is None or with_hidden:
             return self._range(span.start, span.end)
@@ -88,27 +88,27 @@ class RowTable:
         return chain(before, self._range(max(span.start, hidden.end), span.end))
 
     def last_keys(self, span: Span, count: int) -> list[str]:
-        """The last keys of a span, in order, hidden or not."""
+        """Return the last `count` keys in a range, in order, including hidden ones."""
         start, stop = self._places(span)
         found: list[str] = self._keys[max(start, stop - count) : stop]
         return found
 
     def count(self, span: Span) -> int:
-        """How many keys a span has, hidden ones included."""
+        """Return the number of keys in a range, including hidden ones."""
         start, stop = self._places(span)
         return stop - start
 
     def parts(self) -> list[object]:
-        """What holds the rows."""
+        """Return the shards that hold the rows."""
         return list(self._shards)
 
     def hide(self, span: Span) -> None:
-        """Have nobody see the rows of a span."""
+        """Hide the rows in a range from normal reads. No other range may be hidden."""
         assert self._hidden is None
         self._hidden = span
 
     def show(self) -> None:
-        """Hide nothing any more."""
+        """Make the hidden range visible again."""
         self._hidden = None
 
     def _range(self, start: str, end: str | None) -> Iterator[str]:

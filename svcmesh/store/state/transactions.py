@@ -1,7 +1,7 @@
-"""Transactions on keys: every operation, or none (Consul's `/v1/txn`).
+"""Atomic KV transactions (Consul's `/v1/txn`).
 
-An operation is `[verb, key, value, flags, index, session]`, a result a packed entry and whether it
-is shown with its value. Operations see what those before them did.
+An operation is `[verb, key, value, flags, index, session]`. A result is a packed entry and whether
+to return its value. Each operation sees the effects of the earlier ones.
 """
 
 from collections.abc import Sequence
@@ -19,15 +19,16 @@ WRITES: Final = frozenset({"set", "cas", "lock", "unlock", "delete", "delete-cas
 
 Result = tuple[Sequence[Any], bool]
 Problems = list[tuple[int, str]]
-"""Numbers of operations, and why they failed."""
+"""The position of each failed operation, and its error message."""
 
 
 def run_transaction(
     operations: list[Any], keys: KeySpace, sessions: SessionTable, *, index: int, wall_ms: int
 ) -> Steps[tuple[list[Result], Problems]]:
-    """Run operations on the state; what they do is undone by the caller when there are problems.
+    """Run a transaction's operations, and return the results and errors.
 
-    For one that only reads, `index` is not used, and the state may change after the first step.
+    If there are errors, the caller must undo the changes. A read-only transaction ignores `index`,
+    and the state may change after its first step.
     """
     run = _Run(keys, sessions, KeyWriter(keys, sessions, index=index, wall_ms=wall_ms), index)
     found: list[Result | SnapshotIterator] = []
@@ -35,13 +36,13 @@ def run_transaction(
     for number, (verb, key, value, flags, expected, session) in enumerate(operations):
         if verb == "delete-tree":
             if number == len(operations) - 1 and not problems:
-                # Nothing comes after it: the tree may go when all else is done.
+                # This is the last operation, so the keys can be removed lazily.
                 yield from keys.drop_below(key, index=index)
             else:
                 yield from keys.delete_below(key, index=index)
             continue
         if verb == "get-tree":
-            # Whenever it is taken, it finds the tree as it is now.
+            # The iterator returns the tree as it is now, even if it is consumed later.
             found.append(keys.walk(key))
             continue
         try:
@@ -71,7 +72,7 @@ class _Run:
     def one(
         self, verb: str, key: str, value: bytes, flags: int, expected: int, session: str
     ) -> KvEntry | None:
-        """Do it; the entry that it gives, if any."""
+        """Apply one operation, and return the resulting entry, if any."""
         keys, writer = self._keys, self._writer
         entry: KvEntry | None
         match verb:

@@ -1,6 +1,7 @@
-"""What access control comes to with all that is in a log, whether it will ever be committed or not.
+"""Computes the ACL state that results from a server's whole log, including uncommitted entries.
 
-For a server that nobody leads: so it would be if this server went on alone (`server/recovery.py`).
+A server without a leader would have this state after a single-server recovery
+(`server/recovery.py`).
 """
 
 from collections.abc import Iterable
@@ -13,13 +14,13 @@ RESTORES: Final = frozenset(
     {CommandKind.RESTORE_END, CommandKind.RESTORE_ABOVE, CommandKind.RESTORE_MOVED}
 )
 _KIND_BYTES: Final = 32
-"""Within so many a command says what it is (`encode_command`)."""
+"""An encoded command has its kind within this many leading bytes (`encode_command`)."""
 
 
 def access_ahead(part: AclComponent, commands: Iterable[tuple[int, bytes]]) -> AclComponent | None:
-    """A copy of `part` after `commands`, each with its index.
+    """Return a copy of `part` with `commands`, given as (index, command), applied.
 
-    None when a snapshot is restored among them, which may replace everything.
+    Return None if one of them restores a snapshot, which may replace everything.
     """
     ahead = part.copy()
     for index, command in commands:
@@ -32,6 +33,6 @@ def access_ahead(part: AclComponent, commands: Iterable[tuple[int, bytes]]) -> A
             if (apply := ahead.commands.get(kind)) is not None:
                 apply(body, index, wall_ms)
         except (CommandError, ValueError, TypeError):
-            # As `Store.apply`: it changes nothing.
+            # As in `StoreState.apply`, a rejected command changes nothing.
             continue
     return ahead

@@ -111,7 +111,7 @@ def test_a_name_that_is_no_utf_8_is_asked_for_only_where_every_server_can_read_i
         address = ("127.0.0.1", 8300)
         old = KnownServer("id", "s1", address, 0, ServerLiveness.ALIVE, store=StoreTag(reads=MESH))
         service = StoreClient(Forwarder(RpcPool(), lambda: [old], None, Random(1)), None)
-        with pytest.raises(StoreError, match=r"a name that is no UTF-8: .* Upgrade s1"):
+        with pytest.raises(StoreError, match=r"a name that is not valid UTF-8: .* Upgrade s1"):
             await service.query("kv.get", "caf\udce9")
 
     asyncio.run(main())

@@ -86,7 +86,7 @@ def test_a_key_that_is_no_utf_8_waits_for_the_last_server_that_could_not_read_it
     def why(kind: CommandKind, body: list[object]) -> str | None:
         return refusal(new_in(kind, body), level=MESH, reads={"s1": LATEST, "s2": MESH})
 
-    refused = "a name that is no UTF-8: not every server can read that yet. Upgrade s2"
+    refused = "a name that is not valid UTF-8: not every server can read that yet. Upgrade s2"
     operation = ["get", "caf\udce9", b"", 0, 0, ""]
     assert why(CommandKind.SET, ["caf\udce9", b"", 0]) == refused
     assert why(CommandKind.TRANSACTION, [operation]) == refused

@@ -42,8 +42,7 @@ def test_marks_are_in_snapshots_which_older_servers_are_not_given() -> None:
     new = new_in(CommandKind.RESTORE_PART, ["id", frozen])
     why = refusal(new, level=LARGE_VALUES, reads={"s1": LATEST, "s2": LARGE_VALUES})
     assert why == (
-        "a snapshot that says when keys were changed: not every server can read that yet. "
-        "Upgrade s2"
+        "a snapshot with key modification times: not every server can read that yet. Upgrade s2"
     )
 
 

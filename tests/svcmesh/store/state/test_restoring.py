@@ -74,7 +74,7 @@ def test_a_snapshot_with_an_index_that_leaves_no_room_is_refused(log: Log) -> No
     store.apply(2**63, encode_command(CommandKind.SET, ["k", b"", 0], wall_ms=0))
     assert restore_above(log, b"".join(store.freeze())) == [
         "error",
-        "snapshot: 9223372036854775808 is no index",
+        "snapshot: index 9223372036854775808 is too large",
     ]
     assert log.store.keys.get("k") is None
 
