@@ -115,7 +115,7 @@ class Records:
                     self.forget_secret(before)
                 self.by_secret[record.secret] = record.id
             table[record.id] = record
-        self.highest_index = max([self.highest_index, *(one.modify_index for one in records)])
+        self.highest_index = max([self.highest_index, *(record.modify_index for record in records)])
 
     def forget_secret(self, token: Token) -> None:
         """Remove the token's secret ID from the lookup index."""
@@ -184,13 +184,13 @@ class AclComponent:
         self._records, self._by_secret = self._all.tables, self._all.by_secret
         self._rules: dict[str, tuple[Rule, ...] | None] = {}
         """Cache of parsed rules by policy ID. None means that the policy cannot be parsed."""
-        self._rights: dict[str, Authorizer] = {}
+        self._authorizers: dict[str, Authorizer] = {}
         """Cache of authorizers by accessor ID, cleared when a policy or role changes."""
 
     def judge_as(self, datacenter: str, default: AccessLevel) -> None:
         """Set the local datacenter and the default policy, which are not in the Raft log."""
         self._datacenter, self._default = datacenter.lower(), default
-        self._rights.clear()
+        self._authorizers.clear()
 
     def copy(self) -> "AclComponent":
         """Return a copy with the same records and no watchers."""
@@ -216,9 +216,9 @@ class AclComponent:
         token = self.token(secret, wall_ms=wall_ms)
         if token is None:
             return None
-        rights = self._rights.get(token.id)
+        rights = self._authorizers.get(token.id)
         if rights is None:
-            rights = self._rights[token.id] = Authorizer(
+            rights = self._authorizers[token.id] = Authorizer(
                 self.rules_of(token), default=self._default
             )
         return rights
@@ -235,17 +235,17 @@ class AclComponent:
         rules: list[Rule] = []
         for holder in holders:
             for policy in self.known(Policy, holder.policies):
-                if self._counts(policy.datacenters):
+                if self._applies_locally(policy.datacenters):
                     found = self._rules_in(policy)
                     if found is None:
                         # The unparsable policy may contain deny rules, so deny everything.
                         return _NOTHING
                     rules += found
             for service in holder.services:
-                if self._counts(service.datacenters):
+                if self._applies_locally(service.datacenters):
                     rules += service_rules(service.service)
             for node in holder.nodes:
-                if self._counts((node.datacenter,)):
+                if self._applies_locally((node.datacenter,)):
                     rules += node_rules(node.node)
         return tuple(dict.fromkeys(rules))
 
@@ -280,7 +280,7 @@ class AclComponent:
         """Return the policy, role or auth method with this name (case-insensitive), or None."""
         wanted = name.lower()
         table = self._records[kind].values()
-        return next((one for one in table if one.name.lower() == wanted), None)
+        return next((record for record in table if record.name.lower() == wanted), None)
 
     def is_urgent_since(self, edition: Edition) -> bool:
         """Return whether a change since `edition` may have revoked a permission.
@@ -293,7 +293,7 @@ class AclComponent:
         """Return the records changed since `edition`, or None if that version is not retained."""
         if edition not in self._changes:
             return None
-        later = takewhile(lambda made: made != edition, reversed(self._changes))
+        later = takewhile(lambda version: version != edition, reversed(self._changes))
         return {changed for made in later for changed in self._changes[made]}
 
     def _rules_in(self, policy: Policy) -> tuple[Rule, ...] | None:
@@ -306,7 +306,7 @@ class AclComponent:
             self._rules[policy.id] = rules
         return self._rules[policy.id]
 
-    def _counts(self, datacenters: tuple[str, ...]) -> bool:
+    def _applies_locally(self, datacenters: tuple[str, ...]) -> bool:
         return not datacenters or self._datacenter in map(str.lower, datacenters)
 
     # -- StateComponent interface----------------------------------------------------------------
@@ -334,11 +334,11 @@ class AclComponent:
     @staticmethod
     def check_untrusted(head: Head) -> None:
         """Raise ValueError if the ACL fields in a snapshot header are malformed."""
-        access_in(head)
+        acls_from_header(head)
 
     def take(self, head: Head) -> None:
         """Replace all ACL state with that in a snapshot header."""
-        self._begin(access_in(head))
+        self._begin(acls_from_header(head))
 
     # -- commands -------------------------------------------------------------------------------
 
@@ -368,12 +368,12 @@ class AclComponent:
         if kind is None:
             raise CommandError(f"unknown ACL record type: {kind_name}")
         table = self._records[kind]
-        gone = [record for id_ in dict.fromkeys(ids) if (record := table.get(id_)) is not None]
-        for record in gone:
+        deleted = [record for id_ in dict.fromkeys(ids) if (record := table.get(id_)) is not None]
+        for record in deleted:
             self._drop(record, edition=(index, wall_ms))
-        if gone:
+        if deleted:
             self._end_change((index, wall_ms))
-        return bool(gone)
+        return bool(deleted)
 
     def _write(self, record: Record, *, expected: int, edition: Edition) -> bool:
         table = self._records[type(record)]
@@ -383,10 +383,10 @@ class AclComponent:
         self._check(record)
         index, _ = edition
         created = index if before is None else before.create_index
-        self._keep(msgspec.structs.replace(record, create_index=created, modify_index=index))
+        self._store(msgspec.structs.replace(record, create_index=created, modify_index=index))
         if is_global(record):
             self.global_index = index
-        self._note_change(
+        self._record_change(
             record, edition, is_urgent=before is not None or not isinstance(record, Token)
         )
         self._end_change(edition)
@@ -418,41 +418,41 @@ class AclComponent:
             case AuthMethod():
                 pass
 
-    def _keep(self, record: Record) -> None:
+    def _store(self, record: Record) -> None:
         """Insert or replace a record, and invalidate the caches that depend on it."""
         self._all.put([record])
-        self._forget_rights(record)
+        self._invalidate_caches(record)
 
     def _drop(self, record: Record, *, edition: Edition) -> None:
         """Delete a record. For an auth method, also delete its binding rules and tokens."""
         if is_global(record):
             self.global_index, _ = edition
-        is_over = isinstance(record, Token) and record.is_expired(wall_ms=edition[1])
-        self._note_change(record, edition, is_urgent=not is_over)
+        is_expired = isinstance(record, Token) and record.is_expired(wall_ms=edition[1])
+        self._record_change(record, edition, is_urgent=not is_expired)
         del self._records[type(record)][record.id]
-        self._forget_rights(record)
+        self._invalidate_caches(record)
         if isinstance(record, Token):
             self._all.forget_secret(record)
         elif isinstance(record, AuthMethod):
             with_method: list[BindingRule | Token] = [*self.all(BindingRule), *self.all(Token)]
-            for one in with_method:
-                if one.auth_method == record.name:
-                    self._drop(one, edition=edition)
+            for dependent in with_method:
+                if dependent.auth_method == record.name:
+                    self._drop(dependent, edition=edition)
 
-    def _forget_rights(self, record: Record) -> None:
+    def _invalidate_caches(self, record: Record) -> None:
         """Invalidate the cached rules and authorizers that depend on a record."""
         match record:
             case Token():
-                self._rights.pop(record.id, None)
+                self._authorizers.pop(record.id, None)
             case Policy():
                 self._rules.pop(record.id, None)
-                self._rights.clear()
+                self._authorizers.clear()
             case Role():
-                self._rights.clear()
+                self._authorizers.clear()
             case AuthMethod() | BindingRule():
                 pass
 
-    def _note_change(self, record: Record, edition: Edition, *, is_urgent: bool) -> None:
+    def _record_change(self, record: Record, edition: Edition, *, is_urgent: bool) -> None:
         if is_urgent:
             self._urgent_index, _ = edition
         self._changes.setdefault(edition, []).append((type(record), record.id))
@@ -465,7 +465,7 @@ class AclComponent:
 
 def count_access(head: Head) -> list[tuple[str, int, int]]:
     """Return [(label, record count, size in bytes)] for a snapshot header's ACLs, or []."""
-    access = access_in(head)
+    access = acls_from_header(head)
     if access is None:
         return []
     records = access.records.every()
@@ -480,11 +480,11 @@ def pack_access(records: Iterable[Record], *, index: int, bootstrap_index: int) 
 
 def access_index(head: Head) -> int:
     """Return the highest index in a snapshot header's ACL state, or 0 if it has none."""
-    access = access_in(head)
+    access = acls_from_header(head)
     return 0 if access is None else max(access.about.index, access.records.highest_index)
 
 
-def access_in(head: Head) -> LoadedAccess | None:
+def acls_from_header(head: Head) -> LoadedAccess | None:
     """Decode the ACL state in a snapshot header. Return None if it has none.
 
     Raises:

@@ -48,7 +48,7 @@ LATEST: Final = SEQUENCE_PRUNING
 """The highest cluster version that this release supports."""
 
 
-Test = Callable[[CommandKind | None, Any], bool]
+FeatureTest = Callable[[CommandKind | None, Any], bool]
 """Tests whether a command (kind and body) uses a feature. The kind is None for a query."""
 
 
@@ -58,7 +58,7 @@ class VersionedFeature(NamedTuple):
     level: int
     what: str
     """Names the feature in the error message, such as "a transaction with get-or-empty"."""
-    is_in: Test
+    is_in: FeatureTest
 
 
 ACCESS_KEY: Final = "access-records"
@@ -92,7 +92,7 @@ def _is_large(value: object) -> bool:
     return isinstance(value, bytes) and len(value) > SMALL_BYTES_MAX
 
 
-def _is(*kinds: CommandKind, restores: str = "") -> Test:
+def _is(*kinds: CommandKind, restores: str = "") -> FeatureTest:
     """Return a test for commands of `kinds`, and for restores that contain the key `restores`."""
     packed = pack(restores) if restores else None
 
@@ -150,10 +150,10 @@ NOVELTIES: Final[tuple[VersionedFeature, ...]] = (
 
 
 def new_in(
-    kind: CommandKind | None, body: object, novelties: Sequence[VersionedFeature] = NOVELTIES
+    kind: CommandKind | None, body: object, features: Sequence[VersionedFeature] = NOVELTIES
 ) -> list[VersionedFeature]:
     """Return the version-gated features that a command uses. Usually there are none."""
-    return [one for one in novelties if one.is_in(kind, body)]
+    return [feature for feature in features if feature.is_in(kind, body)]
 
 
 def refusal(
@@ -166,7 +166,7 @@ def refusal(
     """
     if level is None:
         level = min(reads.values(), default=LATEST)
-    found = next((one for one in new if one.level > level), None)
+    found = next((feature for feature in new if feature.level > level), None)
     if found is None:
         return None
     behind = sorted(name for name, level_read in reads.items() if level_read < found.level)

@@ -52,7 +52,7 @@ def find_listed(
             entry = KvEntry._make(row)
             folder = folder_of(entry.key, prefix)
             changed_ms, accessor = marks.find(entry.key, entry.modify_index)
-            one = Listed(
+            listed = Listed(
                 entry.key,
                 0,
                 b"" if folder else entry.value[:PREVIEW_BYTES],
@@ -64,9 +64,9 @@ def find_listed(
                 accessor,
             )
             if folder and is_folded:
-                add_to_folder(found, folder, one)
+                add_to_folder(found, folder, listed)
             else:
-                found.append(one)
+                found.append(listed)
         if is_folded and found and found[-1].keys >= COUNTED_MAX:
             walk.skip(found[-1].name)
         yield

@@ -37,7 +37,7 @@ class InitialTokensComponent:
 
     def _remember(self, body: Decoded, _: int, __: int) -> bool:
         (digest,) = body
-        others = [one for one in self._digests if one != digest]
+        others = [known for known in self._digests if known != digest]
         self._digests = (*others, digest)[-DIGESTS_MAX:]
         return True
 
@@ -51,7 +51,7 @@ class InitialTokensComponent:
         digests = head.get(MADE_KEY, [])
         if not isinstance(digests, list) or len(digests) > DIGESTS_MAX:
             raise ValueError(f"{MADE_KEY}: expected a list of at most {DIGESTS_MAX} items")
-        if not all(isinstance(one, str) for one in digests):
+        if not all(isinstance(digest, str) for digest in digests):
             raise ValueError(f"{MADE_KEY}: expected strings")
 
     def take(self, head: Head) -> None:

@@ -69,29 +69,29 @@ class SnapshotIterator:
 
     def skip(self, prefix: str) -> None:
         """Skip past the keys under `prefix`. The last batch must not have gone beyond them."""
-        behind = below(prefix).end
+        prefix_end = below(prefix).end
         self._part_entries = ENTRIES_AFTER_SKIP
         if self._ahead is not None:
-            self._go_on_from(behind)
+            self._continue_from(prefix_end)
 
     def _parts(self) -> Iterator[tuple[list[str], dict[str, Row | None]]]:
         """Yield batches of sorted keys, each with the original rows of those that have changed."""
         while self._ahead is not None:
-            most, ahead = self._part_entries, self._ahead
-            self._part_entries = min(ENTRIES_PER_PART, 2 * most)
-            keys = list(islice(self._entries.keys(ahead, with_hidden=self._sees_hidden), most))
-            end, before = keys[-1] if len(keys) == most else None, dict[str, Row | None]()
+            limit, ahead = self._part_entries, self._ahead
+            self._part_entries = min(ENTRIES_PER_PART, 2 * limit)
+            keys = list(islice(self._entries.keys(ahead, with_hidden=self._sees_hidden), limit))
+            end, before = keys[-1] if len(keys) == limit else None, dict[str, Row | None]()
             if self._before is not None:
-                changed = list(islice(self._before.irange(ahead.start), most))
-                if len(changed) == most and (end is None or changed[-1] < end):
+                changed = list(islice(self._before.irange(ahead.start), limit))
+                if len(changed) == limit and (end is None or changed[-1] < end):
                     # Stop where both lists are still complete.
                     end = changed[-1]
                 before = {k: self._before.pop(k) for k in changed if end is None or k <= end}
                 keys = [k for k in sorted({*keys, *before}) if end is None or k <= end]
-            self._go_on_from(None if end is None else after(end))
+            self._continue_from(None if end is None else after(end))
             yield keys, before
 
-    def _go_on_from(self, start: str | None) -> None:
+    def _continue_from(self, start: str | None) -> None:
         """Continue from the key `start`, or finish if it is None."""
         assert self._ahead is not None
         end = self._ahead.end

@@ -87,7 +87,7 @@ class KeySpace:
         self._index_before = 0
         self._dropped: _Dropped | None = None
         self._prefixes = PrefixIndexes()
-        self._walks: WeakSet[SnapshotIterator] = WeakSet()
+        self._iterators: WeakSet[SnapshotIterator] = WeakSet()
         self.has_raw_names = False
         """Whether a key that is not valid UTF-8 exists, or existed and may be in the history."""
 
@@ -317,24 +317,24 @@ class KeySpace:
             if len(self._changes) % KEYS_PER_STEP == 0:
                 yield
             key, before, deleted_at = self._changes.pop()
-            self._tell_walks(key, self._entries.get(key))
+            self._notify_iterators(key, self._entries.get(key))
             self._unlink(self._entries.pop(key))
             if before is not None:
                 self._entries[key] = before
                 self._link(before)
-            self._drop_deletion(key)
+            self._remove_tombstone(key)
             if deleted_at is not None:
-                self._add_deletion(key, deleted_at)
+                self._add_tombstone(key, deleted_at)
         self.index = self._index_before
 
     def put(self, entry: KvEntry) -> None:
         """Store an entry; its `modify_index` is the index of the change."""
-        self._note(entry.key, entry.modify_index)
+        self._record_change(entry.key, entry.modify_index)
         self._entries[entry.key] = row = entry[:]
         if row[SESSION] or not entry.key.isascii():
             self._link(row)
         if entry.key in self._deleted:
-            self._drop_deletion(entry.key)
+            self._remove_tombstone(entry.key)
 
     def release(self, session: str, *, index: int) -> Steps[list[str]]:
         """Release all of a session's locks, keeping the values. Return the keys in order.
@@ -342,7 +342,7 @@ class KeySpace:
         This is four times as fast as a `put` for each key. A session may hold ten thousand locks.
         """
         held = yield from self.held_by(session)
-        entries, changes, walks = self._entries, self._changes, tuple(self._walks)
+        entries, changes, walks = self._entries, self._changes, tuple(self._iterators)
         for number, key in enumerate(held, start=1):
             if number % KEYS_PER_STEP == 0:
                 yield
@@ -360,10 +360,10 @@ class KeySpace:
         """Delete a key. Return False if it does not exist."""
         if key not in self._entries:
             return False
-        self._note(key, index)
+        self._record_change(key, index)
         self._entries.pop(key)
-        self._add_deletion(key, index)
-        self._forget_deletions()
+        self._add_tombstone(key, index)
+        self._reap_tombstones()
         return True
 
     def delete_all(self, keys: Iterable[str], *, index: int) -> Steps[None]:
@@ -374,9 +374,9 @@ class KeySpace:
 
     def delete_below(self, prefix: str, *, index: int) -> Steps[list[str]]:
         """Delete every key that starts with `prefix`, and return the deleted keys."""
-        gone = list(self._keys_below(prefix))
-        yield from self.delete_all(gone, index=index)
-        return gone
+        deleted = list(self._keys_below(prefix))
+        yield from self.delete_all(deleted, index=index)
+        return deleted
 
     def drop_below(self, prefix: str, *, index: int) -> Steps[None]:
         """Delete every key that starts with `prefix`. Must be the last change before `commit`.
@@ -395,7 +395,7 @@ class KeySpace:
         while keys := list(islice(last, KEYS_PER_STEP)):
             self._changes += [(key, find(key), None) for key in keys]
             yield
-        for walk in self._walks:
+        for walk in self._iterators:
             walk.note_hidden()
         self._entries.hide(span)
         self._dropped = _Dropped(span, index, count, changed_before)
@@ -410,7 +410,7 @@ class KeySpace:
         """Remove hidden keys from the table until `is_over` returns True. Call again to resume."""
         while (dropped := self._dropped) is not None:
             keys = list(islice(self._entries.keys(dropped.span, with_hidden=True), KEYS_PER_STEP))
-            walks = tuple(self._walks)
+            walks = tuple(self._iterators)
             for key in keys:
                 row = self._entries.pop(key)
                 for walk in walks:
@@ -420,9 +420,9 @@ class KeySpace:
                     # Later tombstones would evict this one.
                     self._forgotten_index = dropped.index
                 else:
-                    self._add_deletion(key, dropped.index)
+                    self._add_tombstone(key, dropped.index)
                 dropped.left -= 1
-            self._forget_deletions()
+            self._reap_tombstones()
             if not dropped.left:
                 self._entries.show()
                 self._dropped = None
@@ -453,7 +453,7 @@ class KeySpace:
     def walk(self, prefix: str = "", *, skips: bool = False) -> SnapshotIterator:
         """Return an iterator over the entries under `prefix` that later changes do not affect."""
         walk = SnapshotIterator(self._entries, below(prefix), skips=skips)
-        self._walks.add(walk)
+        self._iterators.add(walk)
         return walk
 
     def history(self) -> list[Change]:
@@ -507,7 +507,7 @@ class KeySpace:
     def load_deletions(self, deletions: Iterable[tuple[str, int]]) -> None:
         """Load tombstones from a snapshot. Call before `finish_loading`."""
         for key, index in deletions:
-            self._add_deletion(key, index)
+            self._add_tombstone(key, index)
 
     def load_history(self, changes: Iterable[Change]) -> None:
         """Load history from a snapshot, oldest first. Call before `finish_loading`."""
@@ -533,20 +533,20 @@ class KeySpace:
         self._deleted_keys.clear()
         self.index = self._history_floor = self._forgotten_index = index
 
-    def _tell_walks(self, key: str, before: Row | None) -> None:
-        for walk in self._walks:
+    def _notify_iterators(self, key: str, before: Row | None) -> None:
+        for walk in self._iterators:
             walk.note_change(key, before)
 
     def _keys_below(self, prefix: str) -> Iterator[str]:
         return self._entries.keys(below(prefix))
 
-    def _note(self, key: str, index: int) -> None:
+    def _record_change(self, key: str, index: int) -> None:
         """Save a key's current state for undo and for open iterators, before it changes."""
         before = self._entries.get(key)
         self._changes.append((key, before, self._deleted.get(key)))
         # Iterating over an empty WeakSet costs more than the rest of the change.
-        if len(self._walks):
-            self._tell_walks(key, before)
+        if len(self._iterators):
+            self._notify_iterators(key, before)
         if before is not None and before[SESSION]:
             self._unlink(before)
         self.index = index
@@ -565,19 +565,19 @@ class KeySpace:
         if not held:
             del self._by_session[row[SESSION]]
 
-    def _add_deletion(self, key: str, index: int) -> None:
+    def _add_tombstone(self, key: str, index: int) -> None:
         if key not in self._deleted:
             self._deleted_keys.add(key)
         self._deleted[key] = index
 
-    def _forget_deletions(self) -> None:
+    def _reap_tombstones(self) -> None:
         while len(self._deleted) > TOMBSTONES_MAX:
             # Use the maximum, because tombstones restored by `undo` are out of order.
-            oldest, gone_at = self._deleted.popitem(last=False)
+            oldest, deleted_at = self._deleted.popitem(last=False)
             self._deleted_keys.remove(oldest)
-            self._forgotten_index = max(self._forgotten_index, gone_at)
+            self._forgotten_index = max(self._forgotten_index, deleted_at)
 
-    def _drop_deletion(self, key: str) -> None:
+    def _remove_tombstone(self, key: str) -> None:
         if self._deleted.pop(key, None) is not None:
             self._deleted_keys.remove(key)
 

@@ -51,7 +51,7 @@ RESTORED_INDEX_MAX: Final = 2**62
 """A higher index cannot result from real writes, and would leave too few indexes for new ones."""
 NOTHING_MORE: Final[Mapping[str, object]] = MappingProxyType({})
 
-_REFUSALS: Final = (CommandError, ValueError, TypeError)
+_REJECTIONS: Final = (CommandError, ValueError, TypeError)
 
 P = TypeVar("P")
 
@@ -81,7 +81,7 @@ class StoreState:
         """The number of prefix watches, by prefix length."""
         self._shared = SharedState(KeySpace(), SessionTable(), self._watches.fire)
         self._parts = [make(self._shared) for make in PARTS]
-        self._counting = self.part(CutoverComponent)
+        self._cutover = self.part(CutoverComponent)
         self.sequences = self.part(KeyComponent).sequences
         self._restoring: _Restoration | None = None
         self._author: tuple[int, str] | None = None
@@ -140,28 +140,28 @@ class StoreState:
             self._author = None if accessor is None else (wall_ms, accessor)
             if self._restoring is not None and wall_ms > self._restoring.ends_at_ms:
                 self._restoring = None
-            if self._counting.is_closed and kind in WRITES:
+            if self._cutover.is_closed and kind in WRITES:
                 raise CommandError(CLOSED)
             value = self._commands[kind](body, index, wall_ms)
-        except _REFUSALS as error:
-            return self._refuse(error)
+        except _REJECTIONS as error:
+            return self._reject(error)
         if isinstance(value, GeneratorType):
-            return self._go_on(value)
+            return self._run_steps(value)
         if self._shared.keys.has_changed:
-            changed = self._take_changed()
+            changed = self._commit_keys()
             if len(changed) > MANY:
-                return self._answer_later(changed, value)
+                return self._respond_in_steps(changed, value)
             self._fire_keys(changed)
         return ["ok", value]
 
-    def _go_on(self, steps: Steps[Any]) -> Steps[CommandAnswer]:
+    def _run_steps(self, steps: Steps[Any]) -> Steps[CommandAnswer]:
         try:
             value = yield from steps
-        except _REFUSALS as error:
-            return (yield from self._refuse(error))
-        return (yield from self._answer_later(self._take_changed(), value))
+        except _REJECTIONS as error:
+            return (yield from self._reject(error))
+        return (yield from self._respond_in_steps(self._commit_keys(), value))
 
-    def _take_changed(self) -> list[str]:
+    def _commit_keys(self) -> list[str]:
         keys = self._shared.keys
         changed = keys.take_changed()
         self.sequences.handle_changes(changed, keys)
@@ -169,13 +169,13 @@ class StoreState:
             self._shared.marks.note(changed, self.index, *self._author)
         return changed
 
-    def _answer_later(self, changed: Sequence[str], value: object) -> Steps[CommandAnswer]:
+    def _respond_in_steps(self, changed: Sequence[str], value: object) -> Steps[CommandAnswer]:
         if len(changed) > MANY:
             yield
         self._fire_keys(changed)
         return ["ok", value]
 
-    def _refuse(self, error: Exception) -> Steps[CommandAnswer]:
+    def _reject(self, error: Exception) -> Steps[CommandAnswer]:
         # Rejection is deterministic, so every server returns the same error.
         yield from self.keys.undo()
         return ["error", str(error)]
@@ -233,7 +233,7 @@ class StoreState:
         head = state.head
         self.index, self._ahead = head["index"], head.get(AHEAD_KEY, 0)
         self.moved_index = head.get(MOVED_KEY, 0)
-        self._take(state, session_index=head["session_index"])
+        self._install(state, session_index=head["session_index"])
         if head.get("restoring") is not None:
             self._restoring = _Restoration(*head["restoring"])
             for part in state.restoring:
@@ -299,7 +299,7 @@ class StoreState:
 
     def _restore_part(self, body: Decoded, _: int, wall_ms: int) -> bool:
         restore_id, part = body
-        restoring = self._under_way(restore_id)
+        restoring = self._pending_restore(restore_id)
         try:
             restoring.add(part)
         except DecodeError as error:
@@ -310,26 +310,26 @@ class StoreState:
 
     def _end_restore(self, body: Decoded, index: int, _: int) -> bool:
         (restore_id,) = body
-        self._replace(self._restored(restore_id), index=index)
+        self._replace(self._finish_restore(restore_id), index=index)
         return True
 
     def _restore_above(self, body: Decoded, index: int, _: int) -> bool:
         (restore_id,) = body
-        self._go_above(restore_id, index)
+        self._replace_above(restore_id, index)
         return True
 
     def _restore_moved(self, body: Decoded, index: int, _: int) -> int:
         restore_id, edition = body
-        if self._counting.phase is not CutoverPhase.MOVING:
+        if self._cutover.phase is not CutoverPhase.MOVING:
             raise CommandError("Consul's data can be imported only during a store cutover")
-        self._counting.check(edition, CutoverPhase.SVCMESH)
-        state = self._go_above(restore_id, index)
-        self._counting.left = state.head.get(LEFT_KEY, b"")
-        return self._counting.go_on(CutoverPhase.SVCMESH)
+        self._cutover.check(edition, CutoverPhase.SVCMESH)
+        state = self._replace_above(restore_id, index)
+        self._cutover.left = state.head.get(LEFT_KEY, b"")
+        return self._cutover.go_on(CutoverPhase.SVCMESH)
 
-    def _go_above(self, restore_id: str, index: int) -> LoadedState:
+    def _replace_above(self, restore_id: str, index: int) -> LoadedState:
         """Install the restored state, and continue with an index above all of its indexes."""
-        state = self._restored(restore_id)
+        state = self._finish_restore(restore_id)
         highest = state.highest_index
         if highest > RESTORED_INDEX_MAX:
             raise CommandError(f"snapshot: index {highest} is too large")
@@ -338,9 +338,9 @@ class StoreState:
         self._replace(state, index=self.index)
         return state
 
-    def _restored(self, restore_id: str) -> LoadedState:
+    def _finish_restore(self, restore_id: str) -> LoadedState:
         """End the pending restore and return the decoded state."""
-        restoring = self._under_way(restore_id)
+        restoring = self._pending_restore(restore_id)
         self._restoring = None
         try:
             return restoring.loader.finish()
@@ -351,15 +351,15 @@ class StoreState:
         state.keys.forget_history(index=index)
         # The snapshot may come from a time or cluster in which a different store was authoritative.
         head = {name: value for name, value in state.head.items() if name not in OWN_KEYS}
-        head |= self._counting.head()
-        self._take(structs.replace(state, head=head), session_index=index)
+        head |= self._cutover.head()
+        self._install(structs.replace(state, head=head), session_index=index)
 
-    def _under_way(self, restore_id: str) -> "_Restoration":
+    def _pending_restore(self, restore_id: str) -> "_Restoration":
         if self._restoring is None or self._restoring.id != restore_id:
             raise CommandError("another snapshot is being restored")
         return self._restoring
 
-    def _take(self, state: LoadedState, *, session_index: int) -> None:
+    def _install(self, state: LoadedState, *, session_index: int) -> None:
         head = state.head
         # Freeing a hundred thousand entries at once would block the event loop.
         self._replaced += self.keys.parts()

@@ -51,23 +51,23 @@ class MeshComponent:
 
     def _change(self, body: Decoded, index: int, wall_ms: int) -> int:
         """Write and delete records. Return the new index, or 0 if a check-and-set failed."""
-        packed, gone, expected = body
+        packed, deleted, expected = body
         for tag, id_, seen in expected:
             before = self.table.get((tag, id_))
             if (0 if before is None else before.modify_index) != seen:
                 return 0
         written = [self._stamped(record, index) for record in unpack_records_untrusted(packed)]
-        going = set(gone)
+        deleted_keys = set(deleted)
         for record in written:
             if isinstance(record, Intention):
                 other = self.table.between(record.source, record.destination)
-                if other is None or other.id == record.id or key_of(other) in going:
+                if other is None or other.id == record.id or key_of(other) in deleted_keys:
                     continue
                 # Every release must apply the log identically, so only the same spelling is a
                 # duplicate here. The API rejects other spellings before they reach the log.
                 if (other.source, other.destination) == (record.source, record.destination):
                     raise CommandError(f"duplicate intention found: {other}")
-        self.table.change((index, wall_ms), written, gone)
+        self.table.change((index, wall_ms), written, deleted)
         self._fire((MESH,))
         return index
 

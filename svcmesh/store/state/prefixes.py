@@ -32,7 +32,7 @@ class PrefixIndexes:
             counted = self._counted[prefix] = Counted()
             self._lengths[len(prefix)] = self._lengths.get(len(prefix), 0) + 1
             if len(self._counted) > PREFIXES_MAX:
-                self._forget_oldest()
+                self._evict_oldest()
         else:
             self._counted.move_to_end(prefix)
         return counted
@@ -60,7 +60,7 @@ class PrefixIndexes:
             if has_changed(prefix):
                 counted.index = index
 
-    def _forget_oldest(self) -> None:
+    def _evict_oldest(self) -> None:
         prefix, _ = self._counted.popitem(last=False)
         self._lengths[len(prefix)] -= 1
         if not self._lengths[len(prefix)]:

@@ -113,7 +113,7 @@ def _listed(store: StoreState, prefix: str, is_folded: bool) -> Steps[StateQuery
     return StateQueryResult(index, found)
 
 
-def _news(store: StoreState, since_ms: int) -> Steps[StateQueryResult]:
+def _recent_changes(store: StoreState, since_ms: int) -> Steps[StateQueryResult]:
     # Read the index first, so that the client's next query reports changes made during this one.
     index = store.keys.index
     return StateQueryResult(index, (yield from find_news(store.keys, store.marks, since_ms)))
@@ -203,7 +203,7 @@ QUERIES: Final[dict[str, StoreQuery]] = {
     "kv.listed": StoreQuery(
         (str, bool), lambda prefix, _: (Topic("prefix", prefix),), _listed, _prefix_index
     ),
-    "kv.news": StoreQuery((int,), lambda _: (Topic("prefix", ""),), _news),
+    "kv.news": StoreQuery((int,), lambda _: (Topic("prefix", ""),), _recent_changes),
     "kv.revisions": StoreQuery((str,), lambda key: (Topic("key", key),), _revisions),
     "txn.read": StoreQuery((list,), _transaction_topics, _read_transaction),
     "session.get": StoreQuery((str,), lambda session_id: (Topic("session", session_id),), _session),

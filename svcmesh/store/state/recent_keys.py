@@ -45,7 +45,7 @@ def find_news(keys: KeySpace, marks: KeyAudit, since_ms: int) -> Steps[list[Rece
         if count % KEYS_PER_STEP == 0:
             yield
     # Keys removed by a large recursive delete have no per-key metadata.
-    known = {one.key for one in found}
+    known = {change.key for change in found}
     for key, index in reversed(keys.deletions()):
         changed_ms, accessor = marks.find("", index)
         if changed_ms < since_ms or len(found) >= KEYS_MAX:
@@ -54,5 +54,5 @@ def find_news(keys: KeySpace, marks: KeyAudit, since_ms: int) -> Steps[list[Rece
             found.append(RecentKeys(key, DELETED, changed_ms, accessor, index))
         if len(found) % KEYS_PER_STEP == 0:
             yield
-    found.sort(key=lambda one: -one.changed_ms)
+    found.sort(key=lambda change: -change.changed_ms)
     return found

@@ -96,7 +96,7 @@ def _packed_head(head: Mapping[str, Any]) -> Iterator[bytes]:
             if start:
                 yield b"".join(part)
                 part = []
-            part += (pack(one.pack()) for one in value[start : start + ROWS_PER_PART])
+            part += (pack(session.pack()) for session in value[start : start + ROWS_PER_PART])
     yield b"".join(part)
 
 
@@ -179,27 +179,27 @@ class StateReader:
         while True:
             self._whole_bytes = unpacker.tell()
             if self.head["format"] == 1:
-                yield ENTRIES, (yield from _once_there(unpacker.unpack))
+                yield ENTRIES, (yield from _when_available(unpacker.unpack))
                 continue
-            if (yield from _once_there(unpacker.read_array_header)) != 2:
+            if (yield from _when_available(unpacker.read_array_header)) != 2:
                 raise ValueError("expected a kind and its rows")
-            kind = yield from _once_there(unpacker.unpack)
+            kind = yield from _when_available(unpacker.unpack)
             if kind == HEAD:
                 self.head = yield from self._read_head()
             else:
-                yield kind, (yield from _once_there(unpacker.unpack))
+                yield kind, (yield from _when_available(unpacker.unpack))
 
     def _read_head(self) -> Generator[None, None, dict[str, Any]]:
         unpacker, head = self._unpacker, dict[str, Any]()
-        for _ in range((yield from _once_there(unpacker.read_map_header))):
-            name = yield from _once_there(unpacker.unpack)
+        for _ in range((yield from _when_available(unpacker.read_map_header))):
+            name = yield from _when_available(unpacker.unpack)
             if name == SESSIONS:
                 head[name] = self.sessions = []
                 yield from self._read_rows(list[Session], self.sessions.extend)
             elif name == ACCESS_KEY:
                 head[name] = yield from self._read_access()
             else:
-                head[name] = yield from _once_there(unpacker.unpack)
+                head[name] = yield from _when_available(unpacker.unpack)
         if head.get("format") not in FORMATS or SESSIONS not in head:
             raise ValueError("unsupported snapshot format")
         _check_head(head)
@@ -211,33 +211,33 @@ class StateReader:
             yield
         (kind,) = self._unpacker.read_bytes(1)
         self._unpacker.read_bytes(_LENGTH_BYTES[kind])
-        records, about = Records(), list[Any]()
-        for place in range((yield from _once_there(self._unpacker.read_array_header))):
-            if place == _RECORDS:
-                about.append([])
+        records, fields = Records(), list[Any]()
+        for position in range((yield from _when_available(self._unpacker.read_array_header))):
+            if position == _RECORDS:
+                fields.append([])
                 yield from self._read_rows(list[Record], records.put)
             else:
-                about.append((yield from _once_there(self._unpacker.unpack)))
-        return LoadedAccess(convert(about, Frozen), records)
+                fields.append((yield from _when_available(self._unpacker.unpack)))
+        return LoadedAccess(convert(fields, Frozen), records)
 
     def _read_rows(
-        self, form: type[list[T]], take: Callable[[list[T]], None]
+        self, form: type[list[T]], on_rows: Callable[[list[T]], None]
     ) -> Generator[None, None, None]:
         """Parse a list incrementally, passing each batch of rows to `on_rows`."""
-        left = yield from _once_there(self._unpacker.read_array_header)
+        left = yield from _when_available(self._unpacker.read_array_header)
         while True:
             rows = list[Any]()
             with suppress(msgpack.OutOfData):
                 while len(rows) < left:
                     rows.append(self._unpacker.unpack())
-            take(convert(rows, form))
+            on_rows(convert(rows, form))
             left -= len(rows)
             if not left:
                 return
             yield
 
 
-def _once_there(read: Callable[[], T]) -> Generator[None, None, T]:
+def _when_available(read: Callable[[], T]) -> Generator[None, None, T]:
     """Return the result of `read`, yielding until enough data has arrived."""
     while True:
         try:
@@ -264,7 +264,7 @@ class StateLoader:
             DecodeError: The data is malformed. The loader is then unusable.
         """
         for kind, rows in self._reader.feed_untrusted(data):
-            self._take_rows(kind, rows)
+            self._load_rows(kind, rows)
 
     def finish(self) -> LoadedState:
         """Return the loaded state after all data has been fed.
@@ -292,7 +292,7 @@ class StateLoader:
         )
         return LoadedState(head, sessions, self._keys, self._marks, self._restoring, highest)
 
-    def _take_rows(self, kind: Decoded, rows: Decoded) -> None:
+    def _load_rows(self, kind: Decoded, rows: Decoded) -> None:
         match kind:
             case "k":
                 entries = read_untrusted(rows, list[Row], "store-state")

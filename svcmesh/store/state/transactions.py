@@ -53,11 +53,11 @@ def run_transaction(
         if entry is not None:
             found.append((entry.pack(), verb == "get"))
     results: list[Result] = []
-    for one in found:
-        if not isinstance(one, SnapshotIterator):
-            results.append(one)
+    for item in found:
+        if not isinstance(item, SnapshotIterator):
+            results.append(item)
             continue
-        for rows in one.parts():
+        for rows in item.parts():
             results += [(row, True) for row in rows]
             yield
     return results, problems

@@ -24,7 +24,7 @@ def access_ahead(part: AclComponent, commands: Iterable[tuple[int, bytes]]) -> A
     """
     ahead = part.copy()
     for index, command in commands:
-        if not any(one in command[:_KIND_BYTES] for one in (b"access.", b"restore.")):
+        if not any(prefix in command[:_KIND_BYTES] for prefix in (b"access.", b"restore.")):
             continue
         try:
             kind, wall_ms, body, _ = decode_command(command)
