@@ -1,1 +1,1 @@
-"""Reads and writes on any agent, passed to the leader where it takes one."""
+"""Store reads and writes on any agent, forwarded to the leader when necessary."""

@@ -1,7 +1,7 @@
-"""Access control's records for the endpoints about them, which run where the leader is.
+"""Gives the ACL endpoints access to the ACL records. The endpoints run on the leader.
 
-Any other agent passes a request on whole: secrets leave the servers only for who may read them, and
-the file that allows a second first token is looked for where Consul's users put it.
+Other agents forward the whole request. Secrets therefore leave the servers only for authorized
+callers, and the bootstrap reset file is read on the leader, as in Consul.
 """
 
 from collections.abc import Callable
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
 
 TIMEOUT_S = 10.0
-"""For an answer, besides what the request itself wants to wait."""
+"""Timeout for a forwarded request, in addition to its blocking wait time."""
 
 
 class AclStore:
-    """What one agent has of it: the records if it leads, else the way to who does."""
+    """Reads ACL records on a server, and forwards ACL requests to the leader."""
 
     def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
         self._forwarder, self._server = forwarder, server
@@ -30,28 +30,29 @@ class AclStore:
 
     @property
     def is_here(self) -> bool:
-        """Whether we lead."""
+        """Whether this agent is the leader."""
         return self._server is not None and self._server.consensus.is_leader
 
     async def read(self, *, index: int = 0, wait_s: float = 0.0) -> AclComponent:
-        """All records as they are now; with `index` not before one changes, or `wait_s` is over.
+        """Return the current ACL state. With `index`, block up to `wait_s` for a later change.
 
         Raises:
-            NoLeaderError: We do not lead, or cannot be sure of it.
+            NoLeaderError: This agent is not a server, or cannot confirm that its state is current.
         """
         if self._server is None:
             raise NoLeaderError
         state = self._server.state
-        # An index above ours is of another store, or of another time: it says nothing.
+        # An index above the local one is from a different store or predates a restore. Do not
+        # block.
         return await self.wait(
             lambda part: not max(1, part.index) <= index <= state.index, wait_s=wait_s
         )
 
     async def wait(self, is_news: Callable[[AclComponent], bool], *, wait_s: float) -> AclComponent:
-        """All records as they are when `is_news` says so, or when `wait_s` is over.
+        """Return the ACL state once `has_changed` returns True for it, or after `wait_s`.
 
         Raises:
-            NoLeaderError: We are no server, or cannot be sure of what we have.
+            NoLeaderError: This agent is not a server, or cannot confirm that its state is current.
         """
         if self._server is None:
             raise NoLeaderError
@@ -62,11 +63,11 @@ class AclStore:
     async def pass_on(
         self, method: str, request: object, *, hops: int, is_write: bool, waits_s: float = 0.0
     ) -> object:
-        """Have the leader answer what has come `hops` agents far.
+        """Forward a request that has passed `hops` agents to the leader, and return the response.
 
         Raises:
-            NoLeaderError, StoreError: Nothing was done.
-            OutcomeUnknownError: Of a write: it may have happened or not.
+            NoLeaderError, StoreError: The request was not executed.
+            OutcomeUnknownError: The write may or may not have been applied.
         """
         ask = partial(
             self._forwarder.call,

@@ -1,11 +1,10 @@
-"""Snapshot files for operators: one gzipped tar, laid out as Consul's, so its tools can check them.
+"""Reads and writes snapshot archives: gzipped tar files in Consul's layout.
 
-`meta.json` says of when it is, `state.bin` is the state (`store/state/snapshot.py`), `SHA256SUMS`
-has the checksums of both. Written and read in pieces, so the size is no matter. Blocking.
+Consul's tools can therefore verify them. `meta.json` holds the metadata, `state.bin` the state
+(`store/state/snapshot.py`), and `SHA256SUMS` the checksums of both. All functions block, and stream
+the data in chunks.
 
-`tarfile` is imported where it is used: it would take every agent 0.3 MB.
-
-What is in a frozen state, counted without building it.
+`tarfile` is imported lazily, because it would cost every agent 0.3 MB.
 """
 
 import gzip
@@ -42,43 +41,43 @@ COMPRESSION: Final = 6
 GZIP_MAGIC: Final = b"\x1f\x8b"
 GZIP_HEADER_BYTES: Final = 10
 GZIP_BITS: Final = 31
-"""For zlib: the format, with the largest window."""
+"""zlib's `wbits` value for the gzip format with the largest window."""
 READ_BYTES: Final = 1024 * 1024
 UNZIPPED_BYTES: Final = 4 * 1024 * 1024
-"""At once. A thread waits some milliseconds for the interpreter after each."""
+"""Bytes decompressed per call. After each call, a thread waits a few milliseconds for the GIL."""
 
 META, STATE, SUMS = "meta.json", "state.bin", "SHA256SUMS"
 
 _DAMAGE: Final = (EOFError, zlib.error)
-"""What comes of unpacking what is no gzip, or damaged."""
+"""The errors from decompressing corrupt or non-gzip data."""
 
 
 class ArchiveError(SvcmeshError):
-    """Not a snapshot file, or a damaged one; the text is Consul's."""
+    """A file is not a snapshot archive, or is corrupt. The message is Consul's."""
 
     http_status = 500
 
 
 class ArchiveMeta(Struct, frozen=True):
-    """What a file says of itself."""
+    """The metadata of a snapshot archive (`meta.json`)."""
 
     id: str
     index: int
     term: int
     version: int
     size_bytes: int
-    """Of the state."""
+    """The uncompressed size of the state."""
     is_ours: bool
-    """Whether the state is one of ours; Consul's is another."""
+    """Whether svcmesh wrote the archive. Consul's state has a different format."""
     cluster_id: str = ""
     """Of the Raft cluster that made the snapshot. Empty if the file does not record it."""
 
 
 class SnapshotArchive:
-    """A file that was read and checked; the state waits in a file without a name."""
+    """A verified snapshot archive whose state is held in an anonymous temporary file."""
 
     def __init__(self, meta: ArchiveMeta, state: BinaryIO, *, head: bytes = b"") -> None:
-        """`head` comes before what is in the file."""
+        """Wrap an open state file. `head` holds any bytes of the state that precede the file's."""
         self.meta, self._state, self._begins = meta, state, head
 
     def __enter__(self) -> "SnapshotArchive":
@@ -88,14 +87,14 @@ class SnapshotArchive:
         self.close()
 
     def close(self) -> None:
-        """Drop the state."""
+        """Close the state file."""
         self._state.close()
 
     def external_records(self) -> dict[RecordKey, Body] | None:
-        """The records that belong to no agent; None in a file of a release that saved none.
+        """Return the snapshot's external catalog records, or None if its release saved none.
 
         Raises:
-            ArchiveError: The state is none, or they are not readable.
+            ArchiveError: The state or the records are malformed.
         """
         rows = self.head().get(external_records.HEAD_KEY)
         try:
@@ -104,10 +103,10 @@ class SnapshotArchive:
             raise _unreadable(str(error)) from error
 
     def head(self) -> dict[str, Any]:
-        """How the state begins; some of it not every release can read (`store/state/cluster_version.py`).
+        """Return the state's header, whose keys show which version-gated features it uses.
 
         Raises:
-            ArchiveError: The state is none.
+            ArchiveError: The state is malformed or empty.
         """
         reader = StateReader()
         try:
@@ -121,12 +120,12 @@ class SnapshotArchive:
         raise _unreadable("the state is empty")
 
     def file(self) -> BinaryIO:
-        """The state as a file, at its beginning; that of a file which was read."""
+        """Return the state file, rewound. It excludes any `head` passed to the constructor."""
         self._state.seek(0)
         return self._state
 
     def state(self, piece_bytes: int = PIECE_BYTES) -> Iterator[bytes]:
-        """The state in pieces, from the beginning."""
+        """Yield the state in chunks, from the beginning."""
         for at in range(0, len(self._begins), piece_bytes):
             yield self._begins[at : at + piece_bytes]
         self._state.seek(0)
@@ -137,13 +136,13 @@ class SnapshotArchive:
 def write_archive(
     to: IO[bytes], meta: SnapshotMeta, state: Iterable[bytes], *, now_ms: int
 ) -> None:
-    """Write a snapshot file.
+    """Write a snapshot archive.
 
     Args:
-        to: Where to; it need not be able to seek.
-        meta: Of when the state is.
-        state: In parts.
-        now_ms: The wall clock.
+        to: The output file, which need not be seekable.
+        meta: The Raft index, term and membership of the state.
+        state: The chunks of the serialized state.
+        now_ms: The wall-clock time.
     """
     import tarfile
 
@@ -191,22 +190,23 @@ def write_archive(
                 entry = tarfile.TarInfo(name)
                 entry.size, entry.mode, entry.mtime = size, 0o600, now_ms // 1000
                 tar.addfile(entry, content)
-            # The end, without Python's padding after it: Consul's reader takes that for a fault.
+            # Write the end marker without Python's extra padding, which Consul's reader rejects.
             zipped.write(bytes(2 * tarfile.BLOCKSIZE))
 
 
 Convert = Callable[[SnapshotArchive], SnapshotArchive]
-"""Makes a state of ours of one of Consul's, which it reads once; raises `ArchiveError`."""
+"""Converts a Consul snapshot to svcmesh's format in a single pass. Raises `ArchiveError`."""
 
 
 def read_archive_untrusted(file: IO[bytes], convert: Convert | None = None) -> SnapshotArchive:
-    """Read a snapshot file and check it whole.
+    """Read a snapshot archive and verify its checksums.
 
-    `convert` is given what it has, if it is one of Consul's while that is read.
+    If given, `convert` is applied to the archive. A Consul state is streamed to it while it is
+    read.
 
     Raises:
-        ArchiveError: It is none, or damaged, or cannot be converted.
-        OSError: The disk refuses.
+        ArchiveError: The archive is invalid or corrupt, or cannot be converted.
+        OSError: Disk I/O failed.
     """
     return _read_untrusted(file, convert, tempfile.TemporaryFile)
 
@@ -233,7 +233,7 @@ def _read_untrusted(
 
 
 def is_consuls_untrusted(file: IO[bytes]) -> bool:
-    """Whether a file is a snapshot of Consul's own, by its meta data; damaged ones are not."""
+    """Return whether the file's metadata is readable and identifies it as a Consul snapshot."""
     meta = read_meta_untrusted(file)
     return meta is not None and not meta.is_ours
 
@@ -255,7 +255,7 @@ def _read_tar_untrusted(
     open_spool: Callable[[], BinaryIO],
     opened: ExitStack,
 ) -> SnapshotArchive:
-    """Read it whole; `opened` has what is to be closed when that fails."""
+    """Read and verify the whole tar stream. Files to close on failure are added to `opened`."""
     meta, listed, state = BytesIO(), BytesIO(), cast("BinaryIO", BytesIO())
     converted: SnapshotArchive | None = None
     problem: ArchiveError | None = None
@@ -280,11 +280,11 @@ def _read_tar_untrusted(
                 try:
                     converted = opened.enter_context(convert(passing))
                 except ArchiveError as error:
-                    # Of a damaged file that is said, whatever its state has seemed to be.
+                    # Defer the error, so that a corrupt archive is reported as corrupt.
                     problem = error
                 deque(content, 0)
             sums[name] = digest.hexdigest()
-        # What follows the tar is read too: the checksum of the compression is at its end.
+        # Read past the end of the tar data, because the gzip checksum comes last.
         while zipped.read(PIECE_BYTES):
             pass
     except _DAMAGE as error:
@@ -302,17 +302,17 @@ def _read_tar_untrusted(
 
 
 class _Unzipped:
-    """What is in a gzip file, unpacked by megabytes: meanwhile others have the interpreter."""
+    """Decompresses a gzip file in large blocks, during which the GIL is released."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file, self._packed = file, b""
         self._unpacker = zlib.decompressobj(GZIP_BITS)
 
     def read(self, size_bytes: int) -> bytes:
-        """So many bytes; fewer at the end.
+        """Return `size_bytes` decompressed bytes, or fewer at the end of the file.
 
         Raises:
-            EOFError, zlib.error: It is cut short, or damaged.
+            EOFError, zlib.error: The file is truncated or corrupt.
         """
         found = list[bytes]()
         while size_bytes:
@@ -320,7 +320,7 @@ class _Unzipped:
             if self._unpacker.eof:
                 if not packed:
                     break
-                # Another one may follow, and zeros before it.
+                # Another gzip member may follow, possibly after zero padding.
                 self._packed = packed.lstrip(b"\0")
                 if self._packed:
                     self._unpacker = zlib.decompressobj(GZIP_BITS)
@@ -335,13 +335,13 @@ class _Unzipped:
 
 
 class _Passing:
-    """A state that is read as it comes, and kept nowhere: as much of a file as that takes."""
+    """A minimal file-like wrapper that streams a state's chunks once, without storing them."""
 
     def __init__(self, pieces: Iterator[bytes]) -> None:
         self._pieces = pieces
 
     def seek(self, _: int) -> None:
-        """It is at its beginning."""
+        """Do nothing. The only seek is to the start, before the first read."""
 
     def read(self, _: int) -> bytes:
         return next(self._pieces, b"")
@@ -354,14 +354,14 @@ def _digested(pieces: Iterable[bytes], digest: "hashlib._Hash") -> Iterator[byte
 
 
 def _files_untrusted(zipped: _Unzipped) -> Iterator[tuple[str, int, Iterator[bytes]]]:
-    """The files of a tar: name, size, and the content in pieces, until the next one is asked for.
+    """Yield (name, size, content chunks) for each regular file in a tar stream.
 
-    Of `tarfile` there is only the reader of headers: the rest keeps whatever a file says is a name,
-    and copies the content four times.
+    The chunks are valid until the next file is requested. Only the header parser of `tarfile` is
+    used, because its reader loads names of any size into memory and copies the content four times.
 
     Raises:
-        ArchiveError: It is no tar.
-        EOFError: It is cut short.
+        ArchiveError: The stream is not a tar file.
+        EOFError: The stream is truncated.
     """
     import tarfile
 
@@ -376,9 +376,9 @@ def _files_untrusted(zipped: _Unzipped) -> Iterator[tuple[str, int, Iterator[byt
         if entry.isdir():
             continue
         pieces = _pieces(zipped, entry.size)
-        # What is no file says more of the next one, as its date.
+        # Other entries only hold metadata for the next file, such as its date.
         if entry.isreg():
-            # Without the folder in which somebody has packed it anew.
+            # Strip the directory, in case the archive was repacked.
             yield entry.name.rpartition("/")[2], entry.size, pieces
         for _ in pieces:
             pass
@@ -432,14 +432,14 @@ def _unreadable(what: str) -> ArchiveError:
 KINDS: Final = {ENTRIES: "Keys", DELETIONS: "Deleted keys", HISTORY: "Earlier values"}
 
 Counts = list[tuple[str, int, int]]
-"""Kind, how many, and how many bytes they take."""
+"""Rows of (label, number of items, size in bytes)."""
 
 
 def count_state(pieces: Iterable[bytes]) -> Counts:
-    """Count what is in a state.
+    """Count the items of each type in a serialized state, without loading it.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: The state is malformed.
     """
     numbers: Counter[str] = Counter()
     sizes: Counter[str] = Counter()

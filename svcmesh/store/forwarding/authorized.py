@@ -1,4 +1,4 @@
-"""What is asked of a server for who has a token: judged, and without what that may not read."""
+"""Wrappers that authorize store RPCs against the caller's token and filter their results."""
 
 from functools import partial
 
@@ -18,17 +18,17 @@ from svcmesh.store.state import CommandKind, StoreState
 
 
 def judged_queries(handler: Handler) -> SelfAuthorizing:
-    """`store.query`, as `handler` answers it."""
+    """Wrap the `store.query` handler to authorize each query and filter its result."""
     return SelfAuthorizing(partial(_query, handler))
 
 
 def judged_writes(handler: Handler, state: StoreState) -> SelfAuthorizing:
-    """`store.writes`: each is judged by itself."""
+    """Wrap the `store.writes` handler to authorize each write in a batch separately."""
     return SelfAuthorizing(partial(_write, handler, state))
 
 
 def judged_renewals(handler: Handler, state: StoreState) -> SelfAuthorizing:
-    """`session.renew`, for who may write the session of a node."""
+    """Wrap the `session.renew` handler to require `session:write` on the session's node."""
     return SelfAuthorizing(partial(_renew, handler, state))
 
 
@@ -39,7 +39,7 @@ async def _query(handler: Handler, caller: Caller, body: Body, timeout_s: float)
         case _:
             return await handler(body, timeout_s)
     index, value, *more = await handler(body, timeout_s)
-    # It may have waited for long.
+    # Authorize again, because the query may have blocked for a long time.
     rights = await caller.rights()
     caller.check(_first_missing(rights, name, arguments))
     return [index, await seen(rights, name, value), *more]
@@ -49,7 +49,7 @@ def _first_missing(rights: Authorizer, name: str, arguments: list[Body]) -> Requ
     try:
         return missing_for_query(rights, name, arguments)
     except (LookupError, TypeError, ValueError) as error:
-        raise RpcError(REFUSED, f"{name}: other arguments than it takes") from error
+        raise RpcError(REFUSED, f"{name}: invalid arguments") from error
 
 
 async def _write(

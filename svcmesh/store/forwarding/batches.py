@@ -1,6 +1,7 @@
-"""Writes on their way to the leader: those of one turn of the loop travel in one call.
+"""Batches writes to the leader: those from one event loop iteration share an RPC.
 
-Each is packed once, by the agent that takes it, and stays as it is until the leader proposes it.
+Each write is packed once, by the agent that receives it, and stays packed until the leader proposes
+it.
 """
 
 import asyncio
@@ -20,44 +21,44 @@ from svcmesh.store.state import CommandAnswer, CommandKind
 
 BATCH_WRITES_MAX: Final = 512
 BATCH_BYTES_MAX: Final = 1024 * 1024
-"""Of one call; a single write may be larger."""
+"""Limit per RPC. A single write may exceed it."""
 
 NO_LEADER: Final = "no-leader"
 UNKNOWN: Final = "outcome-unknown"
-"""Verdicts besides the state machine's `ok` and `error`."""
+"""Write results in addition to the state machine's `ok` and `error`."""
 
 KINDS: Final = {kind.value: kind for kind in CommandKind}
 
 PackedWrite = bytes
 _Waiting = tuple[PackedWrite, Done, str | None]
-"""And for which token (`net/rpc/token_context.py`)."""
+"""A packed write, its callback and its token (`net/rpc/token_context.py`)."""
 
 
 def unpack_write_untrusted(packed: object) -> tuple[CommandKind, list[Any]]:
-    """Read one write of a batch.
+    """Decode one write of a batch into its kind and body. The state machine validates the body.
 
     Raises:
-        DecodeError: It is none. The state machine checks the body.
+        DecodeError: The write is malformed.
     """
     if not isinstance(packed, bytes):
-        raise DecodeError("write", "not packed")
+        raise DecodeError("write", "expected bytes")
     try:
         kind, body = unpack_untrusted(packed)
         command = KINDS[kind]
     except (ValueError, TypeError, KeyError, RecursionError) as error:
         raise DecodeError("write", f"{error!r:.100}") from error
     if not isinstance(body, list):
-        raise DecodeError("write", "a body is a list")
+        raise DecodeError("write", "the body must be a list")
     return command, body
 
 
 def formless() -> OutcomeUnknownError:
-    """What is known of a write that a server has answered with something else."""
-    return OutcomeUnknownError("the answer to a write has no form")
+    """Return the error for a write whose outcome is unknown because the response was malformed."""
+    return OutcomeUnknownError("the server's response to the write was malformed")
 
 
 def verdict_of(outcome: object) -> CommandAnswer:
-    """What became of a write, as it travels: the state machine's answer, or why there is none."""
+    """Convert a write's outcome (a response or a store error) into its wire format."""
     match outcome:
         case list():
             return outcome
@@ -68,14 +69,14 @@ def verdict_of(outcome: object) -> CommandAnswer:
         case BaseException():
             raise outcome
         case _:
-            raise AssertionError(f"no outcome of a write: {outcome!r}")
+            raise AssertionError(f"unexpected write outcome: {outcome!r}")
 
 
 class WriteBatches:
-    """Gathers writes, and hands each its answer.
+    """Collects writes into batches, and delivers each write's result to its caller.
 
-    `pass_on` brings a batch to whoever leads, and returns one verdict for each write. `begin` does
-    so without a task: it calls back with the verdicts or an error, or returns False.
+    `forward` sends a batch to the leader and returns one result per write. `begin` is the fast path
+    without a task: it calls back with the results or an error, or returns False if it cannot send.
     """
 
     def __init__(
@@ -90,11 +91,14 @@ class WriteBatches:
         self._tasks = BackgroundTasks()
 
     def add(self, kind: CommandKind, body: Sequence[object]) -> "asyncio.Future[CommandAnswer]":
-        """Send a write along; its answer, or `NoLeaderError`, `OutcomeUnknownError`."""
+        """Queue a write, and return a future for its result.
+
+        The future may fail with `NoLeaderError` or `OutcomeUnknownError`.
+        """
         return awaited(partial(self.begin, kind, body))
 
     def begin(self, kind: CommandKind, body: Sequence[object], done: Done) -> None:
-        """The same without a future."""
+        """Queue a write. `done` is called with its result or an error."""
         self._wait((pack([kind, body]), done, TOKEN.get()))
 
     def _wait(self, write: _Waiting) -> None:
@@ -110,7 +114,7 @@ class WriteBatches:
                 self._tasks.spawn(self._send_batch(batch))
 
     def _take(self, batch: Sequence[_Waiting], verdicts: list[Any] | SvcmeshError) -> None:
-        """Take what `begin` has come to. Who knows no leader has done nothing: others may know."""
+        """Handle the fast path's results. If that server knew no leader, try the others."""
         if isinstance(verdicts, NoLeaderError):
             self._tasks.spawn(self._send_batch(batch))
         else:
@@ -123,7 +127,9 @@ class WriteBatches:
         except SvcmeshError as error:
             self._finish(batch, error)
         except asyncio.CancelledError:
-            self._finish(batch, OutcomeUnknownError("the agent has stopped"))
+            self._finish(
+                batch, OutcomeUnknownError("the agent stopped before the write was confirmed")
+            )
             raise
         else:
             self._finish(batch, verdicts)
@@ -133,14 +139,16 @@ class WriteBatches:
             for write in batch:
                 self._answer(write, verdicts)
             return
-        # A leader that answers with too few has lost count of the others.
-        missing = [[UNKNOWN, "no answer came"]] * (len(batch) - len(verdicts))
+        # If the leader returned too few results, the outcome of the remaining writes is unknown.
+        missing = [[UNKNOWN, "the leader returned no result for the write"]] * (
+            len(batch) - len(verdicts)
+        )
         for write, verdict in zip(batch, [*verdicts, *missing], strict=False):
             self._answer(write, _read_verdict(verdict))
 
     def _answer(self, write: _Waiting, answer: CommandAnswer | SvcmeshError) -> None:
         if isinstance(answer, NoLeaderError) and self._patience.is_left():
-            # It has not happened: the next leader gets it.
+            # The write was not applied, so it is safe to retry with the next leader.
             self._loop.call_later(ASK_AGAIN_S, self._wait, write)
             return
         if not isinstance(answer, SvcmeshError):

@@ -1,7 +1,7 @@
-"""The consistent store as an agent sees it: here if it is a server that may answer, else passed on.
+"""An agent's interface to the state store. Requests are served locally or forwarded.
 
-A write goes to the leader. A read goes there as well, unless it may be stale. Whom to ask, and what
-a call that failed says of it, is `forwarder.py`'s.
+Writes go to the leader. A server answers reads from its own state if it is current enough for the
+consistency mode. `forwarder.py` chooses the server for other requests and interprets failures.
 """
 
 import asyncio
@@ -42,16 +42,16 @@ if TYPE_CHECKING:
 
 READ_TIMEOUT_S: Final = 10.0
 QUERY_WAIT_S_MAX: Final = 3300.0
-"""For another agent's question: the longest `max_query_time` and the sixteenth that is added."""
+"""Limit for forwarded queries: the largest `max_query_time` plus its jitter of one sixteenth."""
 LAG_S: Final = 1.0
-"""So long a server that could not keep up leaves reads to the leader."""
+"""How long a lagging server forwards reads to the leader."""
 
 
 class StoreClient:
-    """Reads and writes of the consistent store, on every agent."""
+    """Reads and writes the state store from any agent, forwarding to servers as needed."""
 
     def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
-        """`server` is what a server has of the store; without, everything is passed on."""
+        """`server` is the local store server. If it is None, every request is forwarded."""
         self._forwarder, self._server = forwarder, server
         self._reads = None if server is None else LocalReads(server)
         self._loop = asyncio.get_running_loop()
@@ -66,25 +66,25 @@ class StoreClient:
     # -- for the API ----------------------------------------------------------------------------
 
     async def write(self, kind: CommandKind, body: Sequence[object]) -> Any:  # noqa: ANN401 -- the command's answer
-        """Have a command applied; its answer.
+        """Apply a command through the leader, and return the state machine's result.
 
         Raises:
-            NoLeaderError: Nobody leads. Nothing was done.
-            StoreError: It was refused. Nothing was done.
-            OutcomeUnknownError: It may have happened or not.
+            NoLeaderError: There is no leader. Nothing was changed.
+            StoreError: The command was rejected. Nothing was changed.
+            OutcomeUnknownError: The command may or may not have been applied.
         """
         if self._leads:
             try:
                 return _value(await self._propose_settled(kind, body))
             except NoLeaderError:
-                # We hand over, or are outvoted: our successor gets it.
+                # This server is losing leadership, so forward the write to the next leader.
                 self._patience.note_leader()
         if (why := self._forwarder.refusal(kind, body)) is not None:
             raise StoreError(why)
         return _value(await self._batches.add(kind, body))
 
     def refusal(self, kind: CommandKind, body: Sequence[object]) -> str | None:
-        """Why not every server could read such a command; None: all can."""
+        """Return why the command is too new for some server's version, or None if it is not."""
         return self._forwarder.refusal(kind, body)
 
     async def query(
@@ -95,13 +95,13 @@ class StoreClient:
         index: int = 0,
         wait_s: float = 0.0,
     ) -> ReadResult:
-        """Ask; with `index` not before that has changed, or `wait_s` is over.
+        """Run the named query. With `index`, block up to `wait_s` for a change after that index.
 
-        Asked while one leader follows another, it waits for the next.
+        During an election, this waits briefly for the new leader.
 
         Raises:
-            NoLeaderError: Nobody can answer with the freshness that is asked for.
-            StoreError: It was refused.
+            NoLeaderError: No server can respond in the requested consistency mode.
+            StoreError: The query was rejected.
         """
         if not index and (answer := self._answer_at_once(name, arguments, mode)) is not None:
             return answer
@@ -116,7 +116,7 @@ class StoreClient:
     def _answer_at_once(
         self, name: str, arguments: Sequence[Any], mode: ConsistencyMode
     ) -> ReadResult | None:
-        """The answer if it is short, and what is here as fresh as it has to be."""
+        """Return the result if it is small and the local state is current enough, else None."""
         if self._reads is None or mode is ConsistencyMode.CONSISTENT:
             return None
         if mode is ConsistencyMode.STALE and not self._is_loaded:
@@ -128,10 +128,10 @@ class StoreClient:
         return self._reads.answer_at_once(QUERIES[name], arguments, mode)
 
     async def renew(self, session_id: str) -> list[Any] | None:
-        """Give a session its whole time again; the packed session, None when there is none.
+        """Reset a session's TTL. Return the packed session, or None if it does not exist.
 
         Raises:
-            NoLeaderError: Nobody leads.
+            NoLeaderError: There is no leader.
         """
         return await self._patience.ask(partial(self.serve_renew, session_id, hops=0))
 
@@ -149,16 +149,17 @@ class StoreClient:
         return answer
 
     async def _serve_writes(self, writes: list[PackedWrite], *, hops: int) -> list[CommandAnswer]:
-        """Propose all of a batch, or pass it on; one verdict for each (`batches.py`).
+        """Propose or forward a batch of writes, and return one result for each (`batches.py`).
 
         Raises:
-            NoLeaderError, OutcomeUnknownError: As `write`.
-            DecodeError: One of them cannot be read. Nothing was done.
+            NoLeaderError, OutcomeUnknownError: See `write`.
+            DecodeError: A write is malformed. None was applied.
         """
         if self._leads:
-            # All are read before any begins: of a batch that is refused nothing has been done.
+            # Decode all writes first, so that a rejected batch has no effect.
             unpacked = [unpack_write_untrusted(packed) for packed in writes]
-            # They begin in order, and in one turn: they go into the log together.
+            # They start in order in one event loop iteration, so they are appended to the log
+            # together.
             outcomes = await asyncio.gather(
                 *[self._propose_settled(kind, body) for kind, body in unpacked],
                 return_exceptions=True,
@@ -179,12 +180,13 @@ class StoreClient:
     def _leads(self) -> bool:
         return self._server is not None and self._server.consensus.is_leader
 
-    # -- without a task for each, while they are plain --------------------------------------------
+    # -- fast paths that need no task per request ---- --------------------------------------------
 
     def fresh_soon(self) -> "asyncio.Future[None] | None":
-        """Done when a follower may answer `default` reads asked by now; None: it will not be.
+        """Return a future that completes when this follower can serve `default` reads made so far.
 
-        Others wait for the same future: it must not be cancelled.
+        Return None if this agent is not a follower that serves reads. The future is shared, so do
+        not cancel it.
         """
         server = self._server
         if server is None or server.consensus.is_leader or not self._reads_here(server.consensus):
@@ -193,7 +195,7 @@ class StoreClient:
 
     @property
     def is_fresh(self) -> bool:
-        """Whether `default` reads may be answered with what is here, without asking anybody."""
+        """Whether this agent is the leader and can serve `default` reads under its lease."""
         server = self._server
         return (
             server is not None
@@ -204,18 +206,18 @@ class StoreClient:
 
     @property
     def keys(self) -> KeySpace | None:
-        """A server's keys, as fresh as what is applied here.
+        """This server's KV entries as applied locally, or None while a command is half applied.
 
-        None while they are not to be seen: a read that takes the ordinary way waits for that.
+        Reads on the normal path wait for that command to finish.
         """
         assert self._server is not None
         return self._server.state.keys if self._server.consensus.is_whole else None
 
     def begin_set(self, key: str, value: bytes, done: Done) -> bool:
-        """Begin a plain write of a key; `done` gets the answer, or what `write` raises.
+        """Start an unconditional KV write on the fast path. `done` receives the result or error.
 
-        By coroutines alone a write takes the servers a quarter to a third more processor time.
-        False: `done` is not called; the write takes the ordinary way.
+        Return False, without calling `done`, if the caller must use `write` instead. The coroutine
+        path costs servers a quarter to a third more CPU time.
         """
         body = [key, value, 0]
         server = self._server
@@ -229,7 +231,7 @@ class StoreClient:
 
         def ended(outcome: CommandAnswer | SvcmeshError) -> None:
             if isinstance(outcome, NoLeaderError):
-                # We hand over, or are outvoted: the ordinary way leads to our successor.
+                # This server is losing leadership. The normal path will reach the next leader.
                 self._patience.note_leader()
             done(outcome)
 
@@ -237,13 +239,13 @@ class StoreClient:
         return True
 
     async def serve_query(
-        self, name: str, arguments: Sequence[Any], *, mode: ConsistencyMode, index: int, wait_s: float,
-        hops: int = 0,
+        self, name: str, arguments: Sequence[Any], *, mode: ConsistencyMode, index: int,
+        wait_s: float, hops: int = 0,
     ) -> ReadResult:  # fmt: skip
-        """Answer here, or pass on.
+        """Run a query on the local state if possible, and otherwise forward it to a server.
 
         Raises:
-            NoLeaderError, StoreError: As `query`.
+            NoLeaderError, StoreError: See `query`.
         """
         query = QUERIES.get(name)
         if query is None:
@@ -265,7 +267,8 @@ class StoreClient:
             except NoLeaderError:
                 if consensus.is_leader or consensus.leader is None or hops >= HOPS_MAX:
                     raise
-                # We lag, or are no member: the leader answers itself.
+                # This server is lagging or is not a Raft member, so forward the query to the
+                # leader.
                 self._lags_until = self._loop.time() + LAG_S
         if (why := self._forwarder.refusal(None, arguments)) is not None:
             raise StoreError(why)
@@ -279,19 +282,19 @@ class StoreClient:
             case [int() as at, value, bool() as has_leader, int() as contact_ms]:
                 return ReadResult(at, value, has_leader, contact_ms, asked.name)
             case _:
-                raise StoreError("a server answered a query with something else")
+                raise StoreError("a server returned a malformed response to a query")
 
     def _reads_here(self, consensus: "Consensus") -> bool:
-        """Whether reads that must be fresh are answered here, with the leader's leave."""
+        """Return whether this server can serve non-stale reads, as leader or after a barrier."""
         if consensus.is_leader:
             return True
         return consensus.leader is not None and self._loop.time() >= self._lags_until
 
     async def serve_renew(self, session_id: str, *, hops: int) -> list[Any] | None:
-        """Renew, or pass on.
+        """Renew a session if this agent is the leader, and otherwise forward the renewal.
 
         Raises:
-            NoLeaderError: Nobody leads.
+            NoLeaderError: There is no leader.
         """
         server = self._server
         if server is not None and server.consensus.is_leader:
@@ -306,7 +309,10 @@ class StoreClient:
     # -- methods that other agents call -----------------------------------------------------------
 
     def begin_writes(self, body: Body, reply: Callable[[Any], None]) -> bool:
-        """`store.writes`, without a task: as the leader, for what needs nothing but the log."""
+        """Handle `store.writes` on the leader without a task.
+
+        Return False if that is not possible.
+        """
         server = self._server
         if server is None or not server.consensus.is_leader or not server.keeper.is_settled:
             return False
@@ -336,16 +342,16 @@ class StoreClient:
         return True
 
     async def handle_writes(self, body: Body, _: float) -> object:
-        """`store.writes`: [packed writes, hops]; answers their verdicts."""
+        """Handle the `store.writes` RPC, [packed writes, hops]. Return one result per write."""
         writes, hops = read_call_untrusted(body, tuple[list[Any], int], WRITES)
         return await for_rpc(self._serve_writes(writes, hops=hops))
 
     async def handle_query(self, body: Body, _: float) -> object:
-        """`store.query`: [name, arguments, mode, index, seconds to wait, hops]."""
+        """Handle the `store.query` RPC, [name, arguments, mode, index, wait seconds, hops]."""
         name, arguments, mode, index, wait_s, hops = read_call_untrusted(body, _Query, QUERY)
         query = QUERIES.get(name)
         if query is not None and not query.takes_untrusted(arguments):
-            raise RpcError(REFUSED, f"{name}: other arguments than it takes")
+            raise RpcError(REFUSED, f"{name}: invalid arguments")
         wait_s = seconds_untrusted(wait_s, most_s=QUERY_WAIT_S_MAX)
         answer = await for_rpc(
             self.serve_query(name, arguments, mode=mode, index=index, wait_s=wait_s, hops=hops)
@@ -353,7 +359,7 @@ class StoreClient:
         return [answer.index, answer.value, answer.has_leader, answer.last_contact_ms]
 
     async def handle_renew(self, body: Body, _: float) -> object:
-        """`session.renew`: [session id, hops]."""
+        """Handle the `session.renew` RPC, [session ID, hops]."""
         session_id, hops = read_call_untrusted(body, tuple[str, int], RENEW)
         return await for_rpc(self.serve_renew(session_id, hops=hops))
 

@@ -1,8 +1,8 @@
-"""What a snapshot file has besides the consistent store: nodes without an agent, prepared queries.
+"""Saves external nodes and prepared queries in snapshot archives, and restores them.
 
-All agents have them, and nobody else would bring them back into a cluster that was founded anew.
-They are in the head of the state, where releases that do not know them read over them; the state
-machine does too. Whoever restores the file publishes them.
+These records live in the catalog, not in the Raft store, and no agent would register them again in
+a new cluster. They are stored in the snapshot header, where the state machine and older releases
+ignore them. The agent that restores the snapshot publishes them.
 """
 
 from collections.abc import Generator, Iterable, Mapping
@@ -19,7 +19,7 @@ from svcmesh.lib.loop.time_slicing import collect, in_turns
 HEAD_KEY: Final = "external"
 
 RECORDS_PER_STEP: Final = 50
-"""Some milliseconds' work; who waits for a change is woken once for all of them."""
+"""A few milliseconds of work. Watchers are woken once per batch."""
 
 OTHER: Final = "Services and checks of nodes without an agent"
 SHOWN: Final[dict[str, str]] = {
@@ -29,23 +29,26 @@ SHOWN: Final[dict[str, str]] = {
 }
 
 IN_ORDER: Final = (Kind.NODE, Kind.CHECK, Kind.SERVICE, Kind.QUERY)
-"""How they are published: what is on a node has somewhere to be, and no service is there without
-its checks, and so passing."""
+"""The publishing order.
+
+Nodes come first, and checks precede services so that no service briefly appears as passing without
+its checks.
+"""
 
 Row = list[Any]
-"""Node, kind, id, packed record."""
+"""Node, kind, ID and packed record."""
 
 
 async def pack(records: Iterable[tuple[RecordKey, Body]]) -> list[Row]:
-    """For the head of a state."""
+    """Encode external records as rows for a snapshot header."""
     return await collect([*key, encode_body(body)] for key, body in records)
 
 
 def unpack_untrusted(rows: object) -> dict[RecordKey, Body]:
-    """From the head of a state.
+    """Decode the external records in a snapshot header.
 
     Raises:
-        DecodeError: It is none of `pack`.
+        DecodeError: The rows are malformed.
     """
     found: dict[RecordKey, Body] = {}
     for row in rows if isinstance(rows, list) else [rows]:
@@ -55,12 +58,12 @@ def unpack_untrusted(rows: object) -> dict[RecordKey, Body]:
                 if body is not None:
                     found[RecordKey(node, kind, record_id)] = body
             case _:
-                raise DecodeError("external-records", "a record of another shape")
+                raise DecodeError("external-records", "expected [node, kind, ID, packed record]")
     return found
 
 
 async def replace_all(catalog: Catalog, wanted: Mapping[RecordKey, Body]) -> None:
-    """Make these the only ones."""
+    """Replace all of the catalog's external records with `wanted`."""
     present = dict(await collect(catalog.external_records()))
 
     def changes() -> Generator[None, None, None]:
@@ -81,7 +84,7 @@ async def replace_all(catalog: Catalog, wanted: Mapping[RecordKey, Body]) -> Non
 
 
 def count(rows: Iterable[Row]) -> list[tuple[str, int, int]]:
-    """What there is, how many of it, and how many bytes they take."""
+    """Return (label, count, size in bytes) for each type of external record in `rows`."""
     sizes: dict[str, list[int]] = {what: [] for what in SHOWN.values()}
     for _, kind, _, raw in rows:
         sizes[SHOWN.get(kind, OTHER)].append(len(raw))

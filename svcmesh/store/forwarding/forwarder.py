@@ -1,6 +1,6 @@
-"""Calls passed on: by a server to its leader, by any other agent to one server or another.
+"""Forwards RPCs: from a server to the leader, and from a client agent to any server.
 
-Nothing is tried twice that may have happened once.
+A write that may have been applied is never retried.
 """
 
 import asyncio
@@ -32,23 +32,23 @@ if TYPE_CHECKING:
 
 WRITE_TIMEOUT_S: Final = 10.0
 LOOK_S: Final = 0.25
-"""Between two looks at the servers, for which we go over all members of the pool."""
+"""Minimum interval between refreshes of the server list, which scan all gossip members."""
 HOPS_MAX: Final = 2
-"""From an agent to a server, and from that to the leader."""
+"""From a client agent to a server, and from there to the leader."""
 
 REFUSED: Final = "refused"
 
 WRITES: Final = "store.writes"
 QUERY: Final = "store.query"
 RENEW: Final = "session.renew"
-"""Methods that a server passes on to the leader."""
+"""The RPC methods that a server forwards to the leader."""
 
 
 class Forwarder:
-    """Finds whom to ask, and asks.
+    """Chooses a server for each store RPC and calls it.
 
-    `consensus` is a server's, which asks its leader. An agent without, and a server that has
-    stopped, ask any server.
+    A server that participates in Raft calls its leader. Any other agent tries the live servers in
+    random order.
     """
 
     def __init__(
@@ -61,16 +61,15 @@ class Forwarder:
         rate: CallRate | None = None,
         why_alone: Callable[[], str] = str,
     ) -> None:
-        """Begin.
+        """Create the forwarder.
 
         Args:
-            pool: For calls.
-            servers: Gives the alive servers of the data center, ourselves included.
-            consensus: A server's.
-            rng: Chooses among servers.
-            rate: How often servers may be asked.
-            why_alone: Says why a server does not reach the others of its group; empty: it does,
-                or they are down.
+            pool: The RPC connection pool.
+            servers: Returns the datacenter's live servers, including this agent if it is one.
+            consensus: This server's Raft node, or None on a client agent.
+            rng: Orders the servers.
+            rate: Limits the rate of RPCs to servers.
+            why_alone: Returns why this agent cannot reach servers that may be running, or "".
         """
         self._why_alone = why_alone
         self._rate = rate
@@ -80,20 +79,20 @@ class Forwarder:
         self._loop = asyncio.get_running_loop()
         self._known: Sequence[KnownServer] = ()
         self._others: Sequence[KnownServer] = ()
-        """Without ourselves."""
+        """The live servers other than this agent."""
         self._unheard: set[Address] = set()
-        """Those of them whose hosts seem to be cut off."""
+        """The addresses of those servers that appear to be unreachable."""
         self._are_mixed = False
-        """Whether one of them has an older release, by what it can read."""
+        """Whether any server supports only an older cluster version."""
         self._looked_until = 0.0
 
     async def call(
         self, method: str, *words: object, hops: int, timeout_s: float, is_write: bool = False
     ) -> Any:  # noqa: ANN401 -- the method's answer
-        """`ask`, with `words` and how many agents they have passed then; the answer.
+        """Forward an RPC with the body [*arguments, hops + 1], and return the response.
 
         Raises:
-            NoLeaderError, StoreError, OutcomeUnknownError: As `ask`.
+            NoLeaderError, StoreError, OutcomeUnknownError: See `send`.
         """
         body = [*words, hops + 1]
         _, answer = await self.ask(method, body, hops=hops, timeout_s=timeout_s, is_write=is_write)
@@ -102,13 +101,13 @@ class Forwarder:
     async def ask(
         self, method: str, body: object, *, hops: int = 0, timeout_s: float, is_write: bool = False
     ) -> tuple[KnownServer, Any]:
-        """Ask one server after the other, as long as nothing has happened; who has answered, what.
+        """Try servers one at a time while retrying is safe. Return the server and its response.
 
-        `hops` is how many agents the question has passed.
+        `hops` is the number of agents that have already forwarded the request.
 
         Raises:
-            NoLeaderError, StoreError: Nothing was done.
-            OutcomeUnknownError: Of a write: it may have happened or not.
+            NoLeaderError, StoreError: The request was not executed.
+            OutcomeUnknownError: The write may or may not have been applied.
         """
         self.counters["rpc"] += 1
         now = self._loop.time()
@@ -133,7 +132,7 @@ class Forwarder:
                 answer = await self._pool.call(server.address, method, body, timeout_s=left_s)
                 return server, answer
             except RpcRefusedError as error:
-                # It was not sent: another may be asked.
+                # The request was not sent, so it is safe to try another server.
                 causes.append(str(error))
                 continue
             except (RpcClosedError, RpcTimeoutError, RpcError) as error:
@@ -146,9 +145,9 @@ class Forwarder:
         raise NoLeaderError(cause=next(iter(causes), ""))
 
     def refusal(self, kind: CommandKind | None, body: object) -> str | None:
-        """Why a write, or a question without a kind, cannot be passed on.
+        """Return why a write (or a query, if `kind` is None) is too new for some server, or None.
 
-        A leader of an older release would not refuse the one, nor understand the other.
+        An older leader would neither reject such a write nor understand such a query.
         """
         self._look()
         if not self._are_mixed:
@@ -156,9 +155,9 @@ class Forwarder:
         return refusal(new_in(kind, body), level=None, reads=levels_read(self._known))
 
     def begin_writes(self, writes: list[Any], done: Done) -> bool:
-        """Pass `store.writes` on without a task, if there is a connection to whom to ask.
+        """Forward `store.writes` without a task, if a connection to the target server is open.
 
-        `done` gets the verdicts, or why there are none. False: it is not called.
+        `done` receives the results or an error. If this returns False, `done` is not called.
         """
         try:
             server = self._targets(0)[0]
@@ -183,10 +182,10 @@ class Forwarder:
         return is_sent
 
     def _targets(self, hops: int) -> list[KnownServer]:
-        """Whom to ask, in order, about what has come `hops` agents far.
+        """Return the servers to try, in order, for a request that has passed `hops` agents.
 
         Raises:
-            NoLeaderError: There is nobody.
+            NoLeaderError: There is no such server, or the hop limit is reached.
         """
         self._look()
         consensus = self._consensus
@@ -203,7 +202,7 @@ class Forwarder:
         return found
 
     def _look(self) -> None:
-        """Look which servers there are, unless we have just done so."""
+        """Refresh the cached server list unless it is recent."""
         now = self._loop.time()
         if now >= self._looked_until:
             own_id = None if self._consensus is None else self._consensus.id
@@ -216,7 +215,7 @@ class Forwarder:
 
 
 async def for_rpc(work: Any) -> Any:  # noqa: ANN401 -- an awaitable, and what it gives
-    """Wait for the store; its failures as a caller is told them."""
+    """Await a store operation, and convert its errors to `RpcError` for a remote caller."""
     try:
         return await work
     except NoLeaderError as error:
@@ -228,7 +227,7 @@ async def for_rpc(work: Any) -> Any:  # noqa: ANN401 -- an awaitable, and what i
 
 
 def _failure(error: SvcmeshError, server: KnownServer) -> SvcmeshError:
-    """What a call of a server has come to, for who wanted something of the store."""
+    """Convert the error from an RPC to `server` into the corresponding store error."""
     if not isinstance(error, RpcError):
         return OutcomeUnknownError(
             f"server {server.name} did not confirm the write, which may have happened: {error}"
@@ -236,5 +235,5 @@ def _failure(error: SvcmeshError, server: KnownServer) -> SvcmeshError:
     if error.code == NO_LEADER:
         return NoLeaderError.told(error.text)
     if error.code == "unknown-method":
-        return StoreError(f"the release of server {server.name} cannot do that yet: upgrade it")
+        return StoreError(f"server {server.name} is too old for this request: upgrade it")
     return OutcomeUnknownError(error.text) if error.code == UNKNOWN else StoreError(error.text)

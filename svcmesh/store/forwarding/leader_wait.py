@@ -1,8 +1,9 @@
-"""Whether it is worth waiting for the next leader.
+"""Decides how long requests wait for a new leader.
 
-One that stops hands over within milliseconds, one that dies has a successor after about a second,
-and a server that has just started hears of its leader in between. Whoever asks meanwhile need not
-notice. Where nobody leads for longer, a majority is missing, and the answer is that at once.
+A leader that stops gracefully transfers leadership within milliseconds, and one that crashes is
+replaced in about a second. A restarted server learns of the leader in a similar time. Requests are
+retried across these gaps. A longer gap means that quorum is lost, so requests then fail
+immediately.
 """
 
 import asyncio
@@ -15,37 +16,37 @@ from svcmesh.store.results import NoLeaderError
 T = TypeVar("T")
 
 ELECTION_S: Final = 3.0
-"""After nobody was found to lead; one in a few elections needs a second attempt."""
+"""How long to retry after first finding no leader. Some elections need a second round."""
 ASK_AGAIN_S: Final = 0.03
 ASK_AGAIN_S_MAX: Final = 0.25
 QUIET_S: Final = 30.0
-"""What was known of the leader so long ago says nothing any more."""
+"""A failure to find the leader is forgotten after this long."""
 PAUSE_S: Final = 1.0
-"""Whoever waits asks again sooner: after a longer pause nobody has waited, and one may have led."""
+"""Waiting requests retry sooner than this. After a longer pause, there may have been a leader."""
 
 
 class LeaderWaitPolicy:
-    """One agent's. Only what has certainly not happened may be tried again."""
+    """Retries requests during a leader election. Use only for attempts that had no effect."""
 
     def __init__(
         self, lasts_s: float = ELECTION_S, *, has_leader: Callable[[], bool] = lambda: False
     ) -> None:
-        """`has_leader`: whether this agent knows of one by itself, as a server does."""
+        """Retry for `lasts_s`. `has_leader` returns whether local Raft state knows a leader."""
         self._has_leader = has_leader
         self._loop, self._lasts_s = asyncio.get_running_loop(), lasts_s
         self._missed_since: float | None = None
-        """Since when nobody has led, as far as we were told."""
+        """When requests started failing for lack of a leader."""
         self._missed_at = -inf
 
     def note_leader(self) -> None:
-        """A leader has answered just now, or stopped to be one."""
+        """Record that a leader just responded or just stepped down, which restarts the wait."""
         self._missed_since = None
 
     def is_left(self) -> bool:
-        """Whether to ask again, now that nobody leads."""
+        """Record that a request found no leader, and return whether to retry it."""
         now = self._loop.time()
         pause_s = now - self._missed_at
-        # One that hands over, or whose successor we know, was there a moment ago.
+        # If a leader is known now, this is a new gap rather than a continuing outage.
         is_new = pause_s > QUIET_S or (pause_s > PAUSE_S and self._has_leader())
         if self._missed_since is None or is_new:
             self._missed_since = now
@@ -53,12 +54,12 @@ class LeaderWaitPolicy:
         return now - self._missed_since < self._lasts_s
 
     async def ask(self, once: Callable[[], Awaitable[T]], *, shows_leader: bool = True) -> T:
-        """Ask until somebody leads, or it takes too long.
+        """Call `attempt` until it finds a leader or the wait is over, and return its result.
 
-        `shows_leader`: who answers has one.
+        `shows_leader` means that a successful attempt proves that there is a leader.
 
         Raises:
-            NoLeaderError: Nobody does.
+            NoLeaderError: No leader was found in time.
         """
         pause_s = ASK_AGAIN_S
         while True:
@@ -72,5 +73,5 @@ class LeaderWaitPolicy:
                     self.note_leader()
                 return answer
             await asyncio.sleep(pause_s)
-            # Thousands may wait so.
+            # Back off, because thousands of requests may be waiting.
             pause_s = min(2 * pause_s, ASK_AGAIN_S_MAX)

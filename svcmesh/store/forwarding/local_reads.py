@@ -1,7 +1,8 @@
-"""Questions that a server answers from its own state, for itself and for other agents.
+"""Serves queries from a server's local state, for itself and for other agents.
 
-A long answer is made in turns, once for all who ask for it meanwhile. Who waits for a change of the
-same thing waits together: after it one asks again for all, and they go on little by little.
+A large result is computed incrementally and shared by concurrent identical queries. Identical
+blocking queries share a watch: after a change, the query runs once and the waiters are resumed in
+batches.
 """
 
 import asyncio
@@ -28,9 +29,9 @@ if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
 
 SHORT_STEPS: Final = 2
-"""An answer that takes no more of them is not worth sharing."""
+"""A result that needs at most this many steps is not worth sharing."""
 TOLD_PER_PASS: Final = 20
-"""Who waited and goes on in one pass of the event loop: each has an answer to write."""
+"""Waiters resumed per event loop iteration. Each has a response to write."""
 
 
 class _Question(Struct, frozen=True):
@@ -38,11 +39,11 @@ class _Question(Struct, frozen=True):
     arguments: Sequence[Any]
     mode: ConsistencyMode
     key: bytes
-    """The same for all who ask the same, and want it as fresh."""
+    """Equal for reads with the same query, arguments and consistency mode."""
 
 
 class _Group(Struct, eq=False):
-    """Who waits for the next change of one thing."""
+    """The identical blocking queries that are waiting for the next change."""
 
     question: _Question
     waiting: dict["asyncio.Future[StateQueryResult]", None] = field(default_factory=dict)
@@ -50,30 +51,31 @@ class _Group(Struct, eq=False):
 
 
 class LocalReads:
-    """Answers by one server."""
+    """Runs queries, including blocking queries, on one server's local state."""
 
     def __init__(self, server: "StoreServer") -> None:
         self._server = server
         self._groups: dict[bytes, _Group] = {}
         self._making: dict[bytes, asyncio.Task[StateQueryResult]] = {}
-        """Long answers. What they are about has not changed since they were begun."""
+        """Large results being computed, whose data has not changed since they were started."""
         self._tasks = BackgroundTasks()
 
     async def answer(
         self, name: str, query: StoreQuery, arguments: Sequence[Any], *,
         mode: ConsistencyMode, index: int, wait_s: float,
     ) -> ReadResult:  # fmt: skip
-        """Answer; with `index` not before that has changed, or `wait_s` is over.
+        """Run a query. With `index`, block up to `wait_s` for a change after that index.
 
         Raises:
-            NoLeaderError: What is here may not be as fresh as that.
-            StoreError: It was refused.
+            NoLeaderError: The local state may be too stale for `mode`.
+            StoreError: The query was rejected.
         """
         key = pack([name, list(arguments), mode.value])
         question = _Question(query, arguments, mode, key)
         await be_fresh(self._server, mode)
         if index > self._server.state.index:
-            # Another server has told more than we know yet: nobody is to go back for that.
+            # The client has seen a later index on another server. Catch up, so that it never goes
+            # back.
             with suppress(NoLeaderError):
                 await be_fresh(self._server, ConsistencyMode.DEFAULT)
         if index and wait_s > 0:
@@ -85,10 +87,10 @@ class LocalReads:
     def answer_at_once(
         self, query: StoreQuery, arguments: Sequence[Any], mode: ConsistencyMode
     ) -> ReadResult | None:
-        """Answer with what is here; None: that is long in the making, or half applied.
+        """Run a query synchronously. Return None if it is slow or a command is half applied.
 
         Raises:
-            StoreError: It was refused.
+            StoreError: The query was rejected.
         """
         if not self._server.consensus.is_whole:
             return None
@@ -112,13 +114,13 @@ class LocalReads:
             if isinstance(found, StateQueryResult):
                 return found
             making = self._make(question, found)
-        # The others still want it when this client hangs up.
+        # Other clients may still need the result if this one disconnects.
         return await asyncio.shield(making)
 
     def _begin(
         self, query: StoreQuery, arguments: Sequence[Any]
     ) -> StateQueryResult | Steps[StateQueryResult]:
-        """A short answer, or the rest of the steps to one."""
+        """Start a query. Return the result if it finishes quickly, or else the remaining steps."""
         try:
             found = query.begin(self._server.state, *arguments)
             if not isinstance(found, StateQueryResult):
@@ -147,7 +149,7 @@ class LocalReads:
             store.cancel_watch(watch)
             forget()
 
-        # Who asks after a change gets an answer that was begun after it.
+        # A query that arrives after a change must not share a result started before it.
         watch = store.watch(question.query.topics(*question.arguments), forget)
         making.add_done_callback(end)
         return making
@@ -155,12 +157,12 @@ class LocalReads:
     # -- waiting --------------------------------------------------------------------------------
 
     async def _find_news(self, question: _Question, index: int, wait_s: float) -> StateQueryResult:
-        """What is found when it is news to who has seen `index`, or after `wait_s`."""
+        """Return the query's result once it has changed since `index`, or after `wait_s`."""
         store = self._server.state
         try:
             async with asyncio.timeout(wait_s):
                 while True:
-                    # The answer is not needed yet, and may be long.
+                    # Compute only the index if possible, because the result may be large.
                     if question.query.index is None:
                         found = await self._find(question)
                     else:
@@ -177,13 +179,14 @@ class LocalReads:
         return await self._find(question)
 
     def _is_known(self, found: StateQueryResult, index: int) -> bool:
-        # An index above ours is of another store, or of another time: it says nothing.
+        # An index above the local one is from a different store or predates a restore. Do not
+        # block.
         return max(1, found.index) <= index <= max(1, self._server.state.index)
 
     async def _next(self, question: _Question) -> StateQueryResult:
-        """What is found after the next change.
+        """Wait for the next change, and return the query's result after it.
 
-        There is no turn of the loop between the look at the state before and this.
+        The caller must not yield to the event loop between reading the state and calling this.
         """
         group = self._groups.get(question.key)
         if group is None:
@@ -200,11 +203,11 @@ class LocalReads:
                 self._close(group)
 
     def _close(self, group: _Group) -> None:
-        """Who comes from now on waits for another change."""
+        """Unregister a waiter group, so that later queries wait for the following change."""
         del self._groups[group.question.key]
         watch = group.watch
         assert watch is not None
-        # The watch knows the group: each would keep the other until the collector comes.
+        # Break the reference cycle between the watch and the group.
         group.watch = None
         self._server.state.cancel_watch(watch)
 
@@ -226,13 +229,13 @@ class LocalReads:
 
 
 async def be_fresh(server: "StoreServer", mode: ConsistencyMode) -> None:
-    """Wait until what is here is as fresh as a read wants it.
+    """Wait until the server's local state is current enough for the consistency mode.
 
     A stale read is treated as a default read until the state is loaded. Otherwise it would report
     existing data as missing.
 
     Raises:
-        NoLeaderError: Nobody can say that it is.
+        NoLeaderError: No leader confirms that the state is current.
     """
     if mode is ConsistencyMode.STALE and server.is_loaded:
         return
@@ -247,10 +250,10 @@ async def be_fresh(server: "StoreServer", mode: ConsistencyMode) -> None:
 async def wait_for_news(
     server: "StoreServer", topic: Topic, is_news: Callable[[], bool], wait_s: float
 ) -> None:
-    """Return when what is here is fresh, and `is_news` says so or `wait_s` is over.
+    """Wait until `has_changed` returns True or `wait_s` elapses, and the state is current.
 
     Raises:
-        NoLeaderError: Nobody can say that it is fresh.
+        NoLeaderError: No leader confirms that the state is current.
     """
     state = server.state
 

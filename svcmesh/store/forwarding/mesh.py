@@ -1,4 +1,4 @@
-"""The service mesh in a server's store, as `svcmesh/mesh/` works with it."""
+"""Gives `svcmesh/mesh/` access to the mesh records in a server's state store."""
 
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class StoredMesh:
-    """One server's; see `svcmesh.mesh.serving.MeshStore`."""
+    """Implements `MeshStore` on a server's state store."""
 
     def __init__(self, server: "StoreServer", client: StoreClient) -> None:
         self._server, self._client = server, client
@@ -27,18 +27,18 @@ class StoredMesh:
 
     @property
     def table(self) -> MeshTable:
-        """All records."""
+        """All mesh records in the local state."""
         return self._part.table
 
     @property
     def age_s(self) -> float:
-        """How long ago a leader was last heard of."""
+        """Seconds since the last contact with the leader. 0 on the leader."""
         consensus = self._server.consensus
         return 0.0 if consensus.is_leader else consensus.last_contact_ms / 1000
 
     @property
     def leads(self) -> bool:
-        """Whether we lead the servers."""
+        """Whether this server is the leader."""
         return self._server.consensus.is_leader
 
     async def use(self, service: str = "", token: str = "") -> MeshTable:
@@ -61,13 +61,14 @@ class StoredMesh:
         return partial(state.cancel_watch, state.watch((MESH,), on_change))
 
     async def read(self, *, index: int = 0, wait_s: float = 0.0) -> MeshTable:
-        """All records as they are now; with `index` not before one changes, or `wait_s` is over.
+        """Return the current mesh records. With `index`, block up to `wait_s` for a later change.
 
         Raises:
-            NoLeaderError: We cannot be sure of what we have.
+            NoLeaderError: No leader confirms that the local state is current.
         """
         state = self._server.state
-        # An index above ours is of another store, or of another time: it says nothing.
+        # An index above the local one is from a different store or predates a restore. Do not
+        # block.
         await wait_for_news(
             self._server,
             MESH,
@@ -82,10 +83,12 @@ class StoredMesh:
         gone: Iterable[Key] = (),
         seen: Iterable[tuple[Key, int]] = (),
     ) -> bool:
-        """Write and delete, if all records that were `seen` still have these indexes.
+        """Atomically write `written` and delete `gone`, if the indexes in `seen` are current.
+
+        Return False, changing nothing, if any record in `seen` has a different modify index.
 
         Raises:
-            NoLeaderError, StoreError, OutcomeUnknownError: As `StoreClient.write`.
+            NoLeaderError, StoreError, OutcomeUnknownError: See `StoreClient.write`.
         """
         expected = [[*key, index] for key, index in seen]
         body = [pack_records([*written]), [*map(list, gone)], expected]

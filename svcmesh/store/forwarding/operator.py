@@ -1,6 +1,6 @@
-"""What operators do to the group of servers, from any agent: looked up or done where the leader is.
+"""Raft operator commands, accepted on any agent and executed on the leader.
 
-Answers are what msgpack carries; `api/operator.py` gives them Consul's form.
+Results consist of msgpack types. `api/operator.py` converts them to Consul's format.
 """
 
 import asyncio
@@ -34,9 +34,12 @@ Facts = dict[str, Any]
 
 
 def missing_to_operate(rights: Authorizer, body: Body) -> RequiredAccess | None:
-    """What is not allowed of a call; how the servers do may also be asked by every agent."""
+    """Return the permission that a `raft.operate` call lacks, or None.
+
+    Any agent may query server health. Other operations need `operator` permissions.
+    """
     verb = body[0] if isinstance(body, list) and body else None
-    # Before access control is enforced, many agents have no token.
+    # Many agents have no token before ACLs are enforced.
     is_agent = rights is not strict(rights) or rights.allows_some(
         Resource.NODE, AccessLevel.WRITE, ""
     )
@@ -49,7 +52,7 @@ def missing_to_operate(rights: Authorizer, body: Body) -> RequiredAccess | None:
 
 
 class GroupOperator:
-    """Looks after the group by hand; `group` is a server's."""
+    """Runs Raft operator commands from any agent. `group` is None on a client agent."""
 
     def __init__(
         self,
@@ -62,67 +65,72 @@ class GroupOperator:
         self._known_servers = known_servers
 
     async def configuration(self, mode: ConsistencyMode) -> Facts:
-        """The members of the group; see `_configuration`.
+        """Return the Raft configuration: the servers and the index of the configuration.
 
         Raises:
-            NoLeaderError: Nobody can answer with the freshness that is asked for.
+            NoLeaderError: No server can respond in the requested consistency mode.
         """
         return await self._ask("configuration", mode.value)
 
     async def health(self) -> Facts:
-        """How each server does, as the leader sees it; see `_health`.
+        """Return the health of each server as the leader sees it.
+
+        A server that has no leader returns its own view.
 
         Raises:
-            NoLeaderError: Nobody leads.
+            NoLeaderError: There is no leader.
         """
         return await self._ask("health")
 
     def own_view(self) -> Facts | None:
-        """The same without asking; None where we do not lead."""
+        """Return the health of each server if this agent is the leader, else None."""
         group = self._group
         return self._health(group) if group is not None and group.is_leader else None
 
     async def remove(self, kind: str, value: str) -> None:
-        """Take a server out of the group, by "id" or "address".
+        """Remove a server from the Raft configuration. `kind` is "id" or "address".
 
         Raises:
-            NoLeaderError, StoreError: Nothing was done.
-            OutcomeUnknownError: It may have happened or not.
+            NoLeaderError, StoreError: Nothing was changed.
+            OutcomeUnknownError: The server may or may not have been removed.
         """
         await self._ask("remove", kind, value)
 
     async def transfer(self, to: str) -> bool:
-        """Hand leadership to a server, the one that is furthest when `to` is empty.
+        """Transfer leadership to the server with ID `to`. Return whether the leader stepped down.
+
+        If `to` is empty, the most up-to-date live voter is chosen.
 
         Raises:
-            NoLeaderError, StoreError: Nothing was done.
-            OutcomeUnknownError: It may have happened or not.
+            NoLeaderError, StoreError: Nothing was changed.
+            OutcomeUnknownError: Leadership may or may not have been transferred.
         """
         return bool((await self._ask("transfer", to))["is_done"])
 
     async def recover(self) -> str:
-        """On a server: go on alone with what it has, as a group that succeeds its own; its name.
+        """Recover this server as a single-server Raft cluster, and return the new cluster ID.
 
         Raises:
-            StoreError: We are no server, nothing is lost, or the disk refuses. Nothing was done.
+            StoreError: This agent is not a server, recovery is not needed, or disk I/O failed.
+                Nothing was changed.
         """
         group = self._group
         if group is None:
-            raise StoreError("this agent is no server: ask the one that is to go on")
+            raise StoreError("this agent is not a server: run the recovery on the surviving server")
         try:
             return await group.recovery.go_on_alone(self._known_servers())
         except StorageError as error:
             raise StoreError(str(error)) from error
 
     async def hand_over(self) -> None:
-        """As the leader that is about to stop: have another server lead, if one can."""
+        """If this agent is the leader, try to transfer leadership. Call before shutting down."""
         group = self._group
         if group is not None and group.is_leader:
             with suppress(SvcmeshError):
                 await self._transfer(group, "")
 
-    async def handle(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not looked at yet
-        """`raft.operate`: [verb, arguments, hops]."""
+    async def handle(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not validated yet
+        """Handle the `raft.operate` RPC, [verb, arguments, hops]."""
         verb, arguments, hops = read_call_untrusted(body, tuple[str, list[str], int], METHOD)
         return await for_rpc(self._ask(verb, *arguments, hops=hops))
 
@@ -130,7 +138,7 @@ class GroupOperator:
         group = self._group
         is_stale = arguments == (ConsistencyMode.STALE.value,)
         if group is not None and verb == "health" and (group.is_apart or group.is_leaderless):
-            # There is no leader to say so.
+            # There is no leader to query, so report the local view.
             return self._health(group)
         if group is not None and (group.is_leader or is_stale):
             if not is_stale:
@@ -157,7 +165,7 @@ class GroupOperator:
         )
         answer = await (ask() if hops else self._patience.ask(ask))
         if not isinstance(answer, dict):
-            raise StoreError("a server answered with something else")
+            raise StoreError("a server returned a malformed response to a Raft operation")
         return answer
 
     # -- on a server ----------------------------------------------------------------------------
@@ -240,7 +248,9 @@ class GroupOperator:
             raise StoreError(why_not)
         index = raft.log.members_index
         if not await _holds_within(lambda: raft.log.commit >= index, TIMEOUT_S):
-            raise OutcomeUnknownError("the change is not confirmed yet")
+            raise OutcomeUnknownError(
+                "the server's removal is not committed yet: it may still succeed"
+            )
         return {}
 
     async def _transfer(self, group: "RaftCluster", to: str) -> Facts:
@@ -250,7 +260,7 @@ class GroupOperator:
         if not to:
             others = [server for server in others if server in alive]
             if not others:
-                raise StoreError("no other voter is alive that could lead")
+                raise StoreError("cannot transfer leadership: no other voter is alive")
             wanted = max(others, key=lambda server: raft.match_of(server) or 0)
         elif to == group.id:
             raise StoreError(f'id "{to}" is the leader already')
@@ -260,7 +270,7 @@ class GroupOperator:
             wanted = ServerId(to)
         if not group.consensus.transfer(wanted):
             return {"is_done": False}
-        # It takes over within an election timeout, or we go on.
+        # The target takes over within an election timeout, or this server remains the leader.
         wait_s = 2 * raft.config.election_timeout_s
         return {"is_done": await _holds_within(lambda: not group.is_leader, wait_s)}
 
@@ -269,16 +279,16 @@ class GroupOperator:
 
 
 def shown_address(known: KnownServer | None) -> str:
-    """Where a server's calls go; empty when nobody knows."""
+    """Return a server's RPC address as "host:port", or "" if the server is unknown."""
     if known is None:
         return ""
     return join_host_port(*known.address)
 
 
 async def _holds_within(is_so: Callable[[], bool], wait_s: float) -> bool:
-    """Look until `is_so` says that it is, or the time is over; whether it is."""
+    """Poll `condition` for up to `wait_s` seconds, and return its last result."""
     with suppress(TimeoutError):
         async with asyncio.timeout(wait_s):
-            while not is_so():  # noqa: ASYNC110  # nothing announces it
+            while not is_so():  # noqa: ASYNC110  # there is no event for it
                 await asyncio.sleep(POLL_S)
     return is_so()

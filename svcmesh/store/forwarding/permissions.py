@@ -1,6 +1,6 @@
-"""What questions and commands of other agents take, judged by the server that is asked.
+"""The ACL permissions that a server requires for forwarded queries and commands.
 
-The agent that passes them on has judged them too, by what it knew: here it is known for certain.
+The forwarding agent has already authorized them, but its token data may be outdated.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,9 +22,9 @@ READ, WRITE = AccessLevel.READ, AccessLevel.WRITE
 KEY, SESSION = Resource.KEY, Resource.SESSION
 
 TRANSACTION: Final = "txn.read"
-"""What writes too is answered alike."""
+"""The results of write transactions are filtered like those of this query."""
 _SESSION_NODE: Final = 2
-"""Where a packed session has its node."""
+"""The position of the node name in a packed session."""
 
 _KEY_WRITES: Final = frozenset({
     CommandKind.SET, CommandKind.CAS, CommandKind.LOCK, CommandKind.UNLOCK, CommandKind.DELETE,
@@ -36,7 +36,7 @@ _TREE_WRITES: Final = frozenset({CommandKind.DELETE_TREE, CommandKind.SEQUENCE})
 def missing_for_write(
     rights: Authorizer, kind: CommandKind, body: Sequence[Any], sessions: SessionTable
 ) -> RequiredAccess | None:
-    """What is not allowed of a command; None: all of it is."""
+    """Return a permission that the command needs and the token lacks, or None if it is allowed."""
     if kind in _KEY_WRITES:
         return rights.missing(RequiredAccess(KEY, WRITE, body[0]))
     if kind in _TREE_WRITES:
@@ -53,14 +53,14 @@ def missing_for_write(
         case CommandKind.AUTOPILOT_SET:
             return rights.missing(RequiredAccess(Resource.OPERATOR, WRITE))
         case _:
-            # Snapshots, and access control itself.
+            # Snapshot restores, ACL changes and all other commands.
             return rights.missing(RequiredAccess(Resource.ACL, WRITE))
 
 
 def _missing_operation(rights: Authorizer, verb: str, key: str) -> RequiredAccess | None:
     match verb:
         case "get-tree":
-            return None  # `seen`
+            return None  # The result is filtered by `filter_result`.
         case "delete-tree":
             return rights.missing(RequiredPrefixAccess(KEY, WRITE, key))
         case _:
@@ -70,12 +70,15 @@ def _missing_operation(rights: Authorizer, verb: str, key: str) -> RequiredAcces
 def missing_for_query(
     rights: Authorizer, name: str, arguments: Sequence[Any]
 ) -> RequiredAccess | None:
-    """What is not allowed of a question; None: all, or its answer is to be filtered by `seen`."""
+    """Return a permission that the query needs and the token lacks, or None.
+
+    None is also returned for queries whose results `filter_result` filters instead.
+    """
     match name, arguments:
         case ("kv.get" | "kv.revisions", [key]) | ("kv.at" | "kv.changes", [key, _, True]):
             return rights.missing(RequiredAccess(KEY, READ, key))
         case "kv.listed", [prefix, True]:
-            # A folder tells of all that is in it.
+            # A folder's summary reveals information about every key in it.
             return rights.missing(RequiredPrefixAccess(KEY, READ, prefix))
         case "autopilot.get", _:
             return rights.missing(RequiredAccess(Resource.OPERATOR, READ))
@@ -89,7 +92,7 @@ def missing_for_query(
 
 
 async def seen(rights: Authorizer, name: str, value: Any) -> Any:  # noqa: ANN401 -- what msgpack carries
-    """The answer to a question without what may not be read."""
+    """Return the result of the query `name` without the rows that the token cannot read."""
     match name, value:
         case ("kv.at" | "kv.changes", [floor, rows]):
             return [floor, rows and await _seen_rows(rights, name, rows)]
@@ -126,4 +129,4 @@ _SEEN: Final[dict[str, tuple[Resource, Callable[[Any], str]]]] = {
     "session.list": _NODE_OF_SESSION,
     "session.node": _NODE_OF_SESSION,
 }
-"""What is in the rows of an answer, and the name by which that may be read or not."""
+"""For each query, the resource type of its rows and a function that returns a row's name."""

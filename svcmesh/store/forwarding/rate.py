@@ -1,4 +1,4 @@
-"""How often an agent that is no server may ask the servers: `limits.rpc_rate`, as in Consul."""
+"""Rate limit for a client agent's RPCs to servers: `limits.rpc_rate`, as in Consul."""
 
 from collections.abc import Callable
 
@@ -6,15 +6,15 @@ from svcmesh.config.settings.listeners import LimitsConfig
 
 
 class CallRate:
-    """Lets `rpc_max_burst` calls pass at once, and from then on `rpc_rate` a second."""
+    """A token bucket that allows bursts of `rpc_max_burst` calls and `rpc_rate` per second."""
 
     def __init__(self, limits: Callable[[], LimitsConfig], *, now: float) -> None:
-        """`limits` gives those in force."""
+        """Start with a full bucket. `limits` returns the current settings."""
         self._limits = limits
         self._left, self._at = float(limits().rpc_max_burst), now
 
     def take(self, now: float) -> bool:
-        """Whether one more call may be made now."""
+        """Consume one call from the budget. Return False if the rate limit is exceeded."""
         limits = self._limits()
         if limits.rpc_rate <= 0:
             return True
@@ -26,5 +26,5 @@ class CallRate:
         return True
 
     def give_back(self) -> None:
-        """The call was not made."""
+        """Refund a call that was acquired but not made."""
         self._left += 1.0

@@ -1,4 +1,4 @@
-"""A state on its way into the log, in pieces, beside the one that is in force."""
+"""Uploads a snapshot into the Raft log in chunks, without affecting the active state."""
 
 from asyncio import ensure_future, gather
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -11,40 +11,42 @@ from svcmesh.lib.loop.threads import in_thread
 from svcmesh.store.state import CommandKind
 
 PIECE_BYTES: Final = 64 * 1024
-"""In one entry of the log: every server works on it at once."""
+"""Bytes per log entry. Every server processes an entry without yielding."""
 PIECES: Final = 15
-"""That go into the log together: one after the other each would wait for all disks. They travel in
-one batch, which keeps their order (`batches.py`)."""
+"""Chunks written together, so that they share one wait for the disks.
+
+They fit in one batch, which preserves their order (`batches.py`).
+"""
 
 Write = Callable[[CommandKind, list[object]], Awaitable[Any]]
 
 
 class SnapshotRestore:
-    """`begin`, and then all of the state; whoever has it in force names it by `id`."""
+    """One snapshot upload. Call `begin`, then `add`, and then commit it by its `id`."""
 
     def __init__(self, write: Write) -> None:
-        """`write` has a command applied."""
+        """`write` applies a command to the store."""
         self._write = write
         self.id = str(uuid4())
 
     async def begin(self) -> None:
-        """Drop what others have begun; raises what `write` does."""
+        """Start the upload, discarding any other in progress. Errors from `write` propagate."""
         await self._write(CommandKind.RESTORE_BEGIN, [self.id])
 
     async def add(self, parts: Iterable[bytes]) -> None:
-        """Add to it, reading on a thread; raises what `write` and the reading do."""
+        """Upload chunks, reading them in a worker thread. Read and write errors propagate."""
         read = partial(_next, iter(parts))
         following = ensure_future(in_thread(read))
         try:
             while together := await following:
-                # Read while these are written.
+                # Read the next batch while this one is written.
                 following = ensure_future(in_thread(read))
                 writes = (self._write(CommandKind.RESTORE_PART, [self.id, one]) for one in together)
                 for outcome in await gather(*writes, return_exceptions=True):
                     if isinstance(outcome, BaseException):
                         raise outcome
         finally:
-            # Whoever begins anew reads from the same file.
+            # Wait for the pending read, because a retry reads from the same file.
             await gather(following, return_exceptions=True)
 
 

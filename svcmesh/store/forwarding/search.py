@@ -1,6 +1,6 @@
-"""Finds keys, sessions and what access control is made of: a server does, for any agent.
+"""Searches KV entries, sessions and ACL records on a server, on behalf of any agent.
 
-It may be a moment behind its leader, so that people can look for things while nobody leads.
+Searches are stale reads, so they work while there is no leader.
 """
 
 from collections.abc import Callable, Generator, Iterable
@@ -30,26 +30,26 @@ if TYPE_CHECKING:
 FIND: Final = "store.find"
 TIMEOUT_S: Final = 5.0
 OF_VALUE: Final = 6
-"""How much worse it is to have a word there than in the name."""
+"""The rank of a match in a key's value, which is worse than a match in its name."""
 BYTES_PER_STEP: Final = 256 * 1024
 ROWS_PER_STEP: Final = 100
 
 
 class SearchRequest(Struct, frozen=True, array_like=True):
-    """What a server is asked for."""
+    """The parameters of a search of the state store."""
 
     texts: tuple[str, ...]
-    """In lower case; a thing has to have all of them."""
+    """Lowercase search terms. A result must match all of them."""
     most: int
-    """Of each kind."""
+    """Maximum results per type."""
     in_values: bool = False
-    """Whether to look into the values of keys too."""
+    """Whether to search KV values as well as keys."""
     takes_list: bool = False
-    """Whether a key is shown only to who may list it."""
+    """Whether keys are visible only with `list` permission."""
 
 
 class StoreMatch(Struct, frozen=True, array_like=True):
-    """Something that was found, and why."""
+    """One search result. A lower `rank` is a better match."""
 
     kind: str
     rank: int
@@ -60,28 +60,28 @@ class StoreMatch(Struct, frozen=True, array_like=True):
 
 
 class StoreFound(Struct, frozen=True, array_like=True):
-    """The best of each kind, and how many there are."""
+    """The best search results of each type, and the total number of matches by type."""
 
     matches: list[StoreMatch]
     totals: dict[str, int]
 
 
 class StoreSearch:
-    """Finds on this server, or has another one find."""
+    """Searches the state store locally on a server, or by forwarding to one."""
 
     def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
         self._forwarder, self._server = forwarder, server
 
     @property
     def methods(self) -> Offers:
-        """What other agents may call: of a server."""
+        """The search RPC method, which only servers offer."""
         return {FIND: RpcMethod(self._handle, SelfAuthorizing(self._handle_judged))}
 
     async def find(self, asked: SearchRequest, rights: Authorizer) -> StoreFound:
-        """What there is for who has these rights.
+        """Search the store, and return only results that the token can read.
 
         Raises:
-            NoLeaderError, StoreError: No server answers.
+            NoLeaderError, StoreError: No server returned a result.
         """
         if self._server is not None and self._server.consensus.takes_part:
             return await self._find(self._server, asked, rights)
@@ -89,7 +89,7 @@ class StoreSearch:
         try:
             found: StoreFound = read_untrusted(answer, StoreFound, FIND)
         except DecodeError as error:
-            raise StoreError(f"a server found something of no form: {error}") from error
+            raise StoreError(f"a server returned a malformed search result: {error}") from error
         return found
 
     async def _find(
@@ -116,13 +116,13 @@ class StoreSearch:
 def search(
     store: StoreState, asked: SearchRequest, rights: Authorizer, best: TopMatches[StoreMatch]
 ) -> Generator[None, None, None]:
-    """Look at everything, in short steps."""
+    """Add matching keys, sessions and ACL records to `best`, yielding between short steps."""
     texts, sight = asked.texts, ResultFilter(rights)
     if not texts or not 0 < asked.most <= SHOWN_MAX:
         return
     sees_key = _sees_key(sight, rights, takes_list=asked.takes_list)
     yield from _keys(store, asked, sees_key, best)
-    # Neither they nor tokens are to be sorted: there may be a hundred thousand.
+    # Avoid sorting sessions and tokens, because there may be a hundred thousand.
     for count, session in enumerate(chain.from_iterable(store.sessions.by_node().values())):
         rank = _rank(texts, (session.name, session.id, session.node))
         if rank is not None and sight.may_read(Resource.SESSION, session.node):
@@ -177,7 +177,7 @@ def _keys(
             rank: int | None = None
             why = ""
             if all(text in folded for text in texts):
-                # What a key is called stands last in it.
+                # Rank by the last segment of the key.
                 name = folded.rstrip("/").rpartition("/")[2]
                 rank = _rank(texts, (name,))
                 rank = WITHIN + 1 if rank is None else rank
@@ -196,7 +196,7 @@ def _keys(
 
 
 def _rank(texts: Iterable[str], fields: tuple[str, ...]) -> int | None:
-    """How well some fields have all words; None: they do not."""
+    """Rank how well `fields` match all terms (lower is better). None if a term is missing."""
     worst = WHOLE
     for text in texts:
         places = [

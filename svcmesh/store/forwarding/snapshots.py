@@ -1,8 +1,8 @@
-"""Snapshots for operators, on every agent: made where the leader is, or where this agent asks.
+"""Saves and restores operator snapshots through any agent.
 
-A server makes the file on a thread, in a temporary file without a name, and hands it out in
-pieces; another agent passes the pieces on. To restore, an agent checks the file whole, then brings
-the state into the log in pieces; the last one puts it in force, on all servers at one place.
+A server writes the archive to an anonymous temporary file in a worker thread, and serves it in
+chunks, which other agents relay. To restore, an agent verifies the whole archive and writes the
+state to the Raft log in chunks. A final command activates it on all servers at the same log index.
 """
 
 import asyncio
@@ -51,28 +51,28 @@ if TYPE_CHECKING:
 OPEN, READ, CLOSE = "snapshot.open", "snapshot.read", "snapshot.close"
 
 OPEN_MAX: Final = 4
-"""Snapshots that a server holds for other agents."""
+"""Maximum snapshots that a server holds open for other agents."""
 PIECE_BYTES: Final = 256 * 1024
-"""Of a file, read at once."""
+"""The size of each read from a snapshot file."""
 IDLE_S: Final = 60.0
-"""One that nobody reads from for so long is closed."""
+"""An open snapshot that is not read for this long is closed."""
 MAKING_S_MAX: Final = 300.0
 PIECE_S_MAX: Final = 30.0
 TRANSFERS_MAX: Final = 5
-"""How often a state is brought to the servers, each time to another leader."""
+"""Maximum upload attempts. An upload restarts if the leader changes."""
 
 
 class _Held(Struct):
-    """A file that another agent reads."""
+    """A snapshot file that another agent is reading."""
 
     file: BinaryIO
     size_bytes: int
     closing: asyncio.TimerHandle
-    """Closes it, unless somebody reads from it until then."""
+    """The idle timer, which each read resets."""
 
 
 class SnapshotService:
-    """Saves and restores; `server` is what a server has of the store."""
+    """Saves and restores snapshots of the state store from any agent."""
 
     def __init__(
         self,
@@ -83,15 +83,15 @@ class SnapshotService:
         server: "StoreServer | None",
         catalog: Catalog,
     ) -> None:
-        """Begin.
+        """Create the service.
 
         Args:
-            service: Reads and writes of the store.
-            pool: For calls to servers.
-            servers: Gives those that are alive.
-            find_leader: Gives the id of the one that leads.
-            server: What a server has of the store.
-            catalog: Its records of nodes without an agent, and prepared queries, are saved too.
+            service: Reads and writes the store.
+            pool: The RPC connection pool.
+            servers: Returns the live servers.
+            find_leader: Returns the leader's ID.
+            server: The local store server, or None on a client agent.
+            catalog: Its external nodes and prepared queries are included in snapshots.
         """
         self._catalog = catalog
         self._service, self._pool = service, pool
@@ -100,16 +100,16 @@ class SnapshotService:
         self._loop = asyncio.get_running_loop()
         self._held: dict[str, _Held] = {}
         self._making = 0
-        """How many are on the way to be held."""
+        """The number of snapshots being created for other agents."""
         self._taking_effect: set[asyncio.Task[None]] = set()
-        """Restored ones, on their way into the store and the catalog."""
+        """Restores that are being committed to the store and the catalog."""
 
     async def save(self, mode: ConsistencyMode) -> SavedSnapshot:
-        """Everything as it is now, as a file in pieces; `pieces` is to be closed.
+        """Create a snapshot archive and return it as a stream. The caller must close `pieces`.
 
         Raises:
-            NoLeaderError: It cannot be had as fresh as that.
-            StoreError: The server refused.
+            NoLeaderError: No server can create one in the requested consistency mode.
+            StoreError: The server failed to create the snapshot.
         """
         own = self._server
         if own is not None and (
@@ -122,19 +122,19 @@ class SnapshotService:
             pieces = self._fetch(server.address, str(found["id"]), int(found["bytes"]))
             return _saved(found, pieces)
         except (TypeError, KeyError, ValueError) as error:
-            raise StoreError("a server answered with something else") from error
+            raise StoreError("a server returned malformed snapshot metadata") from error
 
     async def restore(self, file: IO[bytes], convert: "Convert") -> None:
-        """Replace everything by what a snapshot file says, on all servers at one place in the log.
+        """Replace the state on all servers with a snapshot archive, at one log index.
 
-        `convert` makes a state of ours of Consul's own, and gives back one that is ours; it is
-        called on a thread.
+        `convert` runs in a worker thread. It converts a Consul snapshot, and returns a svcmesh
+        snapshot unchanged.
 
         Raises:
-            ArchiveError: It is none, or damaged. Nothing was done.
-            NoLeaderError, StoreError: Nothing was done.
-            OutcomeUnknownError: It may have happened or not.
-            OSError: The disk refuses.
+            ArchiveError: The archive is invalid or corrupt. Nothing was changed.
+            NoLeaderError, StoreError: Nothing was changed.
+            OutcomeUnknownError: The snapshot may or may not have been restored.
+            OSError: Disk I/O failed.
         """
         from svcmesh.store.forwarding.archive import read_archive_untrusted  # rarely needed
 
@@ -144,21 +144,22 @@ class SnapshotService:
             external = await in_thread(archive.external_records)
             head = await in_thread(archive.head)
             ending = await self._ending(head["index"])
-            # Each piece of it is looked at, too, but a key may be cut between two of them.
+            # Each chunk is checked for version-gated features too, but a header key may span two
+            # chunks.
             if why := self._service.refusal(CommandKind.RESTORE_PART, ["", *map(pack, head)]):
                 raise StoreError(why)
             restore_id = await self._transfer(archive)
-        # All of it or nothing, also when the client hangs up meanwhile.
+        # Shield the commit, so that it completes even if the client disconnects.
         taking_effect = self._loop.create_task(self._take_effect(ending, restore_id, external))
         self._taking_effect.add(taking_effect)
         taking_effect.add_done_callback(self._taking_effect.discard)
         await asyncio.shield(taking_effect)
 
     async def _ending(self, index: int) -> CommandKind:
-        """The command that puts a state of this index in force.
+        """Return the command that commits a restored snapshot whose index is `index`.
 
         Raises:
-            StoreError: Not every server has the one that it takes.
+            StoreError: Some server is too old for the required command.
         """
         why = self._service.refusal(CommandKind.RESTORE_ABOVE, [""])
         if why is None:
@@ -166,7 +167,7 @@ class SnapshotService:
         here = await self._service.query("kv.at", "", RESTORED_INDEX_MAX, True)
         if here.index <= index:
             raise StoreError(why)
-        # The next index is above the snapshot's in any case.
+        # The next index is already above the snapshot's.
         return CommandKind.RESTORE_END
 
     async def _take_effect(
@@ -179,13 +180,13 @@ class SnapshotService:
                 await self._catalog.saved()
 
     async def _transfer(self, archive: "SnapshotArchive") -> str:
-        """Bring a state to the servers, where it changes nothing yet; how it is called there.
+        """Upload a snapshot's state to the servers without activating it. Return the restore ID.
 
-        All of it anew when a leader ends meanwhile: nobody knows which pieces have arrived.
+        The upload restarts after a leader change, because it is unknown which chunks arrived.
 
         Raises:
-            NoLeaderError, StoreError: They did not take it.
-            OSError: The disk refuses.
+            NoLeaderError, StoreError: The upload failed.
+            OSError: Disk I/O failed.
         """
         for _ in range(TRANSFERS_MAX):
             restoration = SnapshotRestore(self._service.write)
@@ -194,13 +195,13 @@ class SnapshotService:
                 await restoration.add(archive.state(RESTORED_PIECE_BYTES))
                 return restoration.id
         raise StoreError(
-            f"nothing was restored: {TRANSFERS_MAX} leaders in a row have ended meanwhile"
+            f"nothing was restored: the leader changed during each of {TRANSFERS_MAX} attempts"
         )
 
     # -- on a server ----------------------------------------------------------------------------
 
     async def _make(self, mode: ConsistencyMode) -> tuple[BinaryIO, dict[str, Any]]:
-        """A file of what is applied here, and what to say of it."""
+        """Write the local state to a temporary snapshot archive. Return it and its metadata."""
         server = self._server
         if server is None or (mode is not ConsistencyMode.STALE and not server.consensus.is_leader):
             raise NoLeaderError
@@ -210,7 +211,7 @@ class SnapshotService:
             await consensus.barrier()
         await consensus.whole()
         meta = consensus.raft.snapshot_meta(consensus.applied)
-        # The file is for people: its index is the one that clients see.
+        # Operators see this file, so use the index that clients see.
         meta = replace(meta, index=LogIndex(state.index_at(meta.index)))
         parts = state.freeze({external_records.HEAD_KEY: external})
         found = {
@@ -218,7 +219,7 @@ class SnapshotService:
             "has_leader": consensus.leader is not None,
             "last_contact_ms": 0 if consensus.is_leader else consensus.last_contact_ms,
         }
-        # Rarely needed, and much with them.
+        # Imported lazily, because they are large and rarely needed.
         from tempfile import TemporaryFile
 
         from svcmesh.store.forwarding.archive import write_archive
@@ -236,7 +237,7 @@ class SnapshotService:
         try:
             await in_thread(write)
         except BaseException as error:
-            # There may be no room for what is not written yet.
+            # Closing flushes the buffer, which fails if the disk is full.
             with suppress(OSError):
                 file.close()
             if isinstance(error, OSError):
@@ -248,8 +249,8 @@ class SnapshotService:
         file.seek(0)
         return file, found
 
-    async def handle_open(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not looked at yet
-        """`snapshot.open`: mode; [id, size] and more of a new file."""
+    async def handle_open(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not validated yet
+        """Handle `snapshot.open`: create a snapshot, and return its ID, size and metadata."""
         mode = read_call_untrusted(body, ConsistencyMode, OPEN)
         if len(self._held) + self._making >= OPEN_MAX:
             raise RpcError(REFUSED, "too many snapshots are being saved at once")
@@ -262,23 +263,23 @@ class SnapshotService:
         self._held[held_id] = _Held(file, found["bytes"], self._close_later(held_id))
         return {**found, "id": held_id}
 
-    async def handle_read(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not looked at yet
-        """`snapshot.read`: [id, offset]; bytes."""
+    async def handle_read(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not validated yet
+        """Handle `snapshot.read`, [ID, offset]: return the next chunk of an open snapshot."""
         held_id, offset = read_call_untrusted(body, tuple[str, int], READ)
         held = self._held.get(held_id)
         if held is None or not 0 <= offset <= held.size_bytes:
-            raise RpcError(REFUSED, "the snapshot is not held any more")
+            raise RpcError(REFUSED, "the snapshot is no longer open on the server")
         held.closing.cancel()
         held.closing = self._close_later(held_id)
         return await read_at(held.file, offset, PIECE_BYTES)
 
-    async def handle_close(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not looked at yet
-        """`snapshot.close`: id."""
+    async def handle_close(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not validated yet
+        """Handle `snapshot.close`: release the open snapshot with the given ID."""
         self._drop(read_call_untrusted(body, str, CLOSE))
         return True
 
     def close(self) -> None:
-        """Close all files, and restore no more."""
+        """Close all open snapshots, and cancel restores that are being committed."""
         for task in self._taking_effect:
             task.cancel()
         for held_id in [*self._held]:
@@ -314,7 +315,7 @@ class SnapshotService:
             while offset < size_bytes:
                 piece = await self._call(address, READ, [held_id, offset], timeout_s=PIECE_S_MAX)
                 if not isinstance(piece, bytes) or not piece:
-                    raise StoreError("the snapshot ends too early")
+                    raise StoreError("the snapshot received from the server is truncated")
                 yield piece
                 offset += len(piece)
         finally:

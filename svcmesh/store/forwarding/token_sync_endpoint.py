@@ -1,6 +1,6 @@
-"""The book of all tokens, as a server gives it to other agents (`acl/token_replica.py`).
+"""Server endpoint that replicates ACL tokens to other agents (`acl/token_replica.py`).
 
-Who waits for what is new needs no task, and an answer is made once for all who know as much.
+A blocked request needs no task, and agents at the same version share one response.
 """
 
 import asyncio
@@ -31,24 +31,28 @@ if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
 
 PACK_S: Final = 0.1
-"""Changes that come within it are told together, and so long an answer counts for others."""
+"""Changes within this interval are sent together, and a response is cached for this long."""
 CALM_S: Final = 2.0
-"""So long who waits is not told of new tokens, for which agents ask when they are used, nor of the
-end of those that are over: each login is both."""
+"""Delay for non-urgent changes: new tokens, which agents fetch on first use, and deletions of
+expired tokens. Every login causes both.
+"""
 LEADERLESS_S: Final = 5.0
-"""After it a server that hears of no leader sends away who waits: another may be better off."""
+"""After this long without a leader, blocked requests fail so that agents try another server."""
 TOLD_PER_PASS: Final = 20
-"""Of those who wait, in one pass of the event loop."""
+"""Blocked requests answered per event loop iteration."""
 SMALL_BYTES: Final = 64 * 1024
 BYTES_PER_S: Final = 100 * 1024 * 1024
-"""Of larger answers: when all agents want all of a large book at once, our other work goes on, and
-what the network has yet to take does not fill the memory."""
+"""Rate limit for large responses.
+
+When all agents fetch a large token set together, it keeps the server responsive and bounds the
+memory used by unsent data.
+"""
 MAKING_SHARE: Final = 0.1
-"""Of the time, at most, goes into making a large answer again."""
+"""Maximum fraction of time spent on re-encoding a large response."""
 BYTES_MAX: Final = 12 * 1024 * 1024
-"""Of an answer. Further tokens are asked for one by one."""
+"""Maximum response size. Agents resolve the remaining tokens individually."""
 TOKEN_BYTES: Final = 80
-"""Of it, for each token besides the rules: more than it takes."""
+"""Upper bound for the size of one token in a response, excluding its rules."""
 
 
 class _Waiting(NamedTuple):
@@ -58,35 +62,38 @@ class _Waiting(NamedTuple):
 
 
 def missing_to_follow(rights: Authorizer, body: Body) -> RequiredAccess | None:
-    # Also while nobody is refused: it is about access control itself.
+    # Enforced even in permissive mode, because this exposes ACL data.
     return takes_node(strict(rights), body)
 
 
 class TokenSyncEndpoint:
-    """What one server says of it."""
+    """Serves blocking queries for ACL token updates from one server's state."""
 
     def __init__(self, server: "StoreServer") -> None:
         self._server, self._part = server, server.state.part(AclComponent)
         self._loop = asyncio.get_running_loop()
         self._answers: dict[Edition, asyncio.Task[bytes]] = {}
-        """By what is known to who asks."""
+        """Cached responses, by the requester's version."""
         self._waiting: deque[_Waiting] = deque()
-        """Who knows all that is urgent, the longest first."""
+        """Blocked requests that have seen all urgent changes, oldest first."""
         self._is_telling = False
         self._sending_large = asyncio.Lock()
         self._tasks = BackgroundTasks()
 
     @property
     def methods(self) -> Offers:
-        """What other agents may call."""
+        """The token replication RPC method."""
         return {METHOD: RpcMethod(self._handle, missing_to_follow, self.begin)}
 
     async def close(self) -> None:
-        """Tell nobody any more."""
+        """Stop replying to blocked requests."""
         await self._tasks.end()
 
     def begin(self, body: Body, reply: Reply) -> bool:
-        """Reply when there is news, or after `WAIT_S`; False: `_handle` has to look for it."""
+        """Handle a request without a task: reply from the cache, or block for up to `WAIT_S`.
+
+        Return False if `_handle` must handle the request instead.
+        """
         edition = _edition_untrusted(body)
         if edition is None or not self._server.consensus.has_caught_up:
             return False
@@ -103,13 +110,13 @@ class TokenSyncEndpoint:
         return True
 
     async def _handle(self, body: Body, _: float) -> Body:
-        """Answer at once."""
+        """Return the token update for a request, without blocking for changes."""
         edition = _edition_untrusted(body)
         if edition is None:
             raise RpcError(REFUSED, f"{METHOD}: expected [node, index, milliseconds]")
         is_unknown = edition not in self._answers and self._part.changed_since(edition) is None
         if is_unknown or not self._server.consensus.has_caught_up:
-            # It may be we who do not know yet.
+            # This server may be behind the requester.
             try:
                 await be_fresh(self._server, ConsistencyMode.DEFAULT)
             except NoLeaderError as error:
@@ -117,7 +124,7 @@ class TokenSyncEndpoint:
         return await self._answer(edition)
 
     async def _tell(self) -> None:
-        """Answer those who wait, until nobody does."""
+        """Reply to blocked requests as they become due, until none is left."""
         led_at = self._loop.time()
         try:
             while self._waiting:
@@ -140,7 +147,7 @@ class TokenSyncEndpoint:
             self._is_telling = False
 
     def _is_due(self, waiting: _Waiting, now: float) -> bool:
-        """If who has waited longest is not, nobody is."""
+        """Return whether a blocked request is due. If the oldest is not, none is."""
         part, waited_s = self._part, now - waiting.since
         return (
             part.is_urgent_since(waiting.edition)
@@ -149,11 +156,11 @@ class TokenSyncEndpoint:
         )
 
     async def _answer(self, edition: Edition) -> bytes:
-        """What is new to who knows this edition."""
+        """Return the encoded token changes since `edition`."""
         making = self._answers.get(edition)
         if making is None:
             making = self._answers[edition] = self._loop.create_task(self._make(edition))
-        # The others still want it when this agent hangs up.
+        # Other agents may still need the response if this one disconnects.
         answer = await asyncio.shield(making)
         if len(answer) > SMALL_BYTES:
             async with self._sending_large:
@@ -172,7 +179,7 @@ class TokenSyncEndpoint:
             self._loop.call_later(counts_s, self._answers.pop, edition)
 
     def _pack(self, edition: Edition, changed: set[Changed] | None) -> Generator[None, None, bytes]:
-        """In short steps. What changes after `edition` is told again with the next one."""
+        """Encode a token update incrementally. Changes after `edition` are resent in the next."""
         part = self._part
         ids: dict[type[Record], set[str]] = {Policy: set(), Role: set(), Token: set()}
         for kind, id_ in changed or ():
@@ -182,7 +189,7 @@ class TokenSyncEndpoint:
         is_about_all = changed is None or policies or roles
         rules: dict[bytes, int] = {}
         packed: dict[object, bytes] = {}
-        """Rules, by what tokens have them from."""
+        """Packed rules, by the combination of policies, roles and identities."""
         told, size_bytes = list[Told](), 0
         for token in part.all(Token) if is_about_all else part.known(Token, sorted(gone)):
             yield
@@ -201,7 +208,7 @@ class TokenSyncEndpoint:
             if size_bytes > BYTES_MAX:
                 if changed is None:
                     break
-                # Of the others it would be known what they were.
+                # A truncated delta would leave outdated tokens in the replica, so send a full set.
                 return (yield from self._pack(edition, None))
             if token.id != ANONYMOUS and not is_random(token.secret):
                 continue

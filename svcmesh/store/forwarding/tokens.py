@@ -1,4 +1,4 @@
-"""Who has which token, as a server's state says; and the method by which other agents ask."""
+"""Resolves ACL tokens from a server's state, and serves token lookups to other agents."""
 
 import time
 from collections.abc import Callable, Collection, Mapping
@@ -26,37 +26,40 @@ if TYPE_CHECKING:
 
 NOT_KNOWN: Final = "not-known-now"
 MAKING_S: Final = 1.5
-"""So long a question waits for the first token of a new group; agents wait for 2 s (`ASK_S`)."""
+"""How long a lookup waits for a new cluster's initial token. Agents time out after 2 s."""
 _Asked: Final = tuple[Literal["secret", "accessor"], Annotated[str, Meta(max_length=1024)]]
 OF_CATALOG: Final = frozenset({Resource.NODE, Resource.SERVICE})
 
 
 def left_ms(expires_ns_utc: int) -> int:
-    """How long a token has, as agents are told: whatever their clocks say; 0: it does not end."""
+    """Return a token's remaining lifetime in milliseconds (at least 1), or 0 if it never expires.
+
+    Agents receive this instead of a timestamp, so that their clocks do not matter.
+    """
     return max(1, (expires_ns_utc - time.time_ns()) // 1_000_000) if expires_ns_utc else 0
 
 
 class StoredTokens:
-    """Looks them up in the state of one server."""
+    """A `TokenSource` that resolves ACL tokens from one server's state."""
 
     def __init__(self, server: "StoreServer", is_named: Callable[[str], bool]) -> None:
-        """`is_named`: whether a prepared query names the token with this accessor."""
+        """`is_named` returns whether any prepared query refers to the given accessor ID."""
         self._server, self._is_named = server, is_named
         self._part = server.state.part(AclComponent)
         self._version = 0
-        """Of the state that `_known` is from."""
+        """The ACL state version for which `_known` is valid."""
         self._known: dict[str, tuple[ResolvedToken, int]] = {}
-        """Those that were asked for since the last change, and when their tokens expire."""
+        """Tokens resolved since the last ACL change, with their expiration times, by secret ID."""
         self._recalled: AclComponent | None = None
-        """What `recall` goes by ..."""
+        """The ACL state with the whole log applied, which `_logged` uses."""
         self._recalled_by: object = None
-        """... and the state and log that it was made of."""
+        """The state version and log position from which `_recalled` was built."""
 
     @property
     def methods(self) -> Offers:
-        """What other agents may call."""
+        """The RPC methods for resolving tokens and fetching their secret IDs."""
         return {
-            # By a secret, or an accessor that a prepared query names.
+            # Authorized by knowing the secret ID, or an accessor ID that a prepared query uses.
             METHOD: RpcMethod(self._handle, AllowedCallers.ALL),
             SECRETS: RpcMethod(self._tell_secrets, takes(Resource.ACL, AccessLevel.WRITE)),
         }
@@ -92,10 +95,11 @@ class StoredTokens:
         return bearer
 
     def recall(self, secret: str) -> ResolvedToken | None:
-        """Who it is by all that is on this server's disk, while nobody leads.
+        """While there is no leader, resolve a token from this server's whole log. Else None.
 
-        That may be old: a token that was revoked elsewhere is still in it. So it is good for
-        looking around, and for what is refused as long as anybody else is alive (`recovery.py`).
+        The result may be outdated: a token that was revoked elsewhere may still resolve. Use it
+        only for diagnostics, and for recovery, which is rejected while other servers are alive
+        (`recovery.py`).
         """
         return self._logged(secret) if self._server.group.is_leaderless else None
 
@@ -117,23 +121,23 @@ class StoredTokens:
         return None if token is None or rights is None else ResolvedToken(token.id, rights)
 
     def author(self) -> str:
-        """The accessor of the token that something is done for now; empty: for none."""
+        """Return the accessor ID of the current request's token, or "" if none or unknown."""
         secret = TOKEN.get()
         bearer = self.known(secret) if secret else None
         return "" if bearer is None else bearer.accessor
 
     def known_accessor(self, accessor: str) -> ResolvedToken | None:
-        """The same for a token that is known by its accessor."""
+        """Resolve an accessor ID from the local state, or return None if that is not possible."""
         token = self._part.get(Token, accessor)
         return None if token is None else self.known(token.secret)
 
     def secret_of(self, accessor: str) -> str | None:
-        """The secret of a token; None if there is no such token."""
+        """Return the secret ID for an accessor ID, or None if there is no such token."""
         token = self._part.get(Token, accessor)
         return None if token is None else token.secret
 
     def left_s(self, secret: str) -> float | None:
-        """How long a token goes on; None: without end."""
+        """Return the seconds until a just-resolved token expires, or None if it never does."""
         _, expires_ns = self._known.get(secret, (None, 0))
         return left_ms(expires_ns) / 1000 if expires_ns else None
 
@@ -147,7 +151,7 @@ class StoredTokens:
         return {one: secret for one in accessors if (secret := self.secret_of(one)) is not None}
 
     def guessable(self) -> list[str]:
-        """Accessors of tokens whose secret a person has chosen."""
+        """Return the accessor IDs of tokens whose secret IDs do not look random."""
         return [
             token.id
             for token in self._part.all(Token)
@@ -155,10 +159,10 @@ class StoredTokens:
         ]
 
     async def find(self, secret: str) -> ResolvedToken | None:
-        """Who it is by what the leader knows: a token may be newer than what is here.
+        """Resolve a secret ID after catching up with the leader. Return None if it is unknown.
 
         Raises:
-            AclUnavailableError: Nobody leads, or the group is about to make this token.
+            AclUnavailableError: There is no leader, or the cluster is about to create this token.
         """
         keeper = self._server.tokens
         try:
@@ -172,10 +176,10 @@ class StoredTokens:
         return self._applied(secret)
 
     async def find_accessor(self, accessor: str) -> ResolvedToken | None:
-        """The same for a token that is known by its accessor.
+        """Resolve an accessor ID, catching up with the leader if needed. None if it is unknown.
 
         Raises:
-            AclUnavailableError: Nobody leads.
+            AclUnavailableError: There is no leader.
         """
         if (bearer := self.known_accessor(accessor)) is not None:
             return bearer
@@ -190,11 +194,11 @@ class StoredTokens:
             raise AclUnavailableError from error
 
     async def _handle(self, body: Body, _: float) -> Body:
-        """`acl.bearer`: see `acl/token_cache.py`."""
+        """Handle the `acl.bearer` RPC, which `acl/token_cache.py` describes."""
         kind, which = read_call_untrusted(body, _Asked, METHOD)
         if kind == ACCESSOR and not self._is_named(which):
-            # An accessor is no secret: who knows one is not to learn what it may do.
-            # Another server may have heard of the query already.
+            # An accessor ID is not secret, so knowing one must not reveal a token's permissions.
+            # Another server may already know of the prepared query.
             raise RpcError(NOT_KNOWN, "no prepared query names this token")
         about = OF_CATALOG if kind == ACCESSOR else frozenset(Resource)
         try:

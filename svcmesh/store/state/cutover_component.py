@@ -21,7 +21,7 @@ LEFT_KEY: Final = "left-at-consul"
 """Snapshot header key for the Consul-only records that are kept for rollback."""
 OWN_KEYS: Final = frozenset({COUNTS_KEY, LEFT_KEY})
 """Header keys that are ignored when an operator restores a snapshot."""
-CLOSED: Final = "this store is closed, since Consul's takes its place again"
+CLOSED: Final = "this store is closed to writes because of a rollback to Consul"
 
 
 class CutoverPhase(StrEnum):

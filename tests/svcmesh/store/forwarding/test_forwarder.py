@@ -142,7 +142,7 @@ def test_what_a_server_says_of_a_failure_is_kept() -> None:
 
 
 def test_a_leader_whose_release_does_not_know_the_method_is_to_be_upgraded() -> None:
-    with pytest.raises(StoreError, match="server n2 cannot do that yet: upgrade it"):
+    with pytest.raises(StoreError, match="server n2 is too old for this request: upgrade it"):
         ask(Pool(RpcError("unknown-method", "acl.request")), follower("s2"))
 
 

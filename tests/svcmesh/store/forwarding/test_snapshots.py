@@ -194,10 +194,10 @@ def test_a_snapshot_is_held_as_long_as_somebody_reads_from_it(
         held = cast("dict[str, object]", await snapshots.handle_open("default", 1.0))
         for _ in range(3):
             await asyncio.sleep(0)
-        with pytest.raises(RpcError, match="not held") if is_left else nullcontext():
+        with pytest.raises(RpcError, match="no longer open") if is_left else nullcontext():
             assert await snapshots.handle_read([held["id"], 0], 1.0)
         snapshots.close()
-        with pytest.raises(RpcError, match="not held"):
+        with pytest.raises(RpcError, match="no longer open"):
             await snapshots.handle_read([held["id"], 0], 1.0)
         await catalog.close()
 
