@@ -26,7 +26,7 @@ class AclStore:
 
     def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
         self._forwarder, self._server = forwarder, server
-        self._patience = LeaderWaitPolicy()
+        self._leader_wait = LeaderWaitPolicy()
 
     @property
     def is_here(self) -> bool:
@@ -69,7 +69,7 @@ class AclStore:
             NoLeaderError, StoreError: The request was not executed.
             OutcomeUnknownError: The write may or may not have been applied.
         """
-        ask = partial(
+        call = partial(
             self._forwarder.call,
             method,
             request,
@@ -77,4 +77,4 @@ class AclStore:
             timeout_s=TIMEOUT_S + waits_s,
             is_write=is_write,
         )
-        return await self._patience.ask(ask)
+        return await self._leader_wait.ask(call)

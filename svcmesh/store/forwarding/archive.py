@@ -78,7 +78,7 @@ class SnapshotArchive:
 
     def __init__(self, meta: ArchiveMeta, state: BinaryIO, *, head: bytes = b"") -> None:
         """Wrap an open state file. `head` holds any bytes of the state that precede the file's."""
-        self.meta, self._state, self._begins = meta, state, head
+        self.meta, self._state, self._prefix = meta, state, head
 
     def __enter__(self) -> "SnapshotArchive":
         return self
@@ -126,8 +126,8 @@ class SnapshotArchive:
 
     def state(self, piece_bytes: int = PIECE_BYTES) -> Iterator[bytes]:
         """Yield the state in chunks, from the beginning."""
-        for at in range(0, len(self._begins), piece_bytes):
-            yield self._begins[at : at + piece_bytes]
+        for at in range(0, len(self._prefix), piece_bytes):
+            yield self._prefix[at : at + piece_bytes]
         self._state.seek(0)
         while piece := self._state.read(piece_bytes):
             yield piece
@@ -153,7 +153,7 @@ def write_archive(
             spool.write(part)
         size_bytes = spool.tell()
         spool.seek(0)
-        about = {
+        metadata = {
             "Version": VERSION,
             "ID": f"{meta.term}-{meta.index}-{now_ms}",
             "Index": meta.index,
@@ -172,7 +172,7 @@ def write_archive(
             "Program": PROGRAM,
             "ClusterID": meta.charter.group,
         }
-        packed = json.dumps(about, separators=(",", ":")).encode()
+        packed = json.dumps(metadata, separators=(",", ":")).encode()
         sums = "".join(
             f"{checksum}  {name}\n"
             for checksum, name in (
@@ -271,14 +271,16 @@ def _read_tar_untrusted(
             content = _digested(pieces, digest)
             if name != STATE:
                 (meta if name == META else listed).writelines(content)
-            elif convert is None or META not in sums or (about := _meta(meta.getvalue())).is_ours:
+            elif (
+                convert is None or META not in sums or (metadata := _meta(meta.getvalue())).is_ours
+            ):
                 state = opened.enter_context(open_spool())
                 state.writelines(content)
             else:
                 content = ahead(content)
-                passing = SnapshotArchive(about, cast("BinaryIO", _Passing(content)))
+                streamed = SnapshotArchive(metadata, cast("BinaryIO", _StreamedState(content)))
                 try:
-                    converted = opened.enter_context(convert(passing))
+                    converted = opened.enter_context(convert(streamed))
                 except ArchiveError as error:
                     # Defer the error, so that a corrupt archive is reported as corrupt.
                     problem = error
@@ -334,7 +336,7 @@ class _Unzipped:
         return b"".join(found)
 
 
-class _Passing:
+class _StreamedState:
     """A minimal file-like wrapper that streams a state's chunks once, without storing them."""
 
     def __init__(self, pieces: Iterator[bytes]) -> None:
@@ -411,15 +413,15 @@ def _check_sums(listed: bytes, sums: dict[str, str]) -> None:
 
 def _meta(packed: bytes) -> ArchiveMeta:
     try:
-        about = json.loads(packed)
+        metadata = json.loads(packed)
         return ArchiveMeta(
-            str(about["ID"]),
-            int(about["Index"]),
-            int(about["Term"]),
-            int(about["Version"]),
-            int(about["Size"]),
-            is_ours=about.get("Program") == PROGRAM,
-            cluster_id=str(about.get("ClusterID", "")),
+            str(metadata["ID"]),
+            int(metadata["Index"]),
+            int(metadata["Term"]),
+            int(metadata["Version"]),
+            int(metadata["Size"]),
+            is_ours=metadata.get("Program") == PROGRAM,
+            cluster_id=str(metadata.get("ClusterID", "")),
         )
     except (ValueError, TypeError, KeyError, AttributeError) as error:
         raise _unreadable(f"failed to decode snapshot metadata: {error!r}") from error

@@ -58,7 +58,7 @@ async def _write(
     rights = await caller.rights()
     match body:
         case [[_, *_] as writes, int() as hops]:
-            refused, allowed, kinds = dict[int, Body](), list[Body](), list[CommandKind]()
+            denied, allowed, kinds = dict[int, Body](), list[Body](), list[CommandKind]()
         case _:
             return await handler(body, timeout_s)
     for number, packed in enumerate(writes):
@@ -68,17 +68,17 @@ async def _write(
         except (DecodeError, LookupError, TypeError, ValueError) as error:
             raise RpcError(REFUSED, f"{WRITES}: {error!r:.100}") from error
         if need is not None:
-            refused[number] = ["error", caller.refusal(need)]
+            denied[number] = ["error", caller.refusal(need)]
         else:
             allowed.append(packed)
             kinds.append(kind)
     verdicts = await handler([allowed, hops], timeout_s) if allowed else ()
-    shown = [await _seen_verdict(rights, *each) for each in zip(kinds, verdicts, strict=False)]
-    rest = iter(shown)
-    return [refused.get(number) or next(rest) for number in range(len(writes))]
+    filtered = [await _filter_verdict(rights, *each) for each in zip(kinds, verdicts, strict=False)]
+    rest = iter(filtered)
+    return [denied.get(number) or next(rest) for number in range(len(writes))]
 
 
-async def _seen_verdict(rights: Authorizer, kind: CommandKind, verdict: Body) -> Body:
+async def _filter_verdict(rights: Authorizer, kind: CommandKind, verdict: Body) -> Body:
     match verdict:
         case ["ok", value] if kind is CommandKind.TRANSACTION:
             return ["ok", await seen(rights, TRANSACTION, value)]

@@ -83,9 +83,9 @@ class WriteBatches:
         self,
         pass_on: Callable[[list[PackedWrite]], Awaitable[list[Any]]],
         begin: Callable[[list[PackedWrite], Done], bool],
-        patience: LeaderWaitPolicy,
+        leader_wait: LeaderWaitPolicy,
     ) -> None:
-        self._pass_on, self._begin, self._patience = pass_on, begin, patience
+        self._forward, self._begin, self._leader_wait = pass_on, begin, leader_wait
         self._loop = asyncio.get_running_loop()
         self._waiting: list[_Waiting] = []
         self._tasks = BackgroundTasks()
@@ -99,9 +99,9 @@ class WriteBatches:
 
     def begin(self, kind: CommandKind, body: Sequence[object], done: Done) -> None:
         """Queue a write. `done` is called with its result or an error."""
-        self._wait((pack([kind, body]), done, TOKEN.get()))
+        self._enqueue((pack([kind, body]), done, TOKEN.get()))
 
-    def _wait(self, write: _Waiting) -> None:
+    def _enqueue(self, write: _Waiting) -> None:
         if not self._waiting:
             self._loop.call_soon(self._send)
         self._waiting.append(write)
@@ -110,10 +110,14 @@ class WriteBatches:
         waiting, self._waiting = self._waiting, []
         for batch in _batches(waiting):
             TOKEN.set(batch[0][2])
-            if not self._begin([packed for packed, *_ in batch], partial(self._take, batch)):
+            if not self._begin(
+                [packed for packed, *_ in batch], partial(self._handle_results, batch)
+            ):
                 self._tasks.spawn(self._send_batch(batch))
 
-    def _take(self, batch: Sequence[_Waiting], verdicts: list[Any] | SvcmeshError) -> None:
+    def _handle_results(
+        self, batch: Sequence[_Waiting], verdicts: list[Any] | SvcmeshError
+    ) -> None:
         """Handle the fast path's results. If that server knew no leader, try the others."""
         if isinstance(verdicts, NoLeaderError):
             self._tasks.spawn(self._send_batch(batch))
@@ -123,7 +127,7 @@ class WriteBatches:
     async def _send_batch(self, batch: Sequence[_Waiting]) -> None:
         TOKEN.set(batch[0][2])
         try:
-            verdicts = await self._pass_on([packed for packed, *_ in batch])
+            verdicts = await self._forward([packed for packed, *_ in batch])
         except SvcmeshError as error:
             self._finish(batch, error)
         except asyncio.CancelledError:
@@ -137,22 +141,22 @@ class WriteBatches:
     def _finish(self, batch: Sequence[_Waiting], verdicts: list[Any] | SvcmeshError) -> None:
         if isinstance(verdicts, SvcmeshError):
             for write in batch:
-                self._answer(write, verdicts)
+                self._deliver(write, verdicts)
             return
         # If the leader returned too few results, the outcome of the remaining writes is unknown.
         missing = [[UNKNOWN, "the leader returned no result for the write"]] * (
             len(batch) - len(verdicts)
         )
         for write, verdict in zip(batch, [*verdicts, *missing], strict=False):
-            self._answer(write, _read_verdict(verdict))
+            self._deliver(write, _read_verdict(verdict))
 
-    def _answer(self, write: _Waiting, answer: CommandAnswer | SvcmeshError) -> None:
-        if isinstance(answer, NoLeaderError) and self._patience.is_left():
+    def _deliver(self, write: _Waiting, answer: CommandAnswer | SvcmeshError) -> None:
+        if isinstance(answer, NoLeaderError) and self._leader_wait.is_left():
             # The write was not applied, so it is safe to retry with the next leader.
-            self._loop.call_later(ASK_AGAIN_S, self._wait, write)
+            self._loop.call_later(ASK_AGAIN_S, self._enqueue, write)
             return
         if not isinstance(answer, SvcmeshError):
-            self._patience.note_leader()
+            self._leader_wait.note_leader()
         _, done, _ = write
         tell(done, answer)
 

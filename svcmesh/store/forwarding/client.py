@@ -56,11 +56,11 @@ class StoreClient:
         self._reads = None if server is None else LocalReads(server)
         self._loop = asyncio.get_running_loop()
         self._lags_until = 0.0
-        self._patience = LeaderWaitPolicy(
+        self._leader_wait = LeaderWaitPolicy(
             has_leader=lambda: server is not None and server.consensus.leader is not None
         )
         self._batches = WriteBatches(
-            partial(self._serve_writes, hops=0), forwarder.begin_writes, self._patience
+            partial(self._serve_writes, hops=0), forwarder.begin_writes, self._leader_wait
         )
 
     # -- for the API ----------------------------------------------------------------------------
@@ -73,12 +73,12 @@ class StoreClient:
             StoreError: The command was rejected. Nothing was changed.
             OutcomeUnknownError: The command may or may not have been applied.
         """
-        if self._leads:
+        if self._is_leader:
             try:
                 return _value(await self._propose_settled(kind, body))
             except NoLeaderError:
                 # This server is losing leadership, so forward the write to the next leader.
-                self._patience.note_leader()
+                self._leader_wait.note_leader()
         if (why := self._forwarder.refusal(kind, body)) is not None:
             raise StoreError(why)
         return _value(await self._batches.add(kind, body))
@@ -103,17 +103,17 @@ class StoreClient:
             NoLeaderError: No server can respond in the requested consistency mode.
             StoreError: The query was rejected.
         """
-        if not index and (answer := self._answer_at_once(name, arguments, mode)) is not None:
+        if not index and (answer := self._try_local_read(name, arguments, mode)) is not None:
             return answer
         ends_at = self._loop.time() + wait_s
 
-        def ask() -> Awaitable[ReadResult]:
+        def attempt() -> Awaitable[ReadResult]:
             left_s = max(0.0, ends_at - self._loop.time())
             return self.serve_query(name, arguments, mode=mode, index=index, wait_s=left_s)
 
-        return await self._patience.ask(ask, shows_leader=mode is not ConsistencyMode.STALE)
+        return await self._leader_wait.ask(attempt, shows_leader=mode is not ConsistencyMode.STALE)
 
-    def _answer_at_once(
+    def _try_local_read(
         self, name: str, arguments: Sequence[Any], mode: ConsistencyMode
     ) -> ReadResult | None:
         """Return the result if it is small and the local state is current enough, else None."""
@@ -124,7 +124,7 @@ class StoreClient:
         if mode is ConsistencyMode.DEFAULT:
             if not self.is_fresh:
                 return None
-            self._patience.note_leader()
+            self._leader_wait.note_leader()
         return self._reads.answer_at_once(QUERIES[name], arguments, mode)
 
     async def renew(self, session_id: str) -> list[Any] | None:
@@ -133,7 +133,7 @@ class StoreClient:
         Raises:
             NoLeaderError: There is no leader.
         """
-        return await self._patience.ask(partial(self.serve_renew, session_id, hops=0))
+        return await self._leader_wait.ask(partial(self.serve_renew, session_id, hops=0))
 
     # -- for the API and for other agents ---------------------------------------------------------
 
@@ -155,7 +155,7 @@ class StoreClient:
             NoLeaderError, OutcomeUnknownError: See `write`.
             DecodeError: A write is malformed. None was applied.
         """
-        if self._leads:
+        if self._is_leader:
             # Decode all writes first, so that a rejected batch has no effect.
             unpacked = [unpack_write_untrusted(packed) for packed in writes]
             # They start in order in one event loop iteration, so they are appended to the log
@@ -177,7 +177,7 @@ class StoreClient:
         return self._server is not None and self._server.is_loaded
 
     @property
-    def _leads(self) -> bool:
+    def _is_leader(self) -> bool:
         return self._server is not None and self._server.consensus.is_leader
 
     # -- fast paths that need no task per request ---- --------------------------------------------
@@ -189,7 +189,11 @@ class StoreClient:
         not cancel it.
         """
         server = self._server
-        if server is None or server.consensus.is_leader or not self._reads_here(server.consensus):
+        if (
+            server is None
+            or server.consensus.is_leader
+            or not self._can_read_locally(server.consensus)
+        ):
             return None
         return server.consensus.barrier_soon(by_lease=True)
 
@@ -232,7 +236,7 @@ class StoreClient:
         def ended(outcome: CommandAnswer | SvcmeshError) -> None:
             if isinstance(outcome, NoLeaderError):
                 # This server is losing leadership. The normal path will reach the next leader.
-                self._patience.note_leader()
+                self._leader_wait.note_leader()
             done(outcome)
 
         server.commands.begin(CommandKind.SET, body, ended)
@@ -256,7 +260,7 @@ class StoreClient:
             and self._reads is not None
             and (
                 (mode is ConsistencyMode.STALE and server.is_loaded)
-                or self._reads_here(server.consensus)
+                or self._can_read_locally(server.consensus)
             )
         ):
             consensus = server.consensus
@@ -272,7 +276,7 @@ class StoreClient:
                 self._lags_until = self._loop.time() + LAG_S
         if (why := self._forwarder.refusal(None, arguments)) is not None:
             raise StoreError(why)
-        asked, packed = await self._forwarder.ask(
+        responder, packed = await self._forwarder.ask(
             QUERY,
             [name, list(arguments), mode.value, index, wait_s, hops + 1],
             hops=hops,
@@ -280,11 +284,11 @@ class StoreClient:
         )
         match packed:
             case [int() as at, value, bool() as has_leader, int() as contact_ms]:
-                return ReadResult(at, value, has_leader, contact_ms, asked.name)
+                return ReadResult(at, value, has_leader, contact_ms, responder.name)
             case _:
                 raise StoreError("a server returned a malformed response to a query")
 
-    def _reads_here(self, consensus: "Consensus") -> bool:
+    def _can_read_locally(self, consensus: "Consensus") -> bool:
         """Return whether this server can serve non-stale reads, as leader or after a barrier."""
         if consensus.is_leader:
             return True
@@ -330,7 +334,7 @@ class StoreClient:
         verdicts: list[CommandAnswer] = [[]] * len(writes)
         left = len(writes)
 
-        def take(position: int, outcome: CommandAnswer | SvcmeshError) -> None:
+        def on_result(position: int, outcome: CommandAnswer | SvcmeshError) -> None:
             nonlocal left
             verdicts[position] = outcome if isinstance(outcome, list) else verdict_of(outcome)
             left -= 1
@@ -338,7 +342,7 @@ class StoreClient:
                 reply(verdicts)
 
         for position, (kind, body) in enumerate(writes):
-            server.commands.begin(kind, body, partial(take, position))
+            server.commands.begin(kind, body, partial(on_result, position))
         return True
 
     async def handle_writes(self, body: Body, _: float) -> object:

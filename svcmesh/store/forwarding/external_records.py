@@ -71,13 +71,13 @@ async def replace_all(catalog: Catalog, wanted: Mapping[RecordKey, Body]) -> Non
             catalog.delete_external(key.node, Kind(key.kind), key.id)
             yield
         for kind in IN_ORDER:
-            news = (
+            changed = (
                 (key.node, body)
                 for key, body in wanted.items()
                 if key.kind == kind and present.get(key) != body
             )
-            while together := list(islice(news, RECORDS_PER_STEP)):
-                catalog.put_all_external(together)
+            while batch := list(islice(changed, RECORDS_PER_STEP)):
+                catalog.put_all_external(batch)
                 yield
 
     await in_turns(changes())

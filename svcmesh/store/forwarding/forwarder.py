@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from svcmesh.store.server.consensus import Consensus
 
 WRITE_TIMEOUT_S: Final = 10.0
-LOOK_S: Final = 0.25
+REFRESH_S: Final = 0.25
 """Minimum interval between refreshes of the server list, which scan all gossip members."""
 HOPS_MAX: Final = 2
 """From a client agent to a server, and from there to the leader."""
@@ -80,21 +80,21 @@ class Forwarder:
         self._known: Sequence[KnownServer] = ()
         self._others: Sequence[KnownServer] = ()
         """The live servers other than this agent."""
-        self._unheard: set[Address] = set()
+        self._unresponsive: set[Address] = set()
         """The addresses of those servers that appear to be unreachable."""
-        self._are_mixed = False
+        self._has_older_servers = False
         """Whether any server supports only an older cluster version."""
-        self._looked_until = 0.0
+        self._refresh_at = 0.0
 
     async def call(
-        self, method: str, *words: object, hops: int, timeout_s: float, is_write: bool = False
+        self, method: str, *arguments: object, hops: int, timeout_s: float, is_write: bool = False
     ) -> Any:  # noqa: ANN401 -- the method's answer
         """Forward an RPC with the body [*arguments, hops + 1], and return the response.
 
         Raises:
             NoLeaderError, StoreError, OutcomeUnknownError: See `send`.
         """
-        body = [*words, hops + 1]
+        body = [*arguments, hops + 1]
         _, answer = await self.ask(method, body, hops=hops, timeout_s=timeout_s, is_write=is_write)
         return answer
 
@@ -115,12 +115,12 @@ class Forwarder:
             self.counters["rpc_exceeded"] += 1
             raise RateLimitedError
         try:
-            return await self._ask_in_order(method, body, hops, now + timeout_s, is_write=is_write)
+            return await self._try_servers(method, body, hops, now + timeout_s, is_write=is_write)
         except SvcmeshError:
             self.counters["rpc_failed"] += 1
             raise
 
-    async def _ask_in_order(
+    async def _try_servers(
         self, method: str, body: object, hops: int, ends_at: float, *, is_write: bool
     ) -> tuple[KnownServer, Any]:
         causes = list[str]()
@@ -150,7 +150,7 @@ class Forwarder:
         An older leader would neither reject such a write nor understand such a query.
         """
         self._look()
-        if not self._are_mixed:
+        if not self._has_older_servers:
             return None
         return refusal(new_in(kind, body), level=None, reads=levels_read(self._known))
 
@@ -166,14 +166,14 @@ class Forwarder:
         if self._rate is not None and not self._rate.take(self._loop.time()):
             return False
 
-        def take(verdicts: Body) -> None:
+        def on_response(verdicts: Body) -> None:
             if isinstance(verdicts, SvcmeshError):
                 self.counters["rpc_failed"] += 1
                 verdicts = _failure(verdicts, server)
             done(verdicts if isinstance(verdicts, SvcmeshError | list) else formless())
 
         is_sent = self._pool.begin_call(
-            server.address, WRITES, [writes, 1], take, timeout_s=WRITE_TIMEOUT_S
+            server.address, WRITES, [writes, 1], on_response, timeout_s=WRITE_TIMEOUT_S
         )
         if is_sent:
             self.counters["rpc"] += 1
@@ -190,28 +190,28 @@ class Forwarder:
         self._look()
         consensus = self._consensus
         if consensus is not None and consensus.takes_part:
-            found = [one for one in self._others if one.id == consensus.leader]
+            found = [server for server in self._others if server.id == consensus.leader]
         else:
             found = self._rng.sample(self._others, len(self._others))
-            if self._unheard:
+            if self._unresponsive:
                 # Gossip takes seconds to declare them failed, and calls would hang until then.
-                found.sort(key=lambda one: one.address in self._unheard)
+                found.sort(key=lambda server: server.address in self._unresponsive)
         if not found or hops >= HOPS_MAX:
-            self._looked_until = 0.0
+            self._refresh_at = 0.0
             raise NoLeaderError(cause=self._why_alone())
         return found
 
     def _look(self) -> None:
         """Refresh the cached server list unless it is recent."""
         now = self._loop.time()
-        if now >= self._looked_until:
+        if now >= self._refresh_at:
             own_id = None if self._consensus is None else self._consensus.id
             self._known = self._servers()
             self._others = [server for server in self._known if server.id != own_id]
             addresses = {server.address for server in self._others}
-            self._unheard = set(filter(self._pool.is_unheard, addresses))
-            self._are_mixed = any(server.store.reads < LATEST for server in self._known)
-            self._looked_until = now + LOOK_S
+            self._unresponsive = set(filter(self._pool.is_unheard, addresses))
+            self._has_older_servers = any(server.store.reads < LATEST for server in self._known)
+            self._refresh_at = now + REFRESH_S
 
 
 async def for_rpc(work: Any) -> Any:  # noqa: ANN401 -- an awaitable, and what it gives

@@ -18,7 +18,7 @@ T = TypeVar("T")
 ELECTION_S: Final = 3.0
 """How long to retry after first finding no leader. Some elections need a second round."""
 ASK_AGAIN_S: Final = 0.03
-ASK_AGAIN_S_MAX: Final = 0.25
+RETRY_S_MAX: Final = 0.25
 QUIET_S: Final = 30.0
 """A failure to find the leader is forgotten after this long."""
 PAUSE_S: Final = 1.0
@@ -74,4 +74,4 @@ class LeaderWaitPolicy:
                 return answer
             await asyncio.sleep(pause_s)
             # Back off, because thousands of requests may be waiting.
-            pause_s = min(2 * pause_s, ASK_AGAIN_S_MAX)
+            pause_s = min(2 * pause_s, RETRY_S_MAX)

@@ -30,11 +30,11 @@ if TYPE_CHECKING:
 
 SHORT_STEPS: Final = 2
 """A result that needs at most this many steps is not worth sharing."""
-TOLD_PER_PASS: Final = 20
+WAKEUPS_PER_PASS: Final = 20
 """Waiters resumed per event loop iteration. Each has a response to write."""
 
 
-class _Question(Struct, frozen=True):
+class _Read(Struct, frozen=True):
     query: StoreQuery
     arguments: Sequence[Any]
     mode: ConsistencyMode
@@ -42,10 +42,10 @@ class _Question(Struct, frozen=True):
     """Equal for reads with the same query, arguments and consistency mode."""
 
 
-class _Group(Struct, eq=False):
+class _WaiterGroup(Struct, eq=False):
     """The identical blocking queries that are waiting for the next change."""
 
-    question: _Question
+    question: _Read
     waiting: dict["asyncio.Future[StateQueryResult]", None] = field(default_factory=dict)
     watch: Watch[Topic] | None = None
 
@@ -55,7 +55,7 @@ class LocalReads:
 
     def __init__(self, server: "StoreServer") -> None:
         self._server = server
-        self._groups: dict[bytes, _Group] = {}
+        self._groups: dict[bytes, _WaiterGroup] = {}
         self._making: dict[bytes, asyncio.Task[StateQueryResult]] = {}
         """Large results being computed, whose data has not changed since they were started."""
         self._tasks = BackgroundTasks()
@@ -71,7 +71,7 @@ class LocalReads:
             StoreError: The query was rejected.
         """
         key = pack([name, list(arguments), mode.value])
-        question = _Question(query, arguments, mode, key)
+        read = _Read(query, arguments, mode, key)
         await be_fresh(self._server, mode)
         if index > self._server.state.index:
             # The client has seen a later index on another server. Catch up, so that it never goes
@@ -79,10 +79,10 @@ class LocalReads:
             with suppress(NoLeaderError):
                 await be_fresh(self._server, ConsistencyMode.DEFAULT)
         if index and wait_s > 0:
-            found = await self._find_news(question, index, wait_s)
+            found = await self._find_changed(read, index, wait_s)
         else:
-            found = await self._find(question)
-        return self._described(found, mode)
+            found = await self._find(read)
+        return self._to_read_result(found, mode)
 
     def answer_at_once(
         self, query: StoreQuery, arguments: Sequence[Any], mode: ConsistencyMode
@@ -95,9 +95,9 @@ class LocalReads:
         if not self._server.consensus.is_whole:
             return None
         found = self._begin(query, arguments)
-        return self._described(found, mode) if isinstance(found, StateQueryResult) else None
+        return self._to_read_result(found, mode) if isinstance(found, StateQueryResult) else None
 
-    def _described(self, found: StateQueryResult, mode: ConsistencyMode) -> ReadResult:
+    def _to_read_result(self, found: StateQueryResult, mode: ConsistencyMode) -> ReadResult:
         index, value, consensus = max(1, found.index), found.value, self._server.consensus
         if mode is not ConsistencyMode.STALE or consensus.is_leader:
             return ReadResult(index, value)
@@ -106,16 +106,16 @@ class LocalReads:
 
     # -- finding --------------------------------------------------------------------------------
 
-    async def _find(self, question: _Question) -> StateQueryResult:
+    async def _find(self, question: _Read) -> StateQueryResult:
         await self._server.consensus.whole()
-        making = self._making.get(question.key)
-        if making is None:
+        task = self._making.get(question.key)
+        if task is None:
             found = self._begin(question.query, question.arguments)
             if isinstance(found, StateQueryResult):
                 return found
-            making = self._make(question, found)
+            task = self._make(question, found)
         # Other clients may still need the result if this one disconnects.
-        return await asyncio.shield(making)
+        return await asyncio.shield(task)
 
     def _begin(
         self, query: StoreQuery, arguments: Sequence[Any]
@@ -134,29 +134,29 @@ class LocalReads:
         return found
 
     def _make(
-        self, question: _Question, steps: Steps[StateQueryResult]
+        self, question: _Read, steps: Steps[StateQueryResult]
     ) -> "asyncio.Task[StateQueryResult]":
         key, store = question.key, self._server.state
-        making = self._making[key] = asyncio.create_task(
+        task = self._making[key] = asyncio.create_task(
             in_turns(steps, before=self._server.consensus.whole)
         )
 
-        def forget() -> None:
-            if self._making.get(key) is making:
+        def unshare() -> None:
+            if self._making.get(key) is task:
                 del self._making[key]
 
         def end(_: "asyncio.Task[StateQueryResult]") -> None:
             store.cancel_watch(watch)
-            forget()
+            unshare()
 
         # A query that arrives after a change must not share a result started before it.
-        watch = store.watch(question.query.topics(*question.arguments), forget)
-        making.add_done_callback(end)
-        return making
+        watch = store.watch(question.query.topics(*question.arguments), unshare)
+        task.add_done_callback(end)
+        return task
 
     # -- waiting --------------------------------------------------------------------------------
 
-    async def _find_news(self, question: _Question, index: int, wait_s: float) -> StateQueryResult:
+    async def _find_changed(self, question: _Read, index: int, wait_s: float) -> StateQueryResult:
         """Return the query's result once it has changed since `index`, or after `wait_s`."""
         store = self._server.state
         try:
@@ -183,14 +183,14 @@ class LocalReads:
         # block.
         return max(1, found.index) <= index <= max(1, self._server.state.index)
 
-    async def _next(self, question: _Question) -> StateQueryResult:
+    async def _next(self, question: _Read) -> StateQueryResult:
         """Wait for the next change, and return the query's result after it.
 
         The caller must not yield to the event loop between reading the state and calling this.
         """
         group = self._groups.get(question.key)
         if group is None:
-            group = self._groups[question.key] = _Group(question)
+            group = self._groups[question.key] = _WaiterGroup(question)
             topics = question.query.topics(*question.arguments)
             group.watch = self._server.state.watch(topics, partial(self._on_change, group))
         waiting: asyncio.Future[StateQueryResult] = asyncio.get_running_loop().create_future()
@@ -202,7 +202,7 @@ class LocalReads:
             if not group.waiting and self._groups.get(question.key) is group:
                 self._close(group)
 
-    def _close(self, group: _Group) -> None:
+    def _close(self, group: _WaiterGroup) -> None:
         """Unregister a waiter group, so that later queries wait for the following change."""
         del self._groups[group.question.key]
         watch = group.watch
@@ -211,11 +211,11 @@ class LocalReads:
         group.watch = None
         self._server.state.cancel_watch(watch)
 
-    def _on_change(self, group: _Group) -> None:
+    def _on_change(self, group: _WaiterGroup) -> None:
         self._close(group)
-        self._tasks.spawn(self._tell(group))
+        self._tasks.spawn(self._wake(group))
 
-    async def _tell(self, group: _Group) -> None:
+    async def _wake(self, group: _WaiterGroup) -> None:
         found: StateQueryResult | SvcmeshError
         try:
             await be_fresh(self._server, group.question.mode)
@@ -224,7 +224,7 @@ class LocalReads:
             found = error
         for number, waiting in enumerate(tuple(group.waiting), start=1):
             settle(waiting, found)
-            if number % TOLD_PER_PASS == 0:
+            if number % WAKEUPS_PER_PASS == 0:
                 await asyncio.sleep(0)
 
 

@@ -23,7 +23,7 @@ class StoredMesh:
     def __init__(self, server: "StoreServer", client: StoreClient) -> None:
         self._server, self._client = server, client
         self._part = server.state.part(MeshComponent)
-        self._patience = LeaderWaitPolicy()
+        self._leader_wait = LeaderWaitPolicy()
 
     @property
     def table(self) -> MeshTable:
@@ -49,7 +49,7 @@ class StoredMesh:
         """
         if not self._server.is_loaded:
             try:
-                await self._patience.ask(partial(be_fresh, self._server, ConsistencyMode.STALE))
+                await self._leader_wait.ask(partial(be_fresh, self._server, ConsistencyMode.STALE))
             except NoLeaderError as error:
                 text = f"this server has not loaded the service mesh configuration yet: {error}"
                 raise MeshUnknownError(text) from error

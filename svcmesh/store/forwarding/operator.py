@@ -61,7 +61,7 @@ class GroupOperator:
         known_servers: Callable[[], Sequence[KnownServer]],
     ) -> None:
         self._forwarder, self._group = forwarder, group
-        self._patience = LeaderWaitPolicy()
+        self._leader_wait = LeaderWaitPolicy()
         self._known_servers = known_servers
 
     async def configuration(self, mode: ConsistencyMode) -> Facts:
@@ -70,7 +70,7 @@ class GroupOperator:
         Raises:
             NoLeaderError: No server can respond in the requested consistency mode.
         """
-        return await self._ask("configuration", mode.value)
+        return await self._execute("configuration", mode.value)
 
     async def health(self) -> Facts:
         """Return the health of each server as the leader sees it.
@@ -80,7 +80,7 @@ class GroupOperator:
         Raises:
             NoLeaderError: There is no leader.
         """
-        return await self._ask("health")
+        return await self._execute("health")
 
     def own_view(self) -> Facts | None:
         """Return the health of each server if this agent is the leader, else None."""
@@ -94,7 +94,7 @@ class GroupOperator:
             NoLeaderError, StoreError: Nothing was changed.
             OutcomeUnknownError: The server may or may not have been removed.
         """
-        await self._ask("remove", kind, value)
+        await self._execute("remove", kind, value)
 
     async def transfer(self, to: str) -> bool:
         """Transfer leadership to the server with ID `to`. Return whether the leader stepped down.
@@ -105,7 +105,7 @@ class GroupOperator:
             NoLeaderError, StoreError: Nothing was changed.
             OutcomeUnknownError: Leadership may or may not have been transferred.
         """
-        return bool((await self._ask("transfer", to))["is_done"])
+        return bool((await self._execute("transfer", to))["is_done"])
 
     async def recover(self) -> str:
         """Recover this server as a single-server Raft cluster, and return the new cluster ID.
@@ -132,9 +132,9 @@ class GroupOperator:
     async def handle(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not validated yet
         """Handle the `raft.operate` RPC, [verb, arguments, hops]."""
         verb, arguments, hops = read_call_untrusted(body, tuple[str, list[str], int], METHOD)
-        return await for_rpc(self._ask(verb, *arguments, hops=hops))
+        return await for_rpc(self._execute(verb, *arguments, hops=hops))
 
-    async def _ask(self, verb: str, *arguments: str, hops: int = 0) -> Facts:
+    async def _execute(self, verb: str, *arguments: str, hops: int = 0) -> Facts:
         group = self._group
         is_stale = arguments == (ConsistencyMode.STALE.value,)
         if group is not None and verb == "health" and (group.is_apart or group.is_leaderless):
@@ -154,7 +154,7 @@ class GroupOperator:
                     return await self._transfer(group, to)
                 case _:
                     raise StoreError(f"unknown operation {verb!r:.50}")
-        ask = partial(
+        forward = partial(
             self._forwarder.call,
             METHOD,
             verb,
@@ -163,7 +163,7 @@ class GroupOperator:
             timeout_s=TIMEOUT_S,
             is_write=verb in {"remove", "transfer"},
         )
-        answer = await (ask() if hops else self._patience.ask(ask))
+        answer = await (forward() if hops else self._leader_wait.ask(forward))
         if not isinstance(answer, dict):
             raise StoreError("a server returned a malformed response to a Raft operation")
         return answer
@@ -189,10 +189,10 @@ class GroupOperator:
         servers = [
             self._server_health(group, server, known.get(server)) for server in raft.members.servers
         ]
-        well = sum(bool(s["is_healthy"]) for s in servers if s["is_voter"])
+        healthy_voters = sum(bool(s["is_healthy"]) for s in servers if s["is_voter"])
         return {
             "is_healthy": all(server["is_healthy"] for server in servers) and not problems,
-            "tolerance": max(0, well - raft.members.quorum),
+            "tolerance": max(0, healthy_voters - raft.members.quorum),
             "leader": group.id if group.is_leader else "",
             "servers": servers,
             "problems": problems,
@@ -285,10 +285,10 @@ def shown_address(known: KnownServer | None) -> str:
     return join_host_port(*known.address)
 
 
-async def _holds_within(is_so: Callable[[], bool], wait_s: float) -> bool:
+async def _holds_within(condition: Callable[[], bool], wait_s: float) -> bool:
     """Poll `condition` for up to `wait_s` seconds, and return its last result."""
     with suppress(TimeoutError):
         async with asyncio.timeout(wait_s):
-            while not is_so():  # noqa: ASYNC110  # there is no event for it
+            while not condition():  # noqa: ASYNC110  # there is no event for it
                 await asyncio.sleep(POLL_S)
-    return is_so()
+    return condition()

@@ -85,7 +85,7 @@ def missing_for_query(
         case "txn.read", [operations]:
             found = (_missing_operation(rights, verb, key) for verb, key, *_ in operations)
             return next(filter(None, found), None)
-        case _ if name in _SEEN:
+        case _ if name in _ROW_FILTERS:
             return None
         case _:
             return rights.missing(RequiredAccess(Resource.ACL, WRITE))
@@ -95,19 +95,19 @@ async def seen(rights: Authorizer, name: str, value: Any) -> Any:  # noqa: ANN40
     """Return the result of the query `name` without the rows that the token cannot read."""
     match name, value:
         case ("kv.at" | "kv.changes", [floor, rows]):
-            return [floor, rows and await _seen_rows(rights, name, rows)]
+            return [floor, rows and await _readable_rows(rights, name, rows)]
         case "txn.read", [results, problems]:
-            return [await _seen_rows(rights, name, results), problems]
+            return [await _readable_rows(rights, name, results), problems]
         case "session.get", [*_]:
-            return next(iter(await _seen_rows(rights, name, [value])), None)
-        case _, [*_] if name in _SEEN:
-            return await _seen_rows(rights, name, value)
+            return next(iter(await _readable_rows(rights, name, [value])), None)
+        case _, [*_] if name in _ROW_FILTERS:
+            return await _readable_rows(rights, name, value)
         case _:
             return value
 
 
-async def _seen_rows(rights: Authorizer, name: str, rows: list[Any]) -> list[Any]:
-    resource, name_of = _SEEN[name]
+async def _readable_rows(rights: Authorizer, name: str, rows: list[Any]) -> list[Any]:
+    resource, name_of = _ROW_FILTERS[name]
     if rights.reads_all(resource):
         return rows
     return await collect(rows, lambda row: rights.allows(resource, READ, name_of(row)))
@@ -116,7 +116,7 @@ async def _seen_rows(rights: Authorizer, name: str, rows: list[Any]) -> list[Any
 _KEY_OF_ROW: Final = KEY, itemgetter(0)
 _NODE_OF_SESSION: Final = SESSION, itemgetter(_SESSION_NODE)
 
-_SEEN: Final[dict[str, tuple[Resource, Callable[[Any], str]]]] = {
+_ROW_FILTERS: Final[dict[str, tuple[Resource, Callable[[Any], str]]]] = {
     "kv.list": _KEY_OF_ROW,
     "kv.locks": _KEY_OF_ROW,
     "kv.listed": _KEY_OF_ROW,

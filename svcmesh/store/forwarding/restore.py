@@ -38,10 +38,12 @@ class SnapshotRestore:
         read = partial(_next, iter(parts))
         following = ensure_future(in_thread(read))
         try:
-            while together := await following:
+            while batch := await following:
                 # Read the next batch while this one is written.
                 following = ensure_future(in_thread(read))
-                writes = (self._write(CommandKind.RESTORE_PART, [self.id, one]) for one in together)
+                writes = (
+                    self._write(CommandKind.RESTORE_PART, [self.id, chunk]) for chunk in batch
+                )
                 for outcome in await gather(*writes, return_exceptions=True):
                     if isinstance(outcome, BaseException):
                         raise outcome

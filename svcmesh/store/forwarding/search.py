@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 FIND: Final = "store.find"
 TIMEOUT_S: Final = 5.0
-OF_VALUE: Final = 6
+VALUE_MATCH_RANK: Final = 6
 """The rank of a match in a key's value, which is worse than a match in its name."""
 BYTES_PER_STEP: Final = 256 * 1024
 ROWS_PER_STEP: Final = 100
@@ -75,7 +75,7 @@ class StoreSearch:
     @property
     def methods(self) -> Offers:
         """The search RPC method, which only servers offer."""
-        return {FIND: RpcMethod(self._handle, SelfAuthorizing(self._handle_judged))}
+        return {FIND: RpcMethod(self._handle, SelfAuthorizing(self._handle_authorized))}
 
     async def find(self, asked: SearchRequest, rights: Authorizer) -> StoreFound:
         """Search the store, and return only results that the token can read.
@@ -104,28 +104,28 @@ class StoreSearch:
     async def _handle(self, body: Body, _: float) -> Body:
         return await self._answer(body, EVERYTHING)
 
-    async def _handle_judged(self, caller: Caller, body: Body, _: float) -> Body:
+    async def _handle_authorized(self, caller: Caller, body: Body, _: float) -> Body:
         return await self._answer(body, await caller.rights())
 
     async def _answer(self, body: Body, rights: Authorizer) -> Body:
-        asked: SearchRequest = read_call_untrusted(body, SearchRequest, FIND)
+        request: SearchRequest = read_call_untrusted(body, SearchRequest, FIND)
         assert self._server is not None
-        return to_builtins(await for_rpc(self._find(self._server, asked, rights)))
+        return to_builtins(await for_rpc(self._find(self._server, request, rights)))
 
 
 def search(
     store: StoreState, asked: SearchRequest, rights: Authorizer, best: TopMatches[StoreMatch]
 ) -> Generator[None, None, None]:
     """Add matching keys, sessions and ACL records to `best`, yielding between short steps."""
-    texts, sight = asked.texts, ResultFilter(rights)
-    if not texts or not 0 < asked.most <= SHOWN_MAX:
+    terms, result_filter = asked.texts, ResultFilter(rights)
+    if not terms or not 0 < asked.most <= SHOWN_MAX:
         return
-    sees_key = _sees_key(sight, rights, takes_list=asked.takes_list)
+    sees_key = _sees_key(result_filter, rights, takes_list=asked.takes_list)
     yield from _keys(store, asked, sees_key, best)
     # Avoid sorting sessions and tokens, because there may be a hundred thousand.
     for count, session in enumerate(chain.from_iterable(store.sessions.by_node().values())):
-        rank = _rank(texts, (session.name, session.id, session.node))
-        if rank is not None and sight.may_read(Resource.SESSION, session.node):
+        rank = _rank(terms, (session.name, session.id, session.node))
+        if rank is not None and result_filter.may_read(Resource.SESSION, session.node):
             name = session.name or session.id
             match = StoreMatch("session", rank, name, session.id, node=session.node)
             best.add("session", rank, name, match)
@@ -146,7 +146,7 @@ def search(
                 fields = record.bind_name, record.id, record.auth_method, record.selector
             case _:
                 assert_never(record)
-        if (rank := _rank(texts, fields)) is not None:
+        if (rank := _rank(terms, fields)) is not None:
             kind = kind_of(record)
             best.add(kind, rank, fields[0], StoreMatch(kind, rank, fields[0], record.id))
         if count % ROWS_PER_STEP == 0:
@@ -167,8 +167,8 @@ def _keys(
     sees: Callable[[str], bool],
     best: TopMatches[StoreMatch],
 ) -> Generator[None, None, None]:
-    texts = asked.texts
-    sought = [text.encode(errors="surrogateescape") for text in texts]
+    terms = asked.texts
+    sought = [text.encode(errors="surrogateescape") for text in terms]
     looked_bytes = 0
     for rows in store.keys.walk().parts():
         for count, row in enumerate(rows, start=1):
@@ -176,18 +176,19 @@ def _keys(
             folded = key.lower()
             rank: int | None = None
             why = ""
-            if all(text in folded for text in texts):
+            if all(text in folded for text in terms):
                 # Rank by the last segment of the key.
                 name = folded.rstrip("/").rpartition("/")[2]
-                rank = _rank(texts, (name,))
+                rank = _rank(terms, (name,))
                 rank = WITHIN + 1 if rank is None else rank
             elif asked.in_values and value:
                 looked_bytes += len(value)
                 low = value.lower()
                 if all(
-                    text in folded or one in low for text, one in zip(texts, sought, strict=True)
+                    text in folded or encoded in low
+                    for text, encoded in zip(terms, sought, strict=True)
                 ):
-                    rank, why = OF_VALUE, "has it in its value"
+                    rank, why = VALUE_MATCH_RANK, "has it in its value"
             if rank is not None and sees(key):
                 best.add("key", rank, key, StoreMatch("key", rank, key, why=why))
             if count % ROWS_PER_STEP == 0 or looked_bytes > BYTES_PER_STEP:

@@ -62,7 +62,7 @@ TRANSFERS_MAX: Final = 5
 """Maximum upload attempts. An upload restarts if the leader changes."""
 
 
-class _Held(Struct):
+class _OpenSnapshot(Struct):
     """A snapshot file that another agent is reading."""
 
     file: BinaryIO
@@ -98,10 +98,10 @@ class SnapshotService:
         self._servers, self._find_leader = servers, find_leader
         self._server = server
         self._loop = asyncio.get_running_loop()
-        self._held: dict[str, _Held] = {}
+        self._held: dict[str, _OpenSnapshot] = {}
         self._making = 0
         """The number of snapshots being created for other agents."""
-        self._taking_effect: set[asyncio.Task[None]] = set()
+        self._committing: set[asyncio.Task[None]] = set()
         """Restores that are being committed to the store and the catalog."""
 
     async def save(self, mode: ConsistencyMode) -> SavedSnapshot:
@@ -143,19 +143,19 @@ class SnapshotService:
             archive = closing.enter_context(await in_thread(read))
             external = await in_thread(archive.external_records)
             head = await in_thread(archive.head)
-            ending = await self._ending(head["index"])
+            ending = await self._commit_command(head["index"])
             # Each chunk is checked for version-gated features too, but a header key may span two
             # chunks.
             if why := self._service.refusal(CommandKind.RESTORE_PART, ["", *map(pack, head)]):
                 raise StoreError(why)
-            restore_id = await self._transfer(archive)
+            restore_id = await self._upload(archive)
         # Shield the commit, so that it completes even if the client disconnects.
-        taking_effect = self._loop.create_task(self._take_effect(ending, restore_id, external))
-        self._taking_effect.add(taking_effect)
-        taking_effect.add_done_callback(self._taking_effect.discard)
+        taking_effect = self._loop.create_task(self._commit(ending, restore_id, external))
+        self._committing.add(taking_effect)
+        taking_effect.add_done_callback(self._committing.discard)
         await asyncio.shield(taking_effect)
 
-    async def _ending(self, index: int) -> CommandKind:
+    async def _commit_command(self, index: int) -> CommandKind:
         """Return the command that commits a restored snapshot whose index is `index`.
 
         Raises:
@@ -170,7 +170,7 @@ class SnapshotService:
         # The next index is already above the snapshot's.
         return CommandKind.RESTORE_END
 
-    async def _take_effect(
+    async def _commit(
         self, ending: CommandKind, restore_id: str, external: Mapping[RecordKey, Body] | None
     ) -> None:
         with nullcontext() if self._server is None else self._server.consensus.restoring():
@@ -179,7 +179,7 @@ class SnapshotService:
                 await external_records.replace_all(self._catalog, external)
                 await self._catalog.saved()
 
-    async def _transfer(self, archive: "SnapshotArchive") -> str:
+    async def _upload(self, archive: "SnapshotArchive") -> str:
         """Upload a snapshot's state to the servers without activating it. Return the restore ID.
 
         The upload restarts after a leader change, because it is unknown which chunks arrived.
@@ -260,7 +260,7 @@ class SnapshotService:
         finally:
             self._making -= 1
         held_id = str(uuid4())
-        self._held[held_id] = _Held(file, found["bytes"], self._close_later(held_id))
+        self._held[held_id] = _OpenSnapshot(file, found["bytes"], self._close_later(held_id))
         return {**found, "id": held_id}
 
     async def handle_read(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not validated yet
@@ -280,7 +280,7 @@ class SnapshotService:
 
     def close(self) -> None:
         """Close all open snapshots, and cancel restores that are being committed."""
-        for task in self._taking_effect:
+        for task in self._committing:
             task.cancel()
         for held_id in [*self._held]:
             self._drop(held_id)

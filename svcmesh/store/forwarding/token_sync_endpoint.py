@@ -38,7 +38,7 @@ expired tokens. Every login causes both.
 """
 LEADERLESS_S: Final = 5.0
 """After this long without a leader, blocked requests fail so that agents try another server."""
-TOLD_PER_PASS: Final = 20
+REPLIES_PER_PASS: Final = 20
 """Blocked requests answered per event loop iteration."""
 SMALL_BYTES: Final = 64 * 1024
 BYTES_PER_S: Final = 100 * 1024 * 1024
@@ -76,7 +76,7 @@ class TokenSyncEndpoint:
         """Cached responses, by the requester's version."""
         self._waiting: deque[_Waiting] = deque()
         """Blocked requests that have seen all urgent changes, oldest first."""
-        self._is_telling = False
+        self._is_replying = False
         self._sending_large = asyncio.Lock()
         self._tasks = BackgroundTasks()
 
@@ -99,9 +99,9 @@ class TokenSyncEndpoint:
             return False
         if not self._part.is_urgent_since(edition):
             self._waiting.append(_Waiting(self._loop.time(), edition, reply))
-            if not self._is_telling:
-                self._is_telling = True
-                self._tasks.spawn(self._tell())
+            if not self._is_replying:
+                self._is_replying = True
+                self._tasks.spawn(self._reply_to_waiting())
             return True
         answer = self._answers.get(edition)
         if answer is None or not answer.done() or len(answer.result()) > SMALL_BYTES:
@@ -123,28 +123,30 @@ class TokenSyncEndpoint:
                 raise RpcError(NO_LEADER, str(AclUnavailableError())) from error
         return await self._answer(edition)
 
-    async def _tell(self) -> None:
+    async def _reply_to_waiting(self) -> None:
         """Reply to blocked requests as they become due, until none is left."""
-        led_at = self._loop.time()
+        leader_seen_at = self._loop.time()
         try:
             while self._waiting:
                 await asyncio.sleep(PACK_S)
                 now = self._loop.time()
                 if self._server.consensus.leader is not None:
-                    led_at = now
-                is_led = now - led_at < LEADERLESS_S and self._server.consensus.has_caught_up
-                told = 0
-                while self._waiting and (not is_led or self._is_due(self._waiting[0], now)):
+                    leader_seen_at = now
+                has_leader = (
+                    now - leader_seen_at < LEADERLESS_S and self._server.consensus.has_caught_up
+                )
+                replied = 0
+                while self._waiting and (not has_leader or self._is_due(self._waiting[0], now)):
                     _, edition, reply = self._waiting.popleft()
-                    if is_led:
+                    if has_leader:
                         reply(await self._answer(edition))
                     else:
                         reply(RpcError(NO_LEADER, str(AclUnavailableError())))
-                    told += 1
-                    if told % TOLD_PER_PASS == 0:
+                    replied += 1
+                    if replied % REPLIES_PER_PASS == 0:
                         await asyncio.sleep(0)
         finally:
-            self._is_telling = False
+            self._is_replying = False
 
     def _is_due(self, waiting: _Waiting, now: float) -> bool:
         """Return whether a blocked request is due. If the oldest is not, none is."""
@@ -157,26 +159,26 @@ class TokenSyncEndpoint:
 
     async def _answer(self, edition: Edition) -> bytes:
         """Return the encoded token changes since `edition`."""
-        making = self._answers.get(edition)
-        if making is None:
-            making = self._answers[edition] = self._loop.create_task(self._make(edition))
+        task = self._answers.get(edition)
+        if task is None:
+            task = self._answers[edition] = self._loop.create_task(self._make(edition))
         # Other agents may still need the response if this one disconnects.
-        answer = await asyncio.shield(making)
+        answer = await asyncio.shield(task)
         if len(answer) > SMALL_BYTES:
             async with self._sending_large:
                 await asyncio.sleep(len(answer) / BYTES_PER_S)
         return answer
 
     async def _make(self, edition: Edition) -> bytes:
-        began_at, counts_s = self._loop.time(), PACK_S
+        began_at, cache_s = self._loop.time(), PACK_S
         try:
             changed = self._part.changed_since(edition)
             answer = await in_turns(self._pack(self._part.edition, changed))
             if len(answer) > SMALL_BYTES:
-                counts_s = max(PACK_S, (self._loop.time() - began_at) / MAKING_SHARE)
+                cache_s = max(PACK_S, (self._loop.time() - began_at) / MAKING_SHARE)
             return answer
         finally:
-            self._loop.call_later(counts_s, self._answers.pop, edition)
+            self._loop.call_later(cache_s, self._answers.pop, edition)
 
     def _pack(self, edition: Edition, changed: set[Changed] | None) -> Generator[None, None, bytes]:
         """Encode a token update incrementally. Changes after `edition` are resent in the next."""
@@ -184,18 +186,18 @@ class TokenSyncEndpoint:
         ids: dict[type[Record], set[str]] = {Policy: set(), Role: set(), Token: set()}
         for kind, id_ in changed or ():
             ids.setdefault(kind, set()).add(id_)
-        policies, roles, gone = ids[Policy], ids[Role], ids[Token]
+        policies, roles, removed = ids[Policy], ids[Role], ids[Token]
         roles |= {role.id for role in part.all(Role) if not policies.isdisjoint(role.policies)}
-        is_about_all = changed is None or policies or roles
+        scans_all_tokens = changed is None or policies or roles
         rules: dict[bytes, int] = {}
         packed: dict[object, bytes] = {}
         """Packed rules, by the combination of policies, roles and identities."""
-        told, size_bytes = list[Told](), 0
-        for token in part.all(Token) if is_about_all else part.known(Token, sorted(gone)):
+        tokens, size_bytes = list[Told](), 0
+        for token in part.all(Token) if scans_all_tokens else part.known(Token, sorted(removed)):
             yield
             if not (
                 changed is None
-                or token.id in gone
+                or token.id in removed
                 or not policies.isdisjoint(token.policies)
                 or not roles.isdisjoint(token.roles)
             ):
@@ -212,10 +214,12 @@ class TokenSyncEndpoint:
                 return (yield from self._pack(edition, None))
             if token.id != ANONYMOUS and not is_random(token.secret):
                 continue
-            gone.discard(token.id)
-            which = rules.setdefault(packed[source], len(rules))
-            told.append((hash_of(token.secret), token.id, which, left_ms(token.expires_ns_utc)))
-        return TokenUpdate(edition, changed is None, [*rules], told, sorted(gone)).pack()
+            removed.discard(token.id)
+            rules_index = rules.setdefault(packed[source], len(rules))
+            tokens.append(
+                (hash_of(token.secret), token.id, rules_index, left_ms(token.expires_ns_utc))
+            )
+        return TokenUpdate(edition, changed is None, [*rules], tokens, sorted(removed)).pack()
 
 
 def _edition_untrusted(body: Body) -> Edition | None:

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
 
 NOT_KNOWN: Final = "not-known-now"
-MAKING_S: Final = 1.5
+CREATION_WAIT_S: Final = 1.5
 """How long a lookup waits for a new cluster's initial token. Agents time out after 2 s."""
-_Asked: Final = tuple[Literal["secret", "accessor"], Annotated[str, Meta(max_length=1024)]]
-OF_CATALOG: Final = frozenset({Resource.NODE, Resource.SERVICE})
+_Lookup: Final = tuple[Literal["secret", "accessor"], Annotated[str, Meta(max_length=1024)]]
+CATALOG_RESOURCES: Final = frozenset({Resource.NODE, Resource.SERVICE})
 
 
 def left_ms(expires_ns_utc: int) -> int:
@@ -61,7 +61,7 @@ class StoredTokens:
         return {
             # Authorized by knowing the secret ID, or an accessor ID that a prepared query uses.
             METHOD: RpcMethod(self._handle, AllowedCallers.ALL),
-            SECRETS: RpcMethod(self._tell_secrets, takes(Resource.ACL, AccessLevel.WRITE)),
+            SECRETS: RpcMethod(self._handle_secrets, takes(Resource.ACL, AccessLevel.WRITE)),
         }
 
     def known(self, secret: str) -> ResolvedToken | None:
@@ -148,7 +148,11 @@ class StoredTokens:
             AclUnavailableError: The state is not loaded, and there is no leader.
         """
         await self._be_fresh(ConsistencyMode.STALE)
-        return {one: secret for one in accessors if (secret := self.secret_of(one)) is not None}
+        return {
+            accessor: secret
+            for accessor in accessors
+            if (secret := self.secret_of(accessor)) is not None
+        }
 
     def guessable(self) -> list[str]:
         """Return the accessor IDs of tokens whose secret IDs do not look random."""
@@ -167,7 +171,7 @@ class StoredTokens:
         keeper = self._server.tokens
         try:
             await wait_for_news(
-                self._server, ACCESS, lambda: not keeper.will_make(secret), MAKING_S
+                self._server, ACCESS, lambda: not keeper.will_make(secret), CREATION_WAIT_S
             )
         except NoLeaderError as error:
             raise AclUnavailableError from error
@@ -195,29 +199,29 @@ class StoredTokens:
 
     async def _handle(self, body: Body, _: float) -> Body:
         """Handle the `acl.bearer` RPC, which `acl/token_cache.py` describes."""
-        kind, which = read_call_untrusted(body, _Asked, METHOD)
-        if kind == ACCESSOR and not self._is_named(which):
+        kind, token_id = read_call_untrusted(body, _Lookup, METHOD)
+        if kind == ACCESSOR and not self._is_named(token_id):
             # An accessor ID is not secret, so knowing one must not reveal a token's permissions.
             # Another server may already know of the prepared query.
             raise RpcError(NOT_KNOWN, "no prepared query names this token")
-        about = OF_CATALOG if kind == ACCESSOR else frozenset(Resource)
+        resources = CATALOG_RESOURCES if kind == ACCESSOR else frozenset(Resource)
         try:
             if kind == ACCESSOR:
-                bearer = await self.find_accessor(which)
+                bearer = await self.find_accessor(token_id)
             else:
-                bearer = self.known(which) or await self.find(which)
+                bearer = self.known(token_id) or await self.find(token_id)
         except AclUnavailableError as error:
             raise RpcError(NOT_KNOWN, str(error)) from error
         token = None if bearer is None else self._part.get(Token, bearer.accessor)
         if bearer is None or token is None:
             return None
-        rules = [rule for rule in bearer.rights.rules() if rule.resource in about]
+        rules = [rule for rule in bearer.rights.rules() if rule.resource in resources]
         return [token.id, pack_rules(rules), left_ms(token.expires_ns_utc)]
 
-    async def _tell_secrets(self, body: Body, _: float) -> Body:
+    async def _handle_secrets(self, body: Body, _: float) -> Body:
         accessors = read_call_untrusted(body, list[str], SECRETS)
         try:
             secrets = await self.find_secrets(accessors)
         except AclUnavailableError as error:
             raise RpcError(NOT_KNOWN, str(error)) from error
-        return [secrets.get(one) for one in accessors]
+        return [secrets.get(accessor) for accessor in accessors]
