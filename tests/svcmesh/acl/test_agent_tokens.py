@@ -1,4 +1,4 @@
-"""The agent's own tokens: the one that was decided last counts, also after a restart."""
+"""Agent tokens: the most recently set or configured token applies, also after a restart."""
 
 import asyncio
 import json
@@ -26,7 +26,7 @@ def configured(agent: str = "", *, is_kept: bool = True) -> AclConfig:
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[GroupCommitter]:
-    """What several runs of an agent have on disk."""
+    """A data directory that several runs of an agent share."""
     data_dir = DataDir(tmp_path)
     yield GroupCommitter(data_dir)
     data_dir.close()
@@ -42,7 +42,7 @@ async def test_one_that_was_set_counts_until_the_configured_one_changes(
     own = AgentTokenStore(configured("old"), disk)
     assert own.agent == "set"
     assert "the configured token is ignored" in caplog.text
-    # Nobody has taken it back by taking it out of the files.
+    # Removing the token from the configuration does not clear the override.
     own.reconfigure(configured(""))
     assert own.agent == "set"
     own.reconfigure(configured("rotated"))
@@ -58,7 +58,7 @@ async def test_a_token_that_was_rotated_in_the_files_counts_after_a_restart(
     keeping = asyncio.create_task(own.keep())
     await until(lambda: disk.data_dir.load(FILE, json.loads) == {})
     keeping.cancel()
-    # Even if that is what it was at first.
+    # The override stays cleared even if the original token is configured again.
     assert AgentTokenStore(configured("old"), disk).agent == "old"
 
 

@@ -1,4 +1,4 @@
-"""What a token may do, beside a slow reading of Consul's documentation."""
+"""Compares the authorizer with a naive implementation of Consul's documented rules."""
 
 import pytest
 from hypothesis import given
@@ -15,7 +15,7 @@ DEFAULTS = st.sampled_from([AccessLevel.DENY, AccessLevel.WRITE])
 
 
 def allowed(rules: list[Rule], default: AccessLevel, name: str) -> AccessLevel:
-    """Exact before prefix, longer before shorter, then the strictest."""
+    """Return the access for `name`: exact match, then longest prefix, then precedence."""
     matching = [
         rule
         for rule in rules
@@ -49,7 +49,7 @@ def test_what_is_allowed_for_a_tree_is_allowed_for_each_name_in_it(rules, defaul
 @given(one=RULES, other=RULES, default=DEFAULTS)
 def test_two_tokens_share_answers_exactly_when_they_may_read_the_same(one, other, default):
     first, second = Authorizer(one, default=default), Authorizer(other, default=default)
-    # Any difference shows at a rule's name, or right below or beside it.
+    # Any difference is visible at a rule's name, just under it, or at an unrelated name.
     names = {"z"} | {rule.name + end for rule in one + other for end in ("", "z")}
     same = all(
         first.allows(Resource.KEY, AccessLevel.READ, name)

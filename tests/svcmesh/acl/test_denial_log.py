@@ -1,4 +1,4 @@
-"""Each refusal leaves a trace, and a flood of them neither fills the log nor the memory."""
+"""Every denial is recorded, and a flood of denials fills neither the log nor memory."""
 
 import logging
 
@@ -44,7 +44,7 @@ def test_whoever_asks_again_and_again_is_summed_up(caplog: pytest.LogCaptureFixt
     traced.now += PERIOD_S
     traced.subject.sum_up()
     (line,) = caplog.messages
-    assert f"refused {1000 - 1 - LINES_OF_ONE_MAX} more requests" in line
+    assert f"ACLs denied {1000 - 1 - LINES_OF_ONE_MAX} more requests" in line
     traced.refuse("a", "x")
     assert caplog.messages[-1] == "refused GET: a lacks x"
 

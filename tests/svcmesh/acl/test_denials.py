@@ -1,4 +1,4 @@
-"""Access control that is not enforced yet: nobody is refused, and it is known what is missing."""
+"""Unenforced ACLs: requests are allowed, and missing permissions are recorded."""
 
 import asyncio
 from random import Random
@@ -35,7 +35,8 @@ def rules(found: Denials) -> list[str]:
 
 def test_the_smallest_rules_are_ready_to_be_put_into_a_policy() -> None:
     found = denials(
-        WEB, WEB._replace(access=AccessLevel.WRITE), RequiredAccess(Resource.KEY, AccessLevel.READ, 'a "b"'),
+        WEB, WEB._replace(access=AccessLevel.WRITE),
+        RequiredAccess(Resource.KEY, AccessLevel.READ, 'a "b"'),
         RequiredAccess(Resource.OPERATOR, AccessLevel.READ),
     )  # fmt: skip
     assert rules(found) == [
@@ -51,7 +52,7 @@ def test_many_names_become_what_they_begin_with() -> None:
     names = [f"app/{number}" for number in range(NAMES_MAX + 5)]
     found = denials(*(RequiredAccess(Resource.KEY, AccessLevel.READ, name) for name in names))
     assert rules(found) == ['key_prefix "app/" { policy = "read" }']
-    # Those that begin otherwise have rules of their own, and not one for everything.
+    # Names with other prefixes get their own rules instead of one rule for everything.
     for name in ("job", "app/new", "k1"):
         found.note("a", RequiredAccess(Resource.KEY, AccessLevel.READ, name))
     assert [rule.split(" {")[0] for rule in rules(found)] == [
@@ -170,7 +171,7 @@ async def test_nobody_is_refused_before_it_is_enforced() -> None:
         rights = (await judge.find(secret)).rights
         assert rights.allows(Resource.SERVICE, AccessLevel.READ, "web")
         assert rights.allows(Resource.KEY, AccessLevel.WRITE, "k")
-        # Or a token could be made now that may do everything then.
+        # Otherwise a client could create a management token that outlasts permissive mode.
         assert not rights.allows(Resource.ACL, AccessLevel.READ)
     assert judge.denials.by_token().keys() == {"of-a", "unknown token"}
     for find, known in ((judge.find, "a"), (judge.find_accessor, "of-a")):
@@ -189,7 +190,7 @@ async def test_what_is_missing_is_noted_again_where_answers_are_kept() -> None:
     )
     judge.listen(lambda: told.append(1))
     await judge.look()
-    # Answers are kept by this.
+    # This is the cache key for responses.
     before = (await judge.find("")).rights.readable(Resource.SERVICE)
     judge.note_again()
     assert (await judge.find("")).rights.readable(Resource.SERVICE) != before

@@ -1,4 +1,4 @@
-"""Records of access control beside those of earlier releases."""
+"""Compatibility of ACL records with earlier releases."""
 
 from svcmesh.acl.records import NodeIdentity, ServiceIdentity, Token, digest_of
 
@@ -13,5 +13,5 @@ TOKEN = Token(
 
 
 def test_data_centers_of_neighbouring_releases_agree_on_what_is_the_same() -> None:
-    # As an earlier release has it. Else the token would be copied again and again.
+    # The digest from an earlier release. If it differed, the token would be replicated endlessly.
     assert digest_of(TOKEN).hex() == "a97120175872460ede1e40d46ce38b0a"

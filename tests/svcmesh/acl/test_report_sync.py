@@ -1,4 +1,4 @@
-"""What an agent has noted is told to all servers, and kept on its disk."""
+"""An agent's report is sent to all servers and saved to disk."""
 
 import asyncio
 from random import Random
@@ -37,7 +37,7 @@ def test_what_a_full_disk_has_refused_is_kept_when_there_is_room_without_anythin
 
 
 class Deaf:
-    """Calls to servers, of which one refuses."""
+    """An RPC pool in which one server rejects calls for the first two hours."""
 
     async def call(self, server: Address, *_: object, timeout_s: float) -> None:
         if server[0] == "10.0.0.2" and loop_time() < 2 * HOUR_S:

@@ -1,4 +1,4 @@
-"""Texts of policies: both languages, what is refused, and a plain reading of the documentation."""
+"""Policy parsing: HCL and JSON, errors, and agreement with Consul's documented rules."""
 
 import pytest
 from hypothesis import given
@@ -9,7 +9,7 @@ from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
 
 NAMES = ("", "a", "ab", "abc", "b", "b/c")
 ACCESS_WORDS = {"deny": 3, "write": 2, "list": 1, "read": 0}
-"""And which of them wins over which where several policies have the same rule."""
+"""The precedence of each access level when several policies have the same rule."""
 ENOUGH = {
     "deny": (),
     "read": ("read",),
@@ -126,7 +126,7 @@ def test_old_rules_are_for_prefixes_in_any_letter_case() -> None:
     )
 
 
-# A rule as it stands in a policy: resource, name, whether it is a prefix, and the word.
+# A policy rule: resource, name, whether it is a prefix, and access level.
 PlainRule = tuple[str, str, bool, str]
 
 resources = st.sampled_from([one.value for one in Resource])
@@ -154,7 +154,7 @@ def as_text(rule: PlainRule) -> str:
 def plainly_allowed(
     policies: list[list[PlainRule]], default: str, resource: str, name: str, access: str
 ) -> bool:
-    """What the documentation says: exact before prefix, longest prefix first, then strictness."""
+    """Apply the documented order: exact match, then longest prefix, then precedence."""
     about = [rule for policy in policies for rule in policy if rule[0] == resource]
     fitting = [
         (not is_prefix, len(rule_name), ACCESS_WORDS[word], word)
@@ -167,7 +167,7 @@ def plainly_allowed(
 
 @given(
     policies=st.lists(
-        # In one text the last `operator = ...` counts, so each has one.
+        # Within a policy the last `operator = ...` wins, so generate each rule only once.
         st.lists(plain_rules, max_size=6, unique_by=lambda rule: rule[:3]),
         max_size=4,
     ),

@@ -1,4 +1,4 @@
-"""What servers have said of a token, and how long that counts."""
+"""Caching and expiry of tokens resolved by servers."""
 
 from typing import Any
 
@@ -14,7 +14,7 @@ from svcmesh.errors import SvcmeshError
 
 
 class Servers:
-    """Answer with what a test has put there; None: they are away."""
+    """Fake servers that return `answer`, or are unreachable if it is None."""
 
     def __init__(self, answer: object) -> None:
         self.answer = answer
@@ -25,8 +25,7 @@ class Servers:
         return self.answer
 
 
-async def at_once() -> None:
-    """The agent has met the others."""
+async def at_once() -> None: ...
 
 
 async def test_a_token_that_has_ended_is_not_revived_while_servers_are_away(
@@ -39,7 +38,7 @@ async def test_a_token_that_has_ended_is_not_revived_while_servers_are_away(
     subject = TokenCache(servers, lambda: [("s", 1)], default=AccessLevel.DENY, joined=at_once)
     before = await subject.find("secret")
     servers.answer = ["a", rules, 59_000]
-    # The same object: nobody has to look at everything again.
+    # The object is reused, so watchers see no change.
     assert await subject.find("secret") is before
     servers.answer = None
     assert await subject.find("secret") is before

@@ -1,4 +1,4 @@
-"""What agents know of tokens without asking: from a server's state, and after a restart."""
+"""Token replication from a server's state to a client agent, and across restarts."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
@@ -39,11 +39,11 @@ CHOSEN = "root"
 
 
 TICKS = count(1)
-"""Wall-clock time of commands."""
+"""Wall-clock times for commands."""
 
 
 class Server:
-    """A state, and what it offers of it."""
+    """A state machine with its token replication endpoint."""
 
     def __init__(self) -> None:
         self.state = StoreState()
@@ -69,7 +69,7 @@ class Server:
         while True:
             answer = await self.offer.methods["acl.book"].handler(["n1", *book.edition], 1.0)
             await book.take_untrusted(answer)
-            await asyncio.sleep(0.001)  # an answer counts for others for a moment
+            await asyncio.sleep(0.001)  # Let the cached response expire.
             if book.edition == self.state.part(AclComponent).edition:
                 return TokenUpdate.unpack_untrusted(answer)
 
@@ -132,21 +132,21 @@ def test_all_of_it_changes_nothing_that_was_known() -> None:
         await server.tell(known)
         before = known.known(SECRET)
         assert (await other.tell(known)).is_whole
-        # The same object: nobody has to look at everything again.
+        # The object is reused, so watchers see no change.
         assert known.known(SECRET) is before is not None
 
     run(scenario)
 
 
 class Log:
-    """What several servers apply, each as far as it has come."""
+    """A log that several servers apply, each at its own pace."""
 
     def __init__(self, rng: Random) -> None:
         self.rng, self.commands = rng, list[bytes]()
         self.servers = [LaggingServer(self) for _ in range(3)]
 
     def write(self) -> None:
-        """Change something, whatever it is."""
+        """Append a random ACL change."""
         rng, kind = self.rng, CommandKind.ACCESS_SET
         name, text = rng.choice("ab"), rng.choice(["", 'key "k" { policy = "read" }'])
         policies = tuple(rng.sample("ab", rng.randrange(3)))
@@ -164,7 +164,7 @@ class Log:
 
 
 class LaggingServer:
-    """Applies the log when it is asked to be fresh."""
+    """A follower that catches up with the log at a read barrier."""
 
     is_leader = has_lease = False
     has_caught_up = True
@@ -182,7 +182,7 @@ class LaggingServer:
         self.catch_up()
 
     def restart(self) -> None:
-        """Forget all but the state."""
+        """Restore the state from its own snapshot, which discards the change history."""
         self.state.restore(self.state.load(self.state.freeze()))
 
 
@@ -248,7 +248,7 @@ def test_a_secret_that_is_given_to_another_token_counts_for_that_one_only() -> N
         await server.tell(known)
         server.write(Token("c", SECRET, policies=("p",)))
         await server.tell(known)
-        # One that has missed all of these steps comes to the same.
+        # A replica that missed all these steps reaches the same state.
         await server.tell(late)
         for one in (known, late):
             bearer = one.known(SECRET)
@@ -294,7 +294,7 @@ def test_who_waits_is_told_of_a_change_or_that_nobody_leads(
         begin = server.offer.methods["acl.book"].direct
         told: asyncio.Queue[Any] = asyncio.Queue()
         server.write(Token("a", SECRET, policies=("p",)))
-        # Of new tokens a little later: whoever is shown one can ask.
+        # New tokens are sent after a delay, because agents can fetch them on first use.
         assert begin(["n1", *known.edition], told.put_nowait)
         monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.CALM_S", 0.0)
         await known.take_untrusted(await told.get())
@@ -338,7 +338,7 @@ def test_what_the_old_token_is_refused_does_not_count_against_the_new_one(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     class ByToken:
-        """Refuses the old token as soon as it is deleted, and lets the new one wait."""
+        """Denies the old token once it is deleted, and blocks calls with the new one."""
 
         def __init__(self) -> None:
             self.asked: list[str | None] = []
@@ -417,7 +417,7 @@ def test_after_a_restart_without_servers_known_tokens_keep_their_rights(tmp_path
         with pytest.raises(AclUnavailableError):
             await after.find(OTHER)
         assert not (await server.tell(after)).is_whole
-        # Rules of the same policies may be others elsewhere.
+        # The same policies may give different rules in another datacenter.
         assert book(disk, "dc2").known(SECRET) is None
         kept = (tmp_path / FILE).read_bytes()
         (tmp_path / FILE).write_bytes(kept.replace(b"k", b"x"))

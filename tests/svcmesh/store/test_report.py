@@ -1,4 +1,4 @@
-"""What operators see of Raft: `info` and metrics, in Consul's words."""
+"""Raft status in `info` and in metrics, under Consul's names."""
 
 import asyncio
 

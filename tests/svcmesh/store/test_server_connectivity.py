@@ -1,4 +1,4 @@
-"""An agent that no server answers says so, and why."""
+"""An agent that cannot reach any server announces that, with the reason."""
 
 import asyncio
 from random import Random
@@ -43,7 +43,7 @@ def told(calls: Calls, looks: int, servers: list[KnownServer] = SERVERS) -> str:
 
 
 class Lines(Calls):
-    """Servers that answer until `cut_at`, and then refuse or say nothing."""
+    """Servers that respond until `cut_at`, and then reject connections or time out."""
 
     def __init__(self, cut_at: float, *, why: RpcRefusedError | None) -> None:
         super().__init__()
@@ -64,7 +64,7 @@ class Lines(Calls):
 
 
 def named_at(calls: Lines) -> float:
-    """When an agent says that it is cut off."""
+    """Return the time at which the agent announces that it reaches no server."""
 
     async def follow() -> float:
         named: asyncio.Future[float] = asyncio.get_running_loop().create_future()

@@ -1,6 +1,6 @@
-"""The event loop is never away from its sockets for long, whatever is asked of the store.
+"""No store operation blocks the event loop for long.
 
-Each of these situations took a second and more when it was done in one go.
+Each of these scenarios took a second or more before it was made incremental.
 """
 
 import asyncio
@@ -31,13 +31,13 @@ from tests.stalls import longest_turn
 KEYS = 30_000
 
 LINES_MAX = 50_000
-"""Most of these situations are 200,000 and more in one go."""
+"""Most scenarios would run 200,000 lines or more without yielding."""
 
 Ask = Callable[..., Awaitable[ReadResult]]
 
 
 class Server:
-    """A group of one, with many keys in a hundred folders."""
+    """A single-server Raft cluster with many keys in a hundred folders."""
 
     def __init__(self) -> None:
         self.store = StoreState()
@@ -91,7 +91,7 @@ async def list_folders(server: Server) -> None:
 async def delete_all(server: Server) -> None:
     await server.do(CommandKind.DELETE_TREE, "t/")
     assert (await server.ask("kv.list", "t/")).value == []
-    # It waits until all is done.
+    # This write waits for the deferred cleanup.
     await server.do(CommandKind.SET, "t/new", b"", 0)
     assert [row[0] for row in (await server.ask("kv.list", "t/")).value] == ["t/new"]
 

@@ -1,4 +1,4 @@
-"""What the consistent store makes of whoever calls its methods."""
+"""The store's RPC methods, blocking queries and diagnostics."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -32,7 +32,7 @@ OUR_ID = "00000000-0000-4000-8000-000000000001"
 
 
 def server_store() -> ConsistentStore:
-    """The store on a server that is alone and leads nobody."""
+    """Return the store of a single server that has not bootstrapped a cluster."""
     node = LocalNode("n1", OUR_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
     catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
     settings = ServerSettings(expects=0, data_dir=None, autopilot=AutopilotSettings())
@@ -65,7 +65,7 @@ def test_whatever_a_method_is_called_with_it_answers_or_refuses(bodies: list[obj
         calls = [one.handler for one in store.methods.values() if isinstance(one, RpcMethod)]
         for method in calls:
             for body in bodies:
-                # Nothing is written: whoever waits for the first write does so in vain.
+                # Nothing is written, so blocking queries time out.
                 with suppress(RpcError, TimeoutError):
                     async with asyncio.timeout(0.05):
                         await method(body, 0.01)
@@ -128,7 +128,7 @@ def test_server_rejects_reads_until_its_state_is_loaded(
 
 
 def test_a_server_that_is_alive_and_does_not_answer_the_leader_is_named() -> None:
-    """As one whose disk is full, which nothing else shows on other agents."""
+    """For example a server with a full disk, which other agents cannot otherwise detect."""
 
     async def health() -> dict[str, object]:
         shown = [("a", "alive", 0.0), ("b", "alive", 7.2), ("c", "failed", 60.0)]
@@ -152,7 +152,7 @@ def test_a_server_that_is_alive_and_does_not_answer_the_leader_is_named() -> Non
 
 
 class Closed:
-    """Calls to servers whose port does not take them."""
+    """An RPC pool whose connections are all rejected."""
 
     async def call(self, *_: object, **__: object) -> object:
         raise RpcRefusedError("our certificate has expired", listens=True)

@@ -1,4 +1,4 @@
-"""Snapshot files: whole or refused; the words for what is wrong are those of a Consul 1.8.7."""
+"""Snapshot archives are read completely or rejected, with Consul 1.8.7's error messages."""
 
 import gzip
 import io
@@ -70,14 +70,14 @@ def test_a_file_that_was_unpacked_and_packed_anew_is_read() -> None:
             tar.addfile(folder)
             for name, data in files.items():
                 entry = tarfile.TarInfo(f"./{name}")
-                # Parts of a second are in a header of their own.
+                # A fractional timestamp needs a separate header.
                 entry.size, entry.mtime = len(data), 1.5
                 tar.addfile(entry, io.BytesIO(data))
         assert read(packed.getvalue()) == b"state"
 
 
 def consuls(*names: str, state: bytes = b"of Consul's" * 100) -> bytes:
-    """A file with these in it, in this order."""
+    """Return a Consul archive with the named files, in that order."""
     about = b'{"ID":"1","Index":7,"Term":1,"Version":1,"Size":1}'
     sums = f"{sha256(about).hexdigest()}  meta.json\n{sha256(state).hexdigest()}  state.bin\n"
     files = {"meta.json": about, "state.bin": state, "SHA256SUMS": sums.encode()}
@@ -146,7 +146,7 @@ def test_a_damaged_file_is_refused_or_says_the_same(data: st.DataObject) -> None
         found = read(bytes(content))
     except ArchiveError:
         return
-    # Some bytes of the header of the compression mean nothing.
+    # Some bytes of the gzip header are ignored.
     assert found == b"state" * 100
 
 

@@ -1,4 +1,4 @@
-"""Writes travel together, and each gets its own answer."""
+"""Writes are batched, and each gets its own result."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -22,7 +22,7 @@ from svcmesh.store.state import CommandKind
 
 
 class Leader:
-    """Answers every write with its own key, or as told."""
+    """A fake leader that returns `answer(key)` for each write, by default the key."""
 
     def __init__(self, answer: Callable[[str], Any] = lambda key: ["ok", key]) -> None:
         self.batches: list[int] = []
@@ -88,7 +88,7 @@ def test_each_write_has_its_own_verdict() -> None:
         assert waiting["good"].result() == ["ok", True]
         assert waiting["bad"].result() == ["error", "too large"]
         assert isinstance(waiting["nobody"].exception(), NoLeaderError)
-        # What has no verdict may have happened.
+        # A write without a valid result may have been applied.
         for key in ("lost", "odd", "missing"):
             assert isinstance(waiting[key].exception(), OutcomeUnknownError), key
 

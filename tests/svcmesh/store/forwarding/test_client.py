@@ -1,4 +1,4 @@
-"""What becomes of questions when the leader is lost."""
+"""The store client's handling of leader loss, malformed data and older servers."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -21,12 +21,11 @@ from svcmesh.store.state.cluster_version import ACCESS, MESH, SMALL_BYTES_MAX
 
 
 def nobody() -> Forwarder:
-    """Knows no server that could be asked."""
     return Forwarder(RpcPool(), list, None, Random(1))
 
 
 def run(scenario: Callable[[StoreClient, list[float]], Coroutine[Any, Any, None]]) -> None:
-    """With a service whose first two attempts find nobody; it notes the times left."""
+    """Run a scenario on a client whose first two queries find no leader, recording `wait_s`."""
 
     async def main() -> None:
         service = StoreClient(nobody(), None)
@@ -50,7 +49,7 @@ def test_a_question_waits_for_the_next_leader() -> None:
         answer = await service.query("kv.get", "k", index=5, wait_s=60.0)
         assert answer.index == 7
         assert len(waits) == 3
-        # It waits no longer for all that.
+        # Retries do not extend the total wait time.
         assert 60.0 >= waits[0] > waits[1] > waits[2]
 
     run(scenario)
@@ -59,7 +58,7 @@ def test_a_question_waits_for_the_next_leader() -> None:
 def test_of_a_batch_with_a_write_that_cannot_be_read_nothing_is_done() -> None:
     async def main() -> None:
         proposed: list[object] = []
-        # As much of a leader as is asked.
+        # A minimal fake leader.
         leader = SimpleNamespace(
             consensus=SimpleNamespace(is_leader=True),
             keeper=SimpleNamespace(is_settled=True),

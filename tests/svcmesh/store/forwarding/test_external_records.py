@@ -1,4 +1,4 @@
-"""A snapshot file brings back what belongs to no agent."""
+"""Snapshot archives save and restore external nodes and prepared queries."""
 
 import asyncio
 from collections.abc import Callable
@@ -76,7 +76,7 @@ def test_restored_they_are_the_only_ones() -> None:
         restored = dict(catalog.external_records())
         assert restored == SAVED
         kinds = [key.kind for key in restored]
-        # Nobody sees the service without its check, and so passing.
+        # The service must never appear as passing without its check.
         assert kinds.index(Kind.CHECK) < kinds.index(Kind.SERVICE)
         await catalog.close()
 
@@ -93,7 +93,7 @@ def test_many_are_published_in_few_steps() -> None:
             catalog, {RecordKey(one.name, Kind.NODE, ""): one for one in many}
         )
         assert len(catalog.view.nodes()) == 1000
-        # Each wakes everybody who waits for a change.
+        # Each batch wakes all blocking queries.
         assert catalog.view.index - before <= 20
         await catalog.close()
 
@@ -106,4 +106,4 @@ def test_very_many_are_packed_in_turns() -> None:
         watch()
         assert len(await external_records.pack(records)) == 20_000
 
-    assert longest_turn(main) < 20_000  # in one go it is 320,000
+    assert longest_turn(main) < 20_000  # It would be 320,000 without yielding.

@@ -1,4 +1,4 @@
-"""Whom a question is passed on to, and that nothing is done twice that may have happened once."""
+"""The choice of server for forwarded requests, and that writes are never retried unsafely."""
 
 import asyncio
 from collections.abc import Callable, Collection
@@ -36,7 +36,7 @@ NEVER_SENT = [RpcRefusedError("nobody there"), RpcError(NO_LEADER, "no leader")]
 
 
 class Pool:
-    """Servers that answer, or fail, in the order in which they are asked."""
+    """A fake RPC pool that returns or raises the given outcomes in order."""
 
     def __init__(self, *outcomes: object, unheard: Collection[str] = ()) -> None:
         self.asked: list[str] = []
@@ -74,7 +74,7 @@ class Pool:
 
 
 def follower(leader: str | None) -> Consensus:
-    """The server s0, as far as it is looked at."""
+    """Return a minimal fake Raft node for server s0."""
     found = SimpleNamespace(id="s0", is_leader=leader == "s0", leader=leader, takes_part=True)
     return cast("Consensus", found)
 
@@ -220,7 +220,7 @@ def test_a_new_leader_is_noticed_at_once() -> None:
 
 
 def limited(**given: int) -> LimitsConfig:
-    """The default limits, but for those given."""
+    """Return the default limits with the given overrides."""
     return replace(load_config({"dev": True}, []).limits, **given)
 
 
@@ -229,7 +229,7 @@ def test_an_agent_asks_the_servers_no_more_often_than_it_may() -> None:
     rate = CallRate(lambda: limits, now=100.0)
     assert [rate.take(100.0) for _ in range(4)] == [True, True, True, False]
     assert [rate.take(100.5), rate.take(100.5)] == [True, False]
-    # What was saved up is the burst at most.
+    # Unused budget accumulates only up to the burst size.
     assert [rate.take(1000.0) for _ in range(4)] == [True, True, True, False]
     limits = limited()
     assert all(rate.take(1000.0) for _ in range(5000))

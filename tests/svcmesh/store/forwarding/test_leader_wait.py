@@ -1,4 +1,4 @@
-"""How long the next leader is waited for."""
+"""How long requests wait for a new leader."""
 
 import asyncio
 
@@ -18,7 +18,7 @@ def test_the_first_to_miss_a_leader_waits_and_the_others_no_longer_than_that(
         assert patience.is_left()
         now += ELECTION_S
         assert not patience.is_left()
-        # A leader was there in between, or may have been.
+        # There was, or may have been, a leader in between.
         patience.note_leader()
         assert patience.is_left()
         now += ELECTION_S
@@ -36,11 +36,11 @@ def test_a_server_that_knew_a_leader_until_now_waits_for_the_next_though_it_miss
         now, has_leader = 100.0, False
         monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
         patience = LeaderWaitPolicy(has_leader=lambda: has_leader)
-        # At the start, before there was one. What came then was answered without asking.
+        # This is at startup, before an election. Later requests were served locally.
         assert patience.is_left()
         now, has_leader = now + 2 * ELECTION_S, True
         assert patience.is_left()
-        # One that is known and cannot be reached is not waited for without end.
+        # The wait for a known but unreachable leader is still bounded.
         for _ in range(12):
             now += ELECTION_S / 10
             left = patience.is_left()

@@ -1,4 +1,4 @@
-"""What a server answers from its own state, to many at one time."""
+"""Concurrent and blocking queries on a server's local state."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -18,14 +18,14 @@ KEYS = 3000
 
 
 class Local:
-    """A server whose log is what the test says."""
+    """A fake follower whose writes the test controls."""
 
     def __init__(self, keys: int = KEYS) -> None:
         self.store = StoreState()
         self.store.keys.load((f"t/{n:04d}", b"", 0, 0, "", 1, 1) for n in range(keys))
         self.store.keys.finish_loading(index=1, floor=1, forgotten=0)
         self.catch_up: Callable[[], None] = lambda: None
-        """What the leader has that this server does not."""
+        """Applies the leader's newer entries at a read barrier."""
         consensus = SimpleNamespace(
             is_leader=False, has_lease=False, leader="other", last_contact_ms=0,
             whole=self._whole, barrier=self._barrier,
@@ -34,7 +34,7 @@ class Local:
         self.reads = LocalReads(cast("StoreServer", server))
 
     async def _whole(self) -> None:
-        """Nothing is applied in steps."""
+        """Return immediately, because no command is applied in steps here."""
 
     async def _barrier(self, *, by_lease: bool) -> None:
         self.catch_up()
@@ -129,7 +129,7 @@ def test_who_has_seen_more_at_another_server_is_shown_nothing_older() -> None:
         assert not following.done()
         local.write("t/0000", b"new")
         assert (await following).value[0][1] == b"new"
-        # An index that nobody has is of another time.
+        # An index that no server has reached does not block.
         local.catch_up = lambda: None
         assert (await local.ask("t/", index=99)).index == 3
 

@@ -1,4 +1,4 @@
-"""What operators do to a group of three servers."""
+"""Raft operator commands on a three-server cluster."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -34,7 +34,7 @@ def known_servers() -> list[KnownServer]:
 
 @asynccontextmanager
 async def operating() -> AsyncIterator[tuple[Group, GroupOperator]]:
-    """At the leader of three."""
+    """Yield a three-server cluster and the operator interface of its leader."""
     async with group(None) as servers:
         first = await servers.grow()
         store, pool = StoreState(), RpcPool()
@@ -67,7 +67,7 @@ def test_a_server_that_failed_is_ill_and_the_tolerance_is_gone() -> None:
     async def scenario(_: Group, operator: GroupOperator) -> None:
         while True:
             found = await operator.health()
-            # On a busy machine the answer of another may be late now and then.
+            # On a busy machine, a healthy server may occasionally respond late.
             if [s["is_healthy"] for s in found["servers"]] == [True, True, False]:
                 break
             await asyncio.sleep(0.01)

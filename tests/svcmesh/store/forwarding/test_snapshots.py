@@ -1,4 +1,4 @@
-"""What becomes of a snapshot that is restored."""
+"""Saving and restoring snapshots through the snapshot service."""
 
 import asyncio
 import tempfile
@@ -140,7 +140,7 @@ def test_nothing_of_a_snapshot_is_sent_that_an_older_server_cannot_read() -> Non
         catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
         service, pool = cast("StoreClient", Service()), cast("RpcPool", None)
         snapshots = SnapshotService(service, pool, lambda: (), no_leader, None, catalog)
-        with pytest.raises(StoreError, match=r"no UTF-8.*Upgrade s2"):
+        with pytest.raises(StoreError, match=r"not valid UTF-8.*Upgrade s2"):
             await snapshots.restore(file, as_it_is)
         await catalog.close()
 
@@ -152,7 +152,7 @@ async def nothing() -> None:
 
 
 def serving(catalog: Catalog) -> SnapshotService:
-    """What a server that leads has of it."""
+    """Return the snapshot service of a fake leader."""
     consensus = SimpleNamespace(
         raft=SimpleNamespace(snapshot_meta=lambda _: META),
         applied=7, leader="s1", is_leader=True, barrier=nothing, whole=nothing,

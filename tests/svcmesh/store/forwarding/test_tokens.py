@@ -1,4 +1,4 @@
-"""Whom a server tells what about tokens."""
+"""Token resolution on a server, and the lookups that it serves to other agents."""
 
 import asyncio
 from types import SimpleNamespace
@@ -30,7 +30,7 @@ def made(name: str) -> bytes:
 
 
 class Restarted:
-    """A server whose state goes as far as its snapshot, and whose log goes further."""
+    """A restarted server that has loaded its snapshot but not applied the rest of its log."""
 
     def __init__(self, *log: bytes) -> None:
         self.state = StoreState()
@@ -64,7 +64,7 @@ def test_without_a_leader_tokens_count_as_at_the_end_of_the_log() -> None:
     assert root.rights.allows(Resource.OPERATOR, AccessLevel.WRITE)
     assert tokens.recall("revoked") is None
     assert tokens.recall("guessed") is None
-    # As soon as somebody leads he is asked.
+    # Once there is a leader, the log on disk is no longer used.
     server.group.is_leaderless = False
     assert tokens.recall("root") is None
 

@@ -1,4 +1,4 @@
-"""What most tests of the state begin with."""
+"""Fixtures for the state machine tests."""
 
 import pytest
 

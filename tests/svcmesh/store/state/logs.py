@@ -1,4 +1,4 @@
-"""Commands that are applied one after the other, and states to begin with."""
+"""Test helpers that apply commands in sequence and build initial states."""
 
 import sys
 from collections.abc import Callable
@@ -18,7 +18,7 @@ DELAY_MS = 15_000
 
 
 class Log:
-    """Applies commands one after the other, at a wall clock that the test sets."""
+    """Applies commands in sequence, at a wall-clock time that the test sets."""
 
     def __init__(self) -> None:
         self.store, self.index, self.wall_ms = StoreState(), 0, 1_000_000
@@ -47,7 +47,7 @@ class Log:
 
 
 def fired(log: Log, *topics: Topic) -> list[Topic]:
-    """Watch each topic; they are in the list once they fire."""
+    """Watch each topic, and return a list to which topics are appended when they fire."""
     seen: list[Topic] = []
     for topic in topics:
         log.store.watch([topic], lambda topic=topic: seen.append(topic))
@@ -67,7 +67,7 @@ def rich(log: Log) -> Log:
 
 def restored(state: bytes) -> StoreState:
     store = StoreState()
-    # In pieces that begin and end anywhere.
+    # Use chunks that split items at arbitrary positions.
     store.restore(store.load(state[at : at + 7] for at in range(0, len(state), 7)))
     return store
 
@@ -79,14 +79,14 @@ def restore_above(log: Log, state: bytes) -> list[object]:
 
 
 def far(log: Log) -> Log:
-    """With a key that was written last at 1000."""
+    """Write the key "k" at index 1000, and return `log`."""
     log.index = 999
     log.do(CommandKind.SET, "k", b"before", 0)
     return log
 
 
 def lines_run(call: Callable[[], object]) -> int:
-    """How many lines of Python a call takes: its work, on a busy machine too."""
+    """Return the number of Python lines that a call executes, a load-independent cost measure."""
     count = 0
 
     def trace(_frame: FrameType, event: str, _: object) -> Callable[..., Any]:

@@ -1,4 +1,4 @@
-"""Access control in the state: what a token comes to, what cannot be beside what, snapshots."""
+"""The ACL state: token permissions, uniqueness constraints and snapshots."""
 
 from typing import Any
 
@@ -27,7 +27,7 @@ READS_APP = Policy("p1", "app-read", text='key_prefix "app/" { policy = "read" }
 
 
 class World:
-    """A state, and its log."""
+    """A state machine with helpers for ACL commands."""
 
     def __init__(self) -> None:
         self.store = StoreState()
@@ -98,7 +98,7 @@ def test_nobody_writes_over_what_he_has_not_seen(world: World) -> None:
     seen = world.put(READS_APP)[1]
     assert world.put(READS_APP) == ["ok", 0]
     world.drop("policy", "p1")
-    # Or a token that was revoked meanwhile would be back.
+    # Otherwise a stale write could bring back a revoked token.
     assert world.put(READS_APP, seen=seen) == ["ok", 0]
 
 
@@ -146,13 +146,13 @@ def test_a_snapshot_has_all_of_it(world: World) -> None:
 
 
 def test_a_state_without_access_control_says_nothing_of_it(world: World) -> None:
-    """Servers of older releases read it."""
+    """Older servers must be able to read such a snapshot."""
     head = next(iter(world.store.freeze()))
     assert b"access" not in head
     assert world.may(ANONYMOUS_SECRET, Resource.KEY, AccessLevel.READ) is False
 
 
-# A token as an array of one element more, which is nested too deeply to be passed over.
+# A token with one extra array element, which is nested too deeply to skip.
 NESTED = b"\x9f" + encode_record(Token("t1", "s1"))[1:] + b"\x91" * 100_000 + b"\xc0"
 
 
@@ -162,7 +162,7 @@ def test_what_is_no_record_is_refused(world: World, record: bytes) -> None:
 
 
 def test_two_restored_tokens_with_one_secret_can_be_changed_and_deleted(world: World) -> None:
-    """Else no server would apply anything any more."""
+    """A crash here would stop every server from applying the log."""
     tokens = Token("t1", "s"), Token("t2", "s"), Token("t3", "s")
     world.part.take({ACCESS_KEY: pack_access(tokens, index=1, bootstrap_index=1)})
     assert world.put(Token("t1", "new"))[0] == "ok"

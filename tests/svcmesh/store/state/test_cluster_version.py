@@ -1,4 +1,4 @@
-"""What not every server can read is refused, and those are named that are to be upgraded."""
+"""Commands that some server cannot read are rejected, naming the servers to upgrade."""
 
 import pytest
 
@@ -98,7 +98,7 @@ def test_a_key_that_is_no_utf_8_waits_for_the_last_server_that_could_not_read_it
     store.apply(3, encode_command(CommandKind.DELETE, ["caf\udce9"], wall_ms=0))
     later = StoreState()
     later.restore(later.load(store.freeze()))
-    # It is in the history still.
+    # The key is still in the history.
     assert why(CommandKind.RESTORE_PART, ["id", b"".join(later.freeze())]) == refused
 
 

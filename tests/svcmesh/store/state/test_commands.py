@@ -1,4 +1,4 @@
-"""What is a command, for every release in a group alike: else their states would differ."""
+"""Command decoding, which must be identical in all releases so that states do not diverge."""
 
 import msgpack
 import pytest

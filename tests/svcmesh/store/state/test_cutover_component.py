@@ -1,4 +1,4 @@
-"""Whose store counts while the store moves from Consul, and back."""
+"""The authoritative store during a cutover from Consul and during a rollback."""
 
 import msgpack
 import pytest
@@ -18,7 +18,7 @@ def counts(store: StoreState) -> list[object]:
 
 
 def moving(log: Log) -> Log:
-    """With a key of Consul's that is restored, while nobody's store counts."""
+    """Start a cutover and upload a snapshot with one key, without committing it."""
     state = b"".join(far(Log()).store.freeze())
     log.do(CommandKind.COUNTS_SET, 0, "moving")
     log.do(CommandKind.RESTORE_BEGIN, "r")
@@ -51,7 +51,7 @@ def test_a_restored_snapshot_does_not_say_whose_store_counts(log: Log) -> None:
 
 
 def returning(log: Log) -> Log:
-    """With a store that counts, and is to go back."""
+    """Complete a cutover and start a rollback."""
     moving(log).do(CommandKind.RESTORE_MOVED, "r", 1)
     log.do(CommandKind.COUNTS_SET, 2, "returning")
     return log

@@ -1,4 +1,4 @@
-"""When keys were changed, and for whom: kept with the state, for the latest changes."""
+"""The time and token of recent KV changes, which are stored with the state."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Plain and compared writes of keys, locks, sequences and deletes, by Consul's rules."""
+"""KV set, check-and-set, locks, sequential keys and deletes, following Consul's rules."""
 
 import pytest
 

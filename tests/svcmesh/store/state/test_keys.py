@@ -1,4 +1,4 @@
-"""The key space against a plain dictionary, and its edges."""
+"""Tests the key space against a dictionary model, and its edge cases."""
 
 import gc
 from collections.abc import Iterator
@@ -178,7 +178,7 @@ def test_the_oldest_deletions_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> 
     for index, key in enumerate("abc", start=5):
         delete(keys, key, index)
     assert (keys.deletions(), keys.forgotten_index) == ([("b", 6), ("c", 7)], 5)
-    # What is written again is no deletion, and makes room.
+    # Rewriting a key removes its tombstone, which frees a slot.
     put(keys, "b", 8)
     delete(keys, "d", 9)
     assert (keys.deletions(), keys.forgotten_index) == ([("c", 7), ("d", 9)], 5)
@@ -247,12 +247,12 @@ def test_what_is_dropped_is_gone_as_if_each_key_had_been_deleted(
 class Walked:
     parts: Iterator[list[Row]]
     expected: dict[str, bytes]
-    """What was there when the walk began."""
+    """The entries when the iterator was created."""
     found: list[tuple[str, bytes]] = field(default_factory=list)
 
 
 class AgainstDictionary(RuleBasedStateMachine):
-    """Every past is remembered as a plain dictionary."""
+    """Compares the key space with a plain dictionary for every revision."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""Any command is answered, in short steps, and a refused one changes nothing."""
+"""Every command gets a response, large ones run in steps, and rejected ones change nothing."""
 
 from typing import Any
 

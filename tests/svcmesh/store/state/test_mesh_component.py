@@ -1,4 +1,4 @@
-"""The service mesh in the state."""
+"""Service mesh records in the state machine."""
 
 import msgpack
 import pytest

@@ -1,4 +1,4 @@
-"""Another state takes the place of the present one, by the log."""
+"""Restoring a snapshot through the Raft log."""
 
 import msgpack
 
@@ -58,7 +58,7 @@ def test_a_server_that_starts_from_a_state_counts_on_like_the_others(log: Log) -
 
 
 def test_a_key_above_its_own_snapshot_counts_too(log: Log) -> None:
-    """As earlier releases left it behind a restored one."""
+    """Earlier releases produced such snapshots after a restore."""
     store = StoreState()
     store.apply(1, encode_command(CommandKind.RESTORE_BEGIN, ["r"], wall_ms=0))
     state = b"".join(far(Log()).store.freeze())

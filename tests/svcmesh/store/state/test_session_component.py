@@ -1,4 +1,4 @@
-"""Sessions, and what becomes of their locks when they end."""
+"""Sessions, and what happens to their locks when they are destroyed."""
 
 import pytest
 from hypothesis import given
@@ -61,7 +61,7 @@ def test_a_session_with_thousands_of_locks_ends_in_little_time(log: Log) -> None
     log.session()
     for number in range(3000):
         log.do(CommandKind.LOCK, f"k{number:04}", b"v", 0, "s")
-    # Thousands for each lock if it looked at the delays of all others.
+    # Scanning all other delays for each lock would cost thousands of lines per lock.
     assert lines_run(lambda: log.do(CommandKind.SESSION_DESTROY, "s", True)) < 3000 * 100
     assert {log.entry(f"k{number:04}").session for number in range(3000)} == {""}
     assert log.store.sessions.is_delayed("k0000", wall_ms=log.wall_ms)
@@ -81,5 +81,5 @@ def test_keys_are_delayed_together_as_one_after_the_other(
         table.restore([], before, index=1)
         for step in steps:
             table.delay(step, until_ms=until_ms, wall_ms=wall_ms)
-    # So it is with servers of release 0.1.0, which know one at a time.
+    # Servers of release 0.1.0 delay one key at a time, and must reach the same state.
     assert together.delays() == singly.delays()

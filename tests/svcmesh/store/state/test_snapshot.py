@@ -1,4 +1,4 @@
-"""A state as bytes, and back."""
+"""Encoding and decoding of state snapshots."""
 
 import msgpack
 import pytest

@@ -1,4 +1,4 @@
-"""Long work in short steps."""
+"""Incremental execution of long operations."""
 
 from svcmesh.store.state.steps import in_order
 

@@ -1,4 +1,4 @@
-"""A table of rows against a dictionary, and before the garbage collector."""
+"""Tests the row table against a dictionary model, and its garbage collection behavior."""
 
 import gc
 

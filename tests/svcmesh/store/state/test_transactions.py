@@ -1,4 +1,4 @@
-"""Several operations as one command."""
+"""KV transactions."""
 
 from svcmesh.store.state import (
     CommandKind,

@@ -1,4 +1,4 @@
-"""Access control as it will be if a server goes on with all that is in its log."""
+"""The ACL state that results from applying a server's whole log."""
 
 import pytest
 
@@ -25,7 +25,7 @@ def test_a_token_that_the_end_of_the_log_revokes_counts_no_more() -> None:
         [
             entry(3, CommandKind.SET, ["access.key", b"value", 0]),
             entry(4, CommandKind.ACCESS_DELETE, ["token", ["revoked"]]),
-            # Refused: there is one with this name.
+            # Not applied, because this token already exists.
             made(5, "kept"),
             made(6, "new"),
         ],

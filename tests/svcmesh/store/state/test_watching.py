@@ -1,4 +1,4 @@
-"""Whom a command wakes."""
+"""The watches that commands fire."""
 
 from svcmesh.store.state import (
     SESSIONS,
