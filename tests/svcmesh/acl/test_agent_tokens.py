@@ -32,7 +32,7 @@ def disk(tmp_path: Path) -> Iterator[GroupCommitter]:
     data_dir.close()
 
 
-async def test_one_that_was_set_counts_until_the_configured_one_changes(
+async def test_runtime_token_applies_until_the_configured_token_changes(
     disk: GroupCommitter, caplog: pytest.LogCaptureFixture
 ) -> None:
     own = AgentTokenStore(configured("old"), disk)
@@ -49,7 +49,7 @@ async def test_one_that_was_set_counts_until_the_configured_one_changes(
     assert own.agent == "rotated"
 
 
-async def test_a_token_that_was_rotated_in_the_files_counts_after_a_restart(
+async def test_token_rotated_in_the_configuration_applies_after_restart(
     disk: GroupCommitter,
 ) -> None:
     await AgentTokenStore(configured("old"), disk).put(TokenKind.AGENT, "set")
@@ -62,7 +62,7 @@ async def test_a_token_that_was_rotated_in_the_files_counts_after_a_restart(
     assert AgentTokenStore(configured("old"), disk).agent == "old"
 
 
-def test_one_that_was_set_on_a_full_disk_is_kept_once_there_is_room() -> None:
+def test_token_set_on_a_full_disk_is_saved_once_space_is_available() -> None:
     async def main() -> None:
         disk = FullDisk(DataDir(None))
         own = AgentTokenStore(configured("old"), disk)
@@ -77,7 +77,7 @@ def test_one_that_was_set_on_a_full_disk_is_kept_once_there_is_room() -> None:
     run(main())
 
 
-async def test_what_an_earlier_release_has_kept_counts_till_a_reload(
+async def test_token_saved_by_an_earlier_release_applies_until_the_configuration_changes(
     disk: GroupCommitter, tmp_path: Path
 ) -> None:
     (tmp_path / FILE).write_text(json.dumps({"agent": "set"}))
@@ -87,7 +87,7 @@ async def test_what_an_earlier_release_has_kept_counts_till_a_reload(
     assert own.agent == "rotated"
 
 
-async def test_work_by_a_replaced_token_ends(disk: GroupCommitter) -> None:
+async def test_replacing_a_token_cancels_work_that_uses_it(disk: GroupCommitter) -> None:
     own = AgentTokenStore(configured(is_kept=False), disk)
 
     async def work(replacement: str) -> None:

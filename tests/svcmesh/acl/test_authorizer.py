@@ -28,26 +28,26 @@ def allowed(rules: list[Rule], default: AccessLevel, name: str) -> AccessLevel:
         return (not rule.is_prefix, len(rule.name))
 
     closest = max(closeness(rule) for rule in matching)
-    said = {rule.access for rule in matching if closeness(rule) == closest}
+    levels = {rule.access for rule in matching if closeness(rule) == closest}
     order = (AccessLevel.DENY, AccessLevel.WRITE, AccessLevel.LIST, AccessLevel.READ)
-    return next(access for access in order if access in said)
+    return next(access for access in order if access in levels)
 
 
 @given(rules=RULES, default=DEFAULTS, name=NAMES, access=st.sampled_from(list(AccessLevel)[1:]))
-def test_the_closest_rule_decides_and_of_equals_the_strictest(rules, default, name, access):
+def test_most_specific_rule_wins_and_ties_follow_precedence(rules, default, name, access):
     rights = Authorizer(rules, default=default)
     assert rights.allows(Resource.KEY, access, name) == (allowed(rules, default, name) >= access)
 
 
 @given(rules=RULES, default=DEFAULTS, prefix=NAMES, rest=NAMES)
-def test_what_is_allowed_for_a_tree_is_allowed_for_each_name_in_it(rules, default, prefix, rest):
+def test_access_to_a_prefix_implies_access_to_every_name_under_it(rules, default, prefix, rest):
     rights = Authorizer(rules, default=default)
     if rights.allows_tree(Resource.KEY, AccessLevel.WRITE, prefix):
         assert rights.allows(Resource.KEY, AccessLevel.WRITE, prefix + rest)
 
 
 @given(one=RULES, other=RULES, default=DEFAULTS)
-def test_two_tokens_share_answers_exactly_when_they_may_read_the_same(one, other, default):
+def test_readable_sets_are_equal_exactly_when_tokens_can_read_the_same_names(one, other, default):
     first, second = Authorizer(one, default=default), Authorizer(other, default=default)
     # Any difference is visible at a rule's name, just under it, or at an unrelated name.
     names = {"z"} | {rule.name + end for rule in one + other for end in ("", "z")}
@@ -59,13 +59,13 @@ def test_two_tokens_share_answers_exactly_when_they_may_read_the_same(one, other
     assert (first.readable(Resource.KEY) == second.readable(Resource.KEY)) == same
 
 
-def test_open_by_default_leaves_access_control_itself_closed():
+def test_default_allow_does_not_grant_acl_access():
     rights = Authorizer((), default=AccessLevel.WRITE)
     assert rights.allows(Resource.SERVICE, AccessLevel.WRITE, "web")
     assert not rights.allows(Resource.ACL, AccessLevel.READ)
 
 
 @pytest.mark.parametrize("resource", Resource)
-def test_with_access_control_off_everybody_may_do_everything(resource):
+def test_everything_is_allowed_when_acls_are_disabled(resource):
     assert EVERYTHING.allows(resource, AccessLevel.WRITE, "anything")
     assert EVERYTHING.readable(resource) == ALL_READABLE

@@ -23,7 +23,7 @@ class Traced:
         self.subject.note(accessor, key(name), "refused GET", f"{accessor} lacks {name}")
 
 
-def test_a_refusal_is_logged_counted_and_listed(caplog: pytest.LogCaptureFixture) -> None:
+def test_denial_is_logged_counted_and_listed(caplog: pytest.LogCaptureFixture) -> None:
     traced = Traced()
     traced.refuse("a", "x")
     traced.subject.note_unknown("10.0.0.1", "refused PUT from 10.0.0.1", "ACL not found")
@@ -32,7 +32,7 @@ def test_a_refusal_is_logged_counted_and_listed(caplog: pytest.LogCaptureFixture
     assert traced.denials.by_token().keys() == {"a"}
 
 
-def test_whoever_asks_again_and_again_is_summed_up(caplog: pytest.LogCaptureFixture) -> None:
+def test_repeated_denials_are_summarized(caplog: pytest.LogCaptureFixture) -> None:
     traced = Traced()
     for number in range(500):
         traced.refuse("a", "x")
@@ -49,7 +49,9 @@ def test_whoever_asks_again_and_again_is_summed_up(caplog: pytest.LogCaptureFixt
     assert caplog.messages[-1] == "refused GET: a lacks x"
 
 
-def test_strangers_from_everywhere_cannot_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_unknown_tokens_from_many_addresses_cannot_fill_the_log(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     caplog.set_level(logging.WARNING)
     traced = Traced()
     for number in range(10 * LINES_MAX):
@@ -58,7 +60,7 @@ def test_strangers_from_everywhere_cannot_fill_the_log(caplog: pytest.LogCapture
     assert traced.subject.counted["refused.unknown-token"] == 10 * LINES_MAX
 
 
-def test_each_program_with_a_token_that_has_ended_can_be_found(
+def test_distinct_requests_with_unknown_tokens_are_logged_up_to_the_limit(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     traced = Traced()
@@ -67,5 +69,5 @@ def test_each_program_with_a_token_that_has_ended_can_be_found(
             traced.subject.note_unknown("10.0.0.1", f"refused GET /v1/kv/{path}", "ACL not found")
         if number:
             traced.subject.note_unknown("10.0.0.1", f"refused GET /{number}", "ACL not found")
-    assert caplog.messages[:2] == [f"refused GET /v1/kv/{one}: ACL not found" for one in "ab"]
+    assert caplog.messages[:2] == [f"refused GET /v1/kv/{path}: ACL not found" for path in "ab"]
     assert len(caplog.messages) == LINES_OF_ONE_MAX

@@ -33,7 +33,7 @@ def rules(found: Denials) -> list[str]:
     return [rule for rule, _ in missing_rules(found.by_token()["a"])]
 
 
-def test_the_smallest_rules_are_ready_to_be_put_into_a_policy() -> None:
+def test_missing_rules_are_minimal_and_valid_in_a_policy() -> None:
     found = denials(
         WEB, WEB._replace(access=AccessLevel.WRITE),
         RequiredAccess(Resource.KEY, AccessLevel.READ, 'a "b"'),
@@ -48,7 +48,7 @@ def test_the_smallest_rules_are_ready_to_be_put_into_a_policy() -> None:
     assert rights.allows(Resource.KEY, AccessLevel.READ, 'a "b"')
 
 
-def test_many_names_become_what_they_begin_with() -> None:
+def test_many_names_are_merged_into_their_common_prefix() -> None:
     names = [f"app/{number}" for number in range(NAMES_MAX + 5)]
     found = denials(*(RequiredAccess(Resource.KEY, AccessLevel.READ, name) for name in names))
     assert rules(found) == ['key_prefix "app/" { policy = "read" }']
@@ -60,14 +60,14 @@ def test_many_names_become_what_they_begin_with() -> None:
     ]  # fmt: skip
 
 
-def test_a_rule_for_many_names_needs_no_narrower_one_beside_it() -> None:
+def test_prefix_rule_absorbs_narrower_prefixes() -> None:
     found = denials()
     for prefix in ("app/web", "app/", "app/job"):
         found.merge_untrusted([["a", "key", "READ", 1, 1, 1, [[prefix, True]]]])
     assert rules(found) == ['key_prefix "app/" { policy = "read" }']
 
 
-def test_what_is_missing_already_is_no_news() -> None:
+def test_already_covered_denial_does_not_change_the_version() -> None:
     names = [f"app/{number}" for number in range(NAMES_MAX + 5)]
     found = denials(*(RequiredAccess(Resource.KEY, AccessLevel.READ, name) for name in names))
     before = found.version
@@ -78,22 +78,22 @@ def test_what_is_missing_already_is_no_news() -> None:
     assert found.version > before
 
 
-def test_what_two_agents_know_adds_up_and_outlives_a_restart() -> None:
+def test_packed_denials_from_two_agents_are_merged() -> None:
     together = Denials(lambda: 0.0)
-    for one in (denials(WEB), denials(WEB, WEB._replace(name="db"))):
-        together.merge_untrusted(one.pack())
+    for denied in (denials(WEB), denials(WEB, WEB._replace(name="db"))):
+        together.merge_untrusted(denied.pack())
     found = missing_rules(together.by_token()["a"])
     assert [(lack.count, lack.since_utc) for _, lack in found] == [(1, 7.0), (2, 7.0)]
 
 
-def test_the_report_of_an_earlier_release_is_read() -> None:
+def test_report_from_an_earlier_release_is_accepted() -> None:
     found = Denials(lambda: 0.0)
     found.merge_untrusted([["a", "key", "READ", 1, 5, 3, [["x", False], ["y/", True]]]])
     assert rules(found) == ['key "x" { policy = "read" }', 'key_prefix "y/" { policy = "read" }']
     assert sum(lack.count for _, lack in missing_rules(found.by_token()["a"])) == 3
 
 
-def test_what_is_allowed_by_now_is_missing_no_more() -> None:
+def test_permissions_granted_since_are_not_reported_as_missing() -> None:
     found = denials(
         WEB, WEB._replace(name="db"), RequiredAccess(Resource.KEY, AccessLevel.READ, "app/x")
     )
@@ -104,7 +104,7 @@ def test_what_is_allowed_by_now_is_missing_no_more() -> None:
     assert left == ['key "app/x"', 'service "db"']
 
 
-def test_each_rule_says_when_it_was_missing_last() -> None:
+def test_each_missing_rule_has_its_last_denial_time() -> None:
     now = 1.0
     found = Denials(lambda: now)
     found.note("a", WEB)
@@ -114,7 +114,9 @@ def test_each_rule_says_when_it_was_missing_last() -> None:
     assert [lack.last_utc for _, lack in missing_rules(found.by_token()["a"])] == [1.0, 9.0]
 
 
-def test_a_flood_of_names_and_tokens_takes_little_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_is_bounded_under_a_flood_of_names_and_tokens(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("svcmesh.acl.denials.DENIALS_MAX", 3)
     found = Denials(lambda: 0.0)
     for number in range(1000):
@@ -125,7 +127,7 @@ def test_a_flood_of_names_and_tokens_takes_little_room(monkeypatch: pytest.Monke
     assert len(repr(found.pack())) < 3 * NAMES_MAX * (NAME_CHARS_MAX + 100)
 
 
-async def test_agents_that_are_gone_leave_their_room_to_others(
+async def test_stale_reports_are_evicted_to_make_space(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(report_sync, "REPORTS_MAX", 1)
@@ -135,14 +137,14 @@ async def test_agents_that_are_gone_leave_their_room_to_others(
     tokens = AgentTokenStore(load_config({"dev": True}, []).acl, disk)
     servers = ServerSync(RpcPool(), tuple, tokens, node_name="s1", rng=Random(1))
     subject = reports.DenialReports(denials(), servers, disk, is_lenient=lambda: True)
-    tell = subject.methods[reports.METHOD].handler
-    await tell(["n1", True, []], 1.0)
+    send_report = subject.methods[reports.METHOD].handler
+    await send_report(["n1", True, []], 1.0)
     with pytest.raises(RpcError):
-        await tell(["n2", True, []], 1.0)
+        await send_report(["n2", True, []], 1.0)
     assert subject.reports().keys() == {"n1", "s1"}
     now = 3 * report_sync.ALIVE_S
     assert subject.reports().keys() == {"s1"}
-    await tell(["n2", True, []], 1.0)
+    await send_report(["n2", True, []], 1.0)
     assert subject.reports().keys() == {"n2", "s1"}
 
 
@@ -156,12 +158,12 @@ async def test_agents_that_are_gone_leave_their_room_to_others(
         [["a", "key", "READ", 1, 1, 1, ["name"]]],
     ],
 )
-def test_what_is_no_report_is_refused(packed: object) -> None:
+def test_malformed_report_is_rejected(packed: object) -> None:
     with pytest.raises(DecodeError):
         Denials(lambda: 0.0).merge_untrusted(packed)
 
 
-async def test_nobody_is_refused_before_it_is_enforced() -> None:
+async def test_permissive_mode_allows_everything_except_acl_access() -> None:
     own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
     is_lenient = True
     judge = AclResolver(
@@ -182,13 +184,13 @@ async def test_nobody_is_refused_before_it_is_enforced() -> None:
     assert not (await judge.find("a")).rights.allows(Resource.KEY, AccessLevel.WRITE, "k")
 
 
-async def test_what_is_missing_is_noted_again_where_answers_are_kept() -> None:
+async def test_cached_responses_are_invalidated_so_denials_are_recorded_again() -> None:
     own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
-    is_lenient, told = True, list[int]()
+    is_lenient, notifications = True, list[int]()
     judge = AclResolver(
         own, Tokens({"anonymous": ""}), node_name="n1", is_lenient=lambda: is_lenient
     )
-    judge.listen(lambda: told.append(1))
+    judge.listen(lambda: notifications.append(1))
     await judge.look()
     # This is the cache key for responses.
     before = (await judge.find("")).rights.readable(Resource.SERVICE)
@@ -196,9 +198,9 @@ async def test_what_is_missing_is_noted_again_where_answers_are_kept() -> None:
     assert (await judge.find("")).rights.readable(Resource.SERVICE) != before
     is_lenient = False
     await judge.look()
-    told.clear()
+    notifications.clear()
     judge.note_again()
-    assert not told
+    assert not notifications
     judge.hide_by_default(WEB, "a DNS query")
     judge.note_again()
-    assert told
+    assert notifications

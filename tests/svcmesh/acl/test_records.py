@@ -12,6 +12,6 @@ TOKEN = Token(
 )
 
 
-def test_data_centers_of_neighbouring_releases_agree_on_what_is_the_same() -> None:
+def test_token_digest_matches_the_previous_release() -> None:
     # The digest from an earlier release. If it differed, the token would be replicated endlessly.
     assert digest_of(TOKEN).hex() == "a97120175872460ede1e40d46ce38b0a"

@@ -17,7 +17,7 @@ from tests.svcmesh.lib.disk.faults import FullDisk
 from tests.virtual import run
 
 
-def test_what_a_full_disk_has_refused_is_kept_when_there_is_room_without_anything_new() -> None:
+def test_report_is_saved_after_a_full_disk_recovers_even_without_changes() -> None:
     async def main() -> None:
         disk = FullDisk(DataDir(None))
         tokens = AgentTokenStore(load_config({"dev": True}, []).acl, disk)
@@ -36,7 +36,7 @@ def test_what_a_full_disk_has_refused_is_kept_when_there_is_room_without_anythin
     run(main())
 
 
-class Deaf:
+class RejectingPool:
     """An RPC pool in which one server rejects calls for the first two hours."""
 
     async def call(self, server: Address, *_: object, timeout_s: float) -> None:
@@ -51,14 +51,14 @@ def loop_time() -> float:
     return asyncio.get_running_loop().time()
 
 
-def test_a_server_that_takes_no_reports_for_long_is_named_once_an_hour(
+def test_server_that_keeps_rejecting_reports_is_logged_once_an_hour(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def main() -> None:
         disk = GroupCommitter(DataDir(None))
         tokens = AgentTokenStore(load_config({"dev": True}, []).acl, disk)
         alive = [(f"10.0.0.{number}", 8300) for number in (1, 2)]
-        calls: Any = Deaf()
+        calls: Any = RejectingPool()
         servers = ServerSync(calls, lambda: alive, tokens, node_name="n1", rng=Random(1))
         reports = AgentReports(servers, disk, method="m", form=tuple[str], file="noted")
         running = asyncio.create_task(reports.run(lambda: 1, list, bytes))

@@ -20,7 +20,9 @@ ENOUGH = {
 
 def rules_of(text: str) -> list[tuple[str, str, bool, str]]:
     found = parse_policy(text).rules
-    return [(one.resource.value, one.name, one.is_prefix, one.access.name.lower()) for one in found]
+    return [
+        (rule.resource.value, rule.name, rule.is_prefix, rule.access.name.lower()) for rule in found
+    ]
 
 
 @pytest.mark.parametrize(
@@ -33,11 +35,11 @@ def rules_of(text: str) -> list[tuple[str, str, bool, str]]:
         '{"key_prefix": [{"a/": [{"policy": "write"}]}], "operator": "read",}',
     ],
 )
-def test_a_policy_means_the_same_in_every_spelling(text: str) -> None:
+def test_equivalent_hcl_and_json_policies_give_the_same_rules(text: str) -> None:
     assert rules_of(text) == [("key", "a/", True, "write"), ("operator", "", False, "read")]
 
 
-def test_a_comma_in_a_name_stays() -> None:
+def test_comma_in_a_name_is_preserved() -> None:
     assert rules_of('{"key": {"a,}": {"policy": "read",},},}') == [("key", "a,}", False, "read")]
 
 
@@ -45,12 +47,12 @@ def test_only_services_have_intentions() -> None:
     assert rules_of('key "a" { policy = "read" intentions = "x" }') == [("key", "a", False, "read")]
 
 
-def test_a_key_that_json_has_twice_counts_twice() -> None:
+def test_duplicate_json_keys_are_merged() -> None:
     text = '{"key": {"a": {"policy": "write"}}, "key": {"b": {"policy": "deny"}}}'
     assert rules_of(text) == [("key", "a", False, "write"), ("key", "b", False, "deny")]
 
 
-def test_unknown_resources_are_accepted_and_told() -> None:
+def test_unknown_resources_are_accepted_and_reported() -> None:
     found = parse_policy('cheese "a" { policy = "read" }\nmesh = "write"')
     assert found.rules == ()
     assert found.unknown == ("cheese", "mesh")
@@ -80,7 +82,7 @@ def test_unknown_resources_are_accepted_and_told() -> None:
         ),
     ],
 )
-def test_what_is_no_policy_is_refused_with_the_rule_named(text: str, problem: str) -> None:
+def test_invalid_policy_is_rejected_with_the_rule_identified(text: str, problem: str) -> None:
     with pytest.raises(RulesError) as caught:
         parse_policy(text)
     assert str(caught.value) == problem
@@ -104,23 +106,23 @@ service_prefix "b" {
         '"service": {"b": {"policy": "write", "intentions": "deny"}}}',
     ],
 )
-def test_old_rules_are_for_prefixes_and_laid_out_as_by_consul(text: str) -> None:
+def test_legacy_rules_become_prefix_rules_formatted_like_consul(text: str) -> None:
     assert translate_rules(text) == LAID_OUT
 
 
-def test_comments_in_old_rules_stay_where_they_are() -> None:
+def test_translation_keeps_comments_in_place() -> None:
     text = '# all\nkey "" {\n  # but\n  policy = "read" # ours\n}\n\n# end'
     assert translate_rules(text) == text.replace("key", "key_prefix")
 
 
-def test_no_comment_in_old_rules_is_lost() -> None:
+def test_translation_loses_no_comments() -> None:
     text = 'key "" { # ours\n  policy = "read" # too\n} /* a */ /* b */'
     assert translate_rules(text) == (
         'key_prefix "" {\n  policy = "read" # ours # too\n} /* a */ /* b */'
     )
 
 
-def test_old_rules_are_for_prefixes_in_any_letter_case() -> None:
+def test_translation_is_case_insensitive() -> None:
     assert (
         translate_rules('Key "a" { policy = "read" }') == 'key_prefix "a" {\n  policy = "read"\n}'
     )
@@ -176,7 +178,7 @@ def plainly_allowed(
     name=st.sampled_from((*NAMES, "abcd", "b/", "c")),
     access=st.sampled_from(["read", "list", "write"]),
 )
-def test_compiled_rules_agree_with_a_plain_reading_of_the_documentation(
+def test_parsed_rules_agree_with_the_documented_semantics(
     policies: list[list[PlainRule]], default: str, resource: str, name: str, access: str
 ) -> None:
     name = "" if Resource(resource) in WHOLE else name

@@ -25,17 +25,19 @@ class Servers:
         return self.answer
 
 
-async def at_once() -> None: ...
+async def already_joined() -> None: ...
 
 
-async def test_a_token_that_has_ended_is_not_revived_while_servers_are_away(
+async def test_expired_token_is_not_served_from_cache_while_servers_are_down(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(token_cache, "FRESH_S", 0.0)
     monkeypatch.setattr(token_cache, "AWAY_S", 0.0)
     rules = pack_rules(())
     servers = Servers(["a", rules, 60_000])
-    subject = TokenCache(servers, lambda: [("s", 1)], default=AccessLevel.DENY, joined=at_once)
+    subject = TokenCache(
+        servers, lambda: [("s", 1)], default=AccessLevel.DENY, joined=already_joined
+    )
     before = await subject.find("secret")
     servers.answer = ["a", rules, 59_000]
     # The object is reused, so watchers see no change.
@@ -48,9 +50,7 @@ async def test_a_token_that_has_ended_is_not_revived_while_servers_are_away(
         await subject.find("secret")
 
 
-async def test_a_token_is_asked_about_once_an_agent_that_has_just_started_has_found_servers() -> (
-    None
-):
+async def test_lookup_waits_for_a_new_agent_to_find_servers() -> None:
     alive: list[tuple[str, int]] = []
 
     async def join() -> None:
@@ -63,7 +63,7 @@ async def test_a_token_is_asked_about_once_an_agent_that_has_just_started_has_fo
     assert bearer.accessor == "a"
 
 
-def test_rules_are_about_names_of_any_bytes() -> None:
+def test_rules_support_names_that_are_not_utf_8() -> None:
     rules = parse_policy('key_prefix "caf\\xe9" { policy = "read" }').rules
     assert unpack_rules_untrusted(pack_rules(rules)) == [*rules]
     rights = Authorizer(rules)
@@ -75,6 +75,6 @@ def test_rules_are_about_names_of_any_bytes() -> None:
     ]
 
 
-def test_a_rule_is_written_so_that_a_policy_can_have_it() -> None:
+def test_formatted_rule_parses_back_to_the_same_rule() -> None:
     rule = Rule(Resource.KEY, 'caf\udce9 "x"\n', True, AccessLevel.READ)
     assert parse_policy(rule_text(rule)).rules == (rule,)

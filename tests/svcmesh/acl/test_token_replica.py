@@ -65,12 +65,12 @@ class Server:
         assert verdict == "ok"
         assert value
 
-    async def tell(self, book: TokenReplica) -> TokenUpdate:
+    async def tell(self, replica: TokenReplica) -> TokenUpdate:
         while True:
-            answer = await self.offer.methods["acl.book"].handler(["n1", *book.edition], 1.0)
-            await book.take_untrusted(answer)
+            answer = await self.offer.methods["acl.book"].handler(["n1", *replica.edition], 1.0)
+            await replica.take_untrusted(answer)
             await asyncio.sleep(0.001)  # Let the cached response expire.
-            if book.edition == self.state.part(AclComponent).edition:
+            if replica.edition == self.state.part(AclComponent).edition:
                 return TokenUpdate.unpack_untrusted(answer)
 
 
@@ -78,19 +78,19 @@ def own_tokens() -> AgentTokenStore:
     return AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
 
 
-def book(
+def new_replica(
     disk: GroupCommitter,
     datacenter: str = "dc1",
     calls: Any = None,
     servers: Sequence[tuple[str, int]] = (),
     tokens: AgentTokenStore | None = None,
 ) -> TokenReplica:
-    asked = TokenCache(
+    cache = TokenCache(
         calls, lambda: servers, default=AccessLevel.DENY, joined=partial(asyncio.sleep, 0)
     )
     own = tokens or own_tokens()
     to_servers = ServerSync(calls, lambda: servers, own, node_name="n1", rng=Random(1))
-    return TokenReplica(asked, to_servers, disk, datacenter=datacenter, default=AccessLevel.DENY)
+    return TokenReplica(cache, to_servers, disk, datacenter=datacenter, default=AccessLevel.DENY)
 
 
 def run(scenario: Callable[[], Coroutine[None, None, None]]) -> None:
@@ -102,9 +102,9 @@ def may_read(known: TokenReplica, secret: str) -> bool:
     return bearer is not None and bearer.rights.allows(Resource.KEY, AccessLevel.READ, "k")
 
 
-def test_changes_reach_a_book_and_no_more_than_these() -> None:
+def test_replica_receives_only_incremental_changes() -> None:
     async def scenario() -> None:
-        server, known = Server(), book(GroupCommitter(DataDir(None)))
+        server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
         server.write(Token("a", SECRET, policies=("p",)))
         assert (await server.tell(known)).is_whole
         assert may_read(known, SECRET)
@@ -123,11 +123,11 @@ def test_changes_reach_a_book_and_no_more_than_these() -> None:
     run(scenario)
 
 
-def test_all_of_it_changes_nothing_that_was_known() -> None:
+def test_full_update_preserves_unchanged_tokens() -> None:
     async def scenario() -> None:
-        server, other, known = Server(), Server(), book(GroupCommitter(DataDir(None)))
-        for one in (server, other):
-            one.write(Token("a", SECRET, policies=("p",)))
+        server, other, known = Server(), Server(), new_replica(GroupCommitter(DataDir(None)))
+        for source in (server, other):
+            source.write(Token("a", SECRET, policies=("p",)))
         other.write(Token("b", OTHER, policies=("p",)))
         await server.tell(known)
         before = known.known(SECRET)
@@ -187,7 +187,7 @@ class LaggingServer:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_whoever_tells_it_a_book_comes_to_what_the_servers_have(
+def test_replica_converges_when_syncing_from_random_lagging_servers(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.PACK_S", 0.0)
@@ -195,10 +195,10 @@ def test_whoever_tells_it_a_book_comes_to_what_the_servers_have(
 
     async def scenario() -> None:
         rng = Random(seed)
-        log, books = Log(rng), [book(GroupCommitter(DataDir(None))) for _ in range(3)]
+        log, replicas = Log(rng), [new_replica(GroupCommitter(DataDir(None))) for _ in range(3)]
         for _ in range(200):
             log.write()
-            server, known = rng.choice(log.servers), rng.choice(books)
+            server, known = rng.choice(log.servers), rng.choice(replicas)
             server.catch_up(rng.randrange(5))
             if rng.random() < 0.05:
                 server.restart()
@@ -219,9 +219,9 @@ def test_whoever_tells_it_a_book_comes_to_what_the_servers_have(
     run(scenario)
 
 
-def test_a_token_that_is_made_anew_with_another_secret_leaves_the_old_one_without_rights() -> None:
+def test_recreating_a_token_with_a_new_secret_invalidates_the_old_secret() -> None:
     async def scenario() -> None:
-        server, known = Server(), book(GroupCommitter(DataDir(None)))
+        server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
         server.write(Token("a", SECRET, policies=("p",)))
         await server.tell(known)
         server.delete("a")
@@ -233,9 +233,9 @@ def test_a_token_that_is_made_anew_with_another_secret_leaves_the_old_one_withou
     run(scenario)
 
 
-def test_a_secret_that_is_given_to_another_token_counts_for_that_one_only() -> None:
+def test_secret_reused_by_another_token_resolves_only_to_that_token() -> None:
     async def scenario() -> None:
-        server, known, late = Server(), *(book(GroupCommitter(DataDir(None))) for _ in "12")
+        server, known, late = Server(), *(new_replica(GroupCommitter(DataDir(None))) for _ in "12")
         server.write(Token("b", SECRET, policies=("p",)))
         await server.tell(known)
         await server.tell(late)
@@ -250,17 +250,17 @@ def test_a_secret_that_is_given_to_another_token_counts_for_that_one_only() -> N
         await server.tell(known)
         # A replica that missed all these steps reaches the same state.
         await server.tell(late)
-        for one in (known, late):
-            bearer = one.known(SECRET)
+        for synced in (known, late):
+            bearer = synced.known(SECRET)
             assert bearer is not None
             assert bearer.accessor == "c"
 
     run(scenario)
 
 
-def test_a_token_that_is_made_anew_to_end_ends() -> None:
+def test_token_recreated_with_an_expiration_time_expires() -> None:
     async def scenario() -> None:
-        server, known = Server(), book(GroupCommitter(DataDir(None)))
+        server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
         server.write(Token("a", SECRET, policies=("p",)))
         await server.tell(known)
         server.delete("a")
@@ -271,9 +271,9 @@ def test_a_token_that_is_made_anew_to_end_ends() -> None:
     run(scenario)
 
 
-def test_another_state_with_the_same_indexes_is_looked_at() -> None:
+def test_different_state_with_the_same_indexes_is_detected() -> None:
     async def scenario() -> None:
-        server, other, known = Server(), Server(), book(GroupCommitter(DataDir(None)))
+        server, other, known = Server(), Server(), new_replica(GroupCommitter(DataDir(None)))
         server.write(Token("a", SECRET, policies=("p",)))
         other.write(Token("a", OTHER, policies=("p",)))
         await server.tell(known)
@@ -285,41 +285,41 @@ def test_another_state_with_the_same_indexes_is_looked_at() -> None:
     run(scenario)
 
 
-def test_who_waits_is_told_of_a_change_or_that_nobody_leads(
+def test_blocked_request_returns_on_change_or_loss_of_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
-        server, known = Server(), book(GroupCommitter(DataDir(None)))
+        server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
         await server.tell(known)
         begin = server.offer.methods["acl.book"].direct
-        told: asyncio.Queue[Any] = asyncio.Queue()
+        replies: asyncio.Queue[Any] = asyncio.Queue()
         server.write(Token("a", SECRET, policies=("p",)))
         # New tokens are sent after a delay, because agents can fetch them on first use.
-        assert begin(["n1", *known.edition], told.put_nowait)
+        assert begin(["n1", *known.edition], replies.put_nowait)
         monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.CALM_S", 0.0)
-        await known.take_untrusted(await told.get())
+        await known.take_untrusted(await replies.get())
         assert may_read(known, SECRET)
         monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.CALM_S", inf)
-        assert begin(["n1", *known.edition], told.put_nowait)
+        assert begin(["n1", *known.edition], replies.put_nowait)
         server.delete("a")
-        await known.take_untrusted(await told.get())
+        await known.take_untrusted(await replies.get())
         assert known.known(SECRET) is None
         monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.LEADERLESS_S", 0.0)
         server.consensus.leader = None
-        assert begin(["n1", *known.edition], told.put_nowait)
-        assert (await told.get()).code == "no-leader"
+        assert begin(["n1", *known.edition], replies.put_nowait)
+        assert (await replies.get()).code == "no-leader"
 
     run(scenario)
 
 
-def test_who_may_not_have_it_gives_it_up_and_says_why(caplog: pytest.LogCaptureFixture) -> None:
+def test_denied_agent_clears_its_replica_and_reports_why(caplog: pytest.LogCaptureFixture) -> None:
     class Refusing:
         async def call(self, *_: object, **__: object) -> None:
             raise RpcError("refused", "Permission denied")
 
     async def scenario() -> None:
         disk, server = GroupCommitter(DataDir(None)), Server()
-        known = book(disk, calls=Refusing(), servers=[("127.0.0.1", 1)])
+        known = new_replica(disk, calls=Refusing(), servers=[("127.0.0.1", 1)])
         server.write(Token("a", SECRET, policies=("p",)))
         await server.tell(known)
         assert known.problems == []
@@ -329,12 +329,12 @@ def test_who_may_not_have_it_gives_it_up_and_says_why(caplog: pytest.LogCaptureF
         (problem,) = known.problems
         assert "svcmesh acl set-agent-token agent" in problem
         assert problem in caplog.text
-        assert "no server is alive" in book(disk).problems[0]
+        assert "no server is alive" in new_replica(disk).problems[0]
 
     run(scenario)
 
 
-def test_what_the_old_token_is_refused_does_not_count_against_the_new_one(
+def test_denial_of_the_old_agent_token_does_not_affect_the_new_one(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     class ByToken:
@@ -355,7 +355,7 @@ def test_what_the_old_token_is_refused_does_not_count_against_the_new_one(
         own, calls, server = own_tokens(), ByToken(), Server()
         await own.put(TokenKind.AGENT, "old")
         servers = [("127.0.0.1", 1)]
-        known = book(GroupCommitter(DataDir(None)), calls=calls, servers=servers, tokens=own)
+        known = new_replica(GroupCommitter(DataDir(None)), calls=calls, servers=servers, tokens=own)
         server.write(Token("a", SECRET, policies=("p",)))
         await server.tell(known)
         asking = asyncio.create_task(known.run())
@@ -371,12 +371,12 @@ def test_what_the_old_token_is_refused_does_not_count_against_the_new_one(
     run(scenario)
 
 
-def test_secrets_that_consul_has_made_are_as_random_as_ours() -> None:
+def test_secrets_generated_by_consul_count_as_random() -> None:
     assert is_random("ce05adbd-e46a-9777-9392-ed60b80a88da")
     assert is_random("c1ce9e87-8162-26a8-4dea-2d5f570829b4")
 
 
-def test_a_secret_that_could_be_guessed_is_in_no_book() -> None:
+def test_guessable_secret_is_not_replicated() -> None:
     assert is_random(SECRET)
     for secret in (
         *(CHOSEN, SECRET.upper(), ""),
@@ -392,7 +392,7 @@ def test_a_secret_that_could_be_guessed_is_in_no_book() -> None:
         assert not is_random(secret)
 
     async def scenario() -> None:
-        server, known = Server(), book(GroupCommitter(DataDir(None)))
+        server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
         server.write(Token("a", CHOSEN, policies=("p",)))
         news = await server.tell(known)
         assert [accessor for _, accessor, _, _ in news.tokens] == [ANONYMOUS]
@@ -402,26 +402,26 @@ def test_a_secret_that_could_be_guessed_is_in_no_book() -> None:
     run(scenario)
 
 
-def test_after_a_restart_without_servers_known_tokens_keep_their_rights(tmp_path: Path) -> None:
+def test_replicated_tokens_work_after_a_restart_without_servers(tmp_path: Path) -> None:
     async def scenario() -> None:
         server, data_dir = Server(), DataDir(tmp_path)
         server.write(Token("a", SECRET, policies=("p",)))
         disk = GroupCommitter(data_dir)
-        before = book(disk)
+        before = new_replica(disk)
         await server.tell(before)
         await before.save()
         assert SECRET.encode() not in (tmp_path / FILE).read_bytes()
         assert (tmp_path / FILE).stat().st_mode & 0o077 == 0
-        after = book(disk)
+        after = new_replica(disk)
         assert may_read(after, SECRET)
         with pytest.raises(AclUnavailableError):
             await after.find(OTHER)
         assert not (await server.tell(after)).is_whole
         # The same policies may give different rules in another datacenter.
-        assert book(disk, "dc2").known(SECRET) is None
-        kept = (tmp_path / FILE).read_bytes()
-        (tmp_path / FILE).write_bytes(kept.replace(b"k", b"x"))
-        assert book(disk).known(SECRET) is None
+        assert new_replica(disk, "dc2").known(SECRET) is None
+        saved = (tmp_path / FILE).read_bytes()
+        (tmp_path / FILE).write_bytes(saved.replace(b"k", b"x"))
+        assert new_replica(disk).known(SECRET) is None
         assert data_dir.warnings == [
             "acl-book is not readable (checksum mismatch); set aside as acl-book.corrupt"
         ]
@@ -430,7 +430,7 @@ def test_after_a_restart_without_servers_known_tokens_keep_their_rights(tmp_path
     run(scenario)
 
 
-def test_no_clock_revives_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replica_clock_never_goes_back(monkeypatch: pytest.MonkeyPatch) -> None:
     latest = ReplicaClock()() + 3600
     assert ReplicaClock(latest)() >= latest
     monkeypatch.setattr("svcmesh.acl.token_replica.time.time", lambda: 0.0)
@@ -440,9 +440,9 @@ def test_no_clock_revives_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     "answer", [None, [], b"", TokenUpdate((1, 1), True, [], [(b"", "a", 0, 0)], []).pack()]
 )
-def test_what_is_no_news_changes_nothing(answer: object) -> None:
+def test_malformed_update_changes_nothing(answer: object) -> None:
     async def scenario() -> None:
-        server, known = Server(), book(GroupCommitter(DataDir(None)))
+        server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
         server.write(Token("a", SECRET, policies=("p",)))
         await server.tell(known)
         with pytest.raises(ValueError, match=r"acl-news"):
@@ -452,9 +452,9 @@ def test_what_is_no_news_changes_nothing(answer: object) -> None:
     run(scenario)
 
 
-def test_rules_of_a_later_release_are_not_guessed_at() -> None:
+def test_token_with_rules_from_a_newer_release_is_not_resolved_locally() -> None:
     async def scenario() -> None:
-        known = book(GroupCommitter(DataDir(None)))
+        known = new_replica(GroupCommitter(DataDir(None)))
         rules = [msgpack.packb([["mesh", "", False, 3, ""]]), pack_rules(())]
         tokens = [(hash_of(SECRET), "a", 0, 0), (hash_of(OTHER), "b", 1, 0)]
         await known.take_untrusted(TokenUpdate((1, 1), True, rules, tokens, []).pack())
@@ -465,11 +465,11 @@ def test_rules_of_a_later_release_are_not_guessed_at() -> None:
     run(scenario)
 
 
-def test_tokens_that_an_agent_may_not_know_any_more_leave_also_a_disk_that_was_full() -> None:
+def test_cleared_replica_is_deleted_from_disk_after_a_full_disk_recovers() -> None:
     async def main() -> None:
         disk = FullDisk(DataDir(None))
         disk.is_full = False
-        server, known = Server(), book(disk)
+        server, known = Server(), new_replica(disk)
         server.write(Token("a", SECRET, policies=("p",)))
         await server.tell(known)
         await known.save()

@@ -15,7 +15,7 @@ from tests.patience import until
 OWN = ServerId("own")
 
 
-def test_a_leader_tells_how_its_log_stands_and_what_took_how_long() -> None:
+def test_leader_reports_log_stats_and_timings() -> None:
     samples: list[str] = []
 
     async def scenario() -> None:

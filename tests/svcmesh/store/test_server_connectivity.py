@@ -24,25 +24,25 @@ class Calls:
         return {"has_state": True}
 
 
-def told(calls: Calls, looks: int, servers: list[KnownServer] = SERVERS) -> str:
-    said = [""]
+def announced_reason(calls: Calls, probes: int, servers: list[KnownServer] = SERVERS) -> str:
+    announced = [""]
     contact = ConnectivityMonitor(
         calls,
         lambda: list(servers),
-        announce=said.append,
+        announce=announced.append,
         agents=lambda: 2,
         rng=Random(1),
     )
 
     async def look() -> None:
-        for _ in range(looks):
+        for _ in range(probes):
             await contact.look()
 
     asyncio.run(look())
-    return said[-1]
+    return announced[-1]
 
 
-class Lines(Calls):
+class FailingCalls(Calls):
     """Servers that respond until `cut_at`, and then reject connections or time out."""
 
     def __init__(self, cut_at: float, *, why: RpcRefusedError | None) -> None:
@@ -63,7 +63,7 @@ class Lines(Calls):
         await (asyncio.Event().wait() if self._why is None else asyncio.sleep(left_s))
 
 
-def named_at(calls: Lines) -> float:
+def announced_at(calls: FailingCalls) -> float:
     """Return the time at which the agent announces that it reaches no server."""
 
     async def follow() -> float:
@@ -92,30 +92,30 @@ REFUSED = RpcRefusedError("", listens=True, reason="unknown-authority")
 DOWN = RpcRefusedError("", listens=False)
 
 
-def test_who_is_refused_says_why_also_if_another_server_is_silent() -> None:
-    assert told(Calls(a=DOWN, b=REFUSED), TOLD_AFTER - 1) == ""
-    assert told(Calls(a=DOWN, b=REFUSED), TOLD_AFTER) == "unknown-authority"
+def test_rejection_reason_takes_precedence_over_an_unreachable_server() -> None:
+    assert announced_reason(Calls(a=DOWN, b=REFUSED), TOLD_AFTER - 1) == ""
+    assert announced_reason(Calls(a=DOWN, b=REFUSED), TOLD_AFTER) == "unknown-authority"
 
 
-def test_one_server_that_answers_is_enough_and_who_needs_none_misses_none() -> None:
-    assert told(Calls(a=REFUSED), TOLD_AFTER) == ""
-    assert told(Calls(a=REFUSED, b=REFUSED), TOLD_AFTER, []) == ""
+def test_nothing_is_announced_if_one_server_responds_or_none_is_needed() -> None:
+    assert announced_reason(Calls(a=REFUSED), TOLD_AFTER) == ""
+    assert announced_reason(Calls(a=REFUSED, b=REFUSED), TOLD_AFTER, []) == ""
 
 
-def test_a_server_that_starts_again_cuts_nobody_off() -> None:
-    assert told(Calls(a=DOWN, b=DOWN), SILENT_AFTER - 1) == ""
-    assert told(Calls(a=DOWN, b=DOWN), SILENT_AFTER) == CLOSED
+def test_brief_server_restart_is_not_announced() -> None:
+    assert announced_reason(Calls(a=DOWN, b=DOWN), SILENT_AFTER - 1) == ""
+    assert announced_reason(Calls(a=DOWN, b=DOWN), SILENT_AFTER) == CLOSED
 
 
-def test_it_is_over_with_the_first_answer() -> None:
+def test_announcement_is_cleared_by_the_first_response() -> None:
     calls = Calls(a=REFUSED, b=REFUSED)
-    said = [""]
+    announced = [""]
 
     async def look() -> None:
         contact = ConnectivityMonitor(
             calls,
             lambda: list(SERVERS),
-            announce=said.append,
+            announce=announced.append,
             agents=lambda: 2,
             rng=Random(1),
         )
@@ -125,14 +125,14 @@ def test_it_is_over_with_the_first_answer() -> None:
         await contact.look()
 
     asyncio.run(look())
-    assert said[-2:] == ["unknown-authority", ""]
+    assert announced[-2:] == ["unknown-authority", ""]
 
 
 @pytest.mark.parametrize("cut_at", [600.5, 601.7, 603.1, 604.9])
 @pytest.mark.parametrize(("why", "within_s"), [(REFUSED, 2.5), (DOWN, 7.5), (None, 12.5)])
-def test_who_is_cut_off_says_so_soon_though_it_seldom_asks(
+def test_lost_connectivity_is_announced_quickly_despite_infrequent_probes(
     why: RpcRefusedError | None, within_s: float, cut_at: float
 ) -> None:
-    calls = Lines(cut_at, why=why)
-    assert cut_at < named_at(calls) <= cut_at + within_s
+    calls = FailingCalls(cut_at, why=why)
+    assert cut_at < announced_at(calls) <= cut_at + within_s
     assert calls.asked < cut_at / 4

@@ -140,7 +140,7 @@ async def restore_many_tokens(server: Server) -> None:
     assert server.store.part(AclComponent).token("secret-7", wall_ms=0) is not None
 
 
-async def make_lists_of_ones_own(_: Server) -> None:
+async def encode_many_lists(_: Server) -> None:
     lists = [Rows(range(100), lambda row: {"Number": row}, keep=bool) for _ in range(100)]
     await asyncio.gather(*(in_turns(encode(each)) for each in lists))
 
@@ -155,10 +155,12 @@ async def make_lists_of_ones_own(_: Server) -> None:
         follow_all,
         follow_one_key,
         restore_many_tokens,
-        make_lists_of_ones_own,
+        encode_many_lists,
     ],
 )
-def test_the_loop_is_never_away_for_long(situation: Callable[[Server], Awaitable[None]]) -> None:
+def test_event_loop_is_never_blocked_for_long(
+    situation: Callable[[Server], Awaitable[None]],
+) -> None:
     async def main(watch: Callable[[], None]) -> None:
         async with a_server() as server:
             await asyncio.sleep(0)

@@ -59,10 +59,12 @@ BODIES = st.recursive(LEAVES, lambda inner: st.lists(inner, max_size=7), max_lea
 @given(st.lists(BODIES, min_size=1, max_size=30))
 @example([[], {}, [["x"]], ["kv.list", [5], "stale", 0, 0, 0], ["x", 2**64 - 1]])
 @settings(max_examples=25, deadline=None)
-def test_whatever_a_method_is_called_with_it_answers_or_refuses(bodies: list[object]) -> None:
+def test_rpc_methods_respond_to_or_reject_arbitrary_bodies(bodies: list[object]) -> None:
     async def scenario() -> None:
         store = server_store()
-        calls = [one.handler for one in store.methods.values() if isinstance(one, RpcMethod)]
+        calls = [
+            method.handler for method in store.methods.values() if isinstance(method, RpcMethod)
+        ]
         for method in calls:
             for body in bodies:
                 # Nothing is written, so blocking queries time out.
@@ -75,7 +77,7 @@ def test_whatever_a_method_is_called_with_it_answers_or_refuses(bodies: list[obj
 
 
 @pytest.mark.parametrize("question", [("kv.get", "app/color"), ("kv.list", "app/")])
-def test_whoever_watches_an_empty_store_waits_for_the_first_write(
+def test_blocking_query_on_an_empty_store_waits_for_the_first_write(
     question: tuple[str, str],
 ) -> None:
     async def scenario() -> None:
@@ -127,7 +129,7 @@ def test_server_rejects_reads_until_its_state_is_loaded(
     asyncio.run(scenario())
 
 
-def test_a_server_that_is_alive_and_does_not_answer_the_leader_is_named() -> None:
+def test_live_server_that_does_not_respond_to_the_leader_is_reported() -> None:
     """For example a server with a full disk, which other agents cannot otherwise detect."""
 
     async def health() -> dict[str, object]:
@@ -165,9 +167,7 @@ class Closed:
         (MemberStatus.FAILED, "s1 does not answer"),
     ],
 )
-def test_an_agent_that_reaches_no_server_says_why_and_not_that_nobody_leads(
-    status: MemberStatus, cause: str
-) -> None:
+def test_agent_that_reaches_no_server_reports_the_cause(status: MemberStatus, cause: str) -> None:
     async def main() -> None:
         node = LocalNode("n1", OUR_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
         catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)

@@ -45,7 +45,7 @@ def tarred(**files: bytes) -> bytes:
     return content.getvalue()
 
 
-def test_what_was_written_is_read() -> None:
+def test_archive_round_trip() -> None:
     content = archive(b"some ", b"state")
     with read_archive_untrusted(io.BytesIO(content)) as found:
         assert found.meta.id == "2-12-1795699810902"
@@ -53,21 +53,21 @@ def test_what_was_written_is_read() -> None:
         assert (b"".join(found.state()), found.meta.is_ours) == (b"some state", True)
 
 
-def test_the_layout_is_that_of_consuls_files() -> None:
+def test_archive_layout_matches_consul() -> None:
     with tarfile.open(fileobj=io.BytesIO(archive(b"state")), mode="r:gz") as tar:
         assert tar.getnames() == ["meta.json", "state.bin", "SHA256SUMS"]
 
 
-def test_a_file_that_was_unpacked_and_packed_anew_is_read() -> None:
+def test_repacked_archive_is_read() -> None:
     content = io.BytesIO(archive(b"state"))
     with tarfile.open(fileobj=content, mode="r:gz") as tar:
         files = {name: tar.extractfile(name).read() for name in sorted(tar.getnames())}
     for form in (tarfile.GNU_FORMAT, tarfile.PAX_FORMAT):
         packed = io.BytesIO()
         with tarfile.open(fileobj=packed, mode="w:gz", format=form) as tar:
-            folder = tarfile.TarInfo("./")
-            folder.type, folder.size = tarfile.DIRTYPE, 4096
-            tar.addfile(folder)
+            directory = tarfile.TarInfo("./")
+            directory.type, directory.size = tarfile.DIRTYPE, 4096
+            tar.addfile(directory)
             for name, data in files.items():
                 entry = tarfile.TarInfo(f"./{name}")
                 # A fractional timestamp needs a separate header.
@@ -76,11 +76,11 @@ def test_a_file_that_was_unpacked_and_packed_anew_is_read() -> None:
         assert read(packed.getvalue()) == b"state"
 
 
-def consuls(*names: str, state: bytes = b"of Consul's" * 100) -> bytes:
+def consul_archive(*names: str, state: bytes = b"of Consul's" * 100) -> bytes:
     """Return a Consul archive with the named files, in that order."""
-    about = b'{"ID":"1","Index":7,"Term":1,"Version":1,"Size":1}'
-    sums = f"{sha256(about).hexdigest()}  meta.json\n{sha256(state).hexdigest()}  state.bin\n"
-    files = {"meta.json": about, "state.bin": state, "SHA256SUMS": sums.encode()}
+    metadata = b'{"ID":"1","Index":7,"Term":1,"Version":1,"Size":1}'
+    sums = f"{sha256(metadata).hexdigest()}  meta.json\n{sha256(state).hexdigest()}  state.bin\n"
+    files = {"meta.json": metadata, "state.bin": state, "SHA256SUMS": sums.encode()}
     return tarred(**{name.replace(".", "_"): files[name] for name in names})
 
 
@@ -97,27 +97,29 @@ def converted(given: SnapshotArchive) -> SnapshotArchive:
     [("meta.json", "state.bin", "SHA256SUMS"), ("state.bin", "SHA256SUMS", "meta.json")],
     ids=["as Consul does", "packed anew"],
 )
-def test_a_state_of_consuls_is_converted_in_whatever_order_it_comes(names: tuple[str, ...]) -> None:
-    with read_archive_untrusted(io.BytesIO(consuls(*names)), converted) as found:
+def test_consul_state_is_converted_in_any_file_order(names: tuple[str, ...]) -> None:
+    with read_archive_untrusted(io.BytesIO(consul_archive(*names)), converted) as found:
         assert b"".join(found.state()) == b"OF CONSUL'S" * 100
     with pytest.raises(ArchiveError, match="it cannot be converted"):
-        read_archive_untrusted(io.BytesIO(consuls(*names, state=b"?")), converted)
+        read_archive_untrusted(io.BytesIO(consul_archive(*names, state=b"?")), converted)
 
 
-def test_of_a_damaged_file_that_is_said_and_not_what_it_seems_to_have() -> None:
-    plain = gzip.decompress(consuls("meta.json", "state.bin", "SHA256SUMS", state=b"? damaged"))
+def test_checksum_error_takes_precedence_over_conversion_error() -> None:
+    plain = gzip.decompress(
+        consul_archive("meta.json", "state.bin", "SHA256SUMS", state=b"? damaged")
+    )
     content = gzip.compress(plain.replace(b"? damaged", b"! damaged"))
     with pytest.raises(ArchiveError, match="hash check failed"):
         read_archive_untrusted(io.BytesIO(content), converted)
 
 
-def test_a_file_that_was_compressed_in_parts_is_read() -> None:
+def test_multi_member_gzip_file_is_read() -> None:
     plain = gzip.decompress(archive(b"state" * 100))
     parts = [gzip.compress(plain[at : at + 700]) for at in range(0, len(plain), 700)]
     assert read(bytes(100).join(parts) + bytes(100)) == b"state" * 100
 
 
-def test_a_name_without_end_takes_no_memory() -> None:
+def test_huge_file_name_is_not_loaded_into_memory() -> None:
     name = tarfile.TarInfo("././@LongLink")
     name.type, name.size = tarfile.GNUTYPE_LONGNAME, 64 * 1024 * 1024
     content = gzip.compress(name.tobuf() + bytes(name.size), 1)
@@ -131,15 +133,15 @@ def test_a_name_without_end_takes_no_memory() -> None:
 
 
 @given(st.data())
-def test_a_file_that_is_cut_short_is_refused(data: st.DataObject) -> None:
+def test_truncated_archive_is_rejected(data: st.DataObject) -> None:
     content = archive(b"state" * 100)
-    kept = data.draw(st.integers(0, len(content) - 1))
+    length = data.draw(st.integers(0, len(content) - 1))
     with pytest.raises(ArchiveError):
-        read(content[:kept])
+        read(content[:length])
 
 
 @given(st.data())
-def test_a_damaged_file_is_refused_or_says_the_same(data: st.DataObject) -> None:
+def test_corrupt_archive_is_rejected_or_read_unchanged(data: st.DataObject) -> None:
     content = bytearray(archive(b"state" * 100))
     content[data.draw(st.integers(0, len(content) - 1))] ^= data.draw(st.integers(1, 255))
     try:
@@ -151,7 +153,7 @@ def test_a_damaged_file_is_refused_or_says_the_same(data: st.DataObject) -> None
 
 
 @given(st.binary(max_size=200))
-def test_arbitrary_bytes_are_refused(content: bytes) -> None:
+def test_arbitrary_bytes_are_rejected(content: bytes) -> None:
     for each in (content, gzip.compress(content)):
         with pytest.raises(ArchiveError):
             read(each)
@@ -184,13 +186,13 @@ def test_arbitrary_bytes_are_refused(content: bytes) -> None:
     ],
     ids=["empty", "short", "no gzip", "no tar", "cut", "no sums", "other files"],
 )
-def test_what_is_wrong_is_said(content: bytes, text: str) -> None:
+def test_error_messages_match_consul(content: bytes, text: str) -> None:
     with pytest.raises(ArchiveError) as failure:
         read(content)
     assert str(failure.value) == text
 
 
-def test_what_is_inside_is_counted() -> None:
+def test_state_contents_are_counted() -> None:
     store = StoreState()
     for index, body in enumerate(
         (["a\udcff", b"1", 0], ["b", b"2", 0], ["a\udcff", b"3", 0]), start=1

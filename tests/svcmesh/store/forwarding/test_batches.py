@@ -46,7 +46,7 @@ def add(batches: WriteBatches, key: str, value: bytes = b"v") -> "asyncio.Future
     return batches.add(CommandKind.SET, [key, value, 0])
 
 
-def test_writes_of_one_turn_go_together_and_get_their_own_answers() -> None:
+def test_writes_in_one_loop_iteration_share_a_batch_and_get_their_own_results() -> None:
     async def scenario() -> None:
         leader = Leader()
         batches = leader.batches_of()
@@ -95,7 +95,7 @@ def test_each_write_has_its_own_verdict() -> None:
     run(scenario)
 
 
-def test_a_verdict_of_no_form_keeps_theirs_from_nobody_else() -> None:
+def test_malformed_result_does_not_affect_other_writes() -> None:
     async def scenario() -> None:
         deep: list[Any] = []
         for _ in range(2000):
@@ -107,23 +107,23 @@ def test_a_verdict_of_no_form_keeps_theirs_from_nobody_else() -> None:
         batches = WriteBatches(pass_on, lambda _, __: False, LeaderWaitPolicy(0))
         *unknown, known = (add(batches, key) for key in "abc")
         assert await known == ["ok", True]
-        for one in unknown:
+        for future in unknown:
             with pytest.raises(OutcomeUnknownError):
-                await one
+                await future
 
     run(scenario)
 
 
-def test_a_write_that_finds_no_leader_waits_for_the_next() -> None:
+def test_write_is_retried_until_there_is_a_leader() -> None:
     async def scenario() -> None:
-        asked: list[str] = []
+        attempts: list[str] = []
 
         def answer(key: str) -> list[Any]:
-            asked.append(key)
-            return ["no-leader", ""] if len(asked) < 3 else ["ok", key]
+            attempts.append(key)
+            return ["no-leader", ""] if len(attempts) < 3 else ["ok", key]
 
         assert await add(Leader(answer).batches_of(lasts_s=60.0), "a") == ["ok", "a"]
-        assert asked == ["a", "a", "a"]
+        assert attempts == ["a", "a", "a"]
 
     run(scenario)
 
@@ -141,17 +141,17 @@ def test_a_batch_that_fails_fails_all_of_its_writes() -> None:
     run(scenario)
 
 
-def test_a_write_that_nobody_waits_for_any_more_leaves_the_others_theirs() -> None:
+def test_cancelled_write_does_not_affect_other_writes() -> None:
     async def scenario() -> None:
         batches = Leader().batches_of()
-        gone, other = add(batches, "a"), add(batches, "b")
-        gone.cancel()
+        cancelled, other = add(batches, "a"), add(batches, "b")
+        cancelled.cancel()
         assert await other == ["ok", "b"]
 
     run(scenario)
 
 
-def test_somebody_who_fails_with_an_answer_keeps_theirs_from_nobody_else() -> None:
+def test_failing_callback_does_not_affect_other_writes() -> None:
     def fail(_: object) -> None:
         raise ValueError("a mistake of ours")
 
@@ -164,7 +164,7 @@ def test_somebody_who_fails_with_an_answer_keeps_theirs_from_nobody_else() -> No
     run(scenario)
 
 
-def test_a_batch_needs_no_task_where_the_leader_can_be_called_directly() -> None:
+def test_fast_path_sends_a_batch_without_a_task() -> None:
     begun: list[Callable[[Any], None]] = []
 
     def begin(writes: list[PackedWrite], done: Callable[[Any], None]) -> bool:
@@ -187,7 +187,7 @@ def test_a_batch_needs_no_task_where_the_leader_can_be_called_directly() -> None
     run(scenario)
 
 
-def test_who_knows_no_leader_leaves_a_batch_to_the_others() -> None:
+def test_batch_falls_back_to_other_servers_if_the_first_knows_no_leader() -> None:
     def begin(_: list[PackedWrite], done: Callable[[Any], None]) -> bool:
         done(NoLeaderError())
         return True
@@ -214,12 +214,12 @@ def test_who_knows_no_leader_leaves_a_batch_to_the_others() -> None:
         b"\x92\xa3txn" + b"\x91" * 100_000 + b"\xc0",
     ],
 )
-def test_what_is_no_write_is_refused(packed: object) -> None:
+def test_malformed_write_is_rejected(packed: object) -> None:
     with pytest.raises(DecodeError):
         unpack_write_untrusted(packed)
 
 
-def test_outcomes_travel_as_verdicts() -> None:
+def test_outcomes_are_converted_to_wire_format() -> None:
     assert verdict_of(["ok", 1]) == ["ok", 1]
     assert verdict_of(NoLeaderError())[0] == "no-leader"
     assert verdict_of(OutcomeUnknownError("lost")) == ["outcome-unknown", "lost"]

@@ -20,7 +20,7 @@ from svcmesh.store.state import CommandKind
 from svcmesh.store.state.cluster_version import ACCESS, MESH, SMALL_BYTES_MAX
 
 
-def nobody() -> Forwarder:
+def forwarder_without_servers() -> Forwarder:
     return Forwarder(RpcPool(), list, None, Random(1))
 
 
@@ -28,7 +28,7 @@ def run(scenario: Callable[[StoreClient, list[float]], Coroutine[Any, Any, None]
     """Run a scenario on a client whose first two queries find no leader, recording `wait_s`."""
 
     async def main() -> None:
-        service = StoreClient(nobody(), None)
+        service = StoreClient(forwarder_without_servers(), None)
         waits: list[float] = []
 
         async def serve(*_: object, wait_s: float, **__: object) -> ReadResult:
@@ -44,7 +44,7 @@ def run(scenario: Callable[[StoreClient, list[float]], Coroutine[Any, Any, None]
     asyncio.run(main())
 
 
-def test_a_question_waits_for_the_next_leader() -> None:
+def test_query_waits_for_the_next_leader() -> None:
     async def scenario(service: StoreClient, waits: list[float]) -> None:
         answer = await service.query("kv.get", "k", index=5, wait_s=60.0)
         assert answer.index == 7
@@ -55,7 +55,7 @@ def test_a_question_waits_for_the_next_leader() -> None:
     run(scenario)
 
 
-def test_of_a_batch_with_a_write_that_cannot_be_read_nothing_is_done() -> None:
+def test_batch_with_a_malformed_write_is_rejected_entirely() -> None:
     async def main() -> None:
         proposed: list[object] = []
         # A minimal fake leader.
@@ -64,7 +64,7 @@ def test_of_a_batch_with_a_write_that_cannot_be_read_nothing_is_done() -> None:
             keeper=SimpleNamespace(is_settled=True),
             commands=SimpleNamespace(begin=lambda *write: proposed.append(write)),
         )
-        service = StoreClient(nobody(), cast("StoreServer", leader))
+        service = StoreClient(forwarder_without_servers(), cast("StoreServer", leader))
         good = msgpack.packb([CommandKind.SET.value, ["k", b"v", 0]])
         unknown = msgpack.packb(["kind of a later release", []])
         with pytest.raises(RpcError):
@@ -74,9 +74,9 @@ def test_of_a_batch_with_a_write_that_cannot_be_read_nothing_is_done() -> None:
     asyncio.run(main())
 
 
-def test_an_answer_of_no_form_is_refused_in_words() -> None:
+def test_malformed_response_raises_store_error() -> None:
     async def main() -> None:
-        forwarder = nobody()
+        forwarder = forwarder_without_servers()
         service = StoreClient(forwarder, None)
 
         async def answer(*_: object, **__: object) -> object:
@@ -89,7 +89,7 @@ def test_an_answer_of_no_form_is_refused_in_words() -> None:
     asyncio.run(main())
 
 
-def test_a_large_value_is_not_passed_on_to_servers_of_an_older_release() -> None:
+def test_large_value_is_not_forwarded_to_older_servers() -> None:
     async def main() -> None:
         address = ("127.0.0.1", 8300)
         old = KnownServer(
@@ -105,7 +105,7 @@ def test_a_large_value_is_not_passed_on_to_servers_of_an_older_release() -> None
     asyncio.run(main())
 
 
-def test_a_name_that_is_no_utf_8_is_asked_for_only_where_every_server_can_read_it() -> None:
+def test_query_for_a_non_utf_8_name_is_not_forwarded_to_older_servers() -> None:
     async def main() -> None:
         address = ("127.0.0.1", 8300)
         old = KnownServer("id", "s1", address, 0, ServerLiveness.ALIVE, store=StoreTag(reads=MESH))

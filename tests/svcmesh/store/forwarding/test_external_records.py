@@ -43,14 +43,14 @@ def saved_file(state: StoreState) -> BytesIO:
     return file
 
 
-def test_a_file_has_them_and_says_how_many() -> None:
+def test_archive_contains_and_counts_external_records() -> None:
     with read_archive_untrusted(saved_file(StoreState())) as archive:
         assert archive.external_records() == SAVED
         counted = {what: number for what, number, _ in count_state(archive.state())}
     assert (counted["Prepared queries"], counted["Nodes without an agent"]) == (1, 1)
 
 
-def test_the_state_machine_reads_over_them() -> None:
+def test_state_machine_ignores_external_records() -> None:
     with read_archive_untrusted(saved_file(StoreState())) as archive:
         loaded = StoreState().load(archive.state())
     restored = StoreState()
@@ -58,7 +58,7 @@ def test_the_state_machine_reads_over_them() -> None:
     assert b"".join(restored.freeze()) == b"".join(StoreState().freeze())
 
 
-def test_a_file_of_an_earlier_release_says_nothing_about_them() -> None:
+def test_archive_from_an_earlier_release_has_no_external_records() -> None:
     file = BytesIO()
     write_archive(file, META, StoreState().freeze(), now_ms=1)
     file.seek(0)
@@ -66,7 +66,7 @@ def test_a_file_of_an_earlier_release_says_nothing_about_them() -> None:
         assert archive.external_records() is None
 
 
-def test_restored_they_are_the_only_ones() -> None:
+def test_restore_replaces_all_external_records() -> None:
     async def scenario() -> None:
         node = LocalNode("n1", "00000000-0000-4000-8000-000000000001", "dc1", 1, 1, False)
         catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
@@ -83,14 +83,14 @@ def test_restored_they_are_the_only_ones() -> None:
     asyncio.run(scenario())
 
 
-def test_many_are_published_in_few_steps() -> None:
+def test_many_records_are_published_in_few_batches() -> None:
     async def scenario() -> None:
         node = LocalNode("n1", "00000000-0000-4000-8000-000000000001", "dc1", 1, 1, False)
         catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
         before = catalog.view.index
         many = (NodeRecord(f"out{number}", "10.0.0.1", "dc1") for number in range(1000))
         await external_records.replace_all(
-            catalog, {RecordKey(one.name, Kind.NODE, ""): one for one in many}
+            catalog, {RecordKey(record.name, Kind.NODE, ""): record for record in many}
         )
         assert len(catalog.view.nodes()) == 1000
         # Each batch wakes all blocking queries.
@@ -100,7 +100,7 @@ def test_many_are_published_in_few_steps() -> None:
     asyncio.run(scenario())
 
 
-def test_very_many_are_packed_in_turns() -> None:
+def test_many_records_are_packed_incrementally() -> None:
     async def main(watch: Callable[[], None]) -> None:
         records = repeat((RecordKey("mainframe", Kind.SERVICE, "legacy"), SERVICE), 20_000)
         watch()

@@ -79,71 +79,73 @@ def follower(leader: str | None) -> Consensus:
     return cast("Consensus", found)
 
 
-def passing(pool: Pool, consensus: Consensus | None = None) -> Forwarder:
+def new_forwarder(pool: Pool, consensus: Consensus | None = None) -> Forwarder:
     return Forwarder(cast("RpcPool", pool), lambda: SERVERS, consensus, Random(1))
 
 
-def ask(
+def forward(
     pool: Pool, consensus: Consensus | None = None, *, hops: int = 0, is_write: bool = False
 ) -> object:
     async def main() -> object:
-        on = passing(pool, consensus)
+        on = new_forwarder(pool, consensus)
         return await on.call("m", None, hops=hops, timeout_s=10.0, is_write=is_write)
 
     return asyncio.run(main())
 
 
-def test_a_server_asks_its_leader_and_nobody_else() -> None:
+def test_server_forwards_only_to_its_leader() -> None:
     pool = Pool("answer")
-    assert ask(pool, follower("s2")) == "answer"
+    assert forward(pool, follower("s2")) == "answer"
     assert pool.asked == ["s2"]
     for leader in (None, "s0"):
         with pytest.raises(NoLeaderError):
-            ask(Pool(), follower(leader))
+            forward(Pool(), follower(leader))
 
 
-def test_who_seems_to_be_cut_off_is_asked_last() -> None:
+def test_unresponsive_server_is_tried_last() -> None:
     for cut_off in WHERE.values():
         pool = Pool(NEVER_SENT[1], NEVER_SENT[1], "answer", unheard=[cut_off])
-        assert ask(pool) == "answer"
+        assert forward(pool) == "answer"
         assert pool.asked[2] == cut_off
 
 
-def test_what_has_come_too_far_goes_no_further() -> None:
+def test_request_at_the_hop_limit_is_not_forwarded() -> None:
     with pytest.raises(NoLeaderError):
-        ask(Pool(), follower("s2"), hops=2)
+        forward(Pool(), follower("s2"), hops=2)
 
 
 @pytest.mark.parametrize("is_write", [False, True])
 @pytest.mark.parametrize("failure", NEVER_SENT)
-def test_what_was_not_done_is_asked_of_the_next(failure: SvcmeshError, is_write: bool) -> None:
+def test_unexecuted_request_is_retried_on_the_next_server(
+    failure: SvcmeshError, is_write: bool
+) -> None:
     pool = Pool(failure, failure, "answer")
-    assert ask(pool, is_write=is_write) == "answer"
+    assert forward(pool, is_write=is_write) == "answer"
     assert sorted(pool.asked) == ["s0", "s1", "s2"]
     with pytest.raises(NoLeaderError):
-        ask(Pool(failure, failure, failure), is_write=is_write)
+        forward(Pool(failure, failure, failure), is_write=is_write)
 
 
 @pytest.mark.parametrize("failure", LOST)
-def test_a_read_that_was_lost_is_asked_again_and_a_write_is_not(failure: SvcmeshError) -> None:
-    assert ask(Pool(failure, "answer")) == "answer"
+def test_lost_read_is_retried_but_lost_write_is_not(failure: SvcmeshError) -> None:
+    assert forward(Pool(failure, "answer")) == "answer"
     pool = Pool(failure, "answer")
     with pytest.raises(OutcomeUnknownError, match="which may have happened"):
-        ask(pool, is_write=True)
+        forward(pool, is_write=True)
     assert len(pool.asked) == 1
 
 
-def test_what_a_server_says_of_a_failure_is_kept() -> None:
+def test_server_error_text_is_preserved() -> None:
     for is_write in (False, True):
         with pytest.raises(OutcomeUnknownError, match="unsure"):
-            ask(Pool(RpcError(UNKNOWN, "unsure")), is_write=is_write)
+            forward(Pool(RpcError(UNKNOWN, "unsure")), is_write=is_write)
         with pytest.raises(StoreError, match="bad key"):
-            ask(Pool(RpcError("refused", "bad key")), is_write=is_write)
+            forward(Pool(RpcError("refused", "bad key")), is_write=is_write)
 
 
-def test_a_leader_whose_release_does_not_know_the_method_is_to_be_upgraded() -> None:
+def test_unknown_method_error_says_to_upgrade_the_server() -> None:
     with pytest.raises(StoreError, match="server n2 is too old for this request: upgrade it"):
-        ask(Pool(RpcError("unknown-method", "acl.request")), follower("s2"))
+        forward(Pool(RpcError("unknown-method", "acl.request")), follower("s2"))
 
 
 @pytest.mark.parametrize(
@@ -155,28 +157,28 @@ def test_a_leader_whose_release_does_not_know_the_method_is_to_be_upgraded() -> 
         ({"of": "another form"}, OutcomeUnknownError),
     ],
 )
-def test_writes_without_a_task_come_to_the_same(outcome: object, done: type) -> None:
+def test_fast_path_reports_the_same_outcomes(outcome: object, done: type) -> None:
     async def main() -> None:
-        told: list[object] = []
+        results: list[object] = []
         pool = Pool(outcome)
-        assert passing(pool, follower("s1")).begin_writes([b"w"], told.append)
+        assert new_forwarder(pool, follower("s1")).begin_writes([b"w"], results.append)
         assert pool.asked == ["s1"]
-        assert [type(one) for one in told] == [done]
+        assert [type(result) for result in results] == [done]
 
     asyncio.run(main())
 
 
 @pytest.mark.parametrize("leader", [None, "s0"])
-def test_writes_take_the_ordinary_way_where_no_other_leads(leader: str | None) -> None:
+def test_fast_path_is_skipped_without_a_remote_leader(leader: str | None) -> None:
     async def main() -> None:
         pool = Pool("answer")
-        assert not passing(pool, follower(leader)).begin_writes([b"w"], lambda _: None)
+        assert not new_forwarder(pool, follower(leader)).begin_writes([b"w"], lambda _: None)
         assert pool.asked == []
 
     asyncio.run(main())
 
 
-def test_an_agent_that_is_no_server_passes_writes_on_to_any_as_often_as_it_may() -> None:
+def test_client_agent_fast_path_obeys_the_rate_limit() -> None:
     async def main() -> None:
         pool, limits = Pool([], []), limited(rpc_rate=1, rpc_max_burst=1)
         rate = CallRate(lambda: limits, now=asyncio.get_running_loop().time())
@@ -187,7 +189,7 @@ def test_an_agent_that_is_no_server_passes_writes_on_to_any_as_often_as_it_may()
     asyncio.run(main())
 
 
-def test_a_write_that_finds_no_connection_does_not_count_as_a_call() -> None:
+def test_unsent_write_does_not_count_against_the_rate_limit() -> None:
     async def main() -> None:
         limits = limited(rpc_rate=1, rpc_max_burst=1)
         rate = CallRate(lambda: limits, now=asyncio.get_running_loop().time())
@@ -198,19 +200,19 @@ def test_a_write_that_finds_no_connection_does_not_count_as_a_call() -> None:
     asyncio.run(main())
 
 
-def test_a_server_that_has_stopped_asks_any_other() -> None:
+def test_stopped_server_forwards_to_any_other_server() -> None:
     stopped = cast("Any", follower(None))
     stopped.takes_part = False
     pool = Pool("answer")
-    assert ask(pool, stopped) == "answer"
+    assert forward(pool, stopped) == "answer"
     assert pool.asked[0] != "s0"
 
 
-def test_a_new_leader_is_noticed_at_once() -> None:
+def test_new_leader_is_used_immediately() -> None:
     async def main() -> None:
         consensus = cast("Any", follower("s1"))
         pool = Pool([], [])
-        on = passing(pool, consensus)
+        on = new_forwarder(pool, consensus)
         on.begin_writes([b"w"], lambda _: None)
         consensus.leader = "s2"
         on.begin_writes([b"w"], lambda _: None)
@@ -224,7 +226,7 @@ def limited(**given: int) -> LimitsConfig:
     return replace(load_config({"dev": True}, []).limits, **given)
 
 
-def test_an_agent_asks_the_servers_no_more_often_than_it_may() -> None:
+def test_call_rate_allows_a_burst_and_then_the_configured_rate() -> None:
     limits = limited(rpc_rate=2, rpc_max_burst=3)
     rate = CallRate(lambda: limits, now=100.0)
     assert [rate.take(100.0) for _ in range(4)] == [True, True, True, False]
@@ -235,7 +237,7 @@ def test_an_agent_asks_the_servers_no_more_often_than_it_may() -> None:
     assert all(rate.take(1000.0) for _ in range(5000))
 
 
-def test_who_asks_too_often_is_refused_before_anybody_is_asked() -> None:
+def test_rate_limited_call_is_rejected_without_contacting_a_server() -> None:
     async def main() -> None:
         pool, none = Pool(), limited(rpc_rate=1, rpc_max_burst=0)
         rate = CallRate(lambda: none, now=0.0)
@@ -261,11 +263,11 @@ def test_who_asks_too_often_is_refused_before_anybody_is_asked() -> None:
         ),
     ],
 )
-def test_that_no_server_can_be_asked_is_not_told_as_that_nobody_leads(
+def test_unreachable_servers_are_distinguished_from_no_leader(
     outcomes: list[SvcmeshError], text: str
 ) -> None:
     with pytest.raises(NoLeaderError) as refused:
-        ask(Pool(*outcomes))
+        forward(Pool(*outcomes))
     assert str(refused.value) == text
 
 

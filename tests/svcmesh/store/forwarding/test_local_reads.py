@@ -62,7 +62,7 @@ def run(scenario: Callable[[Local], Coroutine[Any, Any, None]]) -> None:
     asyncio.run(main())
 
 
-def test_an_answer_is_made_once_for_all_who_ask_meanwhile_though_the_first_hangs_up() -> None:
+def test_concurrent_queries_share_a_result_even_if_the_first_is_cancelled() -> None:
     async def scenario(local: Local) -> None:
         first, second, third = (local.ask("t/") for _ in range(3))
         await asyncio.sleep(0)
@@ -72,7 +72,7 @@ def test_an_answer_is_made_once_for_all_who_ask_meanwhile_though_the_first_hangs
     run(scenario)
 
 
-def test_who_asks_after_a_change_sees_it_though_an_older_answer_is_being_made() -> None:
+def test_query_after_a_change_does_not_share_an_older_result() -> None:
     async def scenario(local: Local) -> None:
         await local.ask("t/")
         before = local.ask("t/")
@@ -86,7 +86,7 @@ def test_who_asks_after_a_change_sees_it_though_an_older_answer_is_being_made() 
 
 
 @pytest.mark.parametrize("prefix", ["t/", "t/000"])
-def test_followers_are_told_of_changes_of_what_they_follow_only(prefix: str) -> None:
+def test_blocking_queries_wake_only_for_their_prefix(prefix: str) -> None:
     async def scenario(local: Local) -> None:
         index = (await local.ask(prefix)).index
         following = [local.ask(prefix, index) for _ in range(50)]
@@ -102,7 +102,7 @@ def test_followers_are_told_of_changes_of_what_they_follow_only(prefix: str) -> 
 
 
 @pytest.mark.parametrize("name", ["kv.list", "kv.locks"])
-def test_no_moment_is_too_early_for_a_change_that_somebody_waits_for(
+def test_blocking_query_never_misses_an_early_change(
     monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     monkeypatch.setattr(time_slicing, "SHORT_S", 0.0)
@@ -121,7 +121,7 @@ def test_no_moment_is_too_early_for_a_change_that_somebody_waits_for(
     run(scenario)
 
 
-def test_who_has_seen_more_at_another_server_is_shown_nothing_older() -> None:
+def test_client_that_saw_a_later_index_gets_no_older_data() -> None:
     async def scenario(local: Local) -> None:
         local.catch_up = lambda: local.write("t/0000", b"seen")
         following = local.ask("t/", index=2)
@@ -136,7 +136,7 @@ def test_who_has_seen_more_at_another_server_is_shown_nothing_older() -> None:
     run(scenario)
 
 
-def test_who_has_waited_long_enough_gets_what_there_is() -> None:
+def test_blocking_query_returns_current_state_on_timeout() -> None:
     async def scenario(local: Local) -> None:
         answer = await local.ask("t/", index=1, wait_s=0.01)
         assert (answer.index, len(answer.value)) == (1, KEYS)

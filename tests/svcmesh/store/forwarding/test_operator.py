@@ -39,8 +39,8 @@ async def operating() -> AsyncIterator[tuple[Group, GroupOperator]]:
         first = await servers.grow()
         store, pool = StoreState(), RpcPool()
         forwarder = Forwarder(pool, list, first, Random(1))
-        looked_after = RaftCluster(first, store, pool, known_servers, expects=3)
-        yield servers, GroupOperator(forwarder, looked_after, known_servers)
+        cluster = RaftCluster(first, store, pool, known_servers, expects=3)
+        yield servers, GroupOperator(forwarder, cluster, known_servers)
         await pool.close()
 
 
@@ -52,7 +52,7 @@ def run(scenario: Callable[[Group, GroupOperator], Coroutine[Any, Any, None]]) -
     asyncio.run(main())
 
 
-def test_the_configuration_names_servers_as_gossip_knows_them() -> None:
+def test_configuration_has_names_and_addresses_from_gossip() -> None:
     async def scenario(_: Group, operator: GroupOperator) -> None:
         found = await operator.configuration(ConsistencyMode.DEFAULT)
         assert [(s["id"], s["name"], s["address"]) for s in found["servers"]] == [
@@ -63,7 +63,7 @@ def test_the_configuration_names_servers_as_gossip_knows_them() -> None:
     run(scenario)
 
 
-def test_a_server_that_failed_is_ill_and_the_tolerance_is_gone() -> None:
+def test_failed_server_is_unhealthy_and_failure_tolerance_is_zero() -> None:
     async def scenario(_: Group, operator: GroupOperator) -> None:
         while True:
             found = await operator.health()
@@ -77,7 +77,7 @@ def test_a_server_that_failed_is_ill_and_the_tolerance_is_gone() -> None:
 
 
 @pytest.mark.parametrize(("kind", "value"), [("id", IDS[2]), ("address", "127.0.0.2:8300")])
-def test_a_removed_server_is_out_when_that_is_answered(kind: str, value: str) -> None:
+def test_server_removal_is_committed_before_it_returns(kind: str, value: str) -> None:
     async def scenario(servers: Group, operator: GroupOperator) -> None:
         await operator.remove(kind, value)
         leader = await servers.leader()
@@ -89,7 +89,7 @@ def test_a_removed_server_is_out_when_that_is_answered(kind: str, value: str) ->
     run(scenario)
 
 
-def test_leadership_goes_to_whom_it_is_given_and_to_nobody_who_is_none() -> None:
+def test_leadership_is_transferred_only_to_another_voter() -> None:
     async def scenario(servers: Group, operator: GroupOperator) -> None:
         for wrong in ("nobody", IDS[0]):
             with pytest.raises(StoreError):
@@ -100,7 +100,7 @@ def test_leadership_goes_to_whom_it_is_given_and_to_nobody_who_is_none() -> None
     run(scenario)
 
 
-def test_leadership_goes_to_one_that_is_alive_when_nobody_is_named() -> None:
+def test_leadership_is_transferred_to_a_live_voter_by_default() -> None:
     async def scenario(servers: Group, operator: GroupOperator) -> None:
         assert await operator.transfer("")
         await until(lambda: servers.network.servers[IDS[1]].is_leader)
@@ -108,7 +108,7 @@ def test_leadership_goes_to_one_that_is_alive_when_nobody_is_named() -> None:
     run(scenario)
 
 
-def test_a_question_of_no_form_is_refused() -> None:
+def test_malformed_request_is_rejected() -> None:
     async def scenario(_: Group, operator: GroupOperator) -> None:
         for body in (None, ["remove"], ["nothing", [], 0], ["remove", ["id"], 0]):
             with pytest.raises(Exception, match=r"Expected|unknown operation"):

@@ -32,7 +32,7 @@ async def no_leader() -> str | None:
     return None
 
 
-def test_who_hangs_up_while_it_takes_effect_leaves_nothing_half_restored() -> None:
+def test_restore_completes_if_the_client_disconnects_during_the_commit() -> None:
     file = saved_file(StoreState())
 
     class Service:
@@ -61,7 +61,7 @@ def test_who_hangs_up_while_it_takes_effect_leaves_nothing_half_restored() -> No
     asyncio.run(main())
 
 
-def test_a_restoration_goes_on_with_the_next_leader() -> None:
+def test_restore_restarts_with_the_next_leader() -> None:
     store = StoreState()
     store.apply(1, encode_command(CommandKind.SET, ["k", b"value", 0], wall_ms=0))
     file, written = saved_file(store), dict[str, list[CommandKind]]()
@@ -90,7 +90,7 @@ def test_a_restoration_goes_on_with_the_next_leader() -> None:
 
 
 @pytest.mark.parametrize(("here", "ending"), [(7, CommandKind.RESTORE_END), (3, None)])
-def test_an_older_server_restores_only_what_is_below_its_own_index(
+def test_older_cluster_restores_only_snapshots_below_its_index(
     here: int, ending: CommandKind | None
 ) -> None:
     store, written = StoreState(), list[CommandKind]()
@@ -120,7 +120,7 @@ def test_an_older_server_restores_only_what_is_below_its_own_index(
     assert written[-1:] == ([ending] if ending else [])
 
 
-def test_nothing_of_a_snapshot_is_sent_that_an_older_server_cannot_read() -> None:
+def test_snapshot_that_an_older_server_cannot_read_is_not_uploaded() -> None:
     store = StoreState()
     store.apply(1, encode_command(CommandKind.SET, ["k\udcff", b"", 0], wall_ms=0))
     file = saved_file(store)
@@ -165,7 +165,7 @@ def serving(catalog: Catalog) -> SnapshotService:
     return SnapshotService(service, pool, lambda: (), no_leader, server, catalog)
 
 
-def test_a_disk_without_room_for_a_snapshot_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_is_reported_when_saving(monkeypatch: pytest.MonkeyPatch) -> None:
     full = partial(open, "/dev/full", "r+b")
     opened = iter([full, tempfile.TemporaryFile])
     monkeypatch.setattr(tempfile, "TemporaryFile", lambda: next(opened)())
@@ -181,7 +181,7 @@ def test_a_disk_without_room_for_a_snapshot_is_said(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("is_left", [False, True])
-def test_a_snapshot_is_held_as_long_as_somebody_reads_from_it(
+def test_open_snapshot_is_closed_when_idle_or_at_shutdown(
     is_left: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if is_left:

@@ -24,7 +24,7 @@ def command(kind: CommandKind, body: list[object]) -> bytes:
     return encode_command(kind, body, wall_ms=1)
 
 
-def made(name: str) -> bytes:
+def create_token(name: str) -> bytes:
     token = Token(f"of-{name}", name, policies=(GLOBAL_MANAGEMENT,))
     return command(CommandKind.ACCESS_SET, [encode_record(token), 0])
 
@@ -34,7 +34,7 @@ class Restarted:
 
     def __init__(self, *log: bytes) -> None:
         self.state = StoreState()
-        self.state.apply(1, made("revoked"))
+        self.state.apply(1, create_token("revoked"))
         entries = [
             LogEntry(LogIndex(index), Term(1), EntryKind.COMMAND, data)
             for index, data in enumerate(log, start=2)
@@ -55,9 +55,9 @@ class Restarted:
         return StoredTokens(cast("StoreServer", self), named.__contains__)
 
 
-def test_without_a_leader_tokens_count_as_at_the_end_of_the_log() -> None:
+def test_without_a_leader_tokens_resolve_as_of_the_end_of_the_log() -> None:
     deleted = command(CommandKind.ACCESS_DELETE, ["token", ["of-revoked"]])
-    server = Restarted(made("root"), deleted)
+    server = Restarted(create_token("root"), deleted)
     tokens = server.tokens()
     root = tokens.recall("root")
     assert root is not None
@@ -72,13 +72,13 @@ def test_without_a_leader_tokens_count_as_at_the_end_of_the_log() -> None:
 def test_token_from_snapshot_is_used_only_while_the_unapplied_log_confirms_it() -> None:
     deleted = command(CommandKind.ACCESS_DELETE, ["token", ["of-revoked"]])
     assert Restarted(deleted).tokens().known("revoked") is None
-    server = Restarted(made("other"))
+    server = Restarted(create_token("other"))
     assert server.tokens().known("revoked") is not None
     server.consensus.leader = "s2"
     assert server.tokens().known("revoked") is None
 
 
-def test_what_a_token_may_do_is_told_by_its_accessor_only_if_a_query_names_it() -> None:
+def test_lookup_by_accessor_requires_a_prepared_query_that_uses_the_token() -> None:
     async def ask(tokens: StoredTokens) -> Any:
         return await tokens.methods[METHOD].handler(["accessor", "of-revoked"], 1.0)
 
@@ -89,7 +89,7 @@ def test_what_a_token_may_do_is_told_by_its_accessor_only_if_a_query_names_it() 
     assert accessor == "of-revoked"
 
 
-def test_the_configured_token_is_not_unknown_before_a_new_group_has_made_it() -> None:
+def test_lookup_of_the_configured_token_waits_until_a_new_cluster_creates_it() -> None:
     async def nothing() -> None:
         return
 

@@ -56,7 +56,7 @@ def world() -> World:
     return World()
 
 
-def test_a_token_may_what_its_policies_roles_and_identities_allow_here(world: World) -> None:
+def test_token_gets_the_local_rules_of_its_policies_roles_and_identities(world: World) -> None:
     world.put(READS_APP)
     world.put(Policy("p2", "far", text='key "x" { policy = "read" }', datacenters=("dc2",)))
     world.put(Role("r1", "ops", policies=("p1", "p2"), nodes=(NodeIdentity("n1", "DC1"),)))
@@ -69,7 +69,7 @@ def test_a_token_may_what_its_policies_roles_and_identities_allow_here(world: Wo
     assert not world.may("s2", Resource.SERVICE, AccessLevel.READ, "web")
 
 
-def test_who_changes_a_policy_or_role_changes_what_tokens_may(world: World) -> None:
+def test_changing_a_policy_or_role_updates_token_permissions(world: World) -> None:
     seen = world.put(READS_APP)[1]
     world.put(Role("r1", "ops", policies=("p1",)))
     world.put(Token("t1", "s1", roles=("r1",)))
@@ -81,7 +81,7 @@ def test_who_changes_a_policy_or_role_changes_what_tokens_may(world: World) -> N
     assert not world.may("s1", Resource.KEY, AccessLevel.WRITE, "b")
 
 
-def test_a_secret_is_known_until_its_token_is_deleted_replaced_or_over(world: World) -> None:
+def test_secret_resolves_until_its_token_is_deleted_replaced_or_expired(world: World) -> None:
     assert world.may("s1", Resource.KEY, AccessLevel.READ) is None
     seen = world.put(Token("t1", "s1", policies=(GLOBAL_MANAGEMENT,)))[1]
     assert world.may("s1", Resource.ACL, AccessLevel.WRITE)
@@ -94,7 +94,7 @@ def test_a_secret_is_known_until_its_token_is_deleted_replaced_or_over(world: Wo
     assert world.may("s3", Resource.ACL, AccessLevel.WRITE) is None
 
 
-def test_nobody_writes_over_what_he_has_not_seen(world: World) -> None:
+def test_write_with_a_stale_index_is_not_applied(world: World) -> None:
     seen = world.put(READS_APP)[1]
     assert world.put(READS_APP) == ["ok", 0]
     world.drop("policy", "p1")
@@ -102,7 +102,7 @@ def test_nobody_writes_over_what_he_has_not_seen(world: World) -> None:
     assert world.put(READS_APP, seen=seen) == ["ok", 0]
 
 
-def test_names_and_secrets_are_there_once(world: World) -> None:
+def test_names_and_secrets_are_unique(world: World) -> None:
     world.put(READS_APP)
     world.put(Token("t1", "s1"))
     assert world.put(Policy("p2", "APP-read")) == [
@@ -112,7 +112,7 @@ def test_names_and_secrets_are_there_once(world: World) -> None:
     assert world.put(Token("t2", "s1")) == ["error", "Invalid Token: SecretID is already in use"]
 
 
-def test_a_method_takes_its_rules_and_tokens_with_it(world: World) -> None:
+def test_deleting_an_auth_method_deletes_its_binding_rules_and_tokens(world: World) -> None:
     assert world.put(BindingRule("b1", "people", "role", "ops"))[0] == "error"
     world.put(AuthMethod("people", "jwt"))
     world.put(BindingRule("b1", "people", "role", "ops"))
@@ -122,7 +122,7 @@ def test_a_method_takes_its_rules_and_tokens_with_it(world: World) -> None:
     assert world.part.token("s1", wall_ms=NOW_MS) is None
 
 
-def test_the_first_token_is_made_once_and_again_by_its_index(world: World) -> None:
+def test_second_bootstrap_requires_the_reset_index(world: World) -> None:
     def first(accessor: str, reset_index: int) -> Any:
         token = encode_record(Token(accessor, f"s-{accessor}"))
         return world.run(CommandKind.ACCESS_BOOTSTRAP, token, reset_index)
@@ -133,7 +133,7 @@ def test_the_first_token_is_made_once_and_again_by_its_index(world: World) -> No
     assert first("t2", made_at)[1] > made_at
 
 
-def test_a_snapshot_has_all_of_it(world: World) -> None:
+def test_snapshot_restores_acl_state_and_wakes_watchers(world: World) -> None:
     world.put(READS_APP)
     world.put(Token("t1", "s1", policies=("p1",)))
     other = World()
@@ -145,7 +145,7 @@ def test_a_snapshot_has_all_of_it(world: World) -> None:
     assert woken
 
 
-def test_a_state_without_access_control_says_nothing_of_it(world: World) -> None:
+def test_snapshot_without_acl_changes_has_no_acl_fields(world: World) -> None:
     """Older servers must be able to read such a snapshot."""
     head = next(iter(world.store.freeze()))
     assert b"access" not in head
@@ -157,11 +157,11 @@ NESTED = b"\x9f" + encode_record(Token("t1", "s1"))[1:] + b"\x91" * 100_000 + b"
 
 
 @pytest.mark.parametrize("record", [b"", b"\x91\xa5token", b"\xc1", b"\x92\xa5token\x01", NESTED])
-def test_what_is_no_record_is_refused(world: World, record: bytes) -> None:
+def test_malformed_record_is_rejected(world: World, record: bytes) -> None:
     assert world.run(CommandKind.ACCESS_SET, record, 0)[0] == "error"
 
 
-def test_two_restored_tokens_with_one_secret_can_be_changed_and_deleted(world: World) -> None:
+def test_restored_tokens_with_the_same_secret_can_be_updated_and_deleted(world: World) -> None:
     """A crash here would stop every server from applying the log."""
     tokens = Token("t1", "s"), Token("t2", "s"), Token("t3", "s")
     world.part.take({ACCESS_KEY: pack_access(tokens, index=1, bootstrap_index=1)})

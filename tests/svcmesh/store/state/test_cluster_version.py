@@ -14,7 +14,7 @@ from svcmesh.store.state.cluster_version import (
     refusal,
 )
 
-NOVELTIES = (
+FEATURES = (
     VersionedFeature(
         2, "a transaction with get-or-empty", lambda kind, body: "get-or-empty" in str(body)
     ),
@@ -43,10 +43,10 @@ PLAIN, NEW = [["get"]], [["get-or-empty"]]
         ),
     ],
 )
-def test_what_a_group_cannot_have_in_its_log(
+def test_feature_above_the_cluster_version_is_rejected(
     body: object, level: int, reads: dict[str, int], why: str | None
 ) -> None:
-    new = new_in(CommandKind.TRANSACTION, body, NOVELTIES)
+    new = new_in(CommandKind.TRANSACTION, body, FEATURES)
     assert refusal(new, level=level, reads=reads) == why
 
 
@@ -58,7 +58,7 @@ def test_what_a_group_cannot_have_in_its_log(
         (CommandKind.TRANSACTION, [["get", "j", b"", 0, 0, ""], ["set", "k", LARGE, 0, 0, ""]]),
     ],
 )
-def test_large_values_wait_for_the_last_server_that_would_refuse_them(
+def test_large_values_are_rejected_until_all_servers_support_them(
     kind: CommandKind, body: list[object]
 ) -> None:
     why = refusal(new_in(kind, body), level=ACCESS, reads={"s1": LATEST, "s2": ACCESS})
@@ -66,7 +66,7 @@ def test_large_values_wait_for_the_last_server_that_would_refuse_them(
     assert new_in(CommandKind.SET, ["k", LARGE[1:], 0]) == []
 
 
-def test_a_snapshot_with_tokens_is_not_restored_where_a_server_cannot_read_them() -> None:
+def test_snapshot_with_tokens_is_rejected_until_all_servers_support_acls() -> None:
     store = StoreState()
 
     def why() -> str | None:
@@ -80,7 +80,7 @@ def test_a_snapshot_with_tokens_is_not_restored_where_a_server_cannot_read_them(
     assert why() == "access control: not every server can read that yet. Upgrade s1"
 
 
-def test_a_key_that_is_no_utf_8_waits_for_the_last_server_that_could_not_read_it() -> None:
+def test_non_utf_8_key_is_rejected_until_all_servers_support_it() -> None:
     store = StoreState()
 
     def why(kind: CommandKind, body: list[object]) -> str | None:
@@ -103,7 +103,7 @@ def test_a_key_that_is_no_utf_8_waits_for_the_last_server_that_could_not_read_it
 
 
 @pytest.mark.parametrize("body", [[], ["id"], ["id", 7]])
-def test_a_part_of_a_snapshot_that_is_none_is_left_to_whoever_applies_it(
+def test_malformed_restore_chunk_is_left_to_the_state_machine(
     body: list[object],
 ) -> None:
     assert new_in(CommandKind.RESTORE_PART, body) == []

@@ -19,7 +19,7 @@ SESSION = ["id", "name", "node", ["serfHealth"], [["web", ""]], 15, "release", "
         ("autopilot.set", [{"CleanupDeadServers": True}, None]),
     ],
 )
-def test_a_command_is_read_from_the_bytes_of_every_release(kind: str, body: list[object]) -> None:
+def test_commands_from_every_release_are_decoded(kind: str, body: list[object]) -> None:
     assert decode_command(msgpack.packb([kind, 5, body]))[:2] == (CommandKind(kind), 5)
 
 
@@ -39,6 +39,6 @@ def test_a_command_is_read_from_the_bytes_of_every_release(kind: str, body: list
         ("autopilot.set", [{}, "0"]),
     ],
 )
-def test_a_command_of_another_form_is_refused(kind: str, body: list[object]) -> None:
+def test_malformed_command_is_rejected(kind: str, body: list[object]) -> None:
     with pytest.raises(CommandError):
         decode_command(msgpack.packb([kind, 5, body]))

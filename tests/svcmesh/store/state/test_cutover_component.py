@@ -12,7 +12,7 @@ from svcmesh.store.state.cutover_component import CLOSED, CutoverComponent
 from tests.svcmesh.store.state.logs import Log, far, restore_above, restored
 
 
-def counts(store: StoreState) -> list[object]:
+def cutover_state(store: StoreState) -> list[object]:
     part = store.part(CutoverComponent)
     return [part.edition, part.phase]
 
@@ -26,16 +26,16 @@ def moving(log: Log) -> Log:
     return log
 
 
-def test_a_store_counts_from_the_moment_on_in_which_it_has_all_of_consuls(log: Log) -> None:
+def test_store_becomes_authoritative_atomically_with_the_import(log: Log) -> None:
     seen: list[object] = []
     moving(log).store.watch((COUNTS,), lambda: seen.append(log.store.keys.get("k")))
     assert log.do(CommandKind.RESTORE_MOVED, "r", 1) == 2
-    assert counts(log.store) == [2, "svcmesh"]
+    assert cutover_state(log.store) == [2, "svcmesh"]
     assert log.entry("k").modify_index == 1000
     assert seen == [log.entry("k")]
 
 
-def test_an_attempt_that_was_given_up_cannot_go_on(log: Log) -> None:
+def test_aborted_cutover_attempt_cannot_complete(log: Log) -> None:
     moving(log).do(CommandKind.COUNTS_SET, 1, "consul")
     assert log.answer(CommandKind.RESTORE_MOVED, "r", 1)[0] == "error"
     log.do(CommandKind.COUNTS_SET, 2, "moving")
@@ -43,11 +43,11 @@ def test_an_attempt_that_was_given_up_cannot_go_on(log: Log) -> None:
     assert log.store.keys.get("k") is None
 
 
-def test_a_restored_snapshot_does_not_say_whose_store_counts(log: Log) -> None:
+def test_restoring_a_snapshot_does_not_change_the_cutover_phase(log: Log) -> None:
     moving(log).do(CommandKind.RESTORE_MOVED, "r", 1)
     restore_above(log, b"".join(moving(Log()).store.freeze()))
-    assert counts(log.store) == [2, "svcmesh"]
-    assert counts(restored(b"".join(log.store.freeze())))[0] == 2
+    assert cutover_state(log.store) == [2, "svcmesh"]
+    assert cutover_state(restored(b"".join(log.store.freeze())))[0] == 2
 
 
 def returning(log: Log) -> Log:
@@ -57,7 +57,7 @@ def returning(log: Log) -> Log:
     return log
 
 
-def test_a_store_that_goes_back_takes_writes_until_it_is_closed(log: Log) -> None:
+def test_store_accepts_writes_during_rollback_until_it_is_closed(log: Log) -> None:
     returning(log).do(CommandKind.SET, "last", b"", 0)
     assert log.answer(CommandKind.COUNTS_SET, 3, "returned")[0] == "error"
     log.do(CommandKind.COUNTS_CLOSE, 3)
@@ -68,7 +68,7 @@ def test_a_store_that_goes_back_takes_writes_until_it_is_closed(log: Log) -> Non
     assert log.store.keys.get("late") is None
 
 
-def test_a_store_that_stays_after_all_is_open_again(log: Log) -> None:
+def test_aborting_a_rollback_reopens_the_store(log: Log) -> None:
     returning(log).do(CommandKind.COUNTS_CLOSE, 3)
     log.do(CommandKind.COUNTS_SET, 3, "svcmesh")
     log.do(CommandKind.SET, "next", b"", 0)
@@ -76,17 +76,17 @@ def test_a_store_that_stays_after_all_is_open_again(log: Log) -> None:
 
 
 @pytest.mark.parametrize("is_moved", [False, True])
-def test_a_person_may_have_consuls_store_count(log: Log, is_moved: bool) -> None:
+def test_operator_can_force_a_return_to_the_consul_store(log: Log, is_moved: bool) -> None:
     moving(log)
     if is_moved:
         log.do(CommandKind.RESTORE_MOVED, "r", 1)
     edition = 2 if is_moved else 1
     log.do(CommandKind.COUNTS_SET, edition, "forced")
-    assert counts(log.store) == [edition + 1, "returned" if is_moved else "consul"]
+    assert cutover_state(log.store) == [edition + 1, "returned" if is_moved else "consul"]
     assert log.store.part(CutoverComponent).is_closed is is_moved
 
 
-def test_a_store_that_nobody_has_gone_on_with_can_count_again(log: Log) -> None:
+def test_rolled_back_store_can_become_authoritative_again(log: Log) -> None:
     returning(log).do(CommandKind.COUNTS_CLOSE, 3)
     log.do(CommandKind.COUNTS_SET, 3, "returned")
     log.do(CommandKind.COUNTS_SET, 4, "svcmesh")
@@ -94,16 +94,16 @@ def test_a_store_that_nobody_has_gone_on_with_can_count_again(log: Log) -> None:
     assert log.entry("k").modify_index == 1000
 
 
-def test_a_second_move_that_is_given_up_leaves_the_store_closed(log: Log) -> None:
+def test_aborting_a_second_cutover_leaves_the_store_closed(log: Log) -> None:
     returning(log).do(CommandKind.COUNTS_CLOSE, 3)
     log.do(CommandKind.COUNTS_SET, 3, "returned")
     log.do(CommandKind.COUNTS_SET, 4, "moving")
     log.do(CommandKind.COUNTS_SET, 5, "consul")
-    assert counts(log.store) == [6, "returned"]
+    assert cutover_state(log.store) == [6, "returned"]
     assert log.answer(CommandKind.SET, "late", b"", 0) == ["error", CLOSED]
 
 
-def test_what_consul_had_besides_stays_through_other_snapshots(log: Log) -> None:
+def test_consul_only_records_survive_later_restores(log: Log) -> None:
     parts = [*far(Log()).store.freeze()]
     head = {**msgpack.unpackb(parts[0]), "left-at-consul": b"intentions"}
     log.do(CommandKind.COUNTS_SET, 0, "moving")

@@ -17,7 +17,7 @@ def change(
     assert store.apply(index, command)[0] == "ok"
 
 
-def test_the_present_value_and_each_one_before_have_their_own_mark() -> None:
+def test_each_revision_has_its_own_time_and_token() -> None:
     store = StoreState()
     change(store, CommandKind.SET, "k", b"1", 0)
     change(store, CommandKind.SET, "k", b"2", 0, accessor="ann")
@@ -27,13 +27,13 @@ def test_the_present_value_and_each_one_before_have_their_own_mark() -> None:
     ]  # fmt: skip
 
 
-def test_what_an_older_leader_wrote_has_none() -> None:
+def test_write_from_an_older_leader_has_no_metadata() -> None:
     store = StoreState()
     change(store, CommandKind.SET, "k", b"1", 0, accessor=None)
     assert store.marks.find("k", 1) == (0, "")
 
 
-def test_marks_are_in_snapshots_which_older_servers_are_not_given() -> None:
+def test_metadata_is_in_snapshots_and_requires_upgraded_servers() -> None:
     store, other = StoreState(), StoreState()
     change(store, CommandKind.SET, "k", b"1", 0)
     frozen = b"".join(store.freeze())
@@ -46,24 +46,24 @@ def test_marks_are_in_snapshots_which_older_servers_are_not_given() -> None:
     )
 
 
-def news(store: StoreState, since_ms: int) -> list[tuple[object, ...]]:
+def recent_changes(store: StoreState, since_ms: int) -> list[tuple[object, ...]]:
     found = QUERIES["kv.news"].find(store, since_ms).value
     assert all(changed_ms == 1000 * index for _, _, changed_ms, _, index in found)
     return [(key, what, index, accessor) for key, what, _, accessor, index in found]
 
 
-def test_each_key_is_news_once_however_often_it_was_changed() -> None:
+def test_recent_changes_list_each_key_once() -> None:
     store = StoreState()
     for value, key in enumerate(("old", "gone", "old", "new", "new", "new")):
         change(store, CommandKind.SET, key, b"%d" % value, 0)
     change(store, CommandKind.DELETE, "gone", accessor="ann")
-    assert news(store, 3000) == [
+    assert recent_changes(store, 3000) == [
         ("gone", "deleted", 7, "ann"), ("new", "created", 6, "ci"), ("old", "changed", 3, "ci"),
     ]  # fmt: skip
-    assert news(store, 7001) == []
+    assert recent_changes(store, 7001) == []
 
 
-def test_what_changes_while_news_is_gathered_comes_after_its_index() -> None:
+def test_change_during_a_recent_changes_query_is_after_its_index() -> None:
     store = StoreState()
     for key in ("a", "b"):
         change(store, CommandKind.SET, key, b"1", 0)
@@ -73,17 +73,17 @@ def test_what_changes_while_news_is_gathered_comes_after_its_index() -> None:
     assert at_once(steps).index == 2
 
 
-def test_keys_that_went_with_a_large_folder_are_news_too() -> None:
+def test_recent_changes_include_keys_from_a_large_recursive_delete() -> None:
     store = StoreState()
     for number in range(DROPPED_MIN):
         change(store, CommandKind.SET, f"a/{number}", b"", 0)
     change(store, CommandKind.DELETE_TREE, "a/")
-    found = news(store, 1000 * store.index)
+    found = recent_changes(store, 1000 * store.index)
     assert len(found) == DROPPED_MIN
     assert {what for _, what, *_ in found} == {"deleted"}
 
 
-def test_the_latest_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_most_recent_metadata_is_retained(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_audit, "KEYS_MAX", 2)
     monkeypatch.setattr(key_audit, "REVISIONS_MAX", 1)
     store = StoreState()
@@ -94,7 +94,7 @@ def test_the_latest_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
     ]  # fmt: skip
 
 
-def test_who_follows_the_history_of_a_key_that_is_gone_hears_of_no_other() -> None:
+def test_revision_index_of_a_deleted_key_ignores_other_keys() -> None:
     store = StoreState()
     change(store, CommandKind.SET, "gone", b"1", 0)
     change(store, CommandKind.DELETE, "gone")

@@ -17,7 +17,7 @@ def test_compare_and_set_writes_only_at_the_index_it_expects(log: Log) -> None:
     assert log.entry("k") == KvEntry("k", b"b", create_index=2, modify_index=4)
 
 
-def test_a_lock_has_one_holder_and_counts_its_takings(log: Log) -> None:
+def test_lock_has_one_holder_and_counts_acquisitions(log: Log) -> None:
     log.session("s")
     log.session("t")
     assert log.do(CommandKind.LOCK, "k", b"", 0, "s") is True
@@ -30,7 +30,7 @@ def test_a_lock_has_one_holder_and_counts_its_takings(log: Log) -> None:
     assert (log.entry("k").session, log.entry("k").lock_index) == ("t", 2)
 
 
-def test_what_is_there_already_is_not_written_again(log: Log) -> None:
+def test_identical_write_does_not_change_the_index(log: Log) -> None:
     log.session()
     assert log.do(CommandKind.LOCK, "k", b"v", 7, "s") is True
     written = log.entry("k")
@@ -44,7 +44,7 @@ def test_what_is_there_already_is_not_written_again(log: Log) -> None:
 
 
 @pytest.mark.parametrize(("value", "flags"), [(b"w", 7), (b"v", 8), (b"v", 7)])
-def test_other_bytes_or_flags_or_a_lost_count_of_locks_are_a_change(
+def test_new_value_flags_or_lock_index_reset_changes_the_index(
     log: Log, value: bytes, flags: int
 ) -> None:
     log.session()
@@ -53,12 +53,12 @@ def test_other_bytes_or_flags_or_a_lost_count_of_locks_are_a_change(
     assert log.entry("k").modify_index == 3
 
 
-def test_a_key_that_nobody_holds_is_not_unlocked_without_a_session(log: Log) -> None:
+def test_unlock_without_a_session_is_rejected(log: Log) -> None:
     log.do(CommandKind.SET, "k", b"v", 0)
     assert log.txn(("unlock", "k", b"w", 0, 0, "")) == [[], [(0, "missing session")]]
 
 
-def test_a_plain_write_keeps_the_holder_but_resets_the_count(log: Log) -> None:
+def test_set_keeps_the_lock_holder_but_resets_the_lock_index(log: Log) -> None:
     log.session()
     log.do(CommandKind.LOCK, "k", b"", 0, "s")
     log.do(CommandKind.SET, "k", b"x", 0)
@@ -76,7 +76,7 @@ def test_deletes(log: Log) -> None:
     assert len(log.store.keys) == 0
 
 
-def test_a_sequence_rises_and_overwrites_nothing(log: Log) -> None:
+def test_sequential_keys_increase_and_skip_existing_keys(log: Log) -> None:
     log.do(CommandKind.SET, "q-0000000001", b"by hand", 0)
     assert log.do(CommandKind.SEQUENCE, "q-", b"", 0, "") == "q-0000000000"
     assert log.do(CommandKind.SEQUENCE, "q-", b"", 0, "") == "q-0000000002"

@@ -36,7 +36,7 @@ def filled(*names: str) -> KeySpace:
     return keys
 
 
-def test_keys_come_in_order_and_up_to_the_separator_once() -> None:
+def test_keys_are_listed_in_order_and_folded_at_the_separator() -> None:
     keys = filled("a/c/2", "b", "a/b", "a/c/1")
     assert [entry.key for entry in keys.below("a/")] == ["a/b", "a/c/1", "a/c/2"]
     assert at_once(keys.find_keys("a/", "/")) == ["a/b", "a/c/"]
@@ -50,7 +50,7 @@ def test_a_folder_that_is_a_key_itself_is_listed_once(monkeypatch: pytest.Monkey
     assert at_once(keys.find_keys("b/", "/")) == ["b/", "b/c", "b/d"]
 
 
-def test_names_are_those_of_when_the_walk_began(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_iterator_returns_keys_as_of_its_creation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(iterator, "ENTRIES_PER_PART", 2)
     keys = KeySpace()
     for index, key in enumerate("abcdf", 1):
@@ -62,14 +62,14 @@ def test_names_are_those_of_when_the_walk_began(monkeypatch: pytest.MonkeyPatch)
     assert [*first, *chain.from_iterable(names)] == list("abcdf")
 
 
-def test_the_greatest_character_ends_no_prefix() -> None:
+def test_prefix_with_the_highest_character_is_listed_correctly() -> None:
     last = "\U0010ffff"
     keys = filled("a", f"a{last}", f"a{last}b", "b", f"{last}{last}x")
     assert at_once(keys.find_keys("a")) == ["a", f"a{last}", f"a{last}b"]
     assert at_once(keys.find_keys(last)) == [f"{last}{last}x"]
 
 
-def test_the_index_of_a_prefix_counts_what_was_deleted_below_it() -> None:
+def test_prefix_index_includes_deletions() -> None:
     keys = filled("a/1", "a/2", "b")
     assert at_once(keys.find_prefix_index("a/")) == 2
     delete(keys, "a/2", 9)
@@ -81,7 +81,7 @@ def test_the_index_of_a_prefix_counts_what_was_deleted_below_it() -> None:
     assert at_once(keys.find_prefix_index("none")) == keys.key_index("a/2") == 9
 
 
-def test_a_revision_is_read_as_it_was() -> None:
+def test_past_revisions_can_be_read() -> None:
     keys = KeySpace()
     put(keys, "a", 1, b"one")
     put(keys, "a", 2, b"two")
@@ -93,7 +93,7 @@ def test_a_revision_is_read_as_it_was() -> None:
     assert found == [[], [b"one"], [b"two"], []]
 
 
-def test_what_is_compacted_is_refused_and_the_rest_is_right(
+def test_compacted_revision_is_rejected_and_later_ones_are_correct(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(keys_module, "HISTORY_CHANGES_MAX", 3)
@@ -109,7 +109,7 @@ def test_what_is_compacted_is_refused_and_the_rest_is_right(
     ]
 
 
-def test_whoever_follows_too_late_is_told_unless_nothing_was_missed(
+def test_changes_after_a_compacted_index_fail_unless_none_were_missed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(keys_module, "HISTORY_CHANGES_MAX", 2)
@@ -126,7 +126,7 @@ def test_whoever_follows_too_late_is_told_unless_nothing_was_missed(
         at_once(keys.find_changes(1, "quiet", is_exact=True))
 
 
-def test_many_changes_come_in_turns_and_those_of_one_index_together(
+def test_changes_are_paginated_without_splitting_an_index(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(keys_module, "CHANGES_MAX", 2)
@@ -140,7 +140,7 @@ def test_many_changes_come_in_turns_and_those_of_one_index_together(
     assert [c[1] for c in at_once(keys.find_changes(2, "", is_exact=False))] == ["e"]
 
 
-def test_undoing_leaves_no_trace() -> None:
+def test_undo_restores_the_previous_state() -> None:
     keys = filled("a", "b")
     put(keys, "c", 3, session="s")
     delete(keys, "b", 4)
@@ -162,7 +162,7 @@ def test_undoing_leaves_no_trace() -> None:
     assert state() == before
 
 
-def test_entries_are_nothing_that_the_garbage_collector_goes_over() -> None:
+def test_entries_are_not_tracked_by_the_garbage_collector() -> None:
     keys = KeySpace()
     gc.collect()
     before = len(gc.get_objects())
@@ -172,7 +172,7 @@ def test_entries_are_nothing_that_the_garbage_collector_goes_over() -> None:
     assert len(gc.get_objects()) - before < 500
 
 
-def test_the_oldest_deletions_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_tombstones_are_reaped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keys_module, "TOMBSTONES_MAX", 2)
     keys = filled("a", "b", "c", "d")
     for index, key in enumerate("abc", start=5):
@@ -186,7 +186,7 @@ def test_the_oldest_deletions_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> 
     assert (keys.deletions(), keys.forgotten_index) == ([("d", 9), ("b", 10)], 7)
 
 
-def test_what_is_loaded_is_as_it_was_and_history_can_be_forgotten() -> None:
+def test_loaded_state_is_readable_and_history_can_be_reset() -> None:
     keys = KeySpace()
     rows = [KvEntry("a", b"2", modify_index=6), KvEntry("c", b"", session="s", modify_index=4)]
     keys.load(row[:] for row in rows)
@@ -211,7 +211,7 @@ def test_what_is_loaded_is_as_it_was_and_history_can_be_forgotten() -> None:
 @pytest.mark.parametrize("steps", range(7))
 @pytest.mark.parametrize("bound", [3, 100])
 @pytest.mark.parametrize("comes_last", [False, True])
-def test_what_is_dropped_is_gone_as_if_each_key_had_been_deleted(
+def test_lazy_recursive_delete_is_equivalent_to_deleting_each_key(
     monkeypatch: pytest.MonkeyPatch, steps: int, bound: int, comes_last: bool
 ) -> None:
     monkeypatch.setattr(keys_module, "TOMBSTONES_MAX", bound)
@@ -275,8 +275,8 @@ class AgainstDictionary(RuleBasedStateMachine):
     def delete_below(self, prefix: str, is_undone: bool) -> None:
         self.now += 1
         self.keys.begin()
-        gone = at_once(self.keys.delete_below(prefix, index=self.now))
-        assert gone == sorted(key for key in self.model if key.startswith(prefix))
+        deleted = at_once(self.keys.delete_below(prefix, index=self.now))
+        assert deleted == sorted(key for key in self.model if key.startswith(prefix))
         if is_undone:
             at_once(self.keys.undo())
         else:
@@ -302,8 +302,8 @@ class AgainstDictionary(RuleBasedStateMachine):
 
     @rule(prefix=TEXTS)
     def begin_walk(self, prefix: str) -> None:
-        there = {k: v for k, v in self.model.items() if k.startswith(prefix)}
-        self.walks.append(Walked(self.keys.walk(prefix).parts(), there))
+        expected = {k: v for k, v in self.model.items() if k.startswith(prefix)}
+        self.walks.append(Walked(self.keys.walk(prefix).parts(), expected))
 
     @rule(prefix=TEXTS)
     def list_folders(self, prefix: str) -> None:

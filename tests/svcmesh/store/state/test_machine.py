@@ -26,7 +26,7 @@ from tests.svcmesh.store.state.logs import Log, lines_run, restored
         (CommandKind.RESTORE_END, ("none",)),
     ],
 )
-def test_a_refused_command_changes_nothing(
+def test_rejected_command_changes_nothing(
     log: Log, kind: CommandKind, body: tuple[object, ...]
 ) -> None:
     log.do(CommandKind.SET, "k", b"old", 0)
@@ -35,7 +35,7 @@ def test_a_refused_command_changes_nothing(
     assert (list(log.store.keys.below("")), log.store.keys.index) == before
 
 
-def test_bytes_that_are_no_command_are_refused() -> None:
+def test_malformed_command_bytes_are_rejected() -> None:
     store = StoreState()
     nested = b"\x93\xa3txn\x00" + b"\x91" * 100_000 + b"\xc0"
     for data in (b"", b"\xc1", msgpack.packb(["new.kind", 0, []]), msgpack.packb(7), nested):
@@ -50,7 +50,7 @@ ANYTHING = st.recursive(
 
 
 @given(st.sampled_from(CommandKind), ANYTHING)
-def test_a_body_of_any_shape_is_answered_and_leaves_a_state_that_can_be_restored(
+def test_arbitrary_body_gets_a_response_and_leaves_a_restorable_state(
     kind: CommandKind, body: object
 ) -> None:
     store = StoreState()

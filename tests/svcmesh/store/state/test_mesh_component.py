@@ -26,7 +26,7 @@ class Log:
 WEB = Intention("1", "web", "db", "allow")
 
 
-def test_a_record_that_somebody_else_has_changed_is_not_written_over():
+def test_write_with_a_stale_index_is_not_applied():
     log = Log()
     assert log.change(WEB, seen=[["intention", "1", 0]]) == ["ok", 1]
     assert log.change(WEB, seen=[["intention", "1", 0]]) == ["ok", 0]
@@ -35,7 +35,7 @@ def test_a_record_that_somebody_else_has_changed_is_not_written_over():
     assert (found.create_index, found.modify_index) == (1, 3)
 
 
-def test_two_services_have_one_intention():
+def test_duplicate_intention_is_rejected():
     log = Log()
     log.change(WEB)
     other = Intention("2", "web", "db", "deny")
@@ -46,7 +46,7 @@ def test_two_services_have_one_intention():
     assert log.change(other, gone=[["intention", "1"]]) == ["ok", 3]
 
 
-def test_a_frozen_state_has_it_only_if_there_is_something():
+def test_snapshot_has_mesh_records_only_after_the_first_change():
     log = Log()
     assert log.part.head() == {}
     log.change(WEB)
@@ -58,6 +58,6 @@ def test_a_frozen_state_has_it_only_if_there_is_something():
 
 
 @pytest.mark.parametrize("packed", [b"", b"x", 7, msgpack.packb([1, 2, b"x"])])
-def test_a_damaged_one_is_refused(packed):
+def test_corrupt_mesh_snapshot_is_rejected(packed):
     with pytest.raises((ValueError, TypeError)):
         MeshComponent.check_untrusted({MESH_KEY: packed})

@@ -14,7 +14,7 @@ from svcmesh.store.state.steps import at_once
 from tests.svcmesh.store.state.logs import Log, far, fired, restore_above, restored, rich
 
 
-def test_a_restoration_by_the_log_replaces_all_and_wakes_all(log: Log) -> None:
+def test_restore_replaces_the_state_and_wakes_all_watchers(log: Log) -> None:
     state = b"".join(rich(Log()).store.freeze())
     log.do(CommandKind.SET, "old", b"", 0)
     seen = fired(log, Topic("key", "old"), Topic("prefix", "k"))
@@ -28,7 +28,7 @@ def test_a_restoration_by_the_log_replaces_all_and_wakes_all(log: Log) -> None:
     assert sorted(seen) == [Topic("key", "old"), Topic("prefix", "k")]
 
 
-def test_indexes_go_on_above_those_of_a_restored_snapshot(log: Log) -> None:
+def test_indexes_continue_above_those_of_a_restored_snapshot(log: Log) -> None:
     assert restore_above(log, b"".join(far(Log()).store.freeze()))[0] == "ok"
     assert log.entry("k").modify_index == 1000
     assert QUERIES["session.list"].find(log.store).index == 1001
@@ -36,10 +36,10 @@ def test_indexes_go_on_above_those_of_a_restored_snapshot(log: Log) -> None:
     assert log.do(CommandKind.CAS, "k", b"by who read it before", 0, 1000) is False
     assert log.entry("k").modify_index == 1002
     log.session()
-    assert [one.create_index for one in log.store.sessions.all()] == [1004]
+    assert [session.create_index for session in log.store.sessions.all()] == [1004]
 
 
-def test_indexes_do_not_jump_for_a_snapshot_of_lower_ones(log: Log) -> None:
+def test_indexes_do_not_jump_when_the_snapshot_has_lower_indexes(log: Log) -> None:
     state = b"".join(rich(Log()).store.freeze())
     far(log)
     assert restore_above(log, state)[0] == "ok"
@@ -47,7 +47,7 @@ def test_indexes_do_not_jump_for_a_snapshot_of_lower_ones(log: Log) -> None:
     assert log.entry("k").modify_index == log.index == 1004
 
 
-def test_a_server_that_starts_from_a_state_counts_on_like_the_others(log: Log) -> None:
+def test_server_started_from_a_snapshot_uses_the_same_index_offset(log: Log) -> None:
     restore_above(log, b"".join(far(Log()).store.freeze()))
     other = Log()
     other.store, other.index = restored(b"".join(log.store.freeze())), log.index
@@ -57,7 +57,7 @@ def test_a_server_that_starts_from_a_state_counts_on_like_the_others(log: Log) -
     assert b"".join(other.store.freeze()) == b"".join(log.store.freeze())
 
 
-def test_a_key_above_its_own_snapshot_counts_too(log: Log) -> None:
+def test_indexes_continue_above_a_key_whose_index_exceeds_the_header(log: Log) -> None:
     """Earlier releases produced such snapshots after a restore."""
     store = StoreState()
     store.apply(1, encode_command(CommandKind.RESTORE_BEGIN, ["r"], wall_ms=0))
@@ -69,7 +69,7 @@ def test_a_key_above_its_own_snapshot_counts_too(log: Log) -> None:
     assert log.entry("k").modify_index == 1002
 
 
-def test_a_snapshot_with_an_index_that_leaves_no_room_is_refused(log: Log) -> None:
+def test_snapshot_with_an_excessive_index_is_rejected(log: Log) -> None:
     store = StoreState()
     store.apply(2**63, encode_command(CommandKind.SET, ["k", b"", 0], wall_ms=0))
     assert restore_above(log, b"".join(store.freeze())) == [
@@ -79,7 +79,7 @@ def test_a_snapshot_with_an_index_that_leaves_no_room_is_refused(log: Log) -> No
     assert log.store.keys.get("k") is None
 
 
-def test_a_server_that_starts_amid_a_restoration_ends_it_like_the_others(log: Log) -> None:
+def test_server_started_during_a_restore_completes_it_identically(log: Log) -> None:
     state = b"".join(rich(Log()).store.freeze())
     log.do(CommandKind.RESTORE_BEGIN, "r")
     log.do(CommandKind.RESTORE_PART, "r", state[:50])
@@ -93,29 +93,29 @@ def test_a_server_that_starts_amid_a_restoration_ends_it_like_the_others(log: Lo
     assert len(other.store.keys) == 3
 
 
-def test_a_restoration_of_something_else_or_of_less_leaves_all_as_it_is(log: Log) -> None:
+def test_malformed_or_truncated_restore_changes_nothing(log: Log) -> None:
     state = b"".join(rich(Log()).store.freeze())
     log.do(CommandKind.SET, "old", b"", 0)
-    for kept, refused in (
+    for chunk, rejected in (
         (state[:-1], CommandKind.RESTORE_END),
         (b"\xc1", CommandKind.RESTORE_PART),
     ):
         log.do(CommandKind.RESTORE_BEGIN, "r")
-        if refused is CommandKind.RESTORE_PART:
-            assert log.answer(refused, "r", kept)[0] == "error"
+        if rejected is CommandKind.RESTORE_PART:
+            assert log.answer(rejected, "r", chunk)[0] == "error"
         else:
-            log.do(CommandKind.RESTORE_PART, "r", kept)
+            log.do(CommandKind.RESTORE_PART, "r", chunk)
         assert log.answer(CommandKind.RESTORE_END, "r")[0] == "error"
         assert at_once(log.store.keys.find_keys("")) == ["old"]
 
 
-def test_a_restoration_that_nobody_goes_on_with_is_dropped(log: Log) -> None:
+def test_idle_restore_is_abandoned(log: Log) -> None:
     log.do(CommandKind.RESTORE_BEGIN, "r")
     log.wall_ms += RESTORE_IDLE_MS + 1
     assert log.answer(CommandKind.RESTORE_PART, "r", b"")[0] == "error"
 
 
-def test_keys_that_a_snapshot_replaces_are_let_go_little_by_little(log: Log) -> None:
+def test_replaced_keys_are_freed_incrementally(log: Log) -> None:
     log.do(CommandKind.SET, "k", b"", 0)
     log.store.restore(log.store.load(log.store.freeze()))
     steps = 0
@@ -125,7 +125,7 @@ def test_keys_that_a_snapshot_replaces_are_let_go_little_by_little(log: Log) -> 
     assert steps > 1
 
 
-def test_a_restored_state_has_what_changed_after_it_was_read(log: Log) -> None:
+def test_restore_applies_changes_appended_to_the_snapshot(log: Log) -> None:
     for key in "abc":
         log.do(CommandKind.SET, key, b"", 0)
     log.session("s")

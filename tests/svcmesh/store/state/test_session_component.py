@@ -13,7 +13,7 @@ from tests.svcmesh.store.state.logs import DELAY_MS, Log, lines_run, restored
 
 
 @pytest.mark.parametrize(("behavior", "left"), [("release", [""]), ("delete", [])])
-def test_an_ended_session_lets_go_and_its_keys_wait(
+def test_destroyed_session_frees_its_keys_after_the_lock_delay(
     log: Log, behavior: str, left: list[str]
 ) -> None:
     log.session("s", behavior=behavior)
@@ -27,7 +27,7 @@ def test_an_ended_session_lets_go_and_its_keys_wait(
     assert log.do(CommandKind.SESSION_DESTROY, "s", True) is False
 
 
-def test_a_key_that_waits_is_refused_without_a_look_at_the_session(log: Log) -> None:
+def test_lock_delay_is_checked_before_the_session_is_validated(log: Log) -> None:
     log.session("s")
     log.do(CommandKind.LOCK, "k", b"v", 0, "s")
     log.do(CommandKind.SESSION_DESTROY, "s", True)
@@ -36,20 +36,20 @@ def test_a_key_that_waits_is_refused_without_a_look_at_the_session(log: Log) -> 
     assert log.answer(CommandKind.LOCK, "k", b"", 0, "s") == ["error", 'invalid session "s"']
 
 
-def test_a_session_keeps_its_older_checks_over_a_snapshot(log: Log) -> None:
+def test_legacy_checks_survive_a_snapshot(log: Log) -> None:
     new = Session("s", "", "n", ("a",), (("b", ""),), 0, "release", "", older_checks=("c",))
     log.do(CommandKind.SESSION_CREATE, *new.pack())
-    (kept,) = restored(b"".join(log.store.freeze())).sessions.all()
-    assert (kept.older_checks, kept.check_ids) == (("c",), ("a", "c", "b"))
+    (session,) = restored(b"".join(log.store.freeze())).sessions.all()
+    assert (session.older_checks, session.check_ids) == (("c",), ("a", "c", "b"))
 
 
-def test_older_checks_that_are_no_names_are_refused(log: Log) -> None:
+def test_malformed_legacy_checks_are_rejected(log: Log) -> None:
     new = Session("s", "", "n", (), (), 0, "release", "").pack()
     assert log.answer(CommandKind.SESSION_CREATE, *new, [1])[0] == "error"
     assert log.answer(CommandKind.SESSION_CREATE, *new, "c")[0] == "error"
 
 
-def test_a_session_that_leaves_delays_nobody(log: Log) -> None:
+def test_destroy_without_lock_delay_frees_keys_immediately(log: Log) -> None:
     log.session("s")
     log.session("t")
     log.do(CommandKind.LOCK, "k", b"", 0, "s")
@@ -57,7 +57,7 @@ def test_a_session_that_leaves_delays_nobody(log: Log) -> None:
     assert log.do(CommandKind.LOCK, "k", b"", 0, "t") is True
 
 
-def test_a_session_with_thousands_of_locks_ends_in_little_time(log: Log) -> None:
+def test_destroying_a_session_with_thousands_of_locks_is_cheap(log: Log) -> None:
     log.session()
     for number in range(3000):
         log.do(CommandKind.LOCK, f"k{number:04}", b"v", 0, "s")
@@ -73,7 +73,7 @@ def test_a_session_with_thousands_of_locks_ends_in_little_time(log: Log) -> None
     st.integers(0, 9),
     st.integers(0, 9),
 )
-def test_keys_are_delayed_together_as_one_after_the_other(
+def test_delaying_keys_together_equals_delaying_them_one_by_one(
     before: dict[str, int], keys: list[str], until_ms: int, wall_ms: int
 ) -> None:
     together, singly = SessionTable(), SessionTable()

@@ -16,7 +16,7 @@ from svcmesh.store.state.steps import at_once
 from tests.svcmesh.store.state.logs import Log, restored, rich
 
 
-def test_a_state_of_large_values_is_frozen_in_small_parts(log: Log) -> None:
+def test_state_with_large_values_is_encoded_in_small_chunks(log: Log) -> None:
     value = bytes(PART_BYTES // 4)
     for number in range(20):
         log.do(CommandKind.SET, f"k{number % 10}", value, 0)
@@ -27,7 +27,7 @@ def test_a_state_of_large_values_is_frozen_in_small_parts(log: Log) -> None:
     assert b"".join(store.freeze()) == b"".join(parts)
 
 
-def test_many_sessions_are_frozen_and_read_a_part_at_a_time(log: Log) -> None:
+def test_many_sessions_are_encoded_and_decoded_incrementally(log: Log) -> None:
     for number in range(3 * ROWS_PER_PART):
         log.session(f"{number:04}")
     parts, reader, read = [*log.store.freeze()], StateReader(), list[int]()
@@ -38,7 +38,7 @@ def test_many_sessions_are_frozen_and_read_a_part_at_a_time(log: Log) -> None:
     assert restored(b"".join(parts)).sessions.all() == log.store.sessions.all()
 
 
-def test_a_restored_state_is_the_frozen_one(log: Log) -> None:
+def test_snapshot_restores_the_state_as_of_its_creation(log: Log) -> None:
     log.do(CommandKind.SET, "k", b"before", 0)
     revision = log.index
     parts = rich(log).store.freeze()
@@ -56,7 +56,7 @@ def test_a_restored_state_is_the_frozen_one(log: Log) -> None:
     assert copy.do(CommandKind.SEQUENCE, "q", b"", 0, "") == "q0000000001"
 
 
-def test_the_index_of_a_prefix_stands_when_a_server_restarts(log: Log) -> None:
+def test_prefix_index_survives_a_restart(log: Log) -> None:
     log.do(CommandKind.SET, "a/1", b"", 0)
     log.do(CommandKind.SET, "a/2", b"", 0)
     log.do(CommandKind.DELETE, "a/2")
@@ -69,7 +69,7 @@ def test_the_index_of_a_prefix_stands_when_a_server_restarts(log: Log) -> None:
     )
 
 
-def test_a_state_of_the_first_format_is_read() -> None:
+def test_format_1_snapshot_is_read() -> None:
     head = msgpack.unpackb(next(rich(Log()).store.freeze()))
     del head["history_floor"], head["restoring"]
     head |= {"format": 1, "autopilot": {"min_quorum": 3}}
@@ -80,13 +80,13 @@ def test_a_state_of_the_first_format_is_read() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_arbitrary_bytes_are_a_state_or_a_decode_error(data: bytes) -> None:
+def test_arbitrary_bytes_raise_decode_error(data: bytes) -> None:
     with pytest.raises(DecodeError):
         StoreState().load([data])
 
 
 @given(st.data())
-def test_a_damaged_state_is_taken_whole_or_refused_whole(data: st.DataObject) -> None:
+def test_corrupt_snapshot_is_either_loaded_completely_or_rejected(data: st.DataObject) -> None:
     state = bytearray(b"".join(rich(Log()).store.freeze()))
     place = data.draw(st.integers(0, len(state) - 1))
     state[place] = data.draw(st.integers(0, 255))
@@ -98,16 +98,16 @@ def test_a_damaged_state_is_taken_whole_or_refused_whole(data: st.DataObject) ->
 
 
 @given(st.data())
-def test_a_state_that_is_cut_short_within_a_part_is_refused(data: st.DataObject) -> None:
+def test_snapshot_truncated_within_a_chunk_is_rejected(data: st.DataObject) -> None:
     parts = list(rich(Log()).store.freeze())
     ends = {sum(map(len, parts[:count])) for count in range(1, len(parts) + 1)}
     state = b"".join(parts)
-    kept = data.draw(st.integers(0, len(state)).filter(lambda at: at not in ends))
+    length = data.draw(st.integers(0, len(state)).filter(lambda at: at not in ends))
     with pytest.raises(DecodeError):
-        StoreState().load([state[:kept]])
+        StoreState().load([state[:length]])
 
 
-def test_entries_of_another_shape_are_refused() -> None:
+def test_malformed_entries_are_rejected() -> None:
     head = msgpack.unpackb(next(StoreState().freeze()))
     for entry in ([1, b"", 0, 0, "", 1, 1], ["k", "text", 0, 0, "", 1, 1], ["k"]):
         with pytest.raises(DecodeError):

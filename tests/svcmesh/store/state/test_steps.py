@@ -3,7 +3,7 @@
 from svcmesh.store.state.steps import in_order
 
 
-def test_many_texts_are_sorted_with_few_comparisons_a_step() -> None:
+def test_incremental_sort_makes_few_comparisons_per_step() -> None:
     compared = 0
 
     class Text(str):

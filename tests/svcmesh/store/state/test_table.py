@@ -18,7 +18,7 @@ def row(key: str, number: int) -> Row:
 
 
 @given(STEPS, KEYS, KEYS)
-def test_it_holds_what_a_dictionary_holds_in_order(
+def test_table_matches_a_sorted_dictionary(
     steps: list[tuple[bool, str]], low: str, high: str
 ) -> None:
     table, model = RowTable(), dict[str, Row]()
@@ -35,7 +35,7 @@ def test_it_holds_what_a_dictionary_holds_in_order(
     assert [table[key] for key in between] == [model[key] for key in between]
 
 
-def test_what_was_frozen_is_not_gone_over_again_when_it_grows() -> None:
+def test_frozen_shards_stay_out_of_garbage_collection_when_they_grow() -> None:
     table = RowTable()
     for number in range(1000):
         table[f"old {number}"] = row(f"old {number}", number)
@@ -44,7 +44,7 @@ def test_what_was_frozen_is_not_gone_over_again_when_it_grows() -> None:
     try:
         for number in range(1000):
             table[f"new {number}"] = row(f"new {number}", number)
-        gone_over = [held for held in gc.get_objects() if isinstance(held, dict)]
-        assert not any(f"old {number}" in held for held in gone_over for number in range(1000))
+        tracked = [held for held in gc.get_objects() if isinstance(held, dict)]
+        assert not any(f"old {number}" in held for held in tracked for number in range(1000))
     finally:
         gc.unfreeze()

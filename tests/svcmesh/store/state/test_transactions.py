@@ -29,7 +29,7 @@ def test_a_transaction_is_all_or_nothing(log: Log) -> None:
     assert log.entry("a") == KvEntry("a", b"new", create_index=1, modify_index=2)
 
 
-def test_a_transaction_reads_all_trees_as_they_were_at_one_moment(log: Log) -> None:
+def test_read_transaction_sees_all_trees_at_one_point_in_time(log: Log) -> None:
     for number in range(1200):
         log.do(CommandKind.SET, f"t/{number:04}", b"old", 0)
     trees = [["get-tree", prefix, b"", 0, 0, ""] for prefix in ("t/", "")]
@@ -43,7 +43,7 @@ def test_a_transaction_reads_all_trees_as_they_were_at_one_moment(log: Log) -> N
     assert [row[1] for row, _ in found.value[0]] == [b"old"] * 2400
 
 
-def test_a_tree_that_a_transaction_deletes_last_is_gone_with_all_else_it_does(log: Log) -> None:
+def test_final_delete_tree_is_atomic_with_the_rest_of_the_transaction(log: Log) -> None:
     for number in range(2000):
         log.do(CommandKind.SET, f"old/{number:04}", b"", 0)
     woken: list[str] = []

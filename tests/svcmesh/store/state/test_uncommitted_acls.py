@@ -11,13 +11,13 @@ def entry(index: int, kind: CommandKind, body: list[object]) -> tuple[int, bytes
     return index, encode_command(kind, body, wall_ms=1)
 
 
-def made(index: int, name: str) -> tuple[int, bytes]:
+def create_token(index: int, name: str) -> tuple[int, bytes]:
     return entry(index, CommandKind.ACCESS_SET, [encode_record(Token(name, name)), 0])
 
 
-def test_a_token_that_the_end_of_the_log_revokes_counts_no_more() -> None:
+def test_token_revoked_in_the_unapplied_log_is_invalid() -> None:
     store = StoreState()
-    for index, command in (made(1, "kept"), made(2, "revoked")):
+    for index, command in (create_token(1, "kept"), create_token(2, "revoked")):
         store.apply(index, command)
     part = store.part(AclComponent)
     ahead = access_ahead(
@@ -26,8 +26,8 @@ def test_a_token_that_the_end_of_the_log_revokes_counts_no_more() -> None:
             entry(3, CommandKind.SET, ["access.key", b"value", 0]),
             entry(4, CommandKind.ACCESS_DELETE, ["token", ["revoked"]]),
             # Not applied, because this token already exists.
-            made(5, "kept"),
-            made(6, "new"),
+            create_token(5, "kept"),
+            create_token(6, "new"),
         ],
     )
     assert ahead is not None
@@ -37,6 +37,6 @@ def test_a_token_that_the_end_of_the_log_revokes_counts_no_more() -> None:
 
 
 @pytest.mark.parametrize("kind", [CommandKind.RESTORE_END, CommandKind.RESTORE_ABOVE])
-def test_behind_a_snapshot_that_is_being_restored_nothing_is_known(kind: CommandKind) -> None:
+def test_acl_state_is_unknown_after_a_restore_in_the_log(kind: CommandKind) -> None:
     end = entry(1, kind, ["id"])
     assert access_ahead(StoreState().part(AclComponent), [end]) is None

@@ -8,7 +8,7 @@ from svcmesh.store.state import (
 from tests.svcmesh.store.state.logs import Log, fired
 
 
-def test_watches_fire_when_due_and_once(log: Log) -> None:
+def test_matching_watches_fire_once(log: Log) -> None:
     key, prefix, other = Topic("key", "a/b"), Topic("prefix", "a/"), Topic("prefix", "c")
     seen = fired(log, key, prefix, other, Topic("prefix", ""))
     log.do(CommandKind.SET, "a/b", b"", 0)
@@ -16,7 +16,7 @@ def test_watches_fire_when_due_and_once(log: Log) -> None:
     assert sorted(seen) == [key, Topic("prefix", ""), prefix]
 
 
-def test_what_changes_nothing_wakes_nobody(log: Log) -> None:
+def test_commands_that_change_nothing_fire_no_watches(log: Log) -> None:
     log.do(CommandKind.SET, "a", b"", 0)
     seen = fired(log, Topic("key", "a"), Topic("prefix", ""), SESSIONS)
     log.do(CommandKind.SET, "a", b"", 0)
@@ -28,7 +28,7 @@ def test_what_changes_nothing_wakes_nobody(log: Log) -> None:
     assert seen == []
 
 
-def test_the_end_of_a_session_wakes_those_who_wait_for_its_keys(log: Log) -> None:
+def test_destroying_a_session_fires_watches_on_it_and_its_keys(log: Log) -> None:
     log.session()
     log.do(CommandKind.LOCK, "k", b"", 0, "s")
     seen = fired(log, Topic("key", "k"), SESSIONS, Topic("session", "s"), Topic("session", "t"))
