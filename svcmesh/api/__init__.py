@@ -1,4 +1,7 @@
-"""The Consul-compatible HTTP API. One module per area; `parts` is what they work with."""
+"""The Consul-compatible HTTP API, with one module per group of endpoints.
+
+Handlers reach the rest of the agent through `AgentComponents`.
+"""
 
 from svcmesh.api.components import AgentComponents
 from svcmesh.api.routes import HttpApi

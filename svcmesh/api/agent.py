@@ -1,4 +1,4 @@
-"""`/v1/agent/...` about the agent itself: what it is, whom it knows, joining and leaving."""
+"""`/v1/agent/...`: the agent's own status, its member list, and join, leave and reload."""
 
 import asyncio
 import os
@@ -32,13 +32,16 @@ from svcmesh.services.definitions.checks import Ttl
 from svcmesh.services.probes.script import ScriptProbe
 
 CONSUL_VERSION: Final = "1.8.7"
-"""Whose API this is. Clients as Nomad and consul-esm go by it; ours follows as build metadata."""
+"""The Consul API version that the agent reports.
+
+Clients such as Nomad and consul-esm check it. The svcmesh version is appended as build metadata.
+"""
 
 HOSTS_MAX: Final = 20
-"""Addresses in a line of `info`."""
+"""The maximum number of addresses in one line of `svcmesh info`."""
 
 _STATUS: Final = {status: number for number, status in enumerate(MemberStatus)}
-"""Serf's numbers for the states of a member."""
+"""Serf's numeric codes for member statuses."""
 
 _VERSIONS: Final = (
     *("ProtocolMin", "ProtocolMax", "ProtocolCur"),
@@ -50,7 +53,7 @@ _MEMBER: Final[Schema] = {
     "Tags": ValueMap(itemgetter("Tags"), Text()),
     **{name: Number(itemgetter(name)) for name in ("Port", "Status", *_VERSIONS)},
 }
-"""What filters can select in a member, as `member_json` shows it."""
+"""Filter selectors for a member as rendered by `member_json`."""
 
 _ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
 
@@ -58,7 +61,6 @@ Groups = dict[str, dict[str, str]]
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     shown = waiting(endpoints.reads, members)
     endpoints.add("GET", "/v1/agent/self", self_, AGENT_READ, DcForwarding.OURS)
     endpoints.add("GET", "/v1/agent/members", shown, asks(Resource.NODE), DcForwarding.OURS)
@@ -68,7 +70,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def self_(call: Call) -> Response:
-    """Configuration, member and statistics of this agent."""
+    """Return this agent's configuration, gossip member entry and statistics."""
     parts = call.parts
     config = parts.config
     where = parts.coordinates.of(config.node_name)
@@ -93,7 +95,7 @@ async def self_(call: Call) -> Response:
 
 
 async def members(call: Call) -> Response:
-    """The member table by name; with `wan` that of the WAN pool, empty on a client agent."""
+    """List LAN members by name, or with `?wan` the WAN members (none on a client agent)."""
     if call.param("segment") not in (None, "", "_all"):
         raise ApiError(500, "Network segments are not supported")
     parts = call.parts
@@ -108,9 +110,9 @@ async def members(call: Call) -> Response:
 
 
 async def join(call: Call) -> Response:
-    """Join the cluster by one address; with `wan` a server of another data center."""
+    """Join the LAN pool via the address in the path, or the WAN pool with `?wan`."""
     if not call.rest:
-        raise ApiError(500, "An address to join is missing")
+        raise ApiError(500, "Missing address to join")
     parts = call.parts
     joined = parts.wan.join(call.rest) if call.param("wan") else parts.lan.joiner.join([call.rest])
     try:
@@ -122,13 +124,13 @@ async def join(call: Call) -> Response:
 
 
 async def leave(call: Call) -> Response:
-    """Leave the cluster; the agent stops after the answer."""
+    """Leave the cluster gracefully. The agent stops after responding."""
     await asyncio.shield(call.parts.leave())
     return empty_response()
 
 
 async def reload(call: Call) -> Response:
-    """Read the configuration again; with `report` the answer says what came of it."""
+    """Reload the configuration. With `?report`, list what was applied and what needs a restart."""
     try:
         found = await asyncio.shield(call.parts.reloading.reload())
     except ConfigError as error:
@@ -146,7 +148,7 @@ async def reload(call: Call) -> Response:
 
 
 def member_json(member: Member) -> dict[str, object]:
-    """A member as the API shows it."""
+    """Render a gossip member as in `/v1/agent/members`."""
     versions = [*member.vsn, *(0 for _ in _VERSIONS)]
     return {
         "Name": member.name,
@@ -159,7 +161,7 @@ def member_json(member: Member) -> dict[str, object]:
 
 
 def stats(parts: AgentComponents) -> Groups:
-    """The groups of `info`; every value is text."""
+    """Return the statistics that `svcmesh info` prints, by section, with string values."""
     table = parts.lan.members()
     view, leader = parts.view, leader_address(parts.store)
     own = parts.lan.pool.gossip.local
@@ -225,7 +227,7 @@ def _counts(table: Sequence[Member]) -> dict[str, int]:
 
 
 def _callers(parts: AgentComponents) -> dict[str, object]:
-    """Who calls this agent, and who of them does so in plain: to see how far a change-over is."""
+    """Return inbound RPC connection counts, including plaintext ones, to track a TLS rollout."""
     callers, expires = parts.calls.callers(), parts.calls.certificate_expires_utc
     hosts = Counter(callers.plain_hosts).most_common(HOSTS_MAX)
     return {

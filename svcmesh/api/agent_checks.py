@@ -1,4 +1,4 @@
-"""`/v1/agent/check...`: the checks of this agent."""
+"""`/v1/agent/check...`: the health checks registered with this agent."""
 
 import asyncio
 from typing import NamedTuple
@@ -26,14 +26,13 @@ class _Node(NamedTuple):
 
 
 class _Row(NamedTuple):
-    """A check as filters see it."""
+    """A local check in the shape that the `CHECK` filter selectors expect."""
 
     node: _Node
     record: CheckRecord
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     endpoints.add("GET", "/v1/agent/checks", checks, CATALOG, DcForwarding.OURS)
     endpoints.add("GET", "/v1/agent/check-results", check_results, AGENT_READ, DcForwarding.OURS)
     endpoints.add("PUT", "/v1/agent/check/register", register, CATALOG, DcForwarding.OURS)
@@ -46,7 +45,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def checks(call: Call) -> Response:
-    """All checks of this agent, by id."""
+    """Return this agent's health checks, keyed by check ID."""
     sight = sight_of(call)
 
     def sees(row: _Row) -> bool:
@@ -80,7 +79,7 @@ async def check_results(call: Call) -> Response:
 
 
 async def register(call: Call) -> Response:
-    """Add or replace a check; answered when it would survive a crash."""
+    """Register or replace a health check, and respond once it is persisted."""
     body = await read_json(call.request)
     try:
         await asyncio.shield(_register(call, body))
@@ -96,7 +95,7 @@ async def _register(call: Call, body: object) -> None:
 
 
 async def deregister(call: Call) -> Response:
-    """Remove a check; one that is not there is fine, as in Consul."""
+    """Deregister a health check. As in Consul, a missing check is not an error."""
     if not call.rest:
         raise ApiError(500, "CheckID missing")
     demand_check(call, call.rest)
@@ -105,7 +104,7 @@ async def deregister(call: Call) -> Response:
 
 
 async def update(call: Call) -> Response:
-    """Take status and output of a TTL check from the body."""
+    """Set a TTL check's status and output from the request body."""
     fields = await read_fields(call.request)
     given, output = fields.string("Status"), fields.string("Output")
     fields.finish()
@@ -120,7 +119,7 @@ async def update(call: Call) -> Response:
 
 def _reporter(status: HealthStatus) -> Handler:
     async def report(call: Call) -> Response:
-        """Take the status of a TTL check, and a note as its output."""
+        """Set a TTL check's status, with `?note=` as its output."""
         note = call.param("note") or ""
         demand_check(call, call.rest)
         await asyncio.shield(call.parts.local.report(call.rest, status, note))

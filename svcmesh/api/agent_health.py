@@ -1,6 +1,7 @@
 """`/v1/agent/health/service/...`: the health of this agent's services, for load balancers.
 
-The status code says it all: 200 passing, 429 warning, 503 critical or in maintenance, 404 unknown.
+The status code gives the result: 200 passing, 429 warning, 503 critical or in maintenance, and 404
+unknown service.
 """
 
 from collections.abc import Iterator
@@ -28,26 +29,25 @@ _CODES: Final = {
     HealthStatus.CRITICAL.value: 503,
     MAINTENANCE: 503,
 }
-"""Status codes, the better ones first."""
+"""HTTP status codes by health status, ordered from best to worst."""
 
 _WORSE: Final = list(_CODES)
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     endpoints.add("GET", "/v1/agent/health/service/id/", by_id, CATALOG, DcForwarding.OURS)
     endpoints.add("GET", "/v1/agent/health/service/name/", by_name, SERVICE_READ, DcForwarding.OURS)
 
 
 async def by_id(call: Call) -> Response:
-    """The health of one instance."""
+    """Return the aggregated health of the local service instance whose ID is in the path."""
     if not call.rest:
         raise ApiError(500, "Bad request: Missing serviceID")
     definition = call.parts.local.running.services.get(call.rest)
     if definition is None:
         reason = f"ServiceId {call.rest} not found"
         nothing = {"AggregatedStatus": "critical", "Service": None, "Checks": None}
-        # As in Consul: the text for an unknown id is JSON.
+        # As in Consul, the error for an unknown ID is JSON-encoded even in text format.
         return await _json(call, reason if _wants_text(call) else nothing, 404, reason)
     demand(call, Resource.SERVICE, AccessLevel.READ, definition.name)
     status, value = _health(call.parts, definition)
@@ -55,7 +55,7 @@ async def by_id(call: Call) -> Response:
 
 
 async def by_name(call: Call) -> Response:
-    """The health of all instances of a service; the worst of them decides."""
+    """Return the health of a service's local instances. The worst sets the status code."""
     if not call.rest:
         raise ApiError(500, "Bad request: Missing service Name")
     found = [
@@ -91,7 +91,7 @@ def _checks(parts: AgentComponents, service_id: str) -> Iterator[CheckRecord]:
 
 
 def _check_json(parts: AgentComponents, check: CheckRecord) -> Json:
-    """As Consul has it here: without the type, and with an empty definition in full."""
+    """Render a check as Consul does for this endpoint, with a blank type and definition."""
     return {
         **own_check_json(parts.config.node_name, check),
         "ServiceTags": check.service_tags or None,
@@ -117,5 +117,5 @@ async def _json(call: Call, value: object, code: int, reason: str) -> Response:
 
 
 def _line(text: str) -> str:
-    """Text from a request as the value of a header."""
+    """Replace unprintable characters so that text from a request is safe in a header."""
     return "".join(char if char.isprintable() else " " for char in text)

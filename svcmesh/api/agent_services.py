@@ -1,4 +1,4 @@
-"""`/v1/agent/service...` and `/v1/agent/maintenance`: the services of this agent."""
+"""`/v1/agent/service...` and `/v1/agent/maintenance`: services registered with this agent."""
 
 import asyncio
 import hashlib
@@ -34,7 +34,6 @@ HASH_BYTES: Final = 8
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     own_node_write = takes(Resource.NODE, AccessLevel.WRITE, own_node)
 
     endpoints.add("GET", "/v1/agent/services", ServiceList().answer, CATALOG, DcForwarding.OURS)
@@ -52,14 +51,14 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 class ServiceList:
-    """The answer to `/v1/agent/services`, made again only when a service has changed."""
+    """Serves `/v1/agent/services`, caching the unfiltered response until a service changes."""
 
     def __init__(self) -> None:
         self._definitions: list[ServiceDefinition] = []
         self._answers: dict[tuple[bool, bool], Response] = {}
 
     def answer(self, call: Call) -> Answer | Awaitable[Answer]:
-        """All services of this agent, by id."""
+        """Return this agent's services, keyed by service ID."""
         keep = all_of(
             sight_of(call).named(Resource.SERVICE, lambda definition: definition.name),
             row_filter(call, selectors.AGENT_SERVICE),
@@ -74,7 +73,7 @@ class ServiceList:
         answers = self._answers
         if key in answers:
             return answers[key]
-        rows = _by_id(services)  # As they are now, whatever changes before it is made.
+        rows = _by_id(services)  # Capture the services now, in case they change before encoding.
 
         async def make() -> Response:
             answers[key] = await json_response(call, rows)
@@ -93,7 +92,7 @@ def _by_id(services: Mapping[str, ServiceDefinition], keep: RowTest | None = Non
 
 
 async def service(reads: ReadService, call: Call) -> Response:
-    """One service of this agent; with `hash` as soon as it is another one than that."""
+    """Return a local service. With `?hash=`, block until its content hash differs."""
     _, wait_s = wait_options(call)
     parts = call.parts
     value, content_hash = _definition(call)
@@ -118,12 +117,12 @@ def _definition(call: Call) -> tuple[dict[str, object], str]:
 
 
 async def register(call: Call) -> Response:
-    """Add or replace a service with its checks; answered when it would survive a crash.
+    """Register or replace a service and its checks, and respond once they are persisted.
 
-    With `replace-existing-checks` the service's other checks go.
+    With `?replace-existing-checks`, the service's other checks are removed.
     """
     body = await read_json(call.request)
-    # As in Consul: alone or true, anything else is no.
+    # As in Consul, an empty value or "true" enables this, and any other value disables it.
     replaces = call.param("replace-existing-checks") in ("", "true")
     await asyncio.shield(_register(call, body, replaces_checks=replaces))
     return empty_response()
@@ -138,7 +137,7 @@ async def _register(call: Call, body: object, *, replaces_checks: bool) -> None:
 
 
 async def deregister(call: Call) -> Response:
-    """Remove a service with its checks; one that is not there is fine, as in Consul."""
+    """Deregister a service and its checks. As in Consul, a missing service is not an error."""
     if not call.rest:
         raise ApiError(500, "ServiceID missing")
     demand_service(call, call.rest)
@@ -148,7 +147,7 @@ async def deregister(call: Call) -> Response:
 
 
 async def service_maintenance(call: Call) -> Response:
-    """Put a service into maintenance, or end it."""
+    """Enable or disable maintenance mode for a local service."""
     service_id = call.rest
     if not service_id:
         raise ApiError(400, "Missing service ID")
@@ -162,11 +161,11 @@ async def service_maintenance(call: Call) -> Response:
 
 
 async def node_maintenance(call: Call) -> Response:
-    """Put the node with all its services into maintenance, or end it."""
+    """Enable or disable maintenance mode for this node, which affects all its services."""
     await asyncio.shield(call.parts.local.set_maintenance("", _maintenance_reason(call)))
     return empty_response()
 
 
 def _maintenance_reason(call: Call) -> str | None:
-    """Why, if maintenance is to begin; None when it is to end."""
+    """Return the reason (possibly empty) when enabling maintenance, or None when disabling."""
     return (call.param("reason") or "") if begins_maintenance(call) else None

@@ -1,4 +1,4 @@
-"""`/v1/agent/token/...`: the agent's own tokens, set while it runs."""
+"""`/v1/agent/token/...`: sets the agent's ACL tokens at runtime."""
 
 from typing import Final
 
@@ -21,22 +21,21 @@ _KINDS: Final = {
     "agent_recovery": TokenKind.AGENT_MASTER,
     "acl_replication_token": TokenKind.REPLICATION,
 }
-"""With what older and newer releases of Consul call them."""
+"""Agent token types by name, including the names in older and newer Consul versions."""
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     endpoints.add("PUT", "/v1/agent/token/", put, Permission(_check), DcForwarding.OURS)
 
 
 def _check(call: Call) -> None:
-    """Also while nobody is refused: who sets a token now would be let in by it later."""
+    """Require `agent:write` even if ACLs are not enforced, since the token grants access later."""
     if not strict(rights_of(call)).allows(Resource.AGENT, AccessLevel.WRITE, own_node(call)):
         raise denied(call, Resource.AGENT, AccessLevel.WRITE, own_node(call))
 
 
 async def put(call: Call) -> Response:
-    """Set one of the agent's own tokens; an empty one takes it away."""
+    """Set one of the agent's ACL tokens. An empty value clears it."""
     judge = call.parts.judge
     if judge is None:
         raise ApiError(401, "ACL support disabled")

@@ -1,6 +1,6 @@
-"""`/v1/catalog/...`: nodes and services, ours and external ones.
+"""`/v1/catalog/...`: nodes and services, both agent-managed and external.
 
-`/v1/catalog/services`: of one data center, or with `global` of all of them.
+`/v1/catalog/services` covers one datacenter, or all of them with `?global`.
 """
 
 import asyncio
@@ -54,7 +54,6 @@ from svcmesh.services.external import plan_deregistration, plan_registration, re
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     reads, some_service = endpoints.reads, list_of(Resource.SERVICE)
 
     def all_services(call: Call) -> Answer | Awaitable[Answer]:
@@ -74,14 +73,14 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 def nodes(call: Call) -> Read:
-    """All nodes."""
+    """List the nodes in the catalog."""
     keep = all_of(is_shown, sight_of(call).nodes, node_meta(call), row_filter(call, selectors.NODE))
     distance, view = near(call, attrgetter("name")), call.parts.view
     return Read((NODES,), lambda: Rows(view.nodes(), node_json, keep=keep, distance=distance))
 
 
 def services(call: Call) -> Read:
-    """Service names with their tags."""
+    """List service names with their tags."""
     has_meta, view, sight = node_meta(call), call.parts.view, sight_of(call)
     matches = row_filter(call, selectors.CATALOG_SERVICE)
     if has_meta is None and matches is None:
@@ -94,7 +93,7 @@ def services(call: Call) -> Read:
 def _tags_on(
     nodes: Iterable[NodeRow], has_meta: RowTest | None, keep: RowTest | None
 ) -> Generator[None, None, dict[str, tuple[str, ...]]]:
-    """The tags of services by name, of instances that pass `keep` on nodes that pass `has_meta`."""
+    """Collect tags by service name from instances passing `keep` on nodes passing `has_meta`."""
     tags = TagsByName()
     for node in nodes:
         if is_shown(node) and (has_meta is None or has_meta(node)):
@@ -104,12 +103,12 @@ def _tags_on(
 
 
 def service(call: Call) -> Read:
-    """Instances of one service, whatever their health."""
+    """List a service's instances, regardless of their health."""
     return _instances(call, call.rest)
 
 
 def connect(call: Call) -> Read:
-    """What can be called by the mesh in place of a service."""
+    """List a service's mesh-capable instances: its proxies and Connect-native instances."""
     return _instances(call, CONNECT + call.rest)
 
 
@@ -119,17 +118,17 @@ def _instances(call: Call, name: str) -> Read:
 
 
 def gateway_services(call: Call) -> Read:
-    """Services behind a gateway: there are none."""
+    """Return an empty list of a gateway's services, because gateways are not supported."""
     return Read((service_topic(call.rest),), list)
 
 
 def node(call: Call) -> Read:
-    """One node and its services by id; null when there is no such node."""
+    """Return a node and its services keyed by ID, or null if the node does not exist."""
     return _node(call, as_list=False)
 
 
 def node_services(call: Call) -> Read:
-    """One node and its services as a list."""
+    """Return a node and its services as a list."""
     return _node(call, as_list=True)
 
 
@@ -153,13 +152,13 @@ def _node(call: Call, *, as_list: bool) -> Read:
             name="Services",
         )
 
-    # No topic tells of another node whose id begins so.
+    # Do not cache lookups by ID prefix: no topic signals another node with the same prefix.
     return Read((node_topic(other.name if other else name),), build, is_kept=named is not None)
 
 
 async def datacenters(call: Call) -> Response:
-    """The known data centers: our own, the others by distance."""
-    # Before that, a client knows no server to ask.
+    """List the known datacenters: the local one first, then the others by round-trip time."""
+    # Until the catalog is in sync, a client agent knows no server to query.
     await whole_catalog(call)
     headers = CACHED if "cached" in call.params else None
     upstream = call.parts.upstream
@@ -170,7 +169,7 @@ async def datacenters(call: Call) -> Response:
 
 
 async def register(call: Call) -> Response:
-    """Add or replace an external node with a service and checks."""
+    """Register or update an external node, with an optional service and checks."""
     body = await read_json(call.request)
     view = call.parts.view
     registration = parse_registration(body)
@@ -189,7 +188,7 @@ async def register(call: Call) -> Response:
 
 
 async def deregister(call: Call) -> Response:
-    """Remove an external node, or a service or check of it."""
+    """Deregister an external node or its service or check, or the node of a failed agent."""
     body = await read_json(call.request)
     view = call.parts.view
     deregistration = parse_deregistration(body)
@@ -198,7 +197,7 @@ async def deregister(call: Call) -> Response:
     await whole_catalog(call)
     demand_all(call, [catalog_permissions.of_deregistration(deregistration, rights_of(call), view)])
     if (failed := _failed_agent(deregistration, view)) is not None:
-        # It cannot do so itself. Should it come back, it is there again, as in Consul.
+        # A failed agent cannot deregister itself. As in Consul, it reappears if it comes back.
         call.parts.lan.pool.force_leave(failed.name, prune=True)
         return await json_response(call, True)
     with view.one_step():
@@ -209,7 +208,7 @@ async def deregister(call: Call) -> Response:
 
 
 def _failed_agent(deregistration: Deregistration, view: CatalogView) -> NodeRow | None:
-    """The node that is to go, if it has an agent which others have declared dead."""
+    """Return the node if the request removes a whole node whose agent has failed, else None."""
     node = view.node(deregistration.node)
     if node is None or not node.is_own or deregistration.service_id or deregistration.check_id:
         return None
@@ -218,9 +217,10 @@ def _failed_agent(deregistration: Deregistration, view: CatalogView) -> NodeRow 
 
 
 async def global_services(call: Call) -> Response:
-    """Every service of every data center with how many instances it has there.
+    """List the services of all datacenters, with their instance counts in each.
 
-    From the summaries that data centers gossip: nobody is asked, but a server by a client agent.
+    The data comes from summaries that datacenters gossip, so no remote datacenter is queried. A
+    client agent fetches it from a local server.
     """
     await whole_catalog(call)
     found = await call.parts.wan.services()

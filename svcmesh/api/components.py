@@ -1,4 +1,4 @@
-"""What the HTTP API works with: the parts of one agent, and requests that have them at hand."""
+"""The interface through which HTTP handlers access the agent's components."""
 
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Protocol
@@ -38,41 +38,41 @@ if TYPE_CHECKING:
 
 
 class Reloads(Protocol):
-    """Reading the configuration again."""
+    """Reloads the agent's configuration."""
 
     async def reload(self) -> Reload:
-        """Read the configuration's sources again and apply what can be applied.
+        """Reread the configuration and apply the settings that can change at runtime.
 
         Raises:
-            ConfigError: They are wrong. Nothing has changed.
+            ConfigError: The configuration is invalid. Nothing was changed.
         """
 
     def stats(self) -> Mapping[str, object]:
-        """How often that was done, and what awaits a restart: the `config` group of `info`."""
+        """Return reload counts and settings awaiting a restart, for `svcmesh info`."""
 
 
 class CopyStatus(Struct):
-    """How far a leader has copied the access control of the primary data center."""
+    """The leader's progress in replicating ACLs from the primary datacenter."""
 
     index: int = 0
-    """Of the other data center, when all was copied last."""
+    """The primary datacenter's index at the last complete replication."""
     succeeded_ns_utc: int = 0
     failed_ns_utc: int = 0
     failure: str = ""
-    """Why nothing can be copied now; empty: it can, or that was tried once only."""
+    """Why replication is failing. Empty if it works or has failed only once."""
     failing_since_ns_utc: int = 0
 
 
 class AgentComponents(Protocol):
-    """One running agent: its parts, and what takes several of them."""
+    """The components of a running agent, and the operations that span several of them."""
 
     version: str
     node_id: str
-    """This node's UUID in lower case."""
+    """This node's UUID, in lowercase."""
     lan: LanPool
     catalog: Catalog
     readiness: Readiness
-    """Whether the catalog is in sync; what it does not know is an error till then."""
+    """Tracks whether the catalog is in sync. Until it is, catalog reads wait or fail."""
     view: CatalogView
     coordinates: NodeCoordinates
     store: ConsistentStore
@@ -85,11 +85,11 @@ class AgentComponents(Protocol):
     changes: ChangeLog
     consistency: CatalogConsistency
     errands: Delivery
-    """For what only another agent can do."""
+    """Sends maintenance and deregistration commands to the agent that owns a node."""
     calls: CallInsight
     metrics: Metrics
     mesh: Mesh
-    """Certificates of services, and who may call whom."""
+    """The service mesh: leaf certificates and intentions."""
     upstream: Upstream | None
     """An external system that handles some requests instead of this agent, if there is one."""
 
@@ -109,25 +109,25 @@ class AgentComponents(Protocol):
     def insight(self) -> "Doctor": ...
 
     denied: DenialReports | None
-    """What would be refused, if access control is on."""
+    """The agents' reports of ACL denials. None if ACLs are disabled."""
 
     copied_access: CopyStatus | None
-    """On a server outside of the primary data center: how far that was copied."""
+    """ACL replication status, on a server in a secondary datacenter."""
     judge: AclResolver | None
-    """Who knows what tokens may do; None: there is no access control."""
+    """Resolves ACL tokens to permissions. None if ACLs are disabled."""
 
     @property
     def reloading(self) -> Reloads: ...
 
     @property
     def config(self) -> AgentConfig:
-        """What is in force; a reload replaces it."""
+        """The active configuration. A reload replaces the object."""
 
     def counters(self) -> Mapping[str, Mapping[str, int]]:
-        """Totals since the start, drops by reason among them, by the groups that `info` shows."""
+        """Return counters since startup, including drops by reason, by `svcmesh info` section."""
 
     async def leave(self) -> None:
-        """Leave the cluster gracefully. Returns when that is done; the agent stops soon after."""
+        """Leave the cluster gracefully and wait until that is done. The agent then stops."""
 
 
 Call = routing.RequestContext[AgentComponents]

@@ -1,4 +1,4 @@
-"""`/v1/agent/consistency`: whether this agent has what its peers have. Not in Consul."""
+"""`/v1/agent/consistency`: whether this agent's catalog matches its peers'. Not in Consul."""
 
 import time
 from collections.abc import Callable
@@ -18,13 +18,12 @@ from svcmesh.net.http.responses import json_response
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     answer = waiting(endpoints.reads, consistency)
     endpoints.add("GET", "/v1/agent/consistency", answer, AGENT_READ, DcForwarding.OURS)
 
 
 async def consistency(call: Call) -> Response:
-    """What the comparisons with each peer have shown, as far as the caller may see nodes."""
+    """Report the latest catalog comparison with each peer, omitting nodes that ACLs hide."""
     sight = sight_of(call)
     report = call.parts.consistency.report()
     peers = [
@@ -34,7 +33,7 @@ async def consistency(call: Call) -> Response:
     ]
     report = replace(report, peers=tuple(peers))
     node = call.parts.config.node_name
-    # Times of comparisons are no news.
+    # Leave comparison times out of the index, so that they do not wake blocking queries.
     gist = [
         (peer.name, peer.agrees, [one.node for one in peer.differences]) for peer in report.peers
     ]
@@ -44,7 +43,7 @@ async def consistency(call: Call) -> Response:
 
 
 def report_json(report: Report, *, node: str, now_utc: float) -> dict[str, object]:
-    """A report as the API shows it."""
+    """Render a consistency report as JSON, converting ages to timestamps using `now_utc`."""
 
     def instant(ago_s: float) -> str:
         return instant_string(now_utc - ago_s)

@@ -1,4 +1,4 @@
-"""`/v1/coordinate/...`: where the nodes are in the network."""
+"""`/v1/coordinate/...`: the network coordinates of nodes."""
 
 from msgspec.structs import replace
 
@@ -22,7 +22,6 @@ from svcmesh.net.http.responses import empty_response, json_response
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     endpoints.add_read("/v1/coordinate/nodes", nodes, CATALOG)
     endpoints.add_read("/v1/coordinate/node/", node, NODE_READ)
     endpoints.add("GET", "/v1/coordinate/datacenters", datacenters, OPEN, DcForwarding.OURS)
@@ -30,7 +29,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 def nodes(call: Call) -> Read:
-    """Every node whose place is known; there are none in a network segment."""
+    """List all known node coordinates. The list is empty if `?segment=` is set."""
     _check_enabled(call)
     coordinates, segment = call.parts.coordinates, call.param("segment")
     keep = sight_of(call).named(Resource.NODE, lambda entry: entry[0])
@@ -41,7 +40,7 @@ def nodes(call: Call) -> Read:
 
 
 def node(call: Call) -> Read:
-    """One node; it is in no network segment."""
+    """Return one node's coordinate, or 404 if it is unknown or `?segment=` is set."""
     _check_enabled(call)
     parts, name, segment = call.parts, call.rest, call.param("segment")
 
@@ -56,7 +55,7 @@ def node(call: Call) -> Read:
 
 
 async def datacenters(call: Call) -> Response:
-    """Where the servers of every data center are, in the WAN's coordinates."""
+    """List the WAN coordinates of the servers in each datacenter."""
     _check_enabled(call)
     found = await call.parts.wan.places()
     return await json_response(
@@ -73,7 +72,7 @@ async def datacenters(call: Call) -> Response:
 
 
 async def update(call: Call) -> Response:
-    """Say where a node without an agent is."""
+    """Set the network coordinate of an external node."""
     _check_enabled(call)
     fields = await read_fields(call.request)
     name, segment = fields.string("Node"), fields.string("Segment")
@@ -90,11 +89,11 @@ async def update(call: Call) -> Response:
     row = view.node(name)
     demand(call, Resource.NODE, AccessLevel.WRITE, name if row is None else row.name)
     if row is None:
-        # As in Consul: whoever measures need not know what is registered.
+        # As in Consul, an update for an unregistered node is ignored.
         return empty_response()
     if row.is_own:
-        raise ApiError(500, f'node "{row.name}" has an agent, which says where it is')
-    # Not waited for the disk: the next measurement comes in a moment.
+        raise ApiError(500, f'node "{row.name}" has an agent, which sets its own coordinate')
+    # Do not wait for the disk write, because the next measurement will arrive soon.
     publish(call.parts.catalog, row.name, [replace(row.body, coordinate=where)])
     return empty_response()
 
@@ -105,7 +104,6 @@ def _check_enabled(call: Call) -> None:
 
 
 def coordinate_json(where: Coordinate) -> dict[str, object]:
-    """A coordinate as the API shows it."""
     return {
         "Vec": list(where.vec),
         "Error": where.error,

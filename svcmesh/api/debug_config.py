@@ -1,4 +1,4 @@
-"""The running configuration as `/v1/agent/self` shows it, by Consul's names. Secrets are hidden."""
+"""The `DebugConfig` field of `/v1/agent/self`: active settings, with secrets hidden."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -16,11 +16,11 @@ _TOKENS: Final = (
 
 
 def debug_config(config: AgentConfig, *, node_id: str, version: str) -> dict[str, object]:
-    """Settings that Consul has too, as they are in force here."""
+    """Return the active settings that also exist in Consul, under Consul's names."""
     dns, ports = config.dns, config.ports
     gossip, gossip_wan = config.gossip_lan, config.gossip_wan
     return {
-        # Consul 1.8 has these apart, later releases have them in `ACLTokens`.
+        # Consul 1.8 lists these at the top level. Later versions nest them in `ACLTokens`.
         **dict.fromkeys(_TOKENS, HIDDEN),
         "ACLDatacenter": config.primary_datacenter,
         "ACLEnableTokenPersistence": config.acl.enable_token_persistence,
@@ -81,7 +81,7 @@ def debug_config(config: AgentConfig, *, node_id: str, version: str) -> dict[str
         "DisableCoordinates": config.disable_coordinates,
         "DiscardCheckOutput": config.discard_check_output,
         "DiscoveryMaxStale": duration_string(config.discovery_max_stale_s),
-        # Without it `consul debug` gives up; nothing here can be profiled over HTTP.
+        # `consul debug` fails without this field. svcmesh has no HTTP profiling endpoints.
         "EnableDebug": False,
         "EnableLocalScriptChecks": config.enable_local_script_checks,
         "EnableRemoteScriptChecks": config.enable_script_checks,
@@ -169,7 +169,7 @@ def debug_config(config: AgentConfig, *, node_id: str, version: str) -> dict[str
 
 
 def _urls(hosts: Iterable[str], port: int) -> list[str]:
-    """Where something listens by TCP; nowhere if its port is turned off."""
+    """Return a listener's TCP URLs, or an empty list if its port is disabled."""
     return [_url("tcp", host, port) for host in hosts] if port > 0 else []
 
 

@@ -1,4 +1,4 @@
-"""`/v1/event/...`: firing user events, and the last ones that were for this node."""
+"""`/v1/event/...`: fires user events and lists the recent ones that this node received."""
 
 import asyncio
 import base64
@@ -19,7 +19,6 @@ from svcmesh.net.http.responses import json_response
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     fires = takes(Resource.EVENT, AccessLevel.WRITE, in_path)
     sees = asks(Resource.EVENT, unseen=_unseen)
     endpoints.add("PUT", "/v1/event/fire/", fire, fires, DcForwarding.ANY, argument="name")
@@ -27,7 +26,10 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 def _unseen(call: Call, rights: Authorizer) -> RequiredAccess | None:
-    """The events of a name, for who may not see them: a watch would wait for ever."""
+    """Return the missing permission if `?name=` is unreadable, so that the denial is recorded.
+
+    Without a record, a watch on that event would block forever with no explanation.
+    """
     name = call.param("name")
     if not name or rights.allows(Resource.EVENT, AccessLevel.READ, name):
         return None
@@ -35,7 +37,7 @@ def _unseen(call: Call, rights: Authorizer) -> RequiredAccess | None:
 
 
 async def fire(call: Call) -> Response:
-    """Send an event to every node, or to those that the filters let in."""
+    """Fire a user event to all nodes, or to those matching the node, service and tag filters."""
     payload = await call.request.read()
     event = call.parts.events.fire(
         call.rest,
@@ -44,17 +46,17 @@ async def fire(call: Call) -> Response:
         service_filter=call.param("service") or "",
         tag_filter=call.param("tag") or "",
     )
-    # As in Consul, whose agents learn the time of their own events like everybody else.
+    # As in Consul, where an agent learns an event's Lamport time only on receiving it.
     return await json_response(call, _event_json(event) | {"LTime": 0})
 
 
 async def list_(reads: ReadService, call: Call) -> Response:
-    """The last events, by `name` those of one; with an index as soon as there is a later one."""
+    """List recent user events, optionally by `?name=`. A blocking query awaits a new one."""
     options = read_options(call)
     name, events = call.param("name") or "", call.parts.events
     recent = events.recent(name)
     deadline_at = asyncio.get_running_loop().time() + options.wait_s
-    # The index is a hash of the last event's id: the query holds another list if it differs.
+    # The index is a hash of the last event's ID, so compare it for equality, not order.
     while options.index and _index(recent) == options.index:
         if not await reads.waiting.next_call(events.watch, deadline_at):
             break

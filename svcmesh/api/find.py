@@ -1,4 +1,4 @@
-"""`/v1/agent/find`: whatever has a word in its name, address, port, tag or key. Not in Consul."""
+"""`/v1/agent/find`: text search over names, addresses, ports, tags and keys. Not in Consul."""
 
 from typing import Final
 
@@ -21,12 +21,11 @@ from svcmesh.store.forwarding.search import SearchRequest
 from svcmesh.store.results import NoLeaderError, StoreError
 
 PLACES: Final = ("catalog", "store", "values")
-"""Where to look: in what each agent knows, in what servers have, and in the values of keys."""
+"""The values of `?in=`: the catalog, the Raft state store, and the values of KV entries."""
 ACTIONS_SHOWN: Final = 5
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     about = asks(
         Resource.NODE,
         Resource.SERVICE,
@@ -39,14 +38,15 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def find(call: Call) -> Response:
-    """What has all words of `text`: the best of each kind, and how many there are of it.
+    """Search for objects matching all terms of `?text=`. Return top matches and totals by type.
 
-    Without servers there is all but what only these have; `Missing` says so.
+    If no server is reachable, results from the Raft state store are omitted, and `Missing` reports
+    this.
     """
     config = call.parts.config
     wanted = read_wanted(call.param("text") or "", filter(None, (config.domain, config.alt_domain)))
     if not wanted.texts:
-        raise ApiError(400, "Missing text to look for")
+        raise ApiError(400, "Missing search text")
     most, places = limit(call, SHOWN, most=SHOWN_MAX), _places(call)
     found, totals, missing = list[tuple[int, Match]](), dict[str, int](), ""
     if "catalog" in places:
@@ -60,7 +60,7 @@ async def find(call: Call) -> Response:
         try:
             in_store = await call.parts.store.search.find(asked, rights_of(call))
         except (NoLeaderError, StoreError) as error:
-            missing = f"keys, sessions and access control: {_why(error)}"
+            missing = f"keys, sessions and ACLs: {_why(error)}"
         else:
             totals |= in_store.totals
             found += [
@@ -80,12 +80,12 @@ async def find(call: Call) -> Response:
 def _places(call: Call) -> list[str]:
     places = (call.param("in") or "catalog,store").split(",")
     if unknown := next((one for one in places if one not in PLACES), None):
-        raise ApiError(400, f'Invalid in: "{unknown}" is none of {", ".join(PLACES)}')
+        raise ApiError(400, f'Invalid in: "{unknown}" is not one of {", ".join(PLACES)}')
     return places
 
 
 def _why(error: Exception) -> str:
-    return "no server answers" if isinstance(error, NoLeaderError) else str(error)
+    return "no server is reachable" if isinstance(error, NoLeaderError) else str(error)
 
 
 async def _in_catalog(
@@ -105,7 +105,7 @@ async def _actions(call: Call, thing: SearchQuery) -> list[tuple[int, Match]]:
 
 
 def _by_kind(found: list[tuple[int, Match]]) -> list[Match]:
-    """First the kind of which the best one is."""
+    """Group matches by type, ordering the groups by their best match."""
     best: dict[str, int] = {}
     for rank, match in found:
         best[match.kind] = min(rank, best.get(match.kind, rank))

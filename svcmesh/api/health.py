@@ -28,7 +28,6 @@ from svcmesh.net.http.lists import Rows, RowTest
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     endpoints.add_read("/v1/health/service/", service, ONE_SERVICE, "service name")
     endpoints.add_read("/v1/health/connect/", connect, ONE_SERVICE, "service name")
     endpoints.add_read("/v1/health/ingress/", ingress, KNOWN, "service name")
@@ -38,12 +37,12 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 def service(call: Call) -> Read:
-    """Instances of a service with node and checks; with `passing` only the healthy ones."""
+    """List a service's instances with their nodes and checks. `?passing` keeps healthy ones."""
     return _instances(call, call.rest)
 
 
 def connect(call: Call) -> Read:
-    """What can be called by the mesh in place of a service; with `passing` the healthy ones."""
+    """List a service's mesh-capable instances with checks. `?passing` keeps healthy ones."""
     return _instances(call, CONNECT + call.rest)
 
 
@@ -59,14 +58,14 @@ def _instances(call: Call, name: str) -> Read:
 
 
 def ingress(call: Call) -> Read:
-    """Gateways before a service: there are none."""
+    """Return an empty list of ingress gateways, because gateways are not supported."""
     flag(call, "passing")
     row_filter(call, selectors.HEALTH)
     return Read((service_topic(call.rest),), list)
 
 
 def node(call: Call) -> Read:
-    """The checks of one node and of its services."""
+    """List the health checks of a node and of its services."""
     name, view = call.rest, call.parts.view
     keep = all_of(sight_of(call).checks, row_filter(call, selectors.CHECK))
 
@@ -79,17 +78,17 @@ def node(call: Call) -> Read:
 
 
 def checks(call: Call) -> Read:
-    """The checks of a service's instances."""
+    """List the health checks of a service's instances."""
     name, view = call.rest, call.parts.view
     return _checks(call, service_checks_topic(name), lambda: view.service_checks(name))
 
 
 def state(call: Call) -> Read:
-    """All checks in one state, or in any."""
+    """List the health checks that have the status in the path, or all checks for `any`."""
     wanted, view = call.rest, call.parts.view
     if wanted not in ("any", HealthStatus.PASSING):
         return _checks(call, CHECKS, lambda: list(view.checks_in_state(wanted)))
-    # Nearly all there are: taken node by node, as they are sent.
+    # Nearly all checks match, so expand them node by node while encoding the response.
     return _checks(
         call,
         CHECKS,

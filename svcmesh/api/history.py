@@ -1,4 +1,4 @@
-"""`/v1/agent/history`: what is different since some time, and what has changed. Not in Consul."""
+"""`/v1/agent/history`: catalog and KV changes over a time range. Not in Consul."""
 
 import asyncio
 import time
@@ -33,16 +33,15 @@ SINCE: Final = "24h"
 LINES: Final = 200
 LINES_MAX: Final = 2000
 NAMES_MAX: Final = 20
-"""Of nodes and services in one line; all are counted."""
+"""The maximum number of node or service names per change entry. The counts include all."""
 LOOK_S: Final = 1.0
 NEVER_MS: Final = 1 << 53
-"""A time since which no key has changed: who only waits for the next change needs none of them."""
+"""A far-future cutoff for queries that need only the KV index, not the changed keys."""
 KEYS_WAIT_S: Final = 60.0
 INDEX: Final = "X-Consul-Index"
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     about = asks(Resource.NODE, Resource.SERVICE, Resource.KEY)
     endpoints.add(
         "GET", "/v1/agent/history", partial(history, endpoints.reads), about, DcForwarding.ANY
@@ -50,10 +49,10 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def history(reads: ReadService, call: Call) -> Response:
-    """From `since` to `until`: the difference, and all changes, the latest first.
+    """Return the net difference and the changes (newest first) from `?since` to `?until`.
 
-    With `index` not before there is other news than then. Without servers there is all but keys;
-    `Missing` says so.
+    With `?index=`, block until there is a new change. If no server is reachable, KV changes are
+    omitted, and `Missing` reports this.
     """
     known, wait_s = wait_options(call)
     deadline_at = asyncio.get_running_loop().time() + wait_s
@@ -62,15 +61,15 @@ async def history(reads: ReadService, call: Call) -> Response:
         since_utc = _time(call, "since", SINCE, now_utc)
         until_utc = _time(call, "until", "0s", now_utc)
         if since_utc >= until_utc:
-            raise ApiError(400, "Invalid since: it is not before until")
+            raise ApiError(400, "Invalid since: must be earlier than until")
         news, keys_index, missing = await _key_news(call, since_utc, until_utc)
-        # Both only grow, so their sum is another one whenever there is news of either.
+        # Both numbers only increase, so their sum changes whenever either one does.
         index = 1 + await in_turns(_last_seen(call, until_utc))
         index += 0 if missing else max((one.changed_at for one in news), default=1)
         if index != known:
             break
         if not await _has_changed(reads, call, number, keys_index, deadline_at):
-            known = 0  # whoever has waited for nothing is told so
+            known = 0  # timed out: respond with the unchanged result
     most, wanted = limit(call, LINES, most=LINES_MAX), _subjects(call)
     log, sight = call.parts.changes, sight_of(call)
     changes = log.between(since_utc, until_utc)
@@ -79,7 +78,7 @@ async def history(reads: ReadService, call: Call) -> Response:
         compare(
             changes,
             log.not_passing() if until_utc >= now_utc else (),
-            # Nobody knows for how long something had been out before.
+            # Downtime before the start of the change log is unknown.
             since_utc=max(since_utc, log.whole_since_utc),
             until_utc=until_utc,
             sight=sight,
@@ -114,7 +113,7 @@ async def history(reads: ReadService, call: Call) -> Response:
 
 
 def _last_seen(call: Call, until_utc: float) -> Generator[None, None, int]:
-    """The number of the last change that the caller may know of; 0: there is none."""
+    """Return the number of the last readable change up to `until_utc`, or 0 if there is none."""
     sight = sight_of(call)
     for number, one in reversed(call.parts.changes.after(0)):
         yield
@@ -130,7 +129,7 @@ def _last_seen(call: Call, until_utc: float) -> Generator[None, None, int]:
 async def _has_changed(
     reads: ReadService, call: Call, number: int, keys_index: int, deadline_at: float
 ) -> bool:
-    """Wait for another change than these last ones, whoever may see it; False: there was none."""
+    """Wait for a new catalog or KV change, readable or not. Return False on timeout or shutdown."""
     loop, waiting = asyncio.get_running_loop(), reads.waiting
     look_at = loop.time() + LOOK_S
     keys = asyncio.create_task(_change_of_keys(call, keys_index))
@@ -138,13 +137,13 @@ async def _has_changed(
         while call.parts.changes.last_number == number and not keys.done():
             if waiting.is_closed or loop.time() >= deadline_at:
                 return False
-            # Keys may change all the time, and the answer is long: they are told of once a second.
+            # Keys may change constantly and the response is large, so poll them once a second.
             await waiting.next_change(
                 (CHECKS, INSTANCES, NODES), min(deadline_at, loop.time() + LOOK_S)
             )
     finally:
         await end_all([keys])
-    # Most changes may be others': only closing ends this sooner.
+    # Rate-limit rebuilds, since most changes may be unreadable. Only shutdown ends this early.
     await waiting.next_change((), min(deadline_at, look_at))
     await judge_again(call)
     return True
@@ -157,7 +156,7 @@ async def _change_of_keys(call: Call, seen: int) -> None:
 
 
 async def _keys_index(call: Call, seen: int = 0) -> int:
-    """Of the last change of a key, after a while if that is `seen`; 0: nobody can say."""
+    """Return the index of the last KV change, blocking on `known_index`, or 0 on failure."""
     query = call.parts.store.service.query
     try:
         return (
@@ -174,7 +173,7 @@ def _at_utc(one: ChangeGroup | KeyGroup) -> float:
 
 
 def _time(call: Call, name: str, default: str, now_utc: float) -> float:
-    """An instant, or how long ago it was."""
+    """Parse a query parameter, either a timestamp or a duration ago, into Unix seconds."""
     text = call.param(name) or default
     try:
         if "T" in text:
@@ -184,27 +183,27 @@ def _time(call: Call, name: str, default: str, now_utc: float) -> float:
         return now_utc - abs(parse_duration(text))
     except ValueError:
         raise ApiError(
-            400, f'Invalid {name}: "{text}" is neither a time such as 24h or 7d nor an instant'
+            400, f'Invalid {name}: "{text}" is not a duration (such as 24h or 7d) or a timestamp'
         ) from None
 
 
 def _subjects(call: Call) -> frozenset[str]:
     given = frozenset(filter(None, (call.param("about") or "").split(",")))
     if unknown := sorted(given.difference(SUBJECTS)):
-        raise ApiError(400, f'Invalid about: "{unknown[0]}" is none of {", ".join(SUBJECTS)}')
+        raise ApiError(400, f'Invalid about: "{unknown[0]}" is not one of {", ".join(SUBJECTS)}')
     return given or frozenset(SUBJECTS)
 
 
 async def _key_news(
     call: Call, since_utc: float, until_utc: float
 ) -> tuple[list[RecentKeys], int, str]:
-    """The keys that have changed, the index of the last change, and why they are not known."""
+    """Return the keys changed in the time range, the KV index, and an error message or ""."""
     try:
         answer = await call.parts.store.service.query(
             "kv.news", int(since_utc * 1000), mode=ConsistencyMode.STALE
         )
     except NoLeaderError:
-        return [], 0, "keys: no server answers"
+        return [], 0, "keys: no server is reachable"
     except StoreError as error:
         return [], 0, f"keys: {error}"
     rows: list[Any] = answer.value

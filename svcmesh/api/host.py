@@ -1,6 +1,7 @@
-"""`/v1/agent/host`: the machine that the agent runs on, by the names of Consul's answer.
+"""`/v1/agent/host`: information about the agent's host, with Consul's field names.
 
-From /proc, as it is on Linux. What a machine does not tell is missing, and named in `Errors`.
+The data comes mostly from Linux's /proc. A section that cannot be read is null and is listed in
+`Errors`.
 """
 
 import os
@@ -37,18 +38,17 @@ Json = dict[str, object]
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     endpoints.add("GET", "/v1/agent/host", host, OPERATOR_READ, DcForwarding.OURS)
 
 
 async def host(call: Call) -> Response:
-    """Memory, processors, system and disk."""
-    # On a thread: the files are made while they are read, and many processors make them long.
+    """Return the host's memory, CPU, operating system and disk information."""
+    # Use a worker thread: /proc files are generated on read, and are long with many CPUs.
     return await json_response(call, await in_thread(collect))
 
 
 def collect() -> Json:
-    """All that the machine tells."""
+    """Read the host's memory, CPU, system and disk information. This call blocks."""
     readers: dict[str, Callable[[], object]] = {
         "Memory": _memory,
         "CPU": _processors,

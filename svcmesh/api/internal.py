@@ -1,4 +1,4 @@
-"""`/v1/internal/ui/...`: the summaries that web pages about the catalog are made from."""
+"""`/v1/internal/ui/...`: catalog summaries for web UIs."""
 
 from collections import Counter
 from collections.abc import Generator, Iterable
@@ -43,14 +43,13 @@ from svcmesh.net.http.messages import ApiError
 SUMMARIES_MAX: Final = 20_000
 
 EXTERNAL_SOURCE: Final = "external-source"
-"""In the metadata of an instance: what has registered it, such as `nomad`."""
+"""The service metadata key that names the tool that registered an instance, such as `nomad`."""
 
 Summaries = BoundedDict[str, tuple[int, orjson.Fragment]]
-"""The JSON of services by name, and the index of their last change when it was made."""
+"""Cached service summaries by name, each with the index at which it was built."""
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     endpoints.add_read(
         "/v1/internal/ui/services", partial(services, BoundedDict(SUMMARIES_MAX)), CATALOG
     )
@@ -61,13 +60,13 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 def services(summaries: Summaries, call: Call) -> Read:
-    """Every service with how many instances it has, where, and how they are."""
+    """List every service with its instance count, nodes and check counts by status."""
     view, sight = call.parts.view, sight_of(call)
     matches = row_filter(call, selectors.HEALTH)
     keep = all_of(sight.instances, matches)
 
     def whole(name: str) -> Generator[None, None, orjson.Fragment]:
-        """The summary of all instances, which is kept: a change is one of a few services."""
+        """Return a service's unfiltered summary, rebuilding it only if it changed."""
         index = view.topic_index((service_topic(name), service_checks_topic(name)))
         if summaries.get(name, (0,))[0] != index:
             summary = yield from _summary(name, view.service(name))
@@ -81,7 +80,7 @@ def services(summaries: Summaries, call: Call) -> Read:
                 found.append((yield from whole(name)))
                 continue
             summary = yield from _summary(name, view.service(name), keep)
-            # Without one of its instances only when all services are shown.
+            # With `?filter=`, omit services that have no matching instance.
             if summary["InstanceCount"] or matches is None:
                 found.append(summary)
         return Rows(found, lambda summary: summary)
@@ -90,7 +89,7 @@ def services(summaries: Summaries, call: Call) -> Read:
 
 
 def nodes(call: Call) -> Read:
-    """Every node with its services and checks."""
+    """List every node with its services and checks."""
     view, sight = call.parts.view, sight_of(call)
     keep = row_filter(call, selectors.node_info(sight))
     is_there = all_of(is_shown, sight.nodes, keep)
@@ -103,12 +102,12 @@ def nodes(call: Call) -> Read:
             yield
         return Rows(found, lambda shown: shown)
 
-    # Not kept: there is no topic for the instances of all services.
+    # Not cached, because none of these topics covers the instances of all services.
     return Read((NODES, SERVICES, CHECKS), lambda: IncrementalJson(make), is_kept=False)
 
 
 def node(call: Call) -> Read:
-    """One node with its services and checks."""
+    """Return one node with its services and checks."""
     name, view, sight = call.rest, call.parts.view, sight_of(call)
 
     def build() -> object:
@@ -121,14 +120,14 @@ def node(call: Call) -> Read:
 
 
 def gateway_services(_: Call) -> Read:
-    """Services behind a gateway: there can be none."""
+    """Return an empty list of a gateway's services, because gateways are not supported."""
     return Read((SERVICES,), list)
 
 
 def _summary(
     name: str, instances: Iterable[ServiceRow], keep: RowTest | None = None
 ) -> Generator[None, None, Json]:
-    """What is shown of a service, by those of its instances that pass `keep`."""
+    """Build a service's summary from the instances that pass `keep`, yielding after each."""
     nodes, tags, counts = list[str](), set[str](), Counter[str]()
     sources, proxied, kind = set[str](), set[str](), ""
     for row in instances:
@@ -157,7 +156,7 @@ def _summary(
 
 
 def _node_steps(row: NodeRow, sight: ResultFilter) -> Generator[None, None, orjson.Fragment]:
-    """The JSON of a node with what it has, which may be thousands of services."""
+    """Encode a node with its services and checks incrementally, since there may be thousands."""
     shown = node_json(row)
     value: Json = {
         name: shown[name] for name in ("ID", "Node", "Address", "TaggedAddresses", "Meta")
@@ -182,5 +181,5 @@ def _node_steps(row: NodeRow, sight: ResultFilter) -> Generator[None, None, orjs
 
 
 def _check_json(row: CheckRow) -> Json:
-    """A check as later releases of Consul have it."""
+    """Render a check with the `Interval` and `Timeout` fields of later Consul versions."""
     return {**check_json(row), "Interval": row.record.interval, "Timeout": row.record.timeout}

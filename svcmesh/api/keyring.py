@@ -1,4 +1,4 @@
-"""What an operator does to the gossip pools: their keys, and members forced to leave."""
+"""Operator endpoints for the gossip pools: the encryption keyring and force-leave."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -21,7 +21,6 @@ _LAN, _WAN = "LAN", "WAN"
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     path, changes = "/v1/operator/keyring", takes(Resource.KEYRING, AccessLevel.WRITE)
     endpoints.add(
         "GET", path, list_keys, takes(Resource.KEYRING, AccessLevel.READ), DcForwarding.OURS
@@ -33,7 +32,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def list_keys(call: Call) -> Response:
-    """How many members have each key, and how many encrypt with it."""
+    """List gossip encryption keys, with how many members have each and use it as primary."""
     listing = KeyChange(KeyOperation.LIST, b"", _relay_factor(call), is_lans=False)
     reports = dict[str, KeyReport]()
     if not _local_only(call):
@@ -75,7 +74,7 @@ def _change(operation: KeyOperation) -> Handler:
         datacenter = call.parts.view.datacenter
         reports = dict[str, KeyReport]()
         await _ask_wan(call, wanted, reports)
-        # Nothing more is changed where that has failed.
+        # If the WAN pool failed, leave the LAN pool unchanged.
         _refuse_incomplete(reports, datacenter)
         if is_lans:
             _refuse_incomplete({_LAN: await _ask_lan(call, wanted)}, datacenter)
@@ -85,10 +84,10 @@ def _change(operation: KeyOperation) -> Handler:
 
 
 async def force_leave(call: Call) -> Response:
-    """Have a failed member listed as left; with `prune` have it forgotten.
+    """Mark a failed member as left, or with `?prune` remove it from the member list.
 
-    In the LAN pool under its name, in the WAN pool under its name or `name.datacenter`. Differs
-    from Consul 1.8, which refuses the name of a server in another data center.
+    The name is looked up in the LAN pool as given, and in the WAN pool also as `name.datacenter`.
+    Unlike Consul 1.8, this accepts the name of a server in another datacenter.
     """
     parts, name, prunes = call.parts, call.rest, "prune" in call.params
     wan = parts.wan.pool
@@ -110,10 +109,11 @@ async def force_leave(call: Call) -> Response:
 
 
 async def _ask_wan(call: Call, change: KeyChange, reports: dict[str, KeyReport]) -> None:
-    """Add what has come of it in the WAN pool; with `wan`, which Consul does not have, only there.
+    """Run a keyring operation on the WAN pool, if there is one, and add its report to `reports`.
 
     Raises:
-        ApiError: 500, it was not done.
+        ApiError: 500 if the operation failed, or if `?wan` (a svcmesh extension that selects only
+            the WAN pool) was given and there is no such pool.
     """
     try:
         report = await call.parts.wan.change_keys(change)
@@ -135,10 +135,10 @@ async def _ask_lan(call: Call, change: KeyChange) -> KeyReport:
 
 
 def _refuse_incomplete(reports: Mapping[str, KeyReport], datacenter: str) -> None:
-    """Refuse what members of some pool have not done.
+    """Raise an error unless every member of every pool completed the keyring operation.
 
     Raises:
-        ApiError: 500, with who failed and why, as Consul lists it.
+        ApiError: 500, listing the failed members and reasons in Consul's format.
     """
     lines = [
         line

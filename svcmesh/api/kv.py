@@ -1,4 +1,4 @@
-"""`/v1/kv/...`: the key/value store, with Consul's parameters and answers."""
+"""`/v1/kv/...`: the KV store, with Consul's parameters and responses."""
 
 import asyncio
 import base64
@@ -38,30 +38,32 @@ RAW_HEADERS: Final = {
     **BASE_HEADERS,
     "Content-Type": "text/plain",
     "X-Content-Type-Options": "nosniff",
-    # A value is somebody's bytes; a browser must run none of it.
+    # Values are untrusted, so a browser must not execute them.
     "Content-Security-Policy": "sandbox",
 }
 
 
 _FRESH_HEADERS: Final = {**JSON_HEADERS, **FROM_LEADER}
 _SHORT: Final = frozenset({"raw"})
-"""Parameters that change nothing but the form of an entry."""
+"""Parameters that only change the response format, and so still allow the fast path."""
 
 SHARED_ROWS_MIN: Final = 50
 SHARED_BYTES_MIN: Final = 64 * 1024
-"""A shorter answer is made for each client. Of a longer one there is one copy, however many clients
-are slow to read it."""
+"""Smaller responses are built per client.
+
+Larger ones are shared, so that slow clients do not each hold a copy.
+"""
 
 NAMES_PER_STEP: Final = 500
 
 T = TypeVar("T")
 
 Bodies = SingleFlight[tuple[bytes, dict[str, str]]]
-"""With the headers that belong to each."""
+"""Shared response bodies, each with its encoding headers."""
 
 
 def add_routes(endpoints: Endpoints, kept: KvResponseCache) -> None:
-    """Add this area's endpoints. `kept` has the answers to plain reads of a key."""
+    """Register the KV endpoints. `cache` holds responses to simple single-key reads."""
     answer, set_ = partial(get, kept, Bodies()), partial(put, Response(b"true", JSON_HEADERS))
     endpoints.add("GET", "/v1/kv/", answer, KEY_READ, DcForwarding.ANY)
     value_max = attrgetter("config.limits.kv_max_value_size")
@@ -70,14 +72,19 @@ def add_routes(endpoints: Endpoints, kept: KvResponseCache) -> None:
 
 
 def get(kept: KvResponseCache, bodies: Bodies, call: Call) -> Answer | Awaitable[Answer]:
-    """One entry, or with `recurse` all below a prefix, or with `keys` their keys.
+    """Read a KV entry, or the entries (`?recurse`) or key names (`?keys`) under a prefix.
 
-    With `locks` those below a prefix that are locked, without values; with `folder` what is in one.
-    With `revision` as it was after that index; with `changes` what has become of it since `index`,
-    change by change; with `history` all that is remembered; with `raw` the value alone.
+    Other parameters:
+
+    - `raw`: the value alone.
+    - `locks`: the locked entries under a prefix, without values.
+    - `folder`: the keys and subfolders directly under a prefix.
+    - `revision`: the state as of that index.
+    - `changes`: each change since `index`.
+    - `history`: all retained revisions of a key.
     """
     if call.rest and call.request.is_ordinary and call.params.keys() <= _SHORT:
-        # The shortest way to what most reads ask for. It says the same as the other one.
+        # Fast path for the most common read. Its response is the same as that of `_get`.
         service = call.parts.store.service
         if service.is_fresh:
             return _entry(kept, call) or _get(bodies, call)
@@ -97,7 +104,7 @@ async def _get_when(
 
 
 def _entry(kept: KvResponseCache, call: Call) -> Response | None:
-    """An entry of the store here, or that there is none; None: it takes the ordinary way."""
+    """Serve a key or a 404 from the local store, or return None to use the general path."""
     keys = call.parts.store.service.keys
     if keys is None:
         return None
@@ -129,7 +136,7 @@ async def _get(bodies: Bodies, call: Call) -> Response:
 
 async def _names(bodies: Bodies, call: Call) -> Response:
     key, separator = call.rest, call.param("separator") or ""
-    # Folders are seen by what is in them: whoever may not read all of it gets them from there.
+    # A prefix reveals the keys under it. If some may be unreadable, filter first and fold here.
     sees_all = strict(rights_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, key)
     answer, headers = await ask(call, "kv.keys", key, separator if sees_all else "")
     names = await _seen(call, answer.value, str)
@@ -175,7 +182,7 @@ def _missing(headers: dict[str, str]) -> Response:
 async def _shared(
     bodies: Bodies, call: Call, source: object, value: object, headers: dict[str, str]
 ) -> Response:
-    """An answer of which there is one copy, for as long as `source` is the same."""
+    """Return a response whose body is shared between requests while `source` is unchanged."""
     body, more = await bodies.get(
         question_of(call.request), source, partial(dress, call, value, {})
     )
@@ -228,20 +235,20 @@ async def _history(call: Call) -> Response:
 
 
 _OTHERS: Final = {"changes": _changes, "history": _history, "folder": folder, "locks": _locks}
-"""Parameters that ask for something else than entries or their names."""
+"""Handlers for the parameters that select something other than entries or key names."""
 
 
 async def _seen(call: Call, found: list[Any], key_of: Callable[[Any], str]) -> list[Any]:
-    """Those of a tree whose key may be read."""
+    """Return the items whose key the request's token may read."""
     sees = sight_of(call).named(Resource.KEY, key_of)
     return found if sees is None else await collect(found, sees)
 
 
 def _known(answer: list[Any], index: int) -> list[Any]:
-    """What a question about the past found.
+    """Return the rows of a history query's result.
 
     Raises:
-        ApiError: 410: the past is forgotten.
+        ApiError: 410 if the history at `index` has been compacted.
     """
     floor, found = answer
     if found is None:
@@ -250,9 +257,9 @@ def _known(answer: list[Any], index: int) -> list[Any]:
 
 
 def put(written: Response, call: Call) -> Awaitable[Answer]:
-    """Write a key: plainly, compared (`cas`), locked (`acquire`) or let go (`release`).
+    """Write a key, optionally with check-and-set (`cas`) or a lock (`acquire`, `release`).
 
-    Most are answered with `written`, the same object every time: its head is made once.
+    Simple writes all respond with the same `written` object, so its headers are encoded only once.
     """
     value = call.request.whole_body
     is_taken = value is not None and len(value) <= call.request.body_bytes_max
@@ -272,7 +279,7 @@ def _put_done(
         case ["ok", True]:
             pending.settle(written)
         case NoLeaderError():
-            # Nothing was done: there may be a leader by now.
+            # The write was not applied, so retry. A leader may have been elected by now.
             pending.settle_by(partial(_put, call))
         case ["error", str() as problem]:
             pending.settle(ApiError(500, problem))
@@ -295,7 +302,7 @@ async def _put(call: Call) -> Response:
 
 
 async def delete(call: Call) -> Response:
-    """Remove a key, with `recurse` all below a prefix, with `cas` if it has not changed."""
+    """Delete a key, all keys under a prefix (`?recurse`), or an unmodified key (`?cas`)."""
     read_options(call)
     key, is_tree = call.rest, "recurse" in call.params
     expected = number(call, "cas")
@@ -318,7 +325,7 @@ def _row_json(packed: Sequence[Any]) -> dict[str, object]:
 
 
 def entry_json(entry: KvEntry, *, with_value: bool = True) -> dict[str, object]:
-    """An entry as the API shows it."""
+    """Render a KV entry as JSON. `Value` is base64, or null if empty or `with_value` is False."""
     value = base64.b64encode(entry.value).decode() if with_value and entry.value else None
     shown: dict[str, object] = {
         "LockIndex": entry.lock_index,
@@ -333,7 +340,7 @@ def entry_json(entry: KvEntry, *, with_value: bool = True) -> dict[str, object]:
 
 
 def _write_of(call: Call) -> tuple[CommandKind, list[object]]:
-    """The command that the parameters ask for, and what its body has besides the value."""
+    """Return the write command that the query parameters select, and its extra arguments."""
     asked = [name for name in ("cas", "acquire", "release") if name in call.params]
     if len(asked) > 1:
         raise ApiError(400, f"Conflicting flags: {_query(call)}")
@@ -353,10 +360,10 @@ def _write_of(call: Call) -> tuple[CommandKind, list[object]]:
 
 
 def _session(call: Call) -> str:
-    """The session to lock with.
+    """Return the session ID in `?acquire=`.
 
     Raises:
-        ApiError: 500: it can be none.
+        ApiError: 500 if the ID is empty or not a UUID.
     """
     session_id = call.param("acquire") or ""
     if problem := session_problem(session_id):
@@ -365,5 +372,5 @@ def _session(call: Call) -> str:
 
 
 def _query(call: Call) -> str:
-    """The parameters as Consul repeats them: by name, each with its value, an empty one too."""
+    """Encode the query string as in Consul's errors: sorted by name, with empty values kept."""
     return urlencode(sorted(call.params.items()), doseq=True)

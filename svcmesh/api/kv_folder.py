@@ -1,4 +1,4 @@
-"""`/v1/kv/FOLDER?folder`: what a list of keys shows, for people who look around."""
+"""`/v1/kv/PREFIX?folder`: a directory-style listing for browsing the KV store."""
 
 import base64
 from collections.abc import Iterable
@@ -24,9 +24,9 @@ KEYS_PER_STEP: Final = 100
 
 
 async def folder(call: Call) -> Response:
-    """Keys with the beginnings of their values, folders with how many keys are in them."""
+    """List the keys under a prefix with value previews, and subfolders with key counts."""
     prefix = call.rest
-    # Folders tell of what is in them: whoever may not read all of it gets them from the rest.
+    # A folder reveals the keys in it. If some may be unreadable, filter first and fold here.
     sees_all = strict(rights_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, prefix)
     try:
         answer, headers = await ask(call, "kv.listed", prefix, sees_all)
@@ -34,7 +34,7 @@ async def folder(call: Call) -> Response:
     except StoreError as error:
         if "unknown query" not in str(error):
             raise
-        # An older server knows names only.
+        # Older servers can list only key names.
         answer, headers = await ask(call, "kv.keys", prefix, "")
         found = await collect(map(Listed, answer.value))
         sees_all = False
@@ -46,7 +46,7 @@ async def folder(call: Call) -> Response:
 
 
 def _folded(keys: Iterable[Listed], prefix: str) -> Steps[list[Listed]]:
-    """Keys by name, those in a folder as one."""
+    """Collapse sorted keys so that each subfolder of `prefix` becomes one entry."""
     found: list[Listed] = []
     for count, one in enumerate(keys):
         if count % KEYS_PER_STEP == 0:
@@ -74,6 +74,6 @@ def _listed_json(one: Listed) -> dict[str, Any]:
 
 
 def changed_json(changed_ms: int, accessor: str) -> dict[str, str]:
-    """When something was changed, and the accessor of the token; both empty: nobody knows."""
+    """Render a change's time and token accessor ID. Each is empty if it is unknown."""
     at = instant_string(changed_ms / 1000) if changed_ms else ""
     return {"ChangedAt": at, "ChangedBy": accessor}

@@ -1,4 +1,4 @@
-"""What a token needs for keys: one key, or all below a path."""
+"""ACL permissions for KV requests on one key or on all keys under a prefix."""
 
 from typing import Final
 
@@ -15,11 +15,11 @@ from svcmesh.api.components import Call
 from svcmesh.net.http.messages import ApiError
 
 _OF_TREES: Final = frozenset({"recurse", "keys", "locks", "folder"})
-"""Parameters with which a path names all keys below it."""
+"""Parameters that make the path a key prefix instead of a single key."""
 
 
 def _check_read(call: Call) -> None:
-    """One key takes `read`; a tree is filtered, and takes `list` where that is asked for."""
+    """Require `key:read` for one key, or `key:list` for a prefix if the list policy is on."""
     if not _OF_TREES & call.params.keys():
         demand(call, Resource.KEY, AccessLevel.READ, call.rest)
     elif call.parts.config.acl.enable_key_list_policy:
@@ -27,7 +27,7 @@ def _check_read(call: Call) -> None:
 
 
 def _unseen(call: Call, rights: Authorizer) -> RequiredAccess | None:
-    """The keys below a path, if none of them can be read."""
+    """Return the missing permission if no key under the requested prefix is readable."""
     if not _OF_TREES & call.params.keys() or rights.allows_some(
         Resource.KEY, AccessLevel.READ, call.rest
     ):
@@ -36,7 +36,7 @@ def _unseen(call: Call, rights: Authorizer) -> RequiredAccess | None:
 
 
 def _changing(tree_parameter: str) -> Permission:
-    """For a change of one key, or with a parameter of any that begins so."""
+    """Return a permission to write one key, or a whole prefix if `tree_parameter` is given."""
 
     def check(call: Call) -> None:
         if tree_parameter not in call.params:

@@ -1,4 +1,4 @@
-"""`/v1/agent/metrics`: as go-metrics shows them in JSON, or in Prometheus' text format."""
+"""`/v1/agent/metrics`: metrics in the go-metrics JSON format or the Prometheus text format."""
 
 import asyncio
 import gc
@@ -19,21 +19,20 @@ from svcmesh.net.http.responses import json_response
 from svcmesh.telemetry.metrics import INTERVAL_S, Distribution, Series
 
 PREFIX: Final = "consul"
-"""Consul's default, so that dashboards made for it find what they know."""
+"""Consul's default metric prefix, so that dashboards built for Consul keep working."""
 
 Json = dict[str, object]
 FACTS_S: Final = 120.0
-"""What is known of problems may be from the time before: nobody waits for silent servers."""
+"""The maximum age of cached diagnostics, so that a scrape need not wait for failed servers."""
 _MEMORY: Final = "/proc/self/statm"
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     endpoints.add("GET", "/v1/agent/metrics", metrics, AGENT_READ, DcForwarding.OURS)
 
 
 async def metrics(call: Call) -> Response:
-    """The last interval; with `format=prometheus` everything since the start."""
+    """Return the last interval's metrics, or with `?format=prometheus` totals since startup."""
     parts = call.parts
     parts.metrics.refresh()
     shown = gauges(parts) | await _problems(parts)
@@ -59,7 +58,7 @@ async def metrics(call: Call) -> Response:
 
 
 async def _problems(parts: AgentComponents) -> dict[Series, float]:
-    """How many there are of each kind, whoever may see them, and how full the disk is."""
+    """Return gauges for disk space and for problem counts by type, without ACL filtering."""
     found = Counter(
         (("severity", one.severity.value), ("subject", one.subject.value))
         for one in await parts.findings.all_problems(age_s_max=FACTS_S)
@@ -73,7 +72,7 @@ async def _problems(parts: AgentComponents) -> dict[Series, float]:
 
 
 def gauges(parts: AgentComponents) -> dict[Series, float]:
-    """What is the case at this moment."""
+    """Return the current values of the agent's gauges."""
     view, gossip = parts.view, parts.lan.pool.gossip.stats()
     nodes = view.nodes()
     resident_bytes = _resident_bytes()
@@ -89,7 +88,7 @@ def gauges(parts: AgentComponents) -> dict[Series, float]:
         "state.services": len(view.service_tags()),
         "state.service_instances": sum(len(node.services) for node in nodes),
     }
-    # Those of the member table come with their status below.
+    # Member counts are reported below, labeled by status.
     gossip = {name: gossip[name] for name in gossip if name not in ("members", "failed", "left")}
     known = {"health_score": "memberlist.health.score", "event_queue": "serf.queue.Event",
              "intent_queue": "serf.queue.Intent", "query_queue": "serf.queue.Query"}  # fmt: skip
@@ -144,5 +143,5 @@ def _resident_bytes() -> int:
     try:
         return int(read_limited(_MEMORY, SYSTEM_FILE).split()[1]) * getpagesize()
     except (OSError, IndexError, ValueError):
-        # No /proc here: what is not known is left at zero.
+        # Report zero if /proc is unavailable.
         return 0

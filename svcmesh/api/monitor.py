@@ -1,4 +1,4 @@
-"""`/v1/agent/monitor`: the agent's log as it is written."""
+"""`/v1/agent/monitor`: streams the agent's log."""
 
 from collections.abc import AsyncGenerator
 
@@ -12,12 +12,11 @@ from svcmesh.telemetry.log_streams import LogStream
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     endpoints.add("GET", "/v1/agent/monitor", monitor, AGENT_READ, DcForwarding.OURS)
 
 
 async def monitor(call: Call) -> Stream:
-    """Send log lines until the client hangs up, or does not keep up."""
+    """Stream log lines until the client disconnects or falls too far behind."""
     level, as_json = call.param("loglevel") or "INFO", flag(call, "logjson")
     try:
         lines = call.parts.logs.open(level, as_json=as_json, on_overflow=call.request.abort)

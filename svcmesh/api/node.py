@@ -1,6 +1,6 @@
-"""`/v1/node/...`: maintenance and deregistering on any node, whichever agent is asked.
+"""`/v1/node/...`: maintenance mode and service deregistration for any node, via any agent.
 
-Consul's endpoints for it (`agent_services.py`) are about the agent that is asked.
+Consul's equivalents (`agent_services.py`) affect only the agent that receives the request.
 """
 
 import asyncio
@@ -30,33 +30,32 @@ from svcmesh.services.definitions.external import Deregistration
 from svcmesh.services.external import plan_deregistration
 
 LASTS_S_MAX: Final = 366 * 86_400.0
-"""Of a maintenance that ends by itself."""
+"""The longest `?for=` duration of maintenance mode."""
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     endpoints.add("PUT", "/v1/node/maintenance/", maintain, CATALOG, DcForwarding.ANY)
     endpoints.add("PUT", "/v1/node/deregister/", deregister, CATALOG, DcForwarding.ANY)
 
 
 async def maintain(call: Call) -> Response:
-    """Put a node or one of its services into maintenance, or end it; with `for` only so long."""
+    """Enable or disable maintenance mode for a node or service. `?for=` sets a duration."""
     begins, ends_utc = begins_maintenance(call), _ends_utc(call)
     reason = call.param("reason") or ""
     if not begins and (reason or ends_utc):
-        raise ApiError(400, "reason and for are for the beginning of maintenance (enable=true)")
+        raise ApiError(400, "the reason and for parameters require enable=true")
     node, service_id = await _target(call)
     if not node.is_own:
-        raise ApiError(400, f"{node.name} has no agent: only that could put it into maintenance")
+        raise ApiError(400, f"{node.name} has no agent, which maintenance mode requires")
     action = Action.BEGIN_MAINTENANCE if begins else Action.END_MAINTENANCE
     return await _send(call, node, RemoteCommand(node.name, action, service_id, reason, ends_utc))
 
 
 async def deregister(call: Call) -> Response:
-    """Remove an instance of a service with its checks."""
+    """Deregister a service instance and its checks from the node named in the path."""
     node, service_id = await _target(call)
     if not service_id:
-        raise ApiError(400, "Missing service: the id of what is to be deregistered")
+        raise ApiError(400, "Missing service: the ID of the instance to deregister")
     if node.is_own:
         return await _send(call, node, RemoteCommand(node.name, Action.DEREGISTER, service_id))
     view = call.parts.view
@@ -68,10 +67,10 @@ async def deregister(call: Call) -> Response:
 
 
 async def _target(call: Call) -> tuple[NodeRow, str]:
-    """The node that the path names, and the id of a service on it; empty: all of the node.
+    """Return the node in the path and the `?service=` ID, which is empty for the whole node.
 
     Raises:
-        ApiError: 403, or 404 for who may know that there is none.
+        ApiError: 403 without write permission, otherwise 404 if the target does not exist.
     """
     if not call.rest:
         raise ApiError(400, "Missing node name")
@@ -97,7 +96,7 @@ def _has_failed(node: NodeRow) -> bool:
 
 async def _send(call: Call, node: NodeRow, errand: RemoteCommand) -> Response:
     try:
-        # It goes on when the client hangs up.
+        # Finish sending even if the client disconnects.
         await asyncio.shield(call.parts.errands.send(errand))
     except RemoteCommandError as error:
         if error.code != UNREACHED or not _has_failed(node):
@@ -111,7 +110,7 @@ async def _send(call: Call, node: NodeRow, errand: RemoteCommand) -> Response:
 
 
 def _ends_utc(call: Call) -> float:
-    """When it ends by itself; 0: it does not."""
+    """Return when maintenance mode expires according to `?for=`, in Unix seconds, or 0 if never."""
     if not (text := call.param("for")):
         return 0.0
     try:

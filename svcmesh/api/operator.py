@@ -1,4 +1,4 @@
-"""`/v1/operator/raft/...` and `/v1/operator/autopilot/...`: the servers' group."""
+"""`/v1/operator/raft/...` and `/v1/operator/autopilot/...`: Raft cluster management."""
 
 from typing import Any, Final
 
@@ -32,13 +32,12 @@ SETTINGS: Final = {
     "upgrade_version_tag": ("UpgradeVersionTag", str),
 }
 SENT_BACK: Final = ("createindex", "modifyindex")
-"""What clients send that read the settings, change one and write them back; `cas` compares."""
+"""Fields that clients send back after reading the settings. They are ignored in favor of `cas`."""
 
 DURATIONS: Final = ("last_contact_threshold", "server_stabilization_time")
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     read, write = OPERATOR_READ, OPERATOR_WRITE
     endpoints.add("GET", "/v1/operator/raft/configuration", configuration, read, DcForwarding.ANY)
     endpoints.add("DELETE", "/v1/operator/raft/peer", remove_peer, write, DcForwarding.ANY)
@@ -58,7 +57,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def configuration(call: Call) -> Response:
-    """The servers of the group."""
+    """List the servers in the Raft configuration."""
     options = read_options(call)
     found = await call.parts.store.operator.configuration(read_mode(options))
     servers = [
@@ -76,7 +75,7 @@ async def configuration(call: Call) -> Response:
 
 
 async def remove_peer(call: Call) -> Response:
-    """Take a server out of the group, by `id` or `address`."""
+    """Remove a server from the Raft cluster, by `?id=` or `?address=`."""
     given = [kind for kind in ("id", "address") if kind in call.params]
     if len(given) != 1:
         raise ApiError(400, BOTH if given else NEITHER)
@@ -86,20 +85,20 @@ async def remove_peer(call: Call) -> Response:
 
 
 async def transfer_leader(call: Call) -> Response:
-    """Hand leadership to the server of `id`, or to any."""
+    """Transfer Raft leadership to the server in `?id=`, or to any other voter."""
     is_done = await call.parts.store.operator.transfer(call.param("id") or "")
     return await json_response(call, {"Success": is_done})
 
 
 async def recover(call: Call) -> Response:
-    """Have the server that is asked go on alone: the others are lost for good."""
+    """Recover this server as a single-server cluster after the others are permanently lost."""
     check_datacenter(call)
     group = await call.parts.store.operator.recover()
     return await json_response(call, {"Group": group})
 
 
 async def get_autopilot(call: Call) -> Response:
-    """How the group is looked after."""
+    """Return the autopilot configuration."""
     answer, _ = await ask(call, "autopilot.get")
     shown: dict[str, Any] = {
         name: _go_duration(answer.value[key]) if key in DURATIONS else answer.value[key]
@@ -110,7 +109,7 @@ async def get_autopilot(call: Call) -> Response:
 
 
 async def set_autopilot(call: Call) -> Response:
-    """Change how the group is looked after; with `cas` if nobody else has."""
+    """Replace the autopilot configuration, with check-and-set if `?cas=` is given."""
     cas = call.param("cas")
     try:
         expected = None if cas is None else parse_uint(cas)
@@ -123,7 +122,7 @@ async def set_autopilot(call: Call) -> Response:
 
 
 async def health(call: Call) -> Response:
-    """How each server does, as the leader sees it; 429 when the group is not well."""
+    """Report each server's health as the leader sees it, with status 429 if unhealthy."""
     read_options(call)
     found = await call.parts.store.operator.health()
     servers = [
@@ -146,7 +145,7 @@ async def health(call: Call) -> Response:
 
 
 async def state(call: Call) -> Response:
-    """The same in the form of later versions of Consul, and always 200."""
+    """Report server health in the format of later Consul versions, with 200 even if unhealthy."""
     found = await call.parts.store.operator.health()
     value = {
         "Healthy": found["is_healthy"],
@@ -161,12 +160,12 @@ async def state(call: Call) -> Response:
 
 
 def _problems(found: dict[str, Any]) -> dict[str, Any]:
-    """What Consul has no field for, where there is something to say."""
+    """Return the `Problems` field, a svcmesh extension, or an empty dict if there are none."""
     return {"Problems": found["problems"]} if found.get("problems") else {}
 
 
 def _server_json(server: dict[str, Any]) -> dict[str, Any]:
-    """What both forms have by the same names."""
+    """Render the server fields that the autopilot health and state responses share."""
     return {
         "ID": server["id"],
         "Name": server["name"],
@@ -193,10 +192,10 @@ def _server_state(server: dict[str, Any]) -> dict[str, Any]:
 
 
 def _settings(body: object) -> dict[str, Any]:
-    """All settings: what a body leaves out is zero, as in Consul.
+    """Parse an autopilot configuration. As in Consul, omitted settings get their zero value.
 
     Raises:
-        ApiError: 400: the body is none.
+        FieldError: The body is not a valid configuration.
     """
     found: dict[str, Any] = {}
     fields = JsonFields(body, DecodeOptions(failed=NO_CONFIG))

@@ -1,4 +1,4 @@
-"""What is wrong in the cluster (`/v1/agent/overview`), and what has changed. Not in Consul."""
+"""`/v1/agent/overview` and related endpoints: problems and recent changes. Not in Consul."""
 
 import asyncio
 from collections.abc import Generator
@@ -36,15 +36,14 @@ AGE_S_MAX: Final = 0.5
 CHANGES_SHOWN: Final = 100
 CHANGES_TOLD: Final = 1000
 PROBLEMS_SHOWN: Final = 200
-"""The worst; all are counted."""
+"""The maximum number of problems listed, most severe first. The counts include all."""
 SERVICES_SHOWN: Final = 300
 SINGLE_SHOWN: Final = 12
 OWN: Final = ("consul", BACKUPS)
-"""Services of ours, of which one instance may be enough."""
+"""Services of svcmesh itself, which are not flagged for having a single instance."""
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     whole = asks(Resource.NODE, Resource.SERVICE, Resource.OPERATOR, Resource.AGENT, Resource.ACL)
     shown = waiting(endpoints.reads, partial(overview, SingleFlight()))
     endpoints.add("GET", "/v1/agent/overview", shown, whole, DcForwarding.ANY)
@@ -54,9 +53,9 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def datacenters(call: Call) -> Response:
-    """How each data center does, ours first; what is not known of one is 0 or null."""
+    """Report each datacenter's health, the local one first. Unknown values are 0 or null."""
     known = (await call.parts.findings.recent_facts()).datacenters
-    # A server of an earlier release does not say more than their names.
+    # Servers of older versions report only the datacenter names.
     found = known or [DcHealth(name, 0, 0) for name in call.parts.wan.datacenters()]
     return await json_response(
         call, [{**_standing_json(one), "RttMs": one.rtt_ms} for one in found]
@@ -64,13 +63,14 @@ async def datacenters(call: Call) -> Response:
 
 
 async def overview(made: SingleFlight[Response], call: Call) -> Response:
-    """Problems, the worst first, and the latest changes, as far as the caller may see them.
+    """Return the cluster's problems, most severe first, and recent changes, filtered by ACLs.
 
-    Made once for all who may see the same: a page that is open fifty times asks as often.
+    Requests with the same read access share one response, because every open web UI page polls this
+    endpoint.
     """
     parts, request = call.parts, call.request
     state = parts.view.index, parts.changes.last_number, parts.readiness.is_ready
-    # What none of these tells of shows so much later.
+    # Changes that `state` does not capture appear within `AGE_S_MAX`.
     moment = asyncio.get_running_loop().time() // AGE_S_MAX
     who = request.sight, request.takes_gzip, "pretty" in call.params
     source = (*state, parts.consistency.agrees, moment)
@@ -83,7 +83,7 @@ async def _overview(call: Call) -> Response:
     facts = await parts.findings.recent_facts()
     services = await in_turns(count_services(parts.view, sight))
     single = [one.name for one in services if one.instances == 1 and one.name not in OWN]
-    # While something is wrong nobody looks at what is well.
+    # The per-service list is sent only while there are no problems other than maintenance.
     is_calm = all(one.severity is Severity.MAINTENANCE for one in problems)
     view, name = parts.view, parts.config.node_name
     changes = filter(sight.change, parts.changes.latest())
@@ -130,7 +130,7 @@ def _store_json(store: StoreFacts | None, sight: ResultFilter) -> dict[str, obje
 
 
 def _standing_json(one: DcHealth) -> dict[str, object]:
-    """How a data center does; not how far it is, which is another number each time."""
+    """Render a datacenter's health, without the round-trip time, which changes constantly."""
     return {
         "Name": one.name,
         "Servers": one.servers,
@@ -140,7 +140,7 @@ def _standing_json(one: DcHealth) -> dict[str, object]:
 
 
 def _first_end(facts: Facts, sight: ResultFilter) -> str | None:
-    """When the first certificate ends that this agent knows of."""
+    """Return the earliest known certificate expiry, or None if there is none or ACLs hide it."""
     if not (sight.may_read(Resource.OPERATOR) or sight.may_read(Resource.AGENT, facts.node)):
         return None
     ends = [one.expires_utc.timestamp() for one in facts.certificates]
@@ -148,7 +148,7 @@ def _first_end(facts: Facts, sight: ResultFilter) -> str | None:
 
 
 async def changes(call: Call) -> Response:
-    """The latest changes; by `node` and `service` those of one, and of the nodes that it is on."""
+    """List recent changes, optionally for `?node=`, or for `?service=` and the nodes it runs on."""
     service, node = (call.param(name) or "" for name in ("service", "node"))
     sight = sight_of(call)
     instances = filter(sight.instances, call.parts.view.service_rows(service))
@@ -177,7 +177,6 @@ async def changes(call: Call) -> Response:
 
 
 def problem_json(one: Problem) -> dict[str, object]:
-    """A problem as the API shows it."""
     return {
         "Severity": one.severity,
         "Subject": one.subject,
@@ -210,7 +209,7 @@ def _cause_json(one: Cause) -> dict[str, object]:
 
 @lru_cache(CHANGES_TOLD)
 def _change_json(one: Change) -> orjson.Fragment:
-    """Made once: whoever watches asks for all of them again with each new one."""
+    """Encode a change as JSON. Cached, because watchers refetch the whole list on each change."""
     is_health = one.what is ChangeKind.HEALTH
     shown = {
         "At": instant_string(one.at_utc),

@@ -1,4 +1,4 @@
-"""`/v1/query/...`: prepared queries, stored under a name and executed by anyone."""
+"""`/v1/query/...`: creating, reading, updating, deleting and executing prepared queries."""
 
 import re
 from collections.abc import Mapping
@@ -47,7 +47,6 @@ _LIMIT_END: Final = 2**63
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     reads = endpoints.reads
 
     async def list_(call: Call) -> Answer:
@@ -72,7 +71,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 def all_(secrets: Mapping[str, str], call: Call) -> Read:
-    """Every query, by id."""
+    """List the prepared queries that the token may read."""
     queries, sees = call.parts.view.queries, sight_of(call).queries
     return Read(
         (QUERIES,),
@@ -82,7 +81,7 @@ def all_(secrets: Mapping[str, str], call: Call) -> Read:
 
 
 def one(secrets: Mapping[str, str], call: Call) -> Read:
-    """One query, by its id."""
+    """Return the prepared query whose ID is in the path, as a one-element list."""
     query_id = call.rest
 
     def build() -> list[JsonObject]:
@@ -98,7 +97,7 @@ def one(secrets: Mapping[str, str], call: Call) -> Read:
 
 
 async def create(call: Call) -> Response:
-    """Store a query; its id. With `preview` nothing is stored: what it would answer is."""
+    """Create a prepared query and return its ID. With `?preview`, only execute it."""
     body = await read_json(call.request)
     await whole_catalog(call)
     if "preview" in call.params:
@@ -112,7 +111,7 @@ async def create(call: Call) -> Response:
 
 
 async def update(call: Call) -> Response:
-    """Replace a query."""
+    """Replace the prepared query whose ID is in the path."""
     _refuse_method(call)
     body = await read_json(call.request) if await call.request.read() else None
     await whole_catalog(call)
@@ -122,7 +121,7 @@ async def update(call: Call) -> Response:
 
 
 async def delete(call: Call) -> Response:
-    """Remove a query."""
+    """Delete the prepared query whose ID is in the path."""
     _refuse_method(call)
     await whole_catalog(call)
     _demand_stored(call)
@@ -131,7 +130,7 @@ async def delete(call: Call) -> Response:
 
 
 async def execute(call: Call) -> Response:
-    """Instances that a query selects, here or where it fails over to."""
+    """Execute a prepared query and return its instances, from a failover datacenter if needed."""
     options = read_options(call)
     limit, is_connect = _limit(call), _flag(call, "connect")
     name = call.rest.removesuffix(_EXECUTE)
@@ -146,7 +145,7 @@ async def execute(call: Call) -> Response:
 
 def _asker(call: Call) -> QuerySource:
     near = call.param("near") or ""
-    # In another data center `_agent` is still the one that was asked first.
+    # In a forwarded request, `_agent` still means the agent that the client contacted.
     near = agent_name(call) if near == NEAR_AGENT else near
     rights = None if call.asker is None else rights_of(call)
     return QuerySource(near=near, address=_client_address(call), rights=rights)
@@ -171,7 +170,7 @@ async def _executed(call: Call, options: ReadOptions, outcome: QueryResult) -> R
 
 
 async def explain(call: Call) -> Response:
-    """The query that would be executed under a name."""
+    """Return the prepared query that a name resolves to, with any template expanded."""
     options = read_options(call)
     _limit(call)
     record, row = call.parts.queries.resolve(call.rest.removesuffix(_EXPLAIN))
@@ -182,7 +181,7 @@ async def explain(call: Call) -> Response:
 
 
 async def _answer(call: Call, options: ReadOptions, value: object) -> Response:
-    # As in Consul: nobody can wait for a change of this.
+    # As in Consul, these endpoints do not support blocking, so the index is constant.
     return await json_response(call, value, read_headers(call, options, index=1))
 
 
@@ -195,7 +194,7 @@ def _manages(call: Call) -> bool:
 
 
 def _demand(call: Call, record: QueryRecord, access: AccessLevel) -> None:
-    """Go on if this much of a query is allowed; of one without a name to who knows its id."""
+    """Require `access` to a prepared query. For an unnamed query, knowing its ID is enough."""
     if _is_named(record) and not (access is AccessLevel.READ and _manages(call)):
         demand(call, Resource.QUERY, access, record.name)
 
@@ -207,26 +206,26 @@ def _demand_stored(call: Call) -> None:
 
 
 async def _admit(call: Call, record: QueryRecord) -> QueryRecord:
-    """A query as it may be stored.
+    """Authorize writing a prepared query, and return the record to store.
 
     Raises:
-        ApiError: 403: the query may not be written, or there is no such token.
+        ApiError: 403 if write access is denied or the query's token does not exist.
     """
     _demand(call, record, AccessLevel.WRITE)
     return await _with_named_token(call, record)
 
 
 async def _with_named_token(call: Call, record: QueryRecord) -> QueryRecord:
-    """A query with its token by accessor.
+    """Return the prepared query with its token's secret ID replaced by the accessor ID.
 
     Raises:
-        ApiError: 403: there is no such token.
+        ApiError: 403 if the token does not exist.
     """
     judge, token = call.parts.judge, record.token
     if judge is None or not token or token == HIDDEN_TOKEN:
         return record
     if token.startswith(BY_ACCESSOR):
-        # So it is shown to who manages tokens, and may come back.
+        # Callers with `acl:write` may receive the token in this form and send it back.
         demand(call, Resource.ACL, AccessLevel.WRITE)
         return record
     try:
@@ -236,7 +235,7 @@ async def _with_named_token(call: Call, record: QueryRecord) -> QueryRecord:
 
 
 async def _secrets(call: Call) -> Mapping[str, str]:
-    """Those that queries name by accessor and this agent does not know, for who may see them."""
+    """Fetch the uncached secret IDs of query tokens, by accessor. Empty without `acl:write`."""
     judge = call.parts.judge
     if judge is None or not _manages(call):
         return {}
@@ -247,7 +246,7 @@ async def _secrets(call: Call) -> Mapping[str, str]:
 
 
 def _shown_token(call: Call, record: QueryRecord, secrets: Mapping[str, str]) -> str:
-    """The token in a query, for who may manage tokens."""
+    """Return a prepared query's token, or a placeholder if the caller lacks `acl:write`."""
     judge, token = call.parts.judge, record.token
     if judge is None or not token:
         return token
@@ -274,7 +273,7 @@ def _query_meta(call: Call, options: ReadOptions) -> JsonObject:
 
 
 def _is_about(rest: str, what: str) -> bool:
-    # `/v1/query/execute` is taken for a query without a name, as in Consul.
+    # As in Consul, `/v1/query/execute` executes the query with an empty name.
     return f"/{rest}".endswith(what)
 
 
@@ -284,7 +283,7 @@ def _refuse_method(call: Call) -> None:
 
 
 def _refusal(method: str, rest: str) -> ApiError:
-    """As in Consul, which leaves this to the endpoint here and nowhere else."""
+    """Return the response to OPTIONS or an unsupported method, as Consul does for this route."""
     reads_only = _is_about(rest, _EXECUTE) or _is_about(rest, _EXPLAIN)
     allowed = "GET" if reads_only else "GET,PUT,DELETE"
     if method == "OPTIONS":
@@ -315,7 +314,7 @@ def _flag(call: Call, name: str) -> bool:
 
 
 def _client_address(call: Call) -> str:
-    """Who asks: whom a proxy says it asks for, else who has connected."""
+    """Return the client's IP from `X-Forwarded-For` or else the connection, or "" if unknown."""
     forwarded = call.request.headers.get("x-forwarded-for", "")
     for text in (forwarded.split(",")[0].strip(), call.request.remote):
         try:

@@ -1,4 +1,4 @@
-"""Metrics in Prometheus' text format."""
+"""Metrics in the Prometheus text format."""
 
 import re
 from collections.abc import Callable, Iterator, Mapping
@@ -22,7 +22,7 @@ from svcmesh.net.http.messages import Response
 from svcmesh.telemetry.metrics import KNOWN_NAMES, Series
 
 _CONSULS: Final = frozenset(KNOWN_NAMES.values())
-"""Counters that Consul has, too."""
+"""The counters that also exist in Consul."""
 
 _NOT_IN_A_NAME: Final = re.compile(r"[^a-zA-Z0-9_]")
 
@@ -36,7 +36,7 @@ class _Everything(Collector):
 
 
 def text_of(parts: AgentComponents, gauges: Mapping[Series, float]) -> Response:
-    """Everything since the start, and what is the case at this moment."""
+    """Return a Prometheus response with the totals since startup and the current `gauges`."""
     registry = CollectorRegistry()
     registry.register(_Everything(parts, gauges))
     headers = {**BASE_HEADERS, "Content-Type": CONTENT_TYPE_PLAIN_0_0_4}
@@ -47,7 +47,7 @@ def _families(parts: AgentComponents, gauges: Mapping[Series, float]) -> Iterato
     metrics = parts.metrics
     measured = {series: (value,) for series, value in gauges.items()}
     counted = {series: (count,) for series, count in metrics.counted.items()}
-    # Consul has its counters without the ending that Prometheus asks for.
+    # Also export Consul's counters without the `_total` suffix, as Consul does.
     consuls = {series: count for series, count in counted.items() if series.name in _CONSULS}
     sampled = {series: (each.count, each.total) for series, each in metrics.sampled.items()}
     yield from _of_kind(GaugeMetricFamily, measured)
@@ -59,7 +59,7 @@ def _families(parts: AgentComponents, gauges: Mapping[Series, float]) -> Iterato
 def _of_kind(
     kind: Callable[..., Any], values: Mapping[Series, tuple[float, ...]]
 ) -> Iterator[Metric]:
-    """One metric for each name, with all labels that any of its series has."""
+    """Yield one metric family per name, with the union of the labels of its series."""
     by_name = groupby(sorted(values.items()), key=lambda entry: entry[0].name)
     for name, entries in by_name:
         rows = [(dict(series.labels), value) for series, value in entries]

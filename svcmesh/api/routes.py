@@ -1,4 +1,4 @@
-"""Consul's HTTP API in front of an agent: its routes, and requests of other data centers."""
+"""The agent's HTTP API server: route setup, and requests forwarded by other agents."""
 
 import asyncio
 import secrets
@@ -79,16 +79,18 @@ SELDOM: Final = {
     "txn": ("/v1/txn",),
     "why": ("/v1/agent/doctor", "/v1/agent/why/"),
 }
-"""Areas that most agents are never asked for, and how their paths begin. The first request loads
-one: together they would take every agent a megabyte."""
+"""Rarely used endpoint modules and their path prefixes.
+
+Each is imported on its first request, which saves about a megabyte per agent.
+"""
 
 LEADERLESS_S: Final = 7.0
-"""How long a request of another data center waits for the servers to elect a leader (as Consul)."""
+"""How long a forwarded request waits for a leader to be elected, as in Consul."""
 LEADERLESS_PAUSE_S: Final = 0.1
 
 
 MINDED: Final = frozenset({"cache-control", *HEADERS_OF_OTHERS})
-"""Header fields that reads of the catalog look at, besides what encodings a client takes."""
+"""Request headers, other than `Accept-Encoding`, that affect catalog reads."""
 
 
 class LazyRoutes(Struct, frozen=True):
@@ -112,14 +114,17 @@ class HttpApi:
         page: Handler | None = None,
         extra_routes: Sequence[LazyRoutes] = (),
     ) -> None:
-        """`tls` is for addresses that have it; `page` answers below `/ui/`."""
+        """Create the API without listening.
+
+        `tls` is for HTTPS addresses, and `page` serves `/ui/`.
+        """
         config = parts.config
         self._parts = parts
         self._kept = ResponseCache(parts.view)
         self._kept_keys = KvResponseCache(parts.store.service)
         self._reads = ReadService(parts.view, self._kept, Random())
         self._run = secrets.token_hex(6)
-        """Whose the indexes are that other data centers get from us."""
+        """Identifies this process as the issuer of the catalog indexes in forwarded responses."""
         self.endpoints = self._endpoints(page or _no_page, extra_routes)
         self._router = self.endpoints.router
         guard = RequestGuard(guard_settings(config), hosts=names_of_host())
@@ -143,25 +148,27 @@ class HttpApi:
         parts.metrics.gauges[Series("http.blocking_queries")] = self._count_blocking
 
     def counters(self) -> dict[str, int]:
-        """Totals since the start."""
+        """Return the counts of cache hits and rejected connections since startup."""
         return {"hot_answers": self._kept.recalled, **self._bounds.refused}
 
     def _count_blocking(self) -> int:
-        # There may be thousands: no look at the parameters one by one.
+        # There may be thousands of requests, so search the URLs instead of parsing them.
         targets = [request.target for request in self._server.under_way()]
         return sum("index=" in target or "hash=" in target for target in targets)
 
     async def start(self, addresses: Sequence[Listen]) -> list[tuple[str, int]]:
-        """Listen on all addresses; returns those of TCP with the ports that were bound.
+        """Listen on all `addresses`, and return the host and bound port of each TCP listener.
+
+        After an error, nothing is listening.
 
         Raises:
-            OSError: An address cannot be bound; nothing listens then.
-            ConfigError: Unix sockets are not as configured; likewise.
+            OSError: An address cannot be bound.
+            ConfigError: The Unix socket settings cannot be applied.
         """
         return await self._server.start(addresses)
 
     async def close(self) -> None:
-        """Answer what waits, let what is under way be finished, and hang up."""
+        """Complete blocking queries, let in-flight requests finish, and close all connections."""
         self._reads.close()
         await self._server.close()
 
@@ -179,19 +186,20 @@ class HttpApi:
         return answer
 
     async def serve_datacenter(self, body: object, timeout_s: float) -> object:
-        """Answer a request of another data center: the method `forwarding.METHOD` of remote calls.
+        """Handle the `forwarding.METHOD` RPC: an HTTP request from another datacenter.
 
         Raises:
-            RpcError: It is none that may be asked from there.
-            UnreachableError: We have just started; another server may know.
+            RpcError: The request is malformed, or its endpoint is agent-local.
+            UnreachableError: The catalog is not in sync yet, so the caller should try another
+                server.
         """
         return await self._serve(body, _is_of_datacenter, timeout_s)
 
     async def serve_agent(self, body: object, timeout_s: float) -> object:
-        """Answer a request for the leader, or pass it on to that: `METHOD`.
+        """Handle the `METHOD` RPC: serve an HTTP request as the leader, or forward it there.
 
         Raises:
-            RpcError: It is none, or nobody leads.
+            RpcError: The request is malformed, or there is no leader.
         """
         match body:
             case [[str() as method, *_] as request, int() as hops]:
@@ -205,25 +213,26 @@ class HttpApi:
                 raise RpcError("refused", f"{METHOD}: expected [request, hops]")
 
     async def serve_secondary(self, body: object, timeout_s: float) -> object:
-        """Answer a request that changes what counts in every data center: `PRIMARY`.
+        """Handle the `PRIMARY` RPC: an ACL or mesh write from a secondary datacenter.
 
         Raises:
-            RpcError: It is none, or ours is not the primary data center.
-            UnreachableError: We have just started; another server may know.
+            RpcError: The request is malformed, or this is not the primary datacenter.
+            UnreachableError: The catalog is not in sync yet, so the caller should try another
+                server.
         """
         config = self._parts.config
         if config.followed_datacenter:
-            text = f"{config.datacenter} is no primary data center: its own is another one"
+            text = f"{config.datacenter} is not the primary datacenter: check primary_datacenter"
             raise RpcError("refused", text)
         return await self._serve(body, _is_led, timeout_s)
 
     async def _serve(
         self, body: object, is_offered: Callable[[Endpoint], bool], timeout_s: float
     ) -> object:
-        """Answer a request of another agent, if it is for a path that is offered to that.
+        """Serve an HTTP request forwarded by another agent, if `is_offered` allows its endpoint.
 
         Raises:
-            RpcError, UnreachableError: As `serve_datacenter`.
+            RpcError, UnreachableError: As for `serve_datacenter`.
         """
         forwarded = forwarding.unpack_request_untrusted(body)
         request = forwarded.request
@@ -234,10 +243,10 @@ class HttpApi:
             route, rest = await self._router.find(request.method, path, query)
             endpoint = self.endpoints.said[request.method, route.path]
             if not is_offered(endpoint):
-                raise RpcError("refused", f"{route.path} is not for other agents")
+                raise RpcError("refused", f"{route.path} cannot be forwarded by other agents")
             request.body_bytes_max = route.body_max(self._parts)
             if forwarded.run != self._run and endpoint.dc is DcForwarding.CATALOG:
-                # Another server's index: it is answered at once.
+                # The index was issued by a different server, so respond without blocking.
                 params.pop("index", None)
             call = Call(self._parts, request, route, rest, params, origin=forwarded.origin)
             answer = await self._answer_with_leader(call, ends_at)
@@ -251,10 +260,12 @@ class HttpApi:
         return forwarding.pack_response(answer, self._run)
 
     async def _answer_with_leader(self, call: Call, ends_at: float) -> Answer:
-        """The answer; while nobody leads, and so nothing has been done, it is asked for again.
+        """Run the handler, retrying until `deadline_at` while there is no leader.
+
+        Retrying is safe because a request that fails for lack of a leader has no effect.
 
         Raises:
-            ApiError: The endpoint's.
+            ApiError: The handler failed.
         """
         while True:
             try:
@@ -306,7 +317,7 @@ def _load(routes: LazyRoutes, endpoints: Endpoints) -> None:
         import_module(routes.module)
     except ImportError as error:
         # An upgrade has replaced the files of a running agent.
-        text = "this agent's program has changed since it was started: restart the agent"
+        text = "the svcmesh installation changed after this agent started: restart the agent"
         raise ApiError(500, text) from error
     routes.add_routes(endpoints)
 
@@ -319,9 +330,9 @@ def _is_led(endpoint: Endpoint) -> bool:
     return endpoint.path.startswith(("/v1/acl/", "/v1/connect/", "/v1/config"))
 
 
-_NO_PAGE: Final = b"svcmesh agent. The API is under /v1/; start it with -ui for the web page.\n"
+_NO_PAGE: Final = b"svcmesh agent. The API is under /v1/; start it with -ui for the web UI.\n"
 
 
 def _no_page(_: Call) -> Response:
-    # 200, as Consul without its page: load balancers ask for `/` to see whether an agent is there.
+    # Respond with 200, like Consul without its UI, because load balancers probe `/`.
     return Response(_NO_PAGE, TEXT_HEADERS)

@@ -1,4 +1,4 @@
-"""`/v1/session/...`: sessions, which locks hang on."""
+"""`/v1/session/...`: sessions, which hold KV locks."""
 
 import secrets
 import time
@@ -25,7 +25,7 @@ from svcmesh.store.state import CommandKind, Session
 TTL_S_MAX: Final = 86_400.0
 LOCK_DELAY_S_DEFAULT: Final = 15.0
 SECONDS_BELOW: Final = 1000
-"""A lock delay that is a smaller plain number is in seconds, a larger one in nanoseconds."""
+"""A numeric `LockDelay` below this value is in seconds. Otherwise it is in nanoseconds."""
 
 INT64_END: Final = 2**63
 
@@ -33,7 +33,6 @@ BEHAVIORS: Final = ("release", "delete")
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     asked = asks(Resource.SESSION)
     endpoints.add("PUT", "/v1/session/create", create, asked, DcForwarding.ANY)
     endpoints.add(
@@ -48,8 +47,8 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def create(call: Call) -> Response:
-    """Begin a session; its id."""
-    # A session may be asked for without a body.
+    """Create a session and return its ID."""
+    # The request body is optional.
     body = await read_json(call.request) if await call.request.read() else None
     session = await _session(call, JsonFields(body))
     write = call.parts.store.service.write
@@ -58,7 +57,7 @@ async def create(call: Call) -> Response:
 
 
 async def destroy(call: Call) -> Response:
-    """End a session; one that is not there has ended."""
+    """Destroy a session. A missing session is not an error."""
     session_id = _id(call)
     await _demand_write(call, session_id)
     write = call.parts.store.service.write
@@ -67,7 +66,7 @@ async def destroy(call: Call) -> Response:
 
 
 async def renew(call: Call) -> Response:
-    """Give a session its whole time again."""
+    """Renew a session, resetting its TTL."""
     read_options(call)
     session_id = _id(call)
     await _demand_write(call, session_id)
@@ -78,26 +77,25 @@ async def renew(call: Call) -> Response:
 
 
 async def info(call: Call) -> Response:
-    """One session, in a list."""
+    """Return a session as a one-element list, or an empty list if it does not exist."""
     session_id = _id(call)
     answer, headers = await ask(call, "session.get", session_id)
     return await _answer(call, [answer.value] if answer.value else [], headers)
 
 
 async def node(call: Call) -> Response:
-    """The sessions of a node."""
+    """List the sessions of the node named in the path."""
     answer, headers = await ask(call, "session.node", call.rest)
     return await _answer(call, answer.value, headers)
 
 
 async def list_(call: Call) -> Response:
-    """All sessions."""
+    """List all sessions."""
     answer, headers = await ask(call, "session.list")
     return await _answer(call, answer.value, headers)
 
 
 def session_json(session: Session) -> dict[str, object]:
-    """A session as the API shows it."""
     service_checks = [{"ID": check, "Namespace": space} for check, space in session.service_checks]
     older = {"Checks": session.older_checks} if session.older_checks else {}
     return {
@@ -116,10 +114,10 @@ def session_json(session: Session) -> dict[str, object]:
 
 
 async def _demand_write(call: Call, session_id: str) -> None:
-    """Go on if the session may be ended or renewed; one that is not there is no secret.
+    """Require `session:write` on the session's node. A missing session needs no permission.
 
     Raises:
-        ApiError: 403, or as `ask`.
+        ApiError: 403 if the permission is missing.
     """
     if call.asker is None:
         return
@@ -141,14 +139,14 @@ def _id(call: Call) -> str:
 
 
 async def _session(call: Call, fields: JsonFields) -> Session:
-    """The session that a body asks for. Fields that are not known go without a word, as in Consul.
+    """Parse, authorize and validate a new session. As in Consul, unknown fields are ignored.
 
     Raises:
-        FieldError: A field is of another type.
-        ApiError: 500 for what Consul refuses; NotReadyError.
+        FieldError: A field has the wrong type.
+        ApiError: 403 if denied, or 500 if the session is invalid or the catalog is not in sync.
     """
     node_name = fields.given_string("Node")
-    fields.string("ID")  # sessions are given theirs
+    fields.string("ID")  # ignored: the ID is generated
     behavior = fields.string("Behavior") or "release"
     ttl = fields.string("TTL")
     node_checks, older_checks = _node_checks(fields)
@@ -180,7 +178,7 @@ async def _session(call: Call, fields: JsonFields) -> Session:
 
 
 def _new_id() -> str:
-    """A UUID of version 7 (RFC 9562, 5.7): it says when the session began, which no record does."""
+    """Return a UUIDv7 (RFC 9562, 5.7). It is the only record of the session's creation time."""
     random = secrets.randbits(74)
     high, low = random >> 62, random & (2**62 - 1)
     since_ms = time.time_ns() // 1_000_000
@@ -188,10 +186,10 @@ def _new_id() -> str:
 
 
 def _node_checks(fields: JsonFields) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """What ends the session: the checks of `NodeChecks`, and those of the older field `Checks`.
+    """Return the check IDs in `NodeChecks` and those in the deprecated `Checks` field.
 
-    As in Consul: either is `serfHealth` unless given, and an empty one empties both. The older
-    ones are kept apart, since a client that gives them so reads them there again.
+    As in Consul, each defaults to `serfHealth`, and an empty list in either clears both. They are
+    stored separately because a client that sets `Checks` expects to read it back.
     """
     checks, older = (
         fields.strings(key) if fields.has(key) else (SERF_CHECK_ID,)
@@ -203,7 +201,7 @@ def _node_checks(fields: JsonFields) -> tuple[tuple[str, ...], tuple[str, ...]]:
 
 
 def _service_checks(fields: JsonFields) -> tuple[tuple[str, str], ...]:
-    """Id and namespace of each check of a service."""
+    """Return the ID and namespace of each entry in `ServiceChecks`."""
     found = []
     for check in fields.nested_list("ServiceChecks"):
         if check is None:
@@ -237,7 +235,7 @@ def _check_wellness(found: NodeRow | None, session: Session) -> None:
 
 
 def _lock_delay_ns(fields: JsonFields) -> int:
-    """The lock delay: text, nanoseconds, or whole seconds if it is a smaller number (as Consul)."""
+    """Parse `LockDelay` like Consul: a duration string, nanoseconds, or seconds if below 1000."""
     value = fields.raw("LockDelay")
     match value:
         case None:
@@ -251,7 +249,7 @@ def _lock_delay_ns(fields: JsonFields) -> int:
             except ValueError as error:
                 raise FieldError(f"Request decode failed: {error}") from None
         case _:
-            # Consul's decoder takes anything else for zero.
+            # Consul's decoder treats any other type as zero.
             return 0
     if abs(delay_ns) >= INT64_END:
         raise FieldError("Request decode failed: LockDelay: out of range")

@@ -1,4 +1,4 @@
-"""`/v1/snapshot`: the whole consistent store as one file, and back."""
+"""`/v1/snapshot`: saves and restores snapshots of the Raft state store."""
 
 import tempfile
 from collections.abc import Collection
@@ -18,20 +18,19 @@ from svcmesh.net.http.messages import ApiError, Response, Stream
 from svcmesh.store.forwarding.archive import ArchiveError, SnapshotArchive
 
 FILE_BYTES_MAX: Final = 4 * 1024 * 1024 * 1024
-"""Of a file that is restored."""
+"""The maximum size of a snapshot to restore."""
 WRITTEN_BYTES: Final = 1024 * 1024
-"""To the disk at a time."""
+"""How much of an upload is buffered before each disk write."""
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
-    # It has all secrets in it.
+    # Saving also requires `acl:write`, because a snapshot contains all secrets.
     endpoints.add("GET", "/v1/snapshot", save, ACL_WRITE, DcForwarding.OURS)
     endpoints.add("PUT", "/v1/snapshot", restore, ACL_WRITE, DcForwarding.OURS)
 
 
 async def save(call: Call) -> Stream:
-    """The store as it is now, from the server that leads, or with `stale` from any."""
+    """Stream a snapshot from the leader, or with `?stale` from any server."""
     check_datacenter(call)
     options = read_options(call)
     saved = await call.parts.store.snapshots.save(read_mode(options))
@@ -45,7 +44,7 @@ async def save(call: Call) -> Stream:
 
 
 async def restore(call: Call) -> Response:
-    """Replace everything by what a file says, on all servers at one place in the log.
+    """Replace the store on all servers with the uploaded snapshot, at one Raft log index.
 
     If the snapshot had to be converted, the response lists what changed, one item per line.
     """
@@ -57,12 +56,12 @@ async def restore(call: Call) -> Response:
             convert = partial(_convert, call.parts.convert_snapshot, skipped, notes)
             await call.parts.store.snapshots.restore(file, convert)
     except OSError as error:
-        raise ApiError(500, f"failed to keep the snapshot: {error.strerror}") from error
+        raise ApiError(500, f"failed to store the uploaded snapshot: {error.strerror}") from error
     return Response("".join(f"{note}\n" for note in notes).encode(), BASE_HEADERS)
 
 
 async def _receive(call: Call, file: IO[bytes]) -> None:
-    """Put the body into a file, which is at its beginning then."""
+    """Write the request body to `file` and rewind it."""
     size_bytes, ahead = 0, bytearray()
     async for part in call.request.pieces():
         size_bytes += len(part)
@@ -71,7 +70,7 @@ async def _receive(call: Call, file: IO[bytes]) -> None:
             raise ApiError(413, text, bound="snapshot")
         ahead += part
         if len(ahead) >= WRITTEN_BYTES:
-            # A thread for each small piece takes longer than the disk.
+            # Batch writes, because a thread handoff per small chunk costs more than the write.
             await in_thread(partial(file.write, ahead))
             ahead = bytearray()
     file.write(ahead)
@@ -83,6 +82,6 @@ def _convert(
 ) -> SnapshotArchive:
     if given.meta.is_ours:
         if skipped:
-            raise ArchiveError("skip is for snapshots of Consul's, and this is none")
+            raise ArchiveError("skip applies only to Consul snapshots, not to svcmesh snapshots")
         return given
     return convert(given, skipped, notes.append)

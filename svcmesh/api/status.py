@@ -1,4 +1,4 @@
-"""`/v1/status/...`: who leads and who votes."""
+"""`/v1/status/...`: the Raft leader and peers."""
 
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import read_options
@@ -12,13 +12,12 @@ from svcmesh.store.store import ConsistentStore
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     endpoints.add("GET", "/v1/status/leader", leader, OPEN, DcForwarding.ANY)
     endpoints.add("GET", "/v1/status/peers", peers, OPEN, DcForwarding.ANY)
 
 
 async def leader(call: Call) -> Response:
-    """Address of the server that leads, empty without one; an agent that is no server asks one."""
+    """Return the leader's address, or "" if there is none. A client agent queries a server."""
     read_options(call)
     store = call.parts.store
     if store.is_server or not store.known_servers():
@@ -36,17 +35,20 @@ async def leader(call: Call) -> Response:
 
 
 async def peers(call: Call) -> Response:
-    """Addresses of the alive servers."""
+    """List the RPC addresses of the servers that are alive."""
     read_options(call)
     return await json_response(call, list(_alive_servers(call.parts.store).values()))
 
 
 def leader_address(store: ConsistentStore) -> str:
-    """Where the server is that leads, as this one knows; other agents have to ask."""
+    """Return the leader's RPC address as known locally, or "".
+
+    Client agents must query a server.
+    """
     return _alive_servers(store).get(store.leader_id or "", "")
 
 
 def _alive_servers(store: ConsistentStore) -> dict[str, str]:
-    """Where they take calls, by id."""
+    """Return the RPC addresses of the alive servers, keyed by server ID."""
     alive = (one for one in store.known_servers() if one.presence is ServerLiveness.ALIVE)
     return dict(sorted((one.id, join_host_port(*one.address)) for one in alive))

@@ -1,8 +1,8 @@
-"""`/v1/txn`: several operations on keys and on the catalog, all of them or none.
+"""`/v1/txn`: transactions of KV and catalog operations.
 
-The catalog is replicated without a leader, so it cannot be changed together with keys: every
-operation on it is checked first, then those on keys are committed as one, then the catalog is
-written. What may come in between is in `docs/api.md`.
+The catalog is replicated without a leader, so it cannot be updated atomically with the KV store.
+All catalog operations are validated first, then the KV operations are committed atomically, and
+then the catalog is written. `docs/api.md` describes what can happen between these steps.
 """
 
 import asyncio
@@ -71,13 +71,12 @@ class _KeyFields(Struct, forbid_unknown_fields=True):
 
 
 class _OnKeys(Struct, forbid_unknown_fields=True):
-    """An operation as nearly everybody writes it; others are as good and take ten times as long."""
+    """The usual form of a KV operation. Other forms are valid, but decode ten times slower."""
 
     KV: _KeyFields
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     asked = asks(Resource.KEY, Resource.NODE, Resource.SERVICE)
     endpoints.add("PUT", "/v1/txn", run, asked, DcForwarding.ANY, body_max=_body_bytes_max)
 
@@ -88,7 +87,7 @@ def _body_bytes_max(parts: AgentComponents) -> int:
 
 
 async def run(call: Call) -> Response:
-    """Run a transaction; 409 with the operations that failed when nothing was done."""
+    """Run a transaction. If any operation fails, change nothing and return 409 with the errors."""
     value_bytes_max = call.parts.config.limits.kv_max_value_size
     asked = _operations(await read_json(call.request, failed=PARSE_FAILED), value_bytes_max)
     numbers_asked, refused = judge_operations(call, asked)
@@ -105,7 +104,7 @@ async def run(call: Call) -> Response:
     results: Sequence[object] | None = None
     if not any(what == NO_KEY for _, what in problems):
         carrying = _carry_out(call, operations, steps, problems, done)
-        # Keys are written as one. Nobody who hangs up keeps the catalog from following them.
+        # The KV commit is atomic, but a client disconnect must not cancel the catalog writes.
         is_one = only_reads or not steps
         done, results = await (carrying if is_one else asyncio.shield(carrying))
         numbers = [n for n, each in enumerate(operations) if isinstance(each, list)]
@@ -127,7 +126,7 @@ async def run(call: Call) -> Response:
 def _draft(
     operations: Sequence[KeyOperation | Operation], view: CatalogView
 ) -> tuple[dict[int, CatalogStep], Problems]:
-    """What the operations on the catalog come to, by number, and which fail beforehand."""
+    """Plan the catalog operations by position, and collect the errors detectable in advance."""
     draft = CatalogDraft(view)
     steps, problems = dict[int, CatalogStep](), Problems()
     for number, operation in enumerate(operations):
@@ -142,7 +141,7 @@ def _draft(
 
 
 def _key_problem(operation: KeyOperation) -> str | None:
-    """Why an operation on keys cannot be done, whatever the keys are."""
+    """Return the error of a KV operation that is invalid whatever is stored, or None."""
     verb, key, *_, session_id = operation
     if not key and verb != "delete-tree":
         return NO_KEY
@@ -156,9 +155,9 @@ async def _carry_out(
     problems: Problems,
     done: KeysDone,
 ) -> tuple[KeysDone, Sequence[object] | None]:
-    """Commit the keys, then write the catalog; neither when anything is refused.
+    """Commit the KV operations, then write the catalog. Do neither if any operation fails.
 
-    The keys are tried in any case, to tell all that is wrong.
+    The KV operations are evaluated even after an earlier error, so that all errors are reported.
     """
     wrong = {number for number, _ in problems}
     keys = [(number, each) for number, each in enumerate(operations) if isinstance(each, list)]
@@ -177,7 +176,7 @@ async def _results(
     steps: dict[int, CatalogStep],
     done: KeysDone,
 ) -> list[object]:
-    """Write the catalog; what the operations give, in their order, for `_result_json`."""
+    """Apply the catalog steps, and return all results in operation order for `_result_json`."""
     of_keys = iter(done.results)
     singles = sum(result_count(each) or 0 for each in operations if isinstance(each, list))
     shown: list[object] = []
@@ -185,7 +184,7 @@ async def _results(
         for number, operation in enumerate(operations):
             if isinstance(operation, list):
                 count = result_count(operation)
-                # The rest, for the one that gives any number.
+                # A `get-tree` gets all the results that the other operations do not account for.
                 count = len(done.results) - singles if count is None else count
                 shown += islice(of_keys, count)
             else:
@@ -195,7 +194,7 @@ async def _results(
 
 
 def _result_json(one: Any) -> object:  # noqa: ANN401 -- see below
-    # A record of the catalog as it is shown, or an entry of a key as the store gave it.
+    # `result` is a rendered catalog record, or a packed KV entry from the store.
     if isinstance(one, dict):
         return one
     packed, with_value = one
@@ -212,7 +211,7 @@ def _apply(call: Call, step: CatalogStep) -> list[object]:
 
 
 def _shown(view: CatalogView, node: str, kind: Kind, record_id: str) -> list[object]:
-    """A record as transactions show it: unlike elsewhere, no tags are null."""
+    """Render a catalog record for a transaction, where empty tags are null unlike elsewhere."""
     row = view.node(node)
     if row is None:
         return []
@@ -235,10 +234,10 @@ def _is_read(operation: KeyOperation | Operation) -> bool:
 
 
 def _operations(body: object, value_bytes_max: int) -> list[KeyOperation | Operation]:
-    """Operations, on keys as the state machine takes them.
+    """Parse a transaction body, with KV operations in the state machine's format.
 
     Raises:
-        ApiError: 400 for what is none, 413 for too many.
+        ApiError: 400 for invalid operations, or 413 for too many or for an oversized value.
     """
     if body is None:
         return []
@@ -259,17 +258,18 @@ def _operations(body: object, value_bytes_max: int) -> list[KeyOperation | Opera
     if len(trees) > 1 and any(
         isinstance(each, Operation) or each[0] == GET_OR_EMPTY for each in operations
     ):
-        # Their entries come as one list, in which nobody could find the place of the others.
+        # KV results come back as one flat list, so the other operations' positions would be
+        # unknown.
         others = f"{GET_OR_EMPTY} or operations on the catalog"
-        raise ApiError(400, f"at most one get-tree can be together with {others}")
+        raise ApiError(400, f"at most one get-tree can be combined with {others}")
     return operations
 
 
 def _operation(number: int, item: object, value_bytes_max: int) -> KeyOperation | Operation | None:
-    """An operation; None for an empty one, which Consul passes over.
+    """Parse one operation. Return None for an empty one, which Consul skips.
 
     Raises:
-        ApiError: 400 for what is none, 413 for a value that is too large.
+        ApiError: 400 if the operation is invalid, or 413 if its value is too large.
     """
     try:
         keys = convert(item, _OnKeys).KV
@@ -314,6 +314,6 @@ def _key_operation(fields: JsonFields) -> KeyOperation:
     ]  # fmt: skip
     for name in ("Namespace", "Partition"):
         if fields.string(name):
-            raise FieldError(f"{PARSE_FAILED}: {name}: there are none")
+            raise FieldError(f"{PARSE_FAILED}: {name}: not supported")
     fields.finish()
     return operation

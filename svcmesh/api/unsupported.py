@@ -1,7 +1,6 @@
-"""Paths of Consul's API that answer with a refusal: what is not built yet, and what never will be.
+"""Consul endpoints that svcmesh does not implement. They respond with 501.
 
-Of Consul's service mesh there are no gateways, and nothing that sends a part of the calls to
-another service.
+The service mesh has no gateways and no traffic splitting or routing.
 """
 
 from typing import Final
@@ -12,14 +11,13 @@ from svcmesh.api.components import Call, Handler
 from svcmesh.net.http.messages import ApiError, Response
 
 UNBUILT: Final = {
-    "/v1/discovery-chain/": ("GET POST", "there are no discovery chains"),
-    "/v1/internal/ui/gateway-intentions/": ("GET", "there are no gateways"),
+    "/v1/discovery-chain/": ("GET POST", "discovery chains are not supported"),
+    "/v1/internal/ui/gateway-intentions/": ("GET", "gateways are not supported"),
 }
-"""By path, or prefix that ends in a slash: the methods that Consul knows, and why we refuse."""
+"""Consul's methods and the error message, by path or by prefix (ending in a slash)."""
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Refuse what is not built."""
     for path, (methods, why) in UNBUILT.items():
         for method in methods.split():
             endpoints.add(method, path, _refusal(why), OPEN, DcForwarding.OURS)

@@ -1,6 +1,6 @@
-"""`/v1/agent/why/...` and `/v1/agent/doctor`: what an agent can explain. Not in Consul.
+"""`/v1/agent/why/...` and `/v1/agent/doctor`: diagnostic endpoints. Not in Consul.
 
-`/v1/agent/why/service/...`: why a service instance is, or is not, in answers. Not in Consul.
+`/v1/agent/why/service/...` explains why a service instance is or is not in discovery results.
 """
 
 import asyncio
@@ -37,11 +37,10 @@ from svcmesh.queries.selection import Selection
 
 _FORGOTTEN: Final = "forgotten"
 QUERIES_SHOWN: Final = 20
-"""Of each instance; `MoreQueries` says whether there are others."""
+"""The maximum number of prepared queries per instance. `MoreQueries` reports if there are more."""
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     member, service = (waiting(endpoints.reads, one) for one in (why_member, why_service))
     in_need = replace(AGENT_READ, helps_in_need=True)
     endpoints.add("GET", "/v1/agent/why/", member, NODE_READ, DcForwarding.OURS)
@@ -50,11 +49,11 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def why_member(call: Call) -> Response:
-    """One member's status, and who said what about it when and why."""
+    """Return a member's status and its history: each change, its source, time and reason."""
     name = call.rest
     standing = call.parts.insight.why(name)
     if standing is None:
-        raise ApiError(404, f'No member is called "{name}", and nothing is remembered of one')
+        raise ApiError(404, f'No current or former member named "{name}" is known')
     problems = await call.parts.findings.problems(sight_of(call))
     shown = standing_json(name, standing, sight_of(call))
     shown["Problems"] = [problem_json(one) for one in about_nodes(problems, {name.lower()})]
@@ -62,7 +61,7 @@ async def why_member(call: Call) -> Response:
 
 
 def about_nodes(problems: Iterable[Problem], names: Collection[str]) -> list[Problem]:
-    """Those that nodes have, or bring about; names are in lower case."""
+    """Return the non-service problems that the nodes in `names` (lowercase) have or cause."""
     return [
         one
         for one in problems
@@ -72,14 +71,14 @@ def about_nodes(problems: Iterable[Problem], names: Collection[str]) -> list[Pro
 
 
 async def doctor(call: Call) -> Response:
-    """What is wrong, and how every other member can be reached from here."""
+    """Report the cluster's problems and this agent's connectivity to every other member."""
     parts, sight = call.parts, sight_of(call)
     report, problems = await asyncio.gather(
         parts.insight.examine(),
         parts.findings.problems(sight, age_s_max=0.0, in_need=is_in_need(call)),
     )
     members = [one for one in report.members if sight.node(one.diagnosis.name)]
-    # What runs in the cluster may be ill while the cluster is not.
+    # Unhealthy services and nodes do not make the cluster itself unhealthy.
     is_well = all(
         one.severity is Severity.MAINTENANCE or one.subject in (Subject.SERVICE, Subject.NODE)
         for one in problems
@@ -124,7 +123,7 @@ def _ms(duration_s: float) -> float:
 def standing_json(
     name: str, standing: MemberStatusReport, sight: ResultFilter
 ) -> dict[str, object]:
-    """A member's standing as the API shows it to who sees so much."""
+    """Render a member's status and timeline, hiding node names that `acl_filter` excludes."""
     member = standing.member
     status = MemberStatus(member.status).name.lower() if member is not None else _FORGOTTEN
     return {
@@ -148,13 +147,11 @@ def _step_json(at_utc: float, step: StateChange, sight: ResultFilter) -> dict[st
 
 
 async def why_service(call: Call) -> Response:
-    """The instances with this id, or of the service of this name, with all their checks."""
+    """Explain the health of the service instances whose ID or service name is in the path."""
     parts, sight = call.parts, sight_of(call)
     found = await parts.explainer.instances(call.rest, sight)
     if not found:
-        raise ApiError(
-            404, f'No service instance has the id "{call.rest}", and no service the name'
-        )
+        raise ApiError(404, f'No service has the instance ID or name "{call.rest}"')
     problems = await parts.findings.problems(sight)
     sees = sight.queries
     queries = await collect(

@@ -1,7 +1,7 @@
-"""`/v1/acl/...`: policies, roles, tokens and logins, with Consul's answers and errors.
+"""`/v1/acl/...`: policies, roles, tokens and login, with Consul's responses and errors.
 
-All of it runs on the server that leads (`common/leader.py`). A record is read, changed and written
-as a whole; if somebody else has written it meanwhile, it is done again with what is there now.
+Handlers that access ACL records run on the Raft leader (`common/leader.py`). A record is updated as
+a whole with check-and-set, and the update is retried after a concurrent write.
 """
 
 from svcmesh.api.acl.routes import add_routes

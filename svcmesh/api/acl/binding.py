@@ -1,4 +1,4 @@
-"""What somebody gets who has logged in: binding rules, matched with what an auth method says."""
+"""ACL binding rules, which map the claims of a login to roles and identities."""
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -21,7 +21,7 @@ SERVICE, NODE, ROLE = "service", "node", "role"
 
 
 def _claims(read: Callable[[LoginIdentity], Mapping[str, Sequence[str]]], of: Field) -> ValueMap:
-    """Claims by name. Those that are missing are empty ones, and `in` does not find them."""
+    """Return a selector for claims by name. Missing claims are empty, and `in` skips them."""
     return ValueMap(
         read, of, lambda identity: [name for name, one in read(identity).items() if one]
     )
@@ -34,14 +34,14 @@ _SELECTS: Final[Schema] = {
 
 
 class BindingError(SvcmeshError):
-    """A binding rule makes no sense. The text says why."""
+    """A binding rule is invalid. The message gives the reason."""
 
 
 def check_rule(rule: BindingRule, method: AuthMethod) -> None:
-    """Go on if a rule can be matched with logins of its method.
+    """Validate a binding rule's type, bind name and selector against its auth method.
 
     Raises:
-        BindingError: It cannot.
+        BindingError: The rule is invalid.
     """
     if rule.bind_type not in (SERVICE, NODE, ROLE):
         expected = f'expected "{SERVICE}", "{NODE}" or "{ROLE}"'
@@ -56,10 +56,10 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
 
 
 class Bound(Struct, frozen=True):
-    """What somebody gets."""
+    """The roles and identities that binding rules grant to a login."""
 
     roles: tuple[str, ...]
-    """Their ids."""
+    """Role IDs."""
     services: tuple[ServiceIdentity, ...]
     nodes: tuple[NodeIdentity, ...]
 
@@ -67,14 +67,14 @@ class Bound(Struct, frozen=True):
 def bound(
     part: AclComponent, method: AuthMethod, identity: LoginIdentity, *, datacenter: str
 ) -> Bound:
-    """Match all binding rules; nodes are in `datacenter`."""
+    """Apply the auth method's binding rules to a login. Node identities get `datacenter`."""
     names: dict[str, dict[str, None]] = {SERVICE: {}, NODE: {}, ROLE: {}}
     for rule in part.all(BindingRule):
         if rule.auth_method != method.name:
             continue
         if rule.selector and not compile_filter(rule.selector, _SELECTS)(identity):
             continue
-        # What the claims make of it may be no name: they get nothing by it.
+        # Skip the rule if the claims interpolate to an invalid name.
         with suppress(BindingError):
             names[rule.bind_type][_bound_name(rule, identity.values)] = None
     roles = (role.id for name in names[ROLE] if (role := part.named(Role, name)) is not None)
@@ -88,7 +88,7 @@ def bound(
 def _bound_name(rule: BindingRule, names: Mapping[str, str]) -> str:
     try:
         text = parse(rule.bind_name)
-        # As in Consul, claims are taken in lower case: identities know no other.
+        # As in Consul, lowercase the claims, because identity names must be lowercase.
         name = evaluate(text, {f"value.{key}": value.lower() for key, value in names.items()}, {})
     except (SyntaxProblemError, EvaluationError) as error:
         raise BindingError(f"invalid BindName: {error}") from None

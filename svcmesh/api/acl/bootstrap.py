@@ -1,4 +1,4 @@
-"""`/v1/acl/bootstrap`: the first token that may do everything, and another when it was lost."""
+"""`/v1/acl/bootstrap`: creates the initial management token, or a new one after a reset."""
 
 import logging
 import time
@@ -20,11 +20,11 @@ from svcmesh.store.state import CommandKind
 logger = logging.getLogger("acl")
 
 RESET_FILE: Final = "acl-bootstrap-reset"
-"""In the data directory of the leader: who can write there may have another first token."""
+"""A file in the leader's data directory. Writing the reset index to it allows a new bootstrap."""
 
 
 async def bootstrap(call: Call) -> Response:
-    """Make the first management token, or with the right index in the reset file another one."""
+    """Create the initial management token. A repeat requires the index in the reset file."""
     check_datacenter(call)
     store, folder = call.parts.store, call.parts.config.data_dir
     part = await store.access.read()
@@ -33,7 +33,7 @@ async def bootstrap(call: Call) -> Response:
     if allowed:
         given = 0 if reset_file is None else await in_thread(partial(_reset_index, reset_file))
         if not given:
-            # Word by word Consul's: installers cut the index out. The command says what it is for.
+            # Exactly Consul's text, because installers parse the index. The CLI explains it.
             text = f"Permission denied: ACL bootstrap no longer allowed (reset index: {allowed})"
             raise ApiError(403, text)
         if given != allowed:
@@ -49,21 +49,22 @@ async def bootstrap(call: Call) -> Response:
     body = [encode_record(token), allowed]
     if not await store.service.write(CommandKind.ACCESS_BOOTSTRAP, body):
         raise ApiError(
-            403, "Permission denied: ACL bootstrap no longer allowed: somebody was faster"
+            403,
+            "Permission denied: ACL bootstrap no longer allowed: a concurrent request succeeded",
         )
     if allowed and reset_file is not None:
         await in_thread(partial(reset_file.unlink, missing_ok=True))
-    logger.info("the first management token has been made: accessor=%s", token.id)
-    # Older clients know the secret by this name.
+    logger.info("created the ACL bootstrap token: accessor=%s", token.id)
+    # Older clients read the secret ID from the `ID` field.
     return await made(call, part, part.get(Token, token.id) or token, {"ID": token.secret})
 
 
 def _reset_index(path: Path) -> int:
-    """The index that an operator has written into the file; 0: there is none."""
+    """Return the index in the bootstrap reset file, or 0 if it is missing or invalid."""
     try:
         return int(decoded(read_limited(path, STATE_FILE)))
     except FileNotFoundError:
         return 0
     except (OSError, ValueError) as error:
-        logger.warning("%s holds no index: %s", path, error)
+        logger.warning("cannot read the ACL bootstrap reset index from %s: %s", path, error)
         return 0

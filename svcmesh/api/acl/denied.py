@@ -1,4 +1,4 @@
-"""`/v1/acl/denied`: what tokens were refused, or would be if it were enforced. Not in Consul."""
+"""`/v1/acl/denied`: ACL denials by token, including unenforced ones. Not in Consul."""
 
 import time
 from collections.abc import Generator, Iterable, Mapping
@@ -24,11 +24,11 @@ ROWS_PER_STEP: Final = 20
 
 
 async def denied(call: Call) -> Response:
-    """By token: what it lacks, where and since when; and of which agents nobody knows."""
+    """List each token's missing permissions, and the agents that enforce or have not reported."""
     check_datacenter(call)
     parts = call.parts
     if parts.denied is None:
-        raise ApiError(500, "This agent knows of no refusals")
+        raise ApiError(500, "This agent does not collect ACL denial reports")
     reports = parts.denied.reports()
     together, nodes = await in_turns(_merge(reports))
     names = sorted(
@@ -48,13 +48,13 @@ async def denied(call: Call) -> Response:
 def _tokens(
     together: Denials, nodes: Mapping[str, Iterable[str]], records: AclComponent
 ) -> Generator[None, None, list[dict[str, object]]]:
-    """What each token lacks by now, in short steps."""
+    """Build the list of permissions that each token still lacks, yielding between tokens."""
     tokens = list[dict[str, object]]()
     for accessor, denials in together.by_token().items():
         yield
         token, rights = _held(records, accessor)
         if rights is None:
-            # It was deleted. Whoever shows it now has one that nobody knows.
+            # The token was deleted, so further requests with it count as an unknown token.
             continue
         if not (missing := missing_rules(denials, rights)):
             continue
@@ -81,7 +81,7 @@ def _tokens(
 
 
 def _held(records: AclComponent, accessor: str) -> tuple[Token | None, Authorizer | None]:
-    """A token as it is now, and what it may do; without rights: there is none any more."""
+    """Return a token and its current authorizer, which is None if it is deleted or expired."""
     if accessor == UNKNOWN.accessor:
         return None, UNKNOWN.rights
     token = records.get(Token, accessor)
@@ -92,7 +92,7 @@ def _held(records: AclComponent, accessor: str) -> tuple[Token | None, Authorize
 def _merge(
     reports: Mapping[str, "Report"],
 ) -> Generator[None, None, tuple[Denials, Mapping[str, Iterable[str]]]]:
-    """Put reports together; with the nodes that each token is in the reports of."""
+    """Merge the agents' denial reports. Also return the reporting nodes for each token."""
     together, nodes = Denials(lambda: 0.0), dict[str, dict[str, None]]()
     for node, report in sorted(reports.items()):
         for start in range(0, len(report.packed), ROWS_PER_STEP):
@@ -100,7 +100,7 @@ def _merge(
             try:
                 together.merge_untrusted(rows)
             except ValueError:
-                break  # Of a later release: it counts as known, and says nothing.
+                break  # A newer version's format: skip it, but count the node as reporting.
             for accessor, *_ in rows:
                 nodes.setdefault(accessor, {})[node] = None
             yield

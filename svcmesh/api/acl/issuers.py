@@ -1,4 +1,4 @@
-"""The keys of those who issue JWTs: in the auth method itself, or fetched from where it says."""
+"""JWT issuers' public keys, taken from the auth method or fetched via JWKS or OIDC discovery."""
 
 import json
 import ssl
@@ -16,13 +16,12 @@ from svcmesh.lib.redaction import redact_url
 from svcmesh.net.http.singleflight import SingleFlight
 
 FRESH_S: Final = 300.0
-"""So long fetched keys count; then they are fetched again."""
+"""How long fetched keys are cached."""
 ANEW_S: Final = 10.0
-"""After that, they are fetched again for a token that none of them has signed."""
+"""The minimum age at which keys are fetched again after they fail to verify a JWT."""
 TIMEOUT_S: Final = 5.0
 ANSWER_BYTES_MAX: Final = 1024 * 1024
 KEPT_MAX: Final = 100
-"""How many issuers' keys are kept."""
 DISCOVERY: Final = "/.well-known/openid-configuration"
 
 
@@ -32,22 +31,24 @@ class _Kept(Struct, frozen=True):
 
 
 _Source = tuple[str, str]
-"""An issuer's address, and the authority of its certificate."""
+"""An issuer's URL and the CA certificate that verifies its TLS connection."""
 
 
 class IssuerKeys:
-    """Fetches and keeps the keys with which issuers sign."""
+    """Fetches and caches the public keys of JWT issuers."""
 
     def __init__(self) -> None:
         self._kept: BoundedDict[_Source, _Kept] = BoundedDict(KEPT_MAX)
         self._fetching = SingleFlight[list[Any]]()
-        """Once from each issuer, however many want to log in."""
+        """Shares one fetch per issuer among concurrent logins."""
 
     async def of(self, config: LoginConfig, *, anew: bool = False) -> list[Any]:
-        """The keys that may have signed a token; `anew` if those from a while ago have not.
+        """Return the public keys that verify JWTs for an auth method.
+
+        `refresh` fetches them again unless they were fetched in the last `REFETCH_S_MIN` seconds.
 
         Raises:
-            LoginError: They cannot be had.
+            LoginError: The keys cannot be loaded or fetched.
         """
         if config.jwt_validation_pub_keys:
             return [load_key(text) for text in config.jwt_validation_pub_keys]
@@ -67,7 +68,7 @@ class IssuerKeys:
 
 
 def _fetch_keys(config: LoginConfig) -> list[Any]:
-    """The keys of a key set, whose address discovery may tell; blocking."""
+    """Fetch the JWKS keys, using OIDC discovery if no JWKS URL is set. This call blocks."""
     import jwt
 
     url, authority = config.jwks_url, config.jwks_ca_cert
@@ -102,7 +103,7 @@ def _fetch(url: str, authority: str) -> dict[str, Any]:
         )
     try:
         context = ssl.create_default_context(cadata=authority or None)
-        # As for agents (`net/api_connection.py`): an authority is no stricter with a newer Python.
+        # As in `net/api_connection.py`, accept the same CA certificates on every Python version.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         with urlopen(url, timeout=TIMEOUT_S, context=context) as answer:  # noqa: S310 -- as above
             found = json.loads(answer.read(ANSWER_BYTES_MAX))

@@ -1,4 +1,4 @@
-"""What roles and tokens are made of: policies, roles and identities, as requests name them."""
+"""Parsing and rendering of the policies, roles and identities linked to a role or token."""
 
 import re
 from collections.abc import Iterable
@@ -21,14 +21,14 @@ H = TypeVar("H", Role, Token)
 
 
 class Link(Struct, frozen=True):
-    """A policy or role, by id or by name."""
+    """A reference to a policy or role, by ID or by name."""
 
     id: str
     name: str
 
 
 class Grants(Struct, frozen=True):
-    """What a role or token is to have, as a request says."""
+    """The policies, roles and identities that a request assigns to a role or token."""
 
     policies: tuple[Link, ...]
     roles: tuple[Link, ...]
@@ -37,11 +37,13 @@ class Grants(Struct, frozen=True):
 
 
 def read_holdings(fields: JsonFields, holder: str, *, is_local: bool = False) -> Grants:
-    """Read them; `holder` is "role" or "token", a local one counts in our data center only.
+    """Parse the linked policies, roles and identities from a request body.
+
+    `holder` is "role" or "token". `is_local` marks a token that is valid in this datacenter only.
 
     Raises:
-        ApiError: 500, in Consul's words.
-        FieldError: A field is of another type.
+        ApiError: 500 with Consul's message if an identity is invalid.
+        FieldError: A field has the wrong type.
     """
     return Grants(
         _links(fields, "Policies"),
@@ -52,10 +54,10 @@ def read_holdings(fields: JsonFields, holder: str, *, is_local: bool = False) ->
 
 
 def give(part: AclComponent, holder: H, holdings: Grants) -> H:
-    """A role or token that has this, and nothing that it had before.
+    """Return a copy of a role or token with its links and identities replaced by `grants`.
 
     Raises:
-        ApiError: 500: a policy or role is not there.
+        ApiError: 500 if a linked policy or role does not exist.
     """
     found = {"policies": _find(part, Policy, holdings.policies)}
     if isinstance(holder, Token):
@@ -82,7 +84,7 @@ def _find(part: AclComponent, kind: type[K], links: Iterable[Link]) -> tuple[str
 
 
 def holdings_json(part: AclComponent, holder: Role | Token) -> dict[str, object]:
-    """What a role or token has, without what it has not."""
+    """Render the policies, roles and identities of a role or token, omitting empty lists."""
     roles = holder.roles if isinstance(holder, Token) else ()
     shown = {
         "Policies": [
@@ -131,7 +133,7 @@ def _services(fields: JsonFields, holder: str, *, is_local: bool) -> tuple[Servi
         if not IDENTITY.fullmatch(name):
             raise ApiError(500, f'Service identity "{name}" {NAMED_SO}')
         if (before := found.get(name)) is not None:
-            # One for everywhere needs no other beside it.
+            # An identity without a datacenter list already covers all datacenters.
             everywhere = not (before and datacenters)
             datacenters = () if everywhere else tuple(sorted({*before, *datacenters}))
         found[name] = datacenters

@@ -1,4 +1,4 @@
-"""`/v1/acl/login` and `/v1/acl/logout`: a JWT is traded for a token, which ends itself."""
+"""`/v1/acl/login` and `/v1/acl/logout`: exchange a JWT for an ACL token, and revoke it."""
 
 import asyncio
 import json
@@ -29,7 +29,7 @@ logger = logging.getLogger("acl")
 
 
 async def login(issuers: IssuerKeys, call: Call) -> Response:
-    """Make a token for who has shown a JWT."""
+    """Verify a JWT and create an ACL token according to the auth method's binding rules."""
     fields = await read_fields(call.request, failed="Bad request: Failed to decode request body")
     name, shown = fields.string("AuthMethod"), fields.string("BearerToken")
     meta = fields.strings_map("Meta")
@@ -42,7 +42,7 @@ async def login(issuers: IssuerKeys, call: Call) -> Response:
         config = read_config(method.config)
         identity = await _identify(issuers, shown, config)
     except LoginError as error:
-        logger.info("a login by %s is refused: %s", method.name, error)
+        logger.info("login with auth method %s denied: %s", method.name, error)
         raise ApiError(403, f"Permission denied: {error}") from None
     about = ""
     if meta:
@@ -53,7 +53,7 @@ async def login(issuers: IssuerKeys, call: Call) -> Response:
     def compose(part: AclComponent) -> Token:
         gets = bound(part, method, identity, datacenter=call.parts.config.datacenter)
         if not (gets.roles or gets.services or gets.nodes):
-            raise ApiError(403, "Permission denied: no binding rule is for this login")
+            raise ApiError(403, "Permission denied: no binding rule matches this login")
         return Token(
             str(uuid4()),
             str(uuid4()),
@@ -71,7 +71,7 @@ async def login(issuers: IssuerKeys, call: Call) -> Response:
 
 
 async def logout(call: Call) -> Response:
-    """End the token that the request has, if it is from a login."""
+    """Delete the request's own token, which must have been created by a login."""
     token = own_token(call, await call.parts.store.access.read())
     if not token.auth_method:
         raise ApiError(403, "Permission denied: only a token from a login can log out")
@@ -79,10 +79,10 @@ async def logout(call: Call) -> Response:
 
 
 async def _identify(issuers: IssuerKeys, shown: str, config: LoginConfig) -> LoginIdentity:
-    """Who has shown a JWT. An issuer may have changed its keys since we last asked.
+    """Verify a JWT and return its identity, retrying with fresh keys in case they rotated.
 
     Raises:
-        LoginError: It proves nothing.
+        LoginError: The JWT is invalid, or the issuer's keys cannot be fetched.
     """
     has_own_keys = bool(config.jwt_validation_pub_keys)
     keys = await issuers.of(config)

@@ -1,4 +1,4 @@
-"""`/v1/acl/auth-method...` and `/v1/acl/binding-rule...`: who may log in, and what they get."""
+"""`/v1/acl/auth-method...` and `/v1/acl/binding-rule...`: auth methods and binding rules."""
 
 import asyncio
 from typing import Final
@@ -21,12 +21,12 @@ from svcmesh.store.state import AclComponent
 
 KINDS: Final = "Type should be one of: [jwt kubernetes]"
 NO_KUBERNETES: Final = (
-    "Auth methods of type kubernetes are not built: have the cluster issue JWTs, and use type jwt"
+    "Auth methods of type kubernetes are not supported: use type jwt with the cluster's JWTs"
 )
 
 
 async def list_methods(call: Call) -> Response:
-    """All auth methods, without their configuration."""
+    """List all auth methods, without their configuration."""
     part = await records.read(call)
     return await records.answer(
         call, part, [_json(one, is_listed=True) for one in part.all(AuthMethod)]
@@ -34,14 +34,14 @@ async def list_methods(call: Call) -> Response:
 
 
 async def get_method(call: Call) -> Response:
-    """One auth method by its name."""
+    """Return the auth method named in the path."""
     part = await records.read(call)
     method = part.named(AuthMethod, records.in_path(call, "auth method name"))
     return await records.answer(call, part, None if method is None else _json(method))
 
 
 async def put_method(issuers: IssuerKeys, call: Call) -> Response:
-    """Make or change an auth method; its type stays."""
+    """Create or update an auth method. Its type cannot be changed."""
     fields = await read_fields(call.request, failed="Bad request: AuthMethod decoding failed")
     name = fields.string("Name")
     if call.rest and name and name != call.rest:
@@ -59,7 +59,7 @@ async def put_method(issuers: IssuerKeys, call: Call) -> Response:
     records.check_name("Auth Method", given.name)
     await asyncio.to_thread(load_libraries)
     if given.makes_global and call.parts.config.copies_access:
-        text = "TokenLocality 'global' is for auth methods of the primary data center"
+        text = "TokenLocality 'global' is only allowed in the primary datacenter"
         raise ApiError(500, f"Invalid Auth Method: {text}")
 
     def compose(part: AclComponent) -> AuthMethod:
@@ -79,7 +79,7 @@ async def put_method(issuers: IssuerKeys, call: Call) -> Response:
 
     method = compose(await call.parts.store.access.read())
     try:
-        # Whoever has mistyped the address learns it now, and not everybody who wants to log in.
+        # Fetch the keys now, so that a mistyped URL fails here instead of at every login.
         await issuers.of(read_config(method.config), anew=True)
     except LoginError as error:
         raise ApiError(500, f"Invalid Auth Method: {error}") from None
@@ -88,14 +88,14 @@ async def put_method(issuers: IssuerKeys, call: Call) -> Response:
 
 
 async def delete_method(call: Call) -> Response:
-    """Delete an auth method with its binding rules, and the tokens of its logins."""
+    """Delete an auth method, its binding rules and the tokens created through it."""
     name = records.in_path(call, "auth method name")
     method = (await call.parts.store.access.read()).named(AuthMethod, name)
     return await records.delete(call, "auth-method", name if method is None else method.name)
 
 
 async def list_rules(call: Call) -> Response:
-    """All binding rules, or those of one auth method."""
+    """List the binding rules, optionally filtered by `?authmethod=`."""
     part = await records.read(call)
     method = call.param("authmethod")
     rules = [
@@ -107,14 +107,14 @@ async def list_rules(call: Call) -> Response:
 
 
 async def get_rule(call: Call) -> Response:
-    """One binding rule by its id."""
+    """Return the binding rule whose ID is in the path."""
     part = await records.read(call)
     rule = part.get(BindingRule, _rule_id(call))
     return await records.answer(call, part, None if rule is None else _rule_json(rule))
 
 
 async def put_rule(call: Call) -> Response:
-    """Make a binding rule, or change the one of the path."""
+    """Create a binding rule, or update the one whose ID is in the path."""
     fields = await read_fields(call.request, failed="Bad request: BindingRule decoding failed")
     id_ = fields.string("ID")
     given = BindingRule(
@@ -166,7 +166,7 @@ async def put_rule(call: Call) -> Response:
 
 
 async def delete_rule(call: Call) -> Response:
-    """Delete a binding rule; tokens of earlier logins stay."""
+    """Delete a binding rule. Tokens from earlier logins remain valid."""
     return await records.delete(call, "binding-rule", _rule_id(call))
 
 
@@ -194,7 +194,8 @@ def _object(value: object) -> dict[str, object]:
     if value is None:
         return {}
     if not isinstance(value, dict):
-        raise ApiError(400, "Bad request: AuthMethod decoding failed: Config is no object")
+        text = "AuthMethod decoding failed: Config is not an object"
+        raise ApiError(400, f"Bad request: {text}")
     return value
 
 

@@ -23,26 +23,26 @@ logger = logging.getLogger("acl")
 
 
 async def list_policies(call: Call) -> Response:
-    """All policies, without their rules."""
+    """List all ACL policies, without their rules."""
     part = await records.read(call)
     rows = Rows(part.all(Policy), partial(_json, is_listed=True))
     return await records.answer(call, part, rows)
 
 
 async def get_policy(call: Call) -> Response:
-    """One policy by its id."""
+    """Return the ACL policy whose ID is in the path."""
     part = await records.read(call)
     return await _one(call, part, part.get(Policy, records.id_in_path(call, "policy")))
 
 
 async def get_policy_by_name(call: Call) -> Response:
-    """One policy by its name."""
+    """Return the ACL policy named in the path."""
     part = await records.read(call)
     return await _one(call, part, part.named(Policy, records.in_path(call, "policy Name")))
 
 
 async def put_policy(call: Call) -> Response:
-    """Make a policy, or change the one of the path."""
+    """Create an ACL policy, or update the one whose ID is in the path."""
     fields = await read_fields(call.request, failed="Bad request: Policy decoding failed")
     id_ = fields.string("ID")
     given = Policy(
@@ -82,7 +82,7 @@ async def put_policy(call: Call) -> Response:
 
 
 async def delete_policy(call: Call) -> Response:
-    """Delete a policy; roles and tokens go on without it."""
+    """Delete an ACL policy. Roles and tokens that link to it remain, without its rules."""
     id_ = records.id_in_path(call, "policy")
     if id_ == GLOBAL_MANAGEMENT:
         text = "Delete operation not permitted on the builtin global-management policy"
@@ -91,7 +91,7 @@ async def delete_policy(call: Call) -> Response:
 
 
 async def translate(call: Call) -> Response:
-    """Rules of a token from before Consul 1.4, as a policy has them."""
+    """Translate legacy ACL rules (before Consul 1.4) into the current policy syntax."""
     text = (await call.request.read()).decode("utf-8", "replace")
     try:
         translated = await asyncio.to_thread(translate_rules, text)
@@ -102,13 +102,13 @@ async def translate(call: Call) -> Response:
 
 async def _check_rules(policy: Policy) -> None:
     try:
-        # On a thread: there may be thousands.
+        # Parse in a worker thread, because a policy can have thousands of rules.
         unknown = (await asyncio.to_thread(parse_policy, policy.text)).unknown
     except RulesError as error:
         raise ApiError(500, str(error)) from None
     if unknown:
         names = ", ".join(unknown)
-        logger.warning("policy %s: rules about %s have no effect here", policy.name, names)
+        logger.warning("ACL policy %s: rules for %s have no effect in svcmesh", policy.name, names)
 
 
 async def _one(call: Call, part: AclComponent, policy: Policy | None) -> Response:

@@ -1,4 +1,4 @@
-"""What all kinds of records have in common: how they are read, written and refused."""
+"""Reading, writing and validation shared by all types of ACL record."""
 
 import re
 from collections.abc import Callable
@@ -15,7 +15,7 @@ from svcmesh.net.http.responses import json_response
 from svcmesh.store.state import AclComponent, CommandKind
 
 TRIES_MAX: Final = 5
-"""With somebody else who writes the same record."""
+"""Limits check-and-set attempts when the same record is written concurrently."""
 _NAMES: Final = {
     "Policy": re.compile(r"[A-Za-z0-9_-]{1,128}"),
     "Role": re.compile(r"[A-Za-z0-9_-]{1,256}"),
@@ -26,27 +26,27 @@ R = TypeVar("R", Policy, Role, Token, AuthMethod, BindingRule)
 
 
 class NotFoundError(ApiError):
-    """There is no such policy or token, in the words that clients look for."""
+    """The ACL object does not exist. Clients match on the message, `ACL not found`."""
 
     def __init__(self) -> None:
         super().__init__(403, "ACL not found")
 
 
 async def read(call: Call) -> AclComponent:
-    """All records; a blocking query waits for a change of any.
+    """Return all ACL records. A blocking query waits until any of them changes.
 
     Raises:
-        ApiError: The request's parameters.
-        NoLeaderError: Nobody leads.
+        ApiError: The query parameters are invalid.
+        NoLeaderError: There is no leader.
     """
     return await read_records(call, call.parts.store.access.read)
 
 
 async def answer(call: Call, part: AclComponent, value: object) -> Response:
-    """The answer to a read. None: there is no such thing, which can be waited for.
+    """Return `value` as a JSON response with the current ACL index.
 
     Raises:
-        ApiError: 404.
+        ApiError: 404 if `value` is None. It carries the index, so clients can block on it.
     """
     headers = from_leader(part.index)
     if value is None:
@@ -55,10 +55,10 @@ async def answer(call: Call, part: AclComponent, value: object) -> Response:
 
 
 def finish(fields: JsonFields) -> None:
-    """End the reading of a record. It may have what we added to it: clients send them back.
+    """Finish parsing an ACL record, ignoring server-generated fields that clients send back.
 
     Raises:
-        FieldError: It has other fields.
+        FieldError: The body has unknown fields.
     """
     fields.string("Hash")
     for name in ("CreateIndex", "ModifyIndex"):
@@ -67,12 +67,14 @@ def finish(fields: JsonFields) -> None:
 
 
 async def write(call: Call, compose: Callable[[AclComponent], R]) -> tuple[AclComponent, R]:
-    """Write a record that `compose` makes of what is there; all records, and that one, then.
+    """Write the record that `compose` builds from the current state, with check-and-set.
 
-    A new one has `modify_index` 0, a changed one that which it had.
+    `compose` must leave `modify_index` at 0 for a new record, and at the stored value for an
+    update. It is called again after a conflict. Return the ACL state that was read and the written
+    record.
 
     Raises:
-        ApiError: It was refused.
+        ApiError: The write was rejected, or every attempt conflicted.
     """
     store = call.parts.store
     for _ in range(TRIES_MAX):
@@ -83,21 +85,21 @@ async def write(call: Call, compose: Callable[[AclComponent], R]) -> tuple[AclCo
         if index:
             created = record.create_index or index
             return part, replace(record, create_index=created, modify_index=index)
-    raise ApiError(500, "Somebody else goes on changing this: try again")
+    raise ApiError(500, "The ACL record is being modified concurrently: try again")
 
 
 async def delete(call: Call, tag: str, id_: str) -> Response:
-    """Delete a record by the tag of its kind; one that is not there is as the caller wants it."""
+    """Delete the ACL record with type `tag` and ID `id_`. A missing record is not an error."""
     body = [tag, [id_]]
     await call.parts.store.service.write(CommandKind.ACCESS_DELETE, body)
     return await json_response(call, True)
 
 
 def check_name(kind: str, name: str) -> None:
-    """Go on if a record may have this name.
+    """Validate the name of a policy, role or auth method.
 
     Raises:
-        ApiError: 500, in Consul's words.
+        ApiError: 500 with Consul's message if the name is empty or invalid.
     """
     if not name:
         raise ApiError(500, f"Invalid {kind}: no Name is set")
@@ -107,15 +109,15 @@ def check_name(kind: str, name: str) -> None:
 
 
 def is_name(kind: str, name: str) -> bool:
-    """Whether a record may have this name."""
+    """Return True if `name` is valid for `kind`: "Policy", "Role" or "Auth Method"."""
     return _NAMES[kind].fullmatch(name) is not None
 
 
 def in_path(call: Call, what: str) -> str:
-    """What the path ends in, an id or a name; `what` it is for the error.
+    """Return the ID or name at the end of the path. `what` describes it in the error.
 
     Raises:
-        ApiError: 400: nothing.
+        ApiError: 400 if it is missing.
     """
     if not call.rest:
         raise ApiError(400, f"Bad request: Missing {what}")
@@ -123,10 +125,10 @@ def in_path(call: Call, what: str) -> str:
 
 
 def check_id(kind: str, id_: str) -> str:
-    """The id of a record, as it is written.
+    """Validate an ACL record's ID and return it in lowercase.
 
     Raises:
-        ApiError: 500: it cannot be one.
+        ApiError: 500 if the ID is not a UUID.
     """
     if problem := uuid_problem(id_):
         raise ApiError(500, f"failed acl {kind} lookup: index error: {problem}")
@@ -134,9 +136,9 @@ def check_id(kind: str, id_: str) -> str:
 
 
 def id_in_path(call: Call, kind: str) -> str:
-    """The id that the path ends in.
+    """Return the ACL record ID at the end of the path, in lowercase.
 
     Raises:
-        ApiError: 400 or 500: none, or it cannot be one.
+        ApiError: 400 if the ID is missing, or 500 if it is not a UUID.
     """
     return check_id(kind, in_path(call, f"{kind} ID"))

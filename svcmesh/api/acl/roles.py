@@ -17,7 +17,7 @@ from svcmesh.store.state import AclComponent
 
 
 async def list_roles(call: Call) -> Response:
-    """All roles, or those with a policy."""
+    """List the ACL roles, optionally only those linked to `?policy=`."""
     part = await records.read(call)
     policy = call.param("policy")
     roles = [one for one in part.all(Role) if not policy or policy.lower() in one.policies]
@@ -25,19 +25,19 @@ async def list_roles(call: Call) -> Response:
 
 
 async def get_role(call: Call) -> Response:
-    """One role by its id."""
+    """Return the ACL role whose ID is in the path."""
     part = await records.read(call)
     return await _one(call, part, part.get(Role, records.id_in_path(call, "role")))
 
 
 async def get_role_by_name(call: Call) -> Response:
-    """One role by its name."""
+    """Return the ACL role named in the path."""
     part = await records.read(call)
     return await _one(call, part, part.named(Role, records.in_path(call, "role Name")))
 
 
 async def put_role(call: Call) -> Response:
-    """Make a role, or change the one of the path: what is not repeated is gone."""
+    """Create an ACL role, or replace the one whose ID is in the path, clearing omitted fields."""
     fields = await read_fields(call.request, failed="Bad request: Role decoding failed")
     id_, name, description = (fields.string(key) for key in ("ID", "Name", "Description"))
     holdings = read_holdings(fields, "role")
@@ -61,7 +61,7 @@ async def put_role(call: Call) -> Response:
 
 
 async def delete_role(call: Call) -> Response:
-    """Delete a role; tokens go on without it."""
+    """Delete an ACL role. Tokens that link to it remain, without its permissions."""
     return await records.delete(call, "role", records.id_in_path(call, "role"))
 
 

@@ -1,4 +1,4 @@
-"""The routes of access control. Without it, all of them say that it is off."""
+"""Route registration for the ACL API. With ACLs disabled, every route responds with 401."""
 
 from functools import partial
 from typing import Final
@@ -21,7 +21,7 @@ from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 
 ACL_DISABLED: Final = "ACL support disabled"
-"""Consul's words: its clients look for them."""
+"""Consul's exact message, which clients match on."""
 
 OLD: Final = {
     "/v1/acl/create": "PUT",
@@ -32,12 +32,10 @@ OLD: Final = {
     "/v1/acl/list": "GET",
     "/v1/acl/rules/translate/": "GET",
 }
-"""For tokens as they were before Consul 1.4. Consul itself has taken them out in 1.11."""
+"""Routes of the legacy (before 1.4) ACL system, which Consul removed in 1.11."""
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
-
     def add(
         method: str,
         path: str,
@@ -72,7 +70,7 @@ def add_routes(endpoints: Endpoints) -> None:
     lead("POST", "/v1/acl/logout", login.logout, KNOWN)
 
     def each(path: str, get: Handler, put: Handler, delete: Handler) -> None:
-        """The routes to one record of a kind."""
+        """Register the create, read, update and delete routes of one record type."""
         lead("PUT", path, put, ACL_WRITE)
         lead("GET", f"{path}/", get, ACL_READ)
         lead("PUT", f"{path}/", put, ACL_WRITE)
@@ -106,7 +104,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def replication(call: Call) -> Response:
-    """How far this data center has copied the primary one."""
+    """Report the status of ACL replication from the primary datacenter."""
     check_datacenter(call)
     config, copied = call.parts.config, call.parts.copied_access
     if copied is None:
@@ -118,7 +116,7 @@ async def replication(call: Call) -> Response:
             "Running": config.copies_access,
             "SourceDatacenter": config.primary_datacenter if config.copies_access else "",
             "ReplicationType": "tokens" if config.copies_access else "",
-            # They are copied together.
+            # Policies, roles and tokens are replicated together.
             "ReplicatedIndex": copied.index,
             "ReplicatedRoleIndex": copied.index,
             "ReplicatedTokenIndex": copied.index,
@@ -129,7 +127,7 @@ async def replication(call: Call) -> Response:
 
 
 async def authorize(call: Call) -> Response:
-    """What the request's token may do, of all that is asked."""
+    """Report whether the request's token has each permission listed in the body."""
     form = DecodeOptions(failed="Bad request: Failed to decode request body")
     asked = await read_json(call.request, failed=form.failed)
     if not isinstance(asked, list):
@@ -149,12 +147,12 @@ async def authorize(call: Call) -> Response:
         except KeyError:
             raise ApiError(400, f'Bad request: Invalid access level: "{access}"') from None
         if need[:2] == (Resource.KEY, AccessLevel.LIST) and not lists:
-            # Keys can be listed by who may read them.
+            # Without `enable_key_list_policy`, read access is enough to list keys.
             need = need._replace(access=AccessLevel.READ)
         allowed = strict(rights).allows(*need)
         shown = {"Resource": resource, "Segment": name, "Access": access, "Allow": allowed}
         if (rule := rights.deciding(Resource(resource), name)) is not None:
-            # Consul does not say why.
+            # A svcmesh extension: Consul does not report the deciding rule.
             shown |= {"Rule": rule_text(rule), "Policy": rule.policy}
         answers.append({key: value for key, value in shown.items() if value != ""})
     return await json_response(call, answers)

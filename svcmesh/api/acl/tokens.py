@@ -34,12 +34,12 @@ NOT_CLONED: Final = (
     *("AccessorID", "SecretID", "Policies", "Roles", "ServiceIdentities", "NodeIdentities"),
     *("Local", "AuthMethod", "ExpirationTTL", "ExpirationTime", "CreateTime", "Rules"),
 )
-"""Fields that the body of such a request may have, without effect: the other token's count."""
+"""Fields that a clone request may include but that are ignored."""
 SELF_TAKEN: Final = "Deletion of the request's authorization token is not permitted"
 
 
 async def list_tokens(call: Call) -> Response:
-    """All tokens, or those with a policy, a role or of an auth method; without secrets."""
+    """List unexpired tokens without secrets, optionally by policy, role or auth method."""
     part = await records.read(call)
     wall_ms = time.time_ns() // 1_000_000
     policy, role, method = (call.param(name) or "" for name in ("policy", "role", "authmethod"))
@@ -57,7 +57,7 @@ async def list_tokens(call: Call) -> Response:
 
 
 async def get_token(call: Call) -> Response:
-    """One token by its accessor; its secret is for who could change it."""
+    """Return a token by accessor ID. Its secret ID is hidden unless the caller has acl:write."""
     part = await records.read(call)
     token = _known(part, records.id_in_path(call, "token"))
     may_see = rights_of(call).allows(Resource.ACL, AccessLevel.WRITE)
@@ -66,14 +66,14 @@ async def get_token(call: Call) -> Response:
 
 
 async def get_own_token(call: Call) -> Response:
-    """The token that the request has."""
+    """Return the token that the request was made with, including its secret ID."""
     part = await records.read(call)
     token = own_token(call, part)
     return await records.answer(call, part, _json(part, token, secret=token.secret))
 
 
 async def put_token(call: Call) -> Response:
-    """Make a token, change the one of the path, or make another with the same rights."""
+    """Create a token, or update or clone the one whose accessor ID is in the path."""
     if call.rest.endswith(CLONE):
         return await _clone(call, call.rest.removesuffix(CLONE))
     if await _is_elsewhere(call, call.rest):
@@ -95,7 +95,7 @@ async def put_token(call: Call) -> Response:
     _instant_ns(fields, "CreateTime")
     records.finish(fields)
     if has_rules:
-        raise ApiError(500, "Rules cannot be specified for this token: give it policies")
+        raise ApiError(500, "Rules cannot be specified for this token: use policies instead")
     if not call.rest and not given.is_local and call.parts.config.copies_access:
         return await in_primary(call)
 
@@ -110,7 +110,7 @@ async def put_token(call: Call) -> Response:
 
 
 async def delete_token(call: Call) -> Response:
-    """Revoke a token; one that is not there is fine."""
+    """Delete a token by accessor ID. A missing token is not an error."""
     accessor = records.in_path(call, "token ID")
     if uuid_problem(accessor):
         raise ApiError(500, "Accessor ID is missing or an invalid UUID")
@@ -126,15 +126,15 @@ async def delete_token(call: Call) -> Response:
 async def made(
     call: Call, part: AclComponent, token: Token, more: Mapping[str, object] = NOTHING_MORE
 ) -> Response:
-    """The answer to who has made or changed a token."""
+    """Return the response for a created or updated token, including its secret ID."""
     return await json_response(call, {**more, **_json(part, token, secret=token.secret)})
 
 
 def own_token(call: Call, part: AclComponent) -> Token:
-    """The token that a request has.
+    """Return the stored token that the request was made with.
 
     Raises:
-        ApiError: 403: it has none, or it has just ended.
+        ApiError: 403 if the token does not exist or has expired.
     """
     secret = "" if call.asker is None else call.asker.secret
     token = part.token(secret, wall_ms=time.time_ns() // 1_000_000)
@@ -144,7 +144,10 @@ def own_token(call: Call, part: AclComponent) -> Token:
 
 
 async def _is_elsewhere(call: Call, accessor: str) -> bool:
-    """Whether a token is changed in the primary data center: all that are not of ours alone."""
+    """Return True if a change to this token must be forwarded to the primary datacenter.
+
+    In a secondary datacenter, this applies to every token except local ones.
+    """
     if not accessor or not call.parts.config.copies_access:
         return False
     token = (await call.parts.store.access.read()).get(Token, accessor)
@@ -178,10 +181,10 @@ async def _clone(call: Call, accessor: str) -> Response:
 
 
 def _new(part: AclComponent, given: Token, expires_ns: int) -> Token:
-    """The token that is to be made, without what it has.
+    """Validate a new token and fill in its IDs and expiry. The caller adds its links.
 
     Raises:
-        ApiError: 500, in Consul's words.
+        ApiError: 500 with Consul's message if the token is invalid.
     """
     if given.auth_method:
         raise ApiError(500, "AuthMethod field is disallowed outside of Login")
@@ -205,10 +208,10 @@ def _new(part: AclComponent, given: Token, expires_ns: int) -> Token:
 
 
 def _changed(part: AclComponent, accessor: str, given: Token, expires_ns: int) -> Token:
-    """The token that is to be changed; what cannot be is as it was.
+    """Check that an update leaves the immutable fields alone, and return the stored token.
 
     Raises:
-        ApiError: Consul's, for what is another.
+        ApiError: The token does not exist, or the update changes an immutable field.
     """
     records.check_id("token", accessor)
     if given.id and given.id != accessor.lower():
@@ -228,10 +231,10 @@ def _changed(part: AclComponent, accessor: str, given: Token, expires_ns: int) -
 
 
 def _expiry(fields: JsonFields, now_ns: int) -> int:
-    """When a token is to end, by a time or a duration; 0: never.
+    """Return the expiry from `ExpirationTTL` or `ExpirationTime` in Unix ns, or 0 for never.
 
     Raises:
-        ApiError: It is too soon, too late or neither.
+        ApiError: Both fields are set, the TTL is negative, or the time is malformed.
     """
     after_s, ends_ns = fields.duration_s("ExpirationTTL"), _instant_ns(fields, "ExpirationTime")
     if after_s and ends_ns:
@@ -242,7 +245,7 @@ def _expiry(fields: JsonFields, now_ns: int) -> int:
 
 
 def _instant_ns(fields: JsonFields, name: str) -> int:
-    """A time; 0: there is none."""
+    """Parse a timestamp field into Unix nanoseconds, or return 0 if it is absent."""
     text = fields.given_string(name)
     try:
         return 0 if text is None else parse_instant_ns(text)
@@ -269,7 +272,7 @@ def _known(part: AclComponent, accessor: str) -> Token:
 
 
 def _json(part: AclComponent, token: Token, *, secret: str | None) -> dict[str, object]:
-    """As the API shows it; in lists without a secret."""
+    """Render a token as JSON. `SecretID` is omitted if `secret` is None."""
     shown: dict[str, object] = {"AccessorID": token.accessor}
     if secret is not None:
         shown["SecretID"] = secret

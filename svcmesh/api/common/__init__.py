@@ -1,1 +1,1 @@
-"""What the areas of the HTTP API share."""
+"""Code shared by the HTTP API's endpoint modules."""

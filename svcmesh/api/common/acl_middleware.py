@@ -1,4 +1,4 @@
-"""Stands before the endpoints of an agent with access control: lets in who has the permission."""
+"""ACL middleware: resolves a request's token and authorizes it before the handler runs."""
 
 from collections.abc import Awaitable
 from functools import partial
@@ -25,9 +25,9 @@ T = TypeVar("T")
 
 
 def admitting(judge: AclResolver, path: str, handler: Handler, permission: Permission) -> Handler:
-    """A handler that lets in who may."""
+    """Wrap `handler` so that it runs only for requests that satisfy `permission`."""
     of_agent = path.startswith(OF_AGENT)
-    # Whoever asks for what is open to everybody has no token, and no rights.
+    # Requests to open endpoints are treated as having no token and no permissions.
     nobody = RequestAuth(judge, OPEN, "", gives_token=False)
 
     def open_to_all(call: Call) -> Answer | Awaitable[Answer]:
@@ -37,7 +37,7 @@ def admitting(judge: AclResolver, path: str, handler: Handler, permission: Permi
 
     def handle(call: Call) -> Answer | Awaitable[Answer]:
         given = given_secret(call)
-        # Other agents ask with a token or without, and have no part in our own one.
+        # This agent's default token does not apply to requests forwarded by other agents.
         secret = given or ("" if call.origin is not None else judge.tokens.default)
         TOKEN.set(secret or ANONYMOUS)
         asker = call.asker = RequestAuth(judge, permission, secret, gives_token=bool(given))
@@ -60,7 +60,7 @@ async def _find_first(call: Call, asker: RequestAuth, handler: Handler) -> Answe
 
 
 def question(judge: AclResolver, target: str, gzip: bool, secret: str = "") -> Question | None:
-    """What answers about the catalog are kept by; None: the request has to be looked at."""
+    """Return the cache key for a catalog read, or None if the request needs full handling."""
     if "token=" in target or "%" in target:
         return None
     bearer = judge.known(secret or judge.tokens.default)
@@ -68,7 +68,7 @@ def question(judge: AclResolver, target: str, gzip: bool, secret: str = "") -> Q
 
 
 def _told(call: Call, answer: Answer | Awaitable[Answer]) -> Answer | Awaitable[Answer]:
-    """The answer, which says so if something was left out of it."""
+    """Add the filtered-by-ACLs header to `answer`, once it is ready, if results were hidden."""
     if not call.asker.gives_token:
         return answer
     if isinstance(answer, Pending):
@@ -83,7 +83,7 @@ async def _told_later(call: Call, awaited: Awaitable[Answer]) -> Answer:
 
 
 def _tell(call: Call, answer: T) -> T:
-    # A new mapping: headers may be shared.
+    # Build a new mapping, because responses may share their headers.
     if (told := filtered_header(call)) and isinstance(answer, Response):
         answer.headers = answer.headers | told
     return answer

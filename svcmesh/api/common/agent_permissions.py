@@ -1,4 +1,4 @@
-"""What it takes to change this agent's services and checks: `write` for a service, or the node."""
+"""ACL checks for changes to local services and checks (`service:write` or `node:write`)."""
 
 from typing import TypeVar
 
@@ -14,26 +14,26 @@ D = TypeVar("D", ServiceDefinition, CheckDefinition)
 
 
 def demand_service(call: Call, service_id: str, new: ServiceDefinition | None = None) -> None:
-    """Go on if the service of this id may be written, and `new` in its place.
+    """Require write permission on the local service `service_id` and its replacement `new`.
 
     Raises:
-        ApiError: 403.
+        ApiError: 403 if a permission is missing.
     """
     if (there := call.parts.local.running.services.get(service_id)) is not None:
         demand(call, Resource.SERVICE, AccessLevel.WRITE, there.name)
     if new is not None:
         demand(call, Resource.SERVICE, AccessLevel.WRITE, new.name)
         for check in new.checks:
-            # It may be somebody else's so far.
+            # The check ID may currently belong to a different service or to the node.
             demand_check(call, check.id)
             _demand_original(call, check)
 
 
 def demand_check(call: Call, check_id: str, new: CheckDefinition | None = None) -> None:
-    """Go on if the check of this id may be written, and `new` in its place.
+    """Require write permission on the service or node that owns `check_id`, and that of `new`.
 
     Raises:
-        ApiError: 403.
+        ApiError: 403 if a permission is missing.
     """
     table = call.parts.local.running.table
     if check_id in table:
@@ -52,7 +52,7 @@ def with_token(call: Call, definition: D) -> D:
 
 
 def _demand_original(call: Call, check: CheckDefinition) -> None:
-    """An alias tells how something else is, which must be readable."""
+    """Require read permission on an alias check's target, whose health the alias reveals."""
     alias = check.source
     if not isinstance(alias, Alias):
         return

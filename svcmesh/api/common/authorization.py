@@ -1,7 +1,7 @@
-"""Who makes a request, and what that may do and see: what endpoints ask about access control.
+"""Per-request ACL state, and the functions that endpoints call to authorize and filter.
 
-What each endpoint takes is said where it is added. Without access control nobody is asked, and all
-is allowed.
+Each endpoint declares its required permission when it is registered. With ACLs disabled, no token
+is resolved and everything is allowed.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
@@ -19,60 +19,60 @@ from svcmesh.diagnostics.detectors.backups import SERVICE as SNAPSHOT_AGENT
 from svcmesh.net.http.messages import ApiError, described
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
-TOKEN_HEADER: Final = "x-consul-token"  # noqa: S105 -- the name of a field
+TOKEN_HEADER: Final = "x-consul-token"  # noqa: S105 -- a header name
 FILTERED_HEADER: Final = "X-Consul-Results-Filtered-By-ACLs"
 OF_AGENT: Final = ("/v1/agent/", "/v1/event/list")
-"""Paths that begin so are about the agent itself, which its `agent_master` token is for."""
+"""Path prefixes of agent-local endpoints, which accept the `agent_master` token."""
 EMERGENCY: Final = ("/v1/agent/", "/v1/operator/")
-"""What is read under these paths tells how agents and servers do."""
+"""Path prefixes of agent and server status, readable with a cached token during an outage."""
 
 Check = Callable[[Call], None]
 
 
 Unseen = Callable[[Call, Authorizer], RequiredAccess | None]
-"""What of a request may not be read, and is therefore not found."""
+"""Returns the read permission that a token lacks for the requested object, or None."""
 
 
 class AuthRequirement(Enum):
-    """Who is let in at all."""
+    """The level of authentication and authorization that an endpoint requires."""
 
     ANYBODY = auto()
-    """Also with a token that nobody knows."""
+    """Any request is accepted, even one with an unknown token."""
     KNOWN = auto()
-    """Everybody whose token there is; who shows none is anonymous."""
+    """The token must exist. A request without one uses the default or anonymous token."""
     ALLOWED = auto()
-    """Who has the rights that the permission names, or that the endpoint asks for."""
+    """The token must have the permissions that `Permission.check` or the handler requires."""
 
 
 class Permission(Struct, frozen=True):
-    """What a token needs for an endpoint."""
+    """The ACL requirements of an endpoint."""
 
     check: Check | None = None
-    """Raises `ApiError` before the endpoint is called."""
+    """Runs before the handler, and raises `ApiError` to deny the request."""
     about: tuple[Resource, ...] = ()
-    """What the endpoint asks about; its answers are kept for all who may read the same of that."""
+    """Resource types that the handler checks. Tokens with equal read access share its cache."""
     unseen: Unseen | None = None
-    """What is asked for by its name and may not be read: it is answered as if it were not there."""
+    """Detects a request for an unreadable object, which is then reported as not existing."""
     helps_in_need: bool = False
-    """Whether the endpoint has something to say while no server can tell who asks."""
+    """Whether the handler still runs when no server is reachable to resolve the token."""
     who: AuthRequirement = AuthRequirement.ALLOWED
 
 
 NOBODY: Final = ResolvedToken("", Authorizer(()))
 _WHOLE_SIGHT: Final = ResultFilter(EVERYTHING)
 WAY_OUT: Final = (
-    "this agent reaches no server: `svcmesh doctor` and its log say why. Until then it answers "
-    "about itself to acl.tokens.agent_master of its own configuration"
+    "no server is reachable: see `svcmesh doctor` and the agent's log for the cause. Until one is, "
+    "use this agent's acl.tokens.agent_master token for the agent endpoints"
 )
 
 
 def seen(bearer: ResolvedToken, gives_token: bool, permission: Permission) -> Hashable:
-    """Equal for those who may see the same of what an endpoint shows."""
+    """Return a key that is equal for all tokens that get the same results from an endpoint."""
     return gives_token, bearer.rights.readable_together(permission.about)
 
 
 class RequestAuth:
-    """Who makes a request."""
+    """The ACL state of one request: its token, permissions and result filter."""
 
     __slots__ = ("_permission", "bearer", "gives_token", "is_judged", "judge", "secret", "sight")
 
@@ -81,19 +81,19 @@ class RequestAuth:
     ) -> None:
         self.judge, self._permission = judge, permission
         self.secret = secret
-        """What was shown, or the agent's default token."""
+        """The secret ID that the request presented, or else the agent's default token."""
         self.gives_token = gives_token
-        """Whether the request has a token, as opposed to the agent's default one."""
+        """Whether the request presented a token instead of relying on the agent's default."""
         self.bearer = NOBODY
         self.sight = ResultFilter(NOBODY.rights)
         self.is_judged = True
-        """False: no server can tell who it is, and the endpoint helps all the same."""
+        """False if the token could not be resolved and the handler runs without authorization."""
 
     def enter(self, call: Call, bearer: ResolvedToken) -> None:
-        """Judge the request by what its bearer may do now.
+        """Authorize the request with `token`, and set up its result filter.
 
         Raises:
-            ApiError: 403.
+            ApiError: 403 if the endpoint's permission check fails.
         """
         self.bearer, self.sight = bearer, ResultFilter(bearer.rights)
         if self._permission.check is not None:
@@ -105,24 +105,25 @@ class RequestAuth:
 
     def _seen(self, call: Call, bearer: ResolvedToken) -> Hashable:
         found = seen(bearer, self.gives_token, self._permission)
-        # Kept apart: each such request has to leave its trace, and is not answered before.
+        # Use a separate key for hidden objects, so that another token's cached response does not
+        # keep the denial from being recorded.
         return found if self._unseen(call, bearer) is None else (found, bearer.accessor)
 
     def _unseen(self, call: Call, bearer: ResolvedToken) -> RequiredAccess | None:
         return self._permission.unseen and self._permission.unseen(call, strict(bearer.rights))
 
     def is_still_let_in(self, call: Call) -> bool:
-        """Whether the bearer may see what he could, as far as that is known at once."""
+        """Return True if the cached token still has the read access it was authorized with."""
         bearer = self.judge.known(self.secret, of_agent=call.route.path.startswith(OF_AGENT))
         if bearer is None:
             return False
         return bearer.rights is self.bearer.rights or self._seen(call, bearer) == call.request.sight
 
     async def find(self, call: Call) -> None:
-        """Find out who it is, and judge.
+        """Resolve the request's token, querying a server if necessary, and authorize it.
 
         Raises:
-            ApiError: 403, or 500 while nobody can be asked.
+            ApiError: 403 if access is denied, or 500 if no server can resolve the token.
         """
         of_agent = call.route.path.startswith(OF_AGENT)
         try:
@@ -146,16 +147,17 @@ class RequestAuth:
 
 
 def _is_for_emergencies(call: Call) -> bool:
-    """Whether somebody looks around, or rescues what is left, when no server leads."""
+    """Return True for agent and operator reads and Raft recovery, which outages require."""
     path = call.route.path
     is_read = call.request.method == "GET" and path.startswith(EMERGENCY)
     return is_read or path == "/v1/operator/raft/recover"
 
 
 def given_secret(call: Call) -> str:
-    """The token that a request has: `?token=`, else X-Consul-Token, else a bearer's.
+    """Return the request's token: `?token=`, else `X-Consul-Token`, else the Bearer token.
 
-    Of one that another agent has passed on, the token that it was passed on for.
+    For a request forwarded by another agent, return the token that the RPC carried. The result is
+    empty if there is no token.
     """
     if call.origin is not None:
         named = TOKEN.get()
@@ -164,7 +166,7 @@ def given_secret(call: Call) -> str:
 
 
 def secret_in(headers: Mapping[str, str], params: Mapping[str, list[str]]) -> str:
-    """The token that a client's request has, by its header fields and parameters."""
+    """Return the ACL token in a request's query parameters or headers, or an empty string."""
     if found := params.get("token", [""])[0] or headers.get(TOKEN_HEADER, "").strip():
         return found
     kind, value, *_ = [*headers.get("authorization", "").split(), "", ""]
@@ -172,24 +174,24 @@ def secret_in(headers: Mapping[str, str], params: Mapping[str, list[str]]) -> st
 
 
 async def judge_again(call: Call) -> None:
-    """After a wait: the token may have been revoked, or may do something else now.
+    """Authorize the request again after blocking, since its token may have changed.
 
     Raises:
-        ApiError: 403, or 500 while nobody can be asked.
+        ApiError: 403 if access is now denied, or 500 if no server can resolve the token.
     """
     if call.asker is not None:
         await call.asker.find(call)
 
 
 def is_still_let_in(call: Call) -> bool:
-    """Whether the request may see the same as when it was judged, as far as is known at once."""
+    """Return True if the request's read access is unchanged, using only cached ACL data."""
     return call.asker is None or call.asker.is_still_let_in(call)
 
 
 def filtered_header(call: Call) -> dict[str, str]:
-    """Says that something was left out of the answer; never to who gave no token.
+    """Return the filtered-by-ACLs header if results were hidden, or else an empty dict.
 
-    It would tell strangers that there is something to find.
+    Requests without a token never get the header, because it reveals that hidden data exists.
     """
     asker = call.asker
     if asker is None or not (asker.gives_token and asker.sight.has_hidden):
@@ -198,47 +200,47 @@ def filtered_header(call: Call) -> dict[str, str]:
 
 
 def rights_of(call: Call) -> Authorizer:
-    """What the request may do."""
+    """Return the request's authorizer, which allows everything if ACLs are disabled."""
     return EVERYTHING if call.asker is None else call.asker.bearer.rights
 
 
 def sight_of(call: Call) -> ResultFilter:
-    """What of the catalog the answer may show."""
+    """Return the filter that hides results that the request's token may not read."""
     return _WHOLE_SIGHT if call.asker is None else call.asker.sight
 
 
 def is_in_need(call: Call) -> bool:
-    """Whether no server can tell who asks, so that the answer is what everybody may know."""
+    """Return True if no server could resolve the token, so only public data may be returned."""
     return call.asker is not None and not call.asker.is_judged
 
 
 def demand(call: Call, resource: Resource, access: AccessLevel, name: str = "") -> None:
-    """Go on if this much is allowed.
+    """Require that the request's token has `access` to the named resource.
 
     Raises:
-        ApiError: 403, with what is missing.
+        ApiError: 403, naming the missing permission.
     """
     if not rights_of(call).allows(resource, access, name):
         raise denied(call, resource, access, name)
 
 
 def demand_all(call: Call, needs: Iterable[RequiredAccess]) -> None:
-    """Go on if all of these are allowed.
+    """Require that the request's token has every permission in `needs`.
 
     Raises:
-        ApiError: 403, with the first that is not.
+        ApiError: 403, naming the first missing permission.
     """
     for need in needs if call.asker is not None else ():
         demand(call, *need)
 
 
 def denied(call: Call, resource: Resource, access: AccessLevel, name: str = "") -> ApiError:
-    """The refusal, with what is missing. It has left a trace."""
+    """Record an ACL denial and return the 403 error that names the missing permission."""
     return ApiError(403, refuse(call, RequiredAccess(resource, access, name)))
 
 
 def refuse(call: Call, need: RequiredAccess) -> str:
-    """Leave a trace of what is refused; the reason."""
+    """Record that the request's token lacks `need`, and return the error message."""
     text: str = call.asker.judge.refuse(
         call.asker.bearer, need, described(call.request, origin=call.origin or "")
     )
@@ -252,7 +254,7 @@ def _record_if_backup(call: Call) -> None:
 
 
 def hide(call: Call, need: RequiredAccess) -> None:
-    """Leave a trace of what is answered as if it were not there."""
+    """Record that an object was reported as not existing because the token lacks `need`."""
     call.asker.judge.hide(
         call.asker.bearer, need, described(call.request, origin=call.origin or "")
     )

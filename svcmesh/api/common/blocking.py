@@ -1,8 +1,9 @@
-"""Reads of the catalog: blocking queries, and answers that are kept while they hold.
+"""Blocking queries and response caching for catalog reads.
 
-An endpoint says which topics its answer depends on and how to build it. An answer is kept, in a
-bounded cache, and sent again as long as the index of its topics is the same; queries that differ
-only in what they waited for get the same one. A long answer is built once for all who want it.
+An endpoint declares the topics that its response depends on and how to build the response.
+Responses go into a bounded cache and are reused while the index of their topics is unchanged.
+Queries that differ only in their blocking parameters share an entry. A large response is built once
+for all concurrent requests.
 """
 
 import asyncio
@@ -28,14 +29,14 @@ from svcmesh.net.http.responses import COMPRESS_INLINE_BYTES_MAX, packed, packed
 from svcmesh.net.http.singleflight import SingleFlight
 
 DIRECT_BYTES_MAX: Final = 64 * 1024
-"""A longer answer is written by each waiting query itself, which waits for a slow reader."""
+"""Larger responses are written by each query's own task, which can wait for a slow client."""
 
 
 CACHED: Final = {"X-Cache": "HIT", "Age": "0"}
 
 
 def read_headers(call: Call, options: ReadOptions, index: int) -> dict[str, str]:
-    """What an answer of the catalog says of itself."""
+    """Return the index, consistency and leader contact headers of a catalog response."""
     return {
         "X-Consul-Effective-Consistency": options.consistency,
         "X-Consul-Index": str(index),
@@ -45,39 +46,39 @@ def read_headers(call: Call, options: ReadOptions, index: int) -> dict[str, str]
 
 
 class Read(Struct, frozen=True):
-    """What an endpoint answers, made when it is due."""
+    """A catalog read: the topics that it depends on and a function that builds its result."""
 
     topics: tuple[Topic, ...]
     build: Callable[[], object]
-    """The answer as a JSON value, `lists.Rows` or `lists.IncrementalJson`. It may raise `ApiError`."""
+    """Returns a JSON value, `Rows` or `IncrementalJson`. May raise `ApiError`."""
     is_kept: bool = True
-    """False: the answer also depends on what no topic tells of, and is built every time."""
+    """False if the result also depends on data outside `topics`, so it must not be cached."""
 
 
 Endpoint = Callable[[Call], Read]
 
 
 class ReadService:
-    """Answers reads; owns the waiting queries and the kept answers of one HTTP server."""
+    """Serves catalog reads, and owns one HTTP server's blocking queries and response cache."""
 
     def __init__(self, view: CatalogView, kept: ResponseCache, rng: Random) -> None:
-        """`rng` spreads the ends of waiting times."""
+        """Create the service. `rng` adds jitter to the timeouts of blocking queries."""
         self._view, self._kept, self._rng = view, kept, rng
         self.waiting = BlockingQueries(view, self._ready)
-        """Also for who waits for something else."""
+        """The pending blocking queries. Other endpoints also use it to wait for changes."""
         self._fragments = Fragments()
         view.listen(lambda rows, _: self._fragments.forget(rows))
         self._long = SingleFlight[Response]()
 
     def close(self) -> None:
-        """Answer all waiting queries now."""
+        """Complete all pending blocking queries immediately."""
         self.waiting.close()
 
     def answer(self, call: Call, endpoint: Endpoint) -> Answer | Awaitable[Answer]:
-        """Wait if the query asks for it, then build the answer.
+        """Serve a catalog read, first blocking for a change if the request has a current index.
 
         Raises:
-            ApiError: The query or the endpoint refuses, now or later.
+            ApiError: The parameters are invalid, or the endpoint fails before or after blocking.
         """
         options = read_options(call)
         read = endpoint(call)
@@ -90,23 +91,24 @@ class ReadService:
         return query
 
     def build(self, call: Call, options: ReadOptions, read: Read) -> Answer | Awaitable[Answer]:
-        """The answer as it is now, or as soon as the catalog is whole.
+        """Return the current response to `read`, waiting first if the catalog is not in sync.
 
         Raises:
-            ApiError: The endpoint's; NotReadyError.
+            ApiError: The endpoint failed, or the catalog did not sync (`NotReadyError`).
         """
         readiness = call.parts.readiness
         if not readiness.is_ready:
             return self._build_when_whole(call, options, read)
-        # Taken before building: a change in between makes the answer newer than it says.
+        # Read the index first. A concurrent change then makes the data newer than its index, never
+        # older.
         index = self._view.topic_index(read.topics)
         topics, made_at, question = read.topics, index, None
         is_kept = read.is_kept and not readiness.is_alone
         if "near" in call.params:
-            # Who waits does not hear of these.
+            # Coordinate updates invalidate the cache entry, but do not wake blocking queries.
             topics = (*topics, COORDINATES)
             made_at = self._view.topic_index(topics)
-            # In the same words another data center asks for what is near to an agent there.
+            # In a forwarded request, the same URL (`near=_agent`) refers to a different agent.
             is_kept = is_kept and call.origin is None
         if is_kept:
             question = question_of(call.request)
@@ -149,7 +151,7 @@ class ReadService:
 
 
 class _BlockingQuery(Waiter):
-    """A read that waits, and is then answered as if it had just been asked."""
+    """A pending blocking query. When woken, it is authorized and evaluated like a new request."""
 
     __slots__ = ("_call", "_endpoint", "_options", "_reads")
 
@@ -168,11 +170,11 @@ class _BlockingQuery(Waiter):
         self._reads, self._call, self._endpoint, self._options = reads, call, endpoint, options
 
     def is_let_in(self) -> bool:
-        """Whether the token may still do what it could."""
+        """Return True if the token's read access has not changed while the query was blocked."""
         return is_still_let_in(self._call)
 
     def go_on(self) -> None:
-        """Answer the waiting request."""
+        """Stop blocking and respond to the request."""
         self.settle_by(self._answer)
 
     async def _answer(self) -> Answer:

@@ -1,6 +1,6 @@
-"""What the endpoints of the consistent store share: freshness and headers.
+"""Helpers for endpoints backed by the Raft state store: consistency modes and headers.
 
-Ids of sessions as requests give them, checked with the words of Consul's index.
+Also validates UUIDs and session IDs, with Consul's error messages.
 """
 
 from collections.abc import Awaitable, Callable
@@ -19,18 +19,18 @@ from svcmesh.store.results import ConsistencyMode, ReadResult
 T = TypeVar("T")
 
 SERVER_HEADER: Final = "X-Svcmesh-Server"
-"""Who has answered a read that may be stale."""
+"""Names the server that served a stale read."""
 
 
 FROM_LEADER: Final = {"X-Consul-Effective-Consistency": "leader", **contact_headers(True, 0)}
-"""What an answer of the server that leads says of itself, besides its index."""
+"""Headers of a response served by the leader, apart from the index."""
 
 
 async def read_records(call: Call, read: Callable[..., Awaitable[T]]) -> T:
-    """Read records that only the leader answers for; a blocking query waits for a change.
+    """Call `read` with the request's blocking parameters, and reauthorize after blocking.
 
     Raises:
-        ApiError: The request's parameters.
+        ApiError: The query parameters are invalid, or access is now denied.
     """
     options = read_options(call)
     found = await read(index=options.index, wait_s=options.wait_s)
@@ -40,15 +40,17 @@ async def read_records(call: Call, read: Callable[..., Awaitable[T]]) -> T:
 
 
 def from_leader(index: int) -> dict[str, str]:
-    """What an answer of the server that leads says of itself."""
+    """Return the headers of a response that the leader served at `index`."""
     return {**FROM_LEADER, "X-Consul-Index": str(max(1, index))}
 
 
 async def ask(call: Call, name: str, *arguments: object) -> tuple[ReadResult, dict[str, str]]:
-    """Ask the store as the request wants it; the answer, and the headers with it.
+    """Run the store query `name` with the request's consistency and blocking options.
+
+    Return the result and the response headers.
 
     Raises:
-        ApiError: The request's parameters, or the store.
+        ApiError: The query parameters are invalid, or the query failed.
     """
     options = read_options(call)
     mode = read_mode(options)
@@ -68,10 +70,10 @@ async def ask(call: Call, name: str, *arguments: object) -> tuple[ReadResult, di
 
 
 def number(call: Call, name: str) -> int | None:
-    """A parameter that is a number of 64 bits; None when not given.
+    """Return a query parameter as an unsigned 64-bit integer, or None if it is absent.
 
     Raises:
-        ApiError: 500, as Consul says it.
+        ApiError: 500 if the value is invalid, as in Consul.
     """
     text: str | None = call.param(name)
     if text is None:
@@ -83,7 +85,6 @@ def number(call: Call, name: str) -> int | None:
 
 
 def read_mode(options: ReadOptions) -> ConsistencyMode:
-    """How fresh a request wants its answer."""
     return {
         "stale": ConsistencyMode.STALE,
         "consistent": ConsistencyMode.CONSISTENT,
@@ -98,7 +99,7 @@ _DIGITS: Final = frozenset("0123456789abcdefABCDEF")
 
 
 def uuid_problem(text: str) -> str | None:
-    """Why a text is no UUID; None when it is one."""
+    """Return Consul's error message if `text` is not a UUID, or None if it is valid."""
     if len(text) != _LENGTH:
         return "UUID must be 36 characters"
     hyphens = text.count("-")
@@ -111,7 +112,7 @@ def uuid_problem(text: str) -> str | None:
 
 
 def session_problem(session_id: str) -> str | None:
-    """Why nothing can be locked with a session of this id; None when it may be one."""
+    """Return Consul's error message if `session_id` is empty or malformed, or else None."""
     if not session_id:
         return NO_SESSION
     problem = uuid_problem(session_id)

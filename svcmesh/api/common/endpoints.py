@@ -1,6 +1,7 @@
-"""The endpoints of the API: each says all about itself where it is added.
+"""The registry of HTTP endpoints.
 
-That is who may call it, and what becomes of `?dc=`: neither can be forgotten.
+Every endpoint must declare its ACL permission and its handling of `?dc=` when it is added, so that
+neither can be forgotten.
 """
 
 from collections.abc import Awaitable, Callable
@@ -24,7 +25,7 @@ __all__ = ["DcForwarding", "Endpoint", "Endpoints"]
 
 
 class Endpoint(Struct, frozen=True):
-    """What was said of a method and path."""
+    """The path, ACL permission and datacenter forwarding mode declared for an endpoint."""
 
     path: str
     permission: Permission
@@ -32,19 +33,18 @@ class Endpoint(Struct, frozen=True):
 
 
 class Endpoints:
-    """All of them. Filled once, at the start."""
+    """The registry of all HTTP endpoints, filled once at startup."""
 
     def __init__(self, reads: ReadService, judge: AclResolver | None) -> None:
         self.router = Router[AgentComponents]()
         self.reads = reads
-        """For answers that can be waited for."""
+        """Serves catalog reads, including blocking queries."""
         self.said: dict[tuple[str, str], Endpoint] = {}
-        """By method and path; one that ends in a slash takes an argument."""
+        """Endpoints by method and path. A path that ends in a slash takes an argument."""
         self._judge, self._forwarder = judge, DatacenterForwarder()
 
     @property
     def have_access_control(self) -> bool:
-        """Whether requests are judged by their tokens."""
         return self._judge is not None
 
     def add(
@@ -60,10 +60,10 @@ class Endpoints:
             "config.limits.http_max_request_body_size"
         ),
     ) -> None:
-        """Have `handler` answer one method of a path; one that ends in a slash takes an argument.
+        """Register `handler` for a method and path. A path ending in a slash takes an argument.
 
-        `permission` is what a token needs, and `body_max` how many bytes a body may have. With an
-        `argument`, such as "node name", there has to be one: the error names it.
+        `body_max` returns the request body limit in bytes. If `argument` is set, for example to
+        "node name", the path argument is required and the error for a missing one uses that text.
         """
         self.said[method, path] = Endpoint(path, permission, dc)
         here = handler if self._judge is None else admitting(self._judge, path, handler, permission)
@@ -80,6 +80,6 @@ class Endpoints:
     def add_read(
         self, path: str, endpoint: blocking.Endpoint, permission: Permission, argument: str = ""
     ) -> None:
-        """Have a read of the catalog answer GET; data centers, waiting and caching need no word."""
+        """Register a GET catalog read, with blocking, caching and datacenter forwarding."""
         answer = partial(self.reads.answer, endpoint=endpoint)
         self.add("GET", path, answer, permission, DcForwarding.CATALOG, argument=argument)

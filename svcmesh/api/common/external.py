@@ -1,4 +1,4 @@
-"""What the API writes of nodes without an agent."""
+"""Catalog writes for external nodes, which have no agent."""
 
 from collections.abc import Sequence
 
@@ -7,10 +7,10 @@ from svcmesh.catalog.records import Body, Kind
 
 
 def publish(catalog: Catalog, node_name: str, bodies: Sequence[Body]) -> None:
-    """Publish records of such a node, in this order; the caller has checked that it is one.
+    """Publish an external node's records in order. The caller checks that it is external.
 
     Raises:
-        NameReservedError: Another node holds our name or id.
+        NameReservedError: Another node holds this agent's node name or ID.
     """
     catalog.check_identity()
     for body in bodies:
@@ -18,10 +18,10 @@ def publish(catalog: Catalog, node_name: str, bodies: Sequence[Body]) -> None:
 
 
 def withdraw(catalog: Catalog, node_name: str, keys: Sequence[tuple[Kind, str]]) -> None:
-    """Withdraw some of them; the id of a NODE record is empty.
+    """Delete an external node's records by kind and ID. A NODE record has an empty ID.
 
     Raises:
-        NameReservedError: Another node holds our name or id.
+        NameReservedError: Another node holds this agent's node name or ID.
     """
     catalog.check_identity()
     for kind, record_id in keys:

@@ -1,10 +1,10 @@
-"""Requests for another data center: passed on whole, and answered by a server there.
+"""Forwarding of HTTP requests to a server in another datacenter.
 
-What is passed on is the request as a client made it; the server there puts it to its own router.
-Only endpoints that are the data center's may be asked that way, never those of one agent.
+The client's request is forwarded as it is, and the remote server dispatches it through its own
+router. Only datacenter-wide endpoints can be reached this way, never agent-local ones.
 
-An index of the catalog means something to the agent that gave it only. So an answer says which
-server it is of, and a blocking query with an index of another one is answered at once.
+A catalog index is meaningful only to the agent that issued it. Each response therefore identifies
+its server, and a blocking query with a different server's index returns immediately.
 """
 
 from collections.abc import Mapping
@@ -32,78 +32,81 @@ from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.state import VALUE_BYTES_MAX
 
 METHOD: Final = "http"
-"""The call that takes a request to another data center."""
+"""The RPC method that carries an HTTP request to another datacenter."""
 
 TIMEOUT_S: Final = 10.0
-"""For an answer, besides what the request itself wants to wait."""
+"""The response timeout, in addition to a blocking query's wait time."""
 WAIT_SPREAD: Final = 17 / 16
-"""A blocking query may wait longer by a sixteenth."""
+"""Jitter can extend a blocking query's wait time by up to one sixteenth."""
 ANSWER_BYTES_MAX: Final = 15 * 1024 * 1024
 TARGET_BYTES_MAX: Final = 64 * 1024
 INDEXES_MAX: Final = 4096
-"""Indexes of which it is remembered whose they are."""
+"""The maximum number of catalog indexes whose issuing server is remembered."""
 
 STATUS_MIN: Final = 200
 STATUS_MAX: Final = 599
 
 CLIENT_HEADER: Final = "X-Forwarded-For"
-"""Whom a query is for: those near it come first in the answer."""
+"""The original client's address, used to sort results by distance from that client."""
 PASSED_HEADERS: Final = ("Accept-Encoding", CLIENT_HEADER)
-"""Not the token: the call names that (`net/rpc/token_context.py`)."""
+"""Headers to forward. The RPC carries the ACL token itself (`net/rpc/token_context.py`)."""
 
 
 class DcForwarding(Enum):
-    """What becomes of `?dc=`, if it names another data center."""
+    """How an endpoint handles a `?dc=` parameter that names another datacenter."""
 
     OURS = auto()
-    """Nothing: the endpoint is about this agent, or about all data centers."""
+    """Not forwarded: the endpoint concerns this agent or all datacenters."""
     ANY = auto()
-    """A server there answers."""
+    """Forwarded to a server in that datacenter."""
     INDEXED = auto()
-    """Likewise, always with an index: with Consul's, if none can be reached."""
+    """Forwarded like `ANY`. As in Consul, the error for an unreachable datacenter has an index."""
     CATALOG = auto()
-    """Likewise, from its catalog, whose indexes mean something to that server only."""
+    """Forwarded like `INDEXED`, for catalog reads, whose indexes are specific to one server."""
     IN_BODY = auto()
-    """The endpoint itself has one there answer: its body may name the data center, too."""
+    """The handler forwards the request itself, because the body can also name the datacenter."""
 
 
 _OF_CATALOG: Final = (Resource.NODE, Resource.SERVICE, Resource.QUERY)
-"""What answers of a catalog tell of."""
+"""The ACL resource types that appear in catalog responses."""
 _FAILED_READ_HEADERS: Final = {"X-Consul-Index": "1", **contact_headers(False, 0)}
-"""What an answer with an index says when nobody could be asked (as in Consul)."""
+"""Headers of an indexed read that failed because no server was reachable, as in Consul."""
 
 INDEX_HEADER: Final = "X-Consul-Index"
 
 
 class Forwarded(Struct, frozen=True):
-    """A request of another data center, as it was carried here."""
+    """An HTTP request that another agent forwarded to this one."""
 
     request: Request
     origin: str
-    """The node of the agent that was asked."""
+    """The node name of the agent that received the client's request."""
     run: str
-    """Whose the index in the request is: a server and its start. Empty: nobody knows."""
+    """Identifies the server process that issued the request's index. Empty if unknown."""
 
 
 def elsewhere(call: Call, named_in_body: str = "") -> str | None:
-    """The other data center that a request is for, by its body or else by its parameter."""
+    """Return the request's target datacenter, or None if it is the local one.
+
+    `named_in_body` takes precedence over `?dc=`.
+    """
     name = named_in_body or call.param("dc")
     return name if name and name.lower() != call.parts.view.datacenter.lower() else None
 
 
 class DatacenterForwarder:
-    """Has requests answered elsewhere; keeps some answers, and whose indexes are whose."""
+    """Forwards requests to other datacenters, caching catalog responses and index origins."""
 
     def __init__(self) -> None:
         self._runs: BoundedDict[tuple[str, str, int], str] = BoundedDict(INDEXES_MAX)
-        """Which run of a server gave an index, by data center, request and index."""
+        """The server process that issued each index, by datacenter, request and index."""
         self._answers = RemoteResponseCache()
 
     async def forward(self, call: Call, datacenter: str, dc: DcForwarding) -> Response:
-        """Have a server of another data center answer.
+        """Forward the request to a server in `datacenter`, or serve a cached catalog response.
 
         Raises:
-            ApiError: 500: it cannot be reached, or the outcome of a write is unknown.
+            ApiError: 500 if the datacenter is unreachable or the outcome of a write is unknown.
         """
         if call.request.method != "GET":
             return await forward_write(call, datacenter)
@@ -114,7 +117,7 @@ class DatacenterForwarder:
         if (judge := call.parts.judge) is not None:
             bearer = judge.known(secret)
             if bearer is None:
-                # It may have been revoked, or be one of theirs: they know.
+                # The token may be revoked or local to that datacenter, so bypass the cache.
                 return await self._read(call, datacenter, dc)
             sight = tuple(map(bearer.rights.readable, _OF_CATALOG))
         target = without_token(call.request.target)
@@ -147,20 +150,20 @@ class DatacenterForwarder:
             answer = translated_answer(answer)
         response, answered_by = response_untrusted(answer)
         if not given_secret(call):
-            # They were shown our default token, which the client did not give.
+            # The remote server saw this agent's default token, but the client presented none.
             response.headers.pop(FILTERED_HEADER, None)
         given = response.headers.get(INDEX_HEADER, "")
-        with suppress(ValueError):  # an answer without an index
+        with suppress(ValueError):  # the response has no index
             key = (datacenter.lower(), request, parse_uint(given))
             self._runs[key] = answered_by
         return response
 
 
 async def forward_write(call: Call, datacenter: str) -> Response:
-    """Have a server of another data center do what a request asks for.
+    """Forward a write request to a server in `datacenter` and return its response.
 
     Raises:
-        ApiError: 500: it cannot be reached, or the outcome is unknown.
+        ApiError: 500 if the datacenter is unreachable or the outcome is unknown.
     """
     _show_token(call)
     content = await call.request.read()
@@ -178,7 +181,10 @@ async def _ask(
     waits_s: float = 0.0,
     failed: Mapping[str, str] | None = None,
 ) -> object:
-    """The answer as it was carried here; `failed` are the headers if there is none."""
+    """Send the request over RPC and return the packed response.
+
+    `error_headers` are attached to the error if the datacenter is unreachable.
+    """
     try:
         return await call.parts.remote.call(
             datacenter,
@@ -197,10 +203,10 @@ async def _ask(
 
 
 def _show_token(call: Call) -> str:
-    """Have calls to another data center show the token of a request, or else our own.
+    """Use the request's token, or else the default token, for outgoing RPCs, and return it.
 
     Raises:
-        ApiError: 500: it has come from another data center already, and goes to no third one.
+        ApiError: 500 if the request was already forwarded. It is never forwarded twice.
     """
     if call.origin is not None:
         raise ApiError(500, str(NoPathError()))
@@ -211,7 +217,7 @@ def _show_token(call: Call) -> str:
 
 
 def pack_request(call: Call, content: bytes, run: str = "") -> list[object]:
-    """A request as it is carried to another agent; `run` is whose its index is, if it has one."""
+    """Pack an HTTP request for RPC. `run` identifies the server that issued its index."""
     request = call.request
     headers = {
         name: value for name in PASSED_HEADERS if (value := request.headers.get(name.lower()))
@@ -224,22 +230,25 @@ def pack_request(call: Call, content: bytes, run: str = "") -> list[object]:
 
 
 def pack_response(response: Response, run: str) -> list[Any]:
-    """An answer as it is carried back, and whose it is."""
+    """Pack an HTTP response for RPC, replacing an oversized one with a 500 error.
+
+    `run` identifies the responding server process.
+    """
     content = response.body
     if len(content) > ANSWER_BYTES_MAX:
         text = (
-            f"The answer has {len(content)} bytes, of which other data centers get at most "
-            f"{ANSWER_BYTES_MAX}: ask an agent of this one\n"
+            f"The response has {len(content)} bytes, but the limit between datacenters is "
+            f"{ANSWER_BYTES_MAX}: send the request to an agent in the target datacenter\n"
         )
         return [500, dict(TEXT_HEADERS), text.encode(), run]
     return [response.status, response.headers, content, run]
 
 
 def unpack_request_untrusted(body: object) -> Forwarded:
-    """The request in a call.
+    """Validate and unpack a forwarded HTTP request from an RPC body.
 
     Raises:
-        RpcError: It is none, or larger than a client's may be.
+        RpcError: The body is malformed, or the request exceeds a size limit.
     """
     match body:
         case [
@@ -258,10 +267,10 @@ def unpack_request_untrusted(body: object) -> Forwarded:
 
 
 def response_untrusted(answer: object) -> tuple[Response, str]:
-    """The answer that was carried back, and whose it is.
+    """Validate and unpack a forwarded response. Return it and the responding server's run ID.
 
     Raises:
-        ApiError: 500, it is none.
+        ApiError: 500 if the response is malformed.
     """
     match answer:
         case [int() as status, dict() as headers, bytes() as content, str() as run] if (
@@ -270,7 +279,7 @@ def response_untrusted(answer: object) -> tuple[Response, str]:
             kept = {name: value for name, value in headers.items() if name != "Content-Length"}
             return Response(content, kept, status), run
         case _:
-            raise ApiError(500, "rpc error making call: the answer is none")
+            raise ApiError(500, "rpc error making call: malformed response")
 
 
 def _are_texts(headers: Mapping[object, object]) -> bool:

@@ -1,7 +1,7 @@
-"""Blocking queries about what no topic of the catalog tells of, such as members and leaders.
+"""Blocking queries for data that has no catalog index, such as members and leaders.
 
-The index is a hash of the answer, so a query waits until there is another one. Changes of the
-catalog make us look at once, anything else within `LOOK_S`.
+The index is a hash of the response, so a query blocks until the response changes. The handler is
+polled every `POLL_INTERVAL_S` seconds, and sooner after a catalog change.
 """
 
 import asyncio
@@ -18,17 +18,17 @@ from svcmesh.net.http.messages import Response
 
 LOOK_S: Final = 1.0
 SETTLE_S: Final = 0.1
-"""After a change, for those that come with it."""
+"""The delay between a catalog change and the next poll, so that related changes can arrive."""
 PACE_S: Final = 0.7
-"""Between two looks, however many changes there are: a busy catalog has a thousand a second."""
+"""Limits polling after changes, since a busy catalog changes a thousand times a second."""
 
 INDEX: Final = "X-Consul-Index"
 
 
 def waiting(reads: ReadService, handler: Callable[[Call], Awaitable[Response]]) -> Handler:
-    """Give an endpoint the parameters of blocking queries.
+    """Wrap `handler` to support blocking queries, using a hash of its response as the index.
 
-    A handler whose answers always differ says by a header of its own what their index is.
+    A handler whose body differs on every call must set `X-Consul-Index` itself.
     """
 
     async def handle(call: Call) -> Response:
@@ -44,7 +44,7 @@ def waiting(reads: ReadService, handler: Callable[[Call], Awaitable[Response]]) 
             look_at = min(deadline_at, loop.time() + LOOK_S)
             if await reads.waiting.next_change((CHECKS, INSTANCES, NODES), look_at):
                 look_at = max(loop.time() + SETTLE_S, looked_at + PACE_S)
-                # Of no topic: only closing ends this sooner.
+                # With no topics, only shutdown ends this wait early.
                 await reads.waiting.next_change((), min(look_at, deadline_at))
             await judge_again(call)
 
@@ -52,5 +52,5 @@ def waiting(reads: ReadService, handler: Callable[[Call], Awaitable[Response]]) 
 
 
 def index_of(content: bytes) -> str:
-    """An index that changes with the content."""
+    """Return a nonzero `X-Consul-Index` value derived from a checksum of `content`."""
     return str(zlib.crc32(content) + 1)

@@ -1,4 +1,4 @@
-"""Lists of a service's instances, which the catalog and health answer from the same rows."""
+"""Service instance lists, shared by the catalog and health endpoints."""
 
 from svcmesh.api.common.authorization import sight_of
 from svcmesh.api.common.blocking import Read
@@ -20,7 +20,7 @@ def instances(
     *,
     also: RowTest | None = None,
 ) -> Read:
-    """The instances of a service that have the tags and all else that is asked for."""
+    """Return a read of the service's instances, filtered by ACLs, query parameters and `also`."""
     view = call.parts.view
     keep, distance = all_of(has_shown_node, sight_of(call).instances, also), None
     if call.params:

@@ -1,8 +1,8 @@
-"""The part of a transaction that is on keys: all of it or nothing, and every error of it.
+"""The KV operations of a transaction: applied atomically, with every error reported.
 
-`get-or-empty`, which came with Consul 1.14, is none of the state machine's verbs: it is tried as a
-`get`, and again as `check-not-exists` where the key was missing. A transaction that fails leaves no
-trace, so the second try is as good as the first, and servers of every release can have it.
+The state machine has no `get-or-empty` verb (added in Consul 1.14). It is run as `get`, and retried
+as `check-not-exists` if the key is missing. A failed transaction changes nothing, so the retry is
+safe, and this works with servers of every version.
 """
 
 from collections.abc import Collection, Sequence
@@ -18,30 +18,30 @@ from svcmesh.store.state import WRITES, CommandKind, KvEntry
 
 GET_OR_EMPTY: Final = "get-or-empty"
 TRIES_MAX: Final = 8
-"""With keys that come and go in between."""
+"""Limits retries when `get-or-empty` keys are created and deleted between attempts."""
 
 KeyOperation = list[Any]
-"""[verb, key, value, flags, index, session], as the state machine takes it."""
+"""[verb, key, value, flags, index, session], in the state machine's format."""
 Problems = list[tuple[int, str]]
-"""Numbers of operations, and why they failed."""
+"""The position and error message of each failed operation."""
 
 _FAILS: Final[KeyOperation] = ["none", "", b"", 0, 0, ""]
-"""There is no such verb: whatever a transaction has besides, nothing of it is done."""
+"""An operation with an invalid verb, which forces the whole transaction to fail."""
 
 
 class KeysDone(Struct, frozen=True):
-    """What has become of the operations on keys."""
+    """The outcome of a transaction's KV operations."""
 
     results: Sequence[tuple[Any, bool]] = ()
-    """Packed entries, and whether with their values, in the operations' order."""
+    """Packed entries in operation order, each with a flag for whether to return its value."""
     problems: Sequence[tuple[int, str]] = ()
-    """None: all of it is done."""
+    """The position and error message of each failed operation. Empty on success."""
     has_leader: bool = True
     last_contact_ms: int = 0
 
 
 def result_count(operation: KeyOperation) -> int | None:
-    """How many entries an operation gives; None: any number."""
+    """Return how many entries an operation yields, or None for `get-tree` (any number)."""
     verb = operation[0]
     if verb == "get-tree":
         return None
@@ -51,19 +51,18 @@ def result_count(operation: KeyOperation) -> int | None:
 async def run_keys(
     call: Call, operations: Sequence[KeyOperation], *, refused: Collection[int] = (), fails: bool
 ) -> KeysDone:
-    """Do all of it or nothing.
+    """Run KV operations atomically, and return their results or errors.
 
-    Args:
-        call: On whose behalf.
-        operations: With at most one `get-tree` if there is a `get-or-empty`.
-        refused: Numbers of operations that are wrong in themselves; the others' problems are told.
-        fails: Nothing is to be done: something else in the transaction is refused.
+    If `operations` has a `get-or-empty`, it may have at most one `get-tree`. `rejected` holds the
+    positions of operations already found invalid: they make the transaction fail, and only the
+    other operations' errors are returned. `fails` forces a failure because another part of the
+    transaction was rejected.
 
     Raises:
-        ApiError: 500, nobody leads.
+        ApiError: 500 if there is no leader or the retries are exhausted.
     """
     missing: set[int] = set()
-    """Those whose key was not there at the last try."""
+    """Positions of the `get-or-empty` operations whose key was missing in the last attempt."""
     for _ in range(TRIES_MAX):
         asked = [
             _FAILS if number in refused else _as_known(each, is_missing=number in missing)
@@ -82,7 +81,7 @@ async def run_keys(
         if problems or fails or refused:
             return KeysDone((), problems, done.has_leader, done.last_contact_ms)
         missing ^= changed
-    raise ApiError(500, "the keys of this transaction change too fast")
+    raise ApiError(500, "the get-or-empty keys of this transaction change too fast: try again")
 
 
 def _as_known(operation: KeyOperation, *, is_missing: bool) -> KeyOperation:
@@ -109,7 +108,7 @@ def _with_empty(
     asked: Sequence[KeyOperation],
     results: Sequence[tuple[Any, bool]],
 ) -> list[tuple[Any, bool]]:
-    """The results, with an empty entry where `get-or-empty` has found none."""
+    """Return `results` with an empty entry for each `get-or-empty` whose key is missing."""
     rest = iter(results)
     singles = sum(result_count(each) or 0 for each in asked)
     complete: list[tuple[Any, bool]] = []

@@ -1,7 +1,7 @@
-"""Answers to plain reads of keys, sent again for as long as the key is as it was.
+"""Response cache for simple single-key KV reads. An entry is valid until its key changes.
 
-Unlike what is kept of the catalog they hold only while this server may answer without asking the
-others: while it leads, and all know that.
+Unlike cached catalog responses, entries are served only while this server can serve reads without
+contacting its peers, which requires confirmed leadership.
 """
 
 from typing import Final
@@ -21,19 +21,19 @@ BODY_BYTES_MAX: Final = 2048
 class _Kept(Struct, frozen=True):
     key: str
     row: Row
-    """What the answer was made from."""
+    """The stored row that the response was built from."""
     response: Response
 
 
 class KvResponseCache:
-    """The last `ANSWERS_MAX` small answers."""
+    """A cache of the last `ANSWERS_MAX` small KV responses."""
 
     def __init__(self, service: StoreClient) -> None:
         self._service = service
         self._answers: BoundedDict[Question, _Kept] = BoundedDict(ANSWERS_MAX)
 
     def recall(self, question: Question) -> Response | None:
-        """The answer, if it is still the right one."""
+        """Return the cached response if the key is unchanged and local reads are up to date."""
         kept = self._answers.get(question)
         if kept is None:
             return None
@@ -45,7 +45,7 @@ class KvResponseCache:
         return kept.response if service.is_fresh else None
 
     def put(self, question: Question, key: str, row: Row, response: Response) -> None:
-        """Keep an answer, unless it is long."""
+        """Cache a response, unless its body exceeds `BODY_BYTES_MAX`."""
         if len(response.body) > BODY_BYTES_MAX:
             return
         self._answers[question] = _Kept(key, row, response)

@@ -1,7 +1,7 @@
-"""Requests about access control and the service mesh on their way to where they are answered.
+"""Forwarding of ACL and service mesh requests to the Raft leader.
 
-That is the server that leads; in the primary data center, if they change what counts in all. They
-travel as those for other data centers do, and are judged again where they arrive.
+Writes to replicated records go on to the primary datacenter. Requests are packed as in
+`forwarding.py`, and the receiving server authorizes them again.
 """
 
 from collections.abc import Awaitable
@@ -15,15 +15,14 @@ from svcmesh.net.http.messages import Answer, ApiError, Response
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 
 METHOD: Final = "acl.request"
-"""The call that takes a request to the leader: [the request as `forwarding` packs it, how many
-agents it has passed]."""
+"""The RPC method that forwards a request to the leader: [packed request, hop count]."""
 PRIMARY: Final = "acl.primary"
-"""The call that takes a request to the primary data center, as `forwarding` packs it."""
+"""The RPC method that forwards a packed request to the primary datacenter."""
 TIMEOUT_S: Final = 10.0
 
 
 def at_leader(handler: Handler) -> Handler:
-    """A handler that is called where the leader is, whoever was asked."""
+    """Wrap `handler` to run on the leader, forwarding the request there if necessary."""
 
     def handle(call: Call) -> Answer | Awaitable[Answer]:
         return handler(call) if call.parts.store.access.is_here else pass_on(call)
@@ -32,7 +31,7 @@ def at_leader(handler: Handler) -> Handler:
 
 
 def at_primary(handler: Handler) -> Handler:
-    """A handler that is called in the primary data center, by the leader of another one."""
+    """Wrap `handler` to forward to the primary datacenter if this one replicates its ACLs."""
 
     def handle(call: Call) -> Answer | Awaitable[Answer]:
         return in_primary(call) if call.parts.config.copies_access else handler(call)
@@ -41,7 +40,7 @@ def at_primary(handler: Handler) -> Handler:
 
 
 def kept_by_primary(handler: Handler) -> Handler:
-    """The same for what belongs to the service mesh, which needs no access control."""
+    """Wrap a service mesh `handler` to run in the primary datacenter, even without ACLs."""
 
     def handle(call: Call) -> Answer | Awaitable[Answer]:
         return in_primary(call) if call.parts.config.followed_datacenter else handler(call)
@@ -50,10 +49,10 @@ def kept_by_primary(handler: Handler) -> Handler:
 
 
 async def in_primary(call: Call) -> Response:
-    """Have the primary data center answer.
+    """Forward the request to the primary datacenter and return its response.
 
     Raises:
-        ApiError: 500: it cannot be reached, or the outcome of a write is unknown.
+        ApiError: 500 if the datacenter is unreachable or the outcome of a write is unknown.
     """
     primary = call.parts.config.primary_datacenter
     packed = pack_request(call, await call.request.read())
@@ -62,7 +61,7 @@ async def in_primary(call: Call) -> Response:
             primary, PRIMARY, packed, timeout_s=TIMEOUT_S, is_write=True
         )
     except (NoPathError, UnreachableError) as error:
-        text = f"this is changed in {primary}: {error}"
+        text = f"this change must be made in the primary datacenter {primary}: {error}"
         raise ApiError(500, text) from error
     except (OutcomeUnknownError, RpcError) as error:
         raise ApiError(500, f"rpc error making call: {error}") from error
@@ -70,10 +69,10 @@ async def in_primary(call: Call) -> Response:
 
 
 async def pass_on(call: Call) -> Response:
-    """Have the leader answer.
+    """Forward the request to the Raft leader and return its response.
 
     Raises:
-        ApiError: There is none, or the outcome of a write is unknown.
+        ApiError: There is no leader, or the outcome of a write is unknown.
     """
     index, wait_s = wait_options(call)
     passed = call.parts.store.access.pass_on(

@@ -1,4 +1,4 @@
-"""Query parameters that many endpoints share, with Consul's rules and words."""
+"""Parsing of query parameters that many endpoints share, with Consul's rules and errors."""
 
 import re
 from collections.abc import Callable
@@ -37,17 +37,17 @@ HEADERS_OF_OTHERS: Final = {
 
 _IN_SECONDS: Final = ("max-age", "stale-if-error")
 _SECONDS: Final = re.compile(r"[+-]?[0-9]{1,18}", re.ASCII)
-"""What Consul reads as an integer of 64 bits, but for the largest."""
+"""A signed integer of up to 18 digits. Consul accepts the full 64-bit range."""
 
 
 class ReadOptions(Struct, frozen=True):
-    """How a read of the catalog is to be answered."""
+    """The blocking, consistency and caching options of a read request."""
 
     index: int = 0
-    """Wait until what is read has changed since this index; 0: answer at once."""
+    """Block until the data changes after this index. 0 means do not block."""
     wait_s: float = 0.0
     consistency: str = "leader"
-    """As the answer reports it. Every mode is answered from local memory."""
+    """The mode reported in the response. Catalog reads use local memory in every mode."""
     is_cached: bool = False
 
 
@@ -55,15 +55,15 @@ _OF_READS: Final = frozenset({"index", "wait", "cached", "stale", "consistent", 
 
 
 def agent_name(call: Call) -> str:
-    """The node of the agent that was asked, here or in another data center."""
+    """Return the node name of the agent that the client contacted, even after forwarding."""
     return call.parts.config.node_name if call.origin is None else call.origin
 
 
 def read_options(call: Call) -> ReadOptions:
-    """Read the parameters of blocking queries and consistency modes.
+    """Parse the request's blocking query and consistency parameters.
 
     Raises:
-        ApiError: 400 or 500, in Consul's words.
+        ApiError: 400 with Consul's message if a parameter is invalid.
     """
     if _OF_READS.isdisjoint(call.params):
         options = ReadOptions(wait_s=call.parts.config.default_query_time_s)
@@ -77,10 +77,10 @@ def read_options(call: Call) -> ReadOptions:
 
 
 def wait_options(call: Call) -> tuple[int, float]:
-    """Read the index to wait for, 0 without one, and the seconds to wait at most.
+    """Return the blocking query's index (0 if absent) and maximum wait in seconds.
 
     Raises:
-        ApiError: 400, in Consul's words.
+        ApiError: 400 with Consul's message if `index` or `wait` is invalid.
     """
     config = call.parts.config
     index, wait_s = 0, config.default_query_time_s
@@ -105,7 +105,7 @@ def _consistency(call: Call, *, is_cached: bool) -> str:
             bound_s = parse_duration(text)
         except ValueError:
             raise ApiError(400, f'Invalid max_stale value "{text}"') from None
-        # Ours is never stale by more than the replication takes: any bound is met.
+        # Local data lags only by the replication delay, so any bound is treated as met.
         is_stale = is_stale or bound_s > 0
     if is_stale and is_consistent:
         raise ApiError(400, "Cannot specify ?stale with ?consistent, conflicting semantics.")
@@ -117,10 +117,10 @@ def _consistency(call: Call, *, is_cached: bool) -> str:
 
 
 def cache_control(call: Call) -> dict[str, float]:
-    """Read what header field `Cache-Control` says, by directive; 0.0 where that has no seconds.
+    """Parse `Cache-Control` into seconds by directive, with 0.0 for those without a duration.
 
     Raises:
-        ApiError: 400, in Consul's words.
+        ApiError: 400 with Consul's message if a duration is invalid.
     """
     said: dict[str, float] = {}
     for part in call.request.headers.get("cache-control", "").lower().split(","):
@@ -134,25 +134,27 @@ def cache_control(call: Call) -> dict[str, float]:
 
 
 def check_datacenter(call: Call) -> None:
-    """Refuse a data center other than our own, for what has to be asked there.
+    """Reject a `?dc=` that names another datacenter, for endpoints that are not forwarded.
 
     Raises:
-        ApiError: 501, it is another one; 500, there is none of this name.
+        ApiError: 501 for a known remote datacenter, or 500 for an unknown one.
     """
     wanted = call.param("dc")
     if wanted and wanted.lower() != call.parts.view.datacenter.lower():
         if wanted.lower() not in (name.lower() for name in call.parts.wan.datacenters()):
             raise ApiError(500, str(NoPathError()))
-        raise ApiError(501, f"This is for agents of datacenter {wanted}: ask one of them")
+        text = f"This request is not forwarded: send it to an agent in datacenter {wanted}"
+        raise ApiError(501, text)
 
 
 def check_ours(call: Call) -> None:
-    """Refuse to speak for namespaces, partitions and peers, as there are none.
+    """Reject requests that name a namespace, partition, peer or sameness group.
 
-    Whoever asks for the services of others must not be given ours.
+    These are not supported, and ignoring them would return local data in place of the data that the
+    client requested.
 
     Raises:
-        ApiError: 400, in Consul's words.
+        ApiError: 400, in Consul's format.
     """
     params, headers = call.params, call.request.headers
     if not _PARAMETERS_OF_OTHERS.keys().isdisjoint(params):
@@ -166,15 +168,15 @@ def check_ours(call: Call) -> None:
 
 
 def row_filter(call: Call, schema: Schema) -> RowTest | None:
-    """The test of a row that parameter `filter` asks for; None when it asks for none.
+    """Compile `?filter=` into a row predicate, or return None if there is no filter.
 
     Raises:
-        ApiError: 500, it is no filter for these rows.
+        ApiError: 500 if the expression is invalid for `schema`.
     """
     expression = call.param("filter")
     if not expression:
         return None
-    from svcmesh.lib.filters.compiler import compile_filter  # with a parser that few agents need
+    from svcmesh.lib.filters.compiler import compile_filter  # lazy: few agents need it
 
     try:
         return compile_filter(expression, schema)
@@ -186,7 +188,7 @@ def row_filter(call: Call, schema: Schema) -> RowTest | None:
 def near(
     call: Call, node_of: Callable[[Any], str] = attrgetter("node.name")
 ) -> Callable[[Any], float] | None:
-    """How far a row is from the node of parameter `near`, by its own; None when not given."""
+    """Return a sort key for a row's distance from the `?near=` node, or None if not given."""
     origin = call.param("near")
     if not origin:
         return None
@@ -196,7 +198,7 @@ def near(
 
 
 def node_meta(call: Call) -> Callable[[NodeRow], bool] | None:
-    """Whether a node has the metadata of `node-meta=key:value`, repeated; None: any will do."""
+    """Return a node predicate for the `node-meta=key:value` parameters, or None if absent."""
     wanted = {}
     for text in call.params.get("node-meta", ()):
         key, _, value = text.partition(":")
@@ -205,7 +207,7 @@ def node_meta(call: Call) -> Callable[[NodeRow], bool] | None:
 
 
 def all_of(*tests: RowTest | None) -> RowTest | None:
-    """One test that holds when all of these do; None, like an absent one, always holds."""
+    """Combine predicates with AND, skipping None. Return None if no predicate remains."""
     together: RowTest | None = None
     for test in tests:
         if test is not None:
@@ -218,10 +220,10 @@ def _both(first: RowTest, second: RowTest) -> RowTest:
 
 
 def flag(call: Call, name: str) -> bool:
-    """A parameter that is a boolean, or true when it stands alone.
+    """Parse a boolean query parameter: False if absent, True if present without a value.
 
     Raises:
-        ApiError: 400 for another value.
+        ApiError: 400 if the value is not a boolean.
     """
     text = call.param(name)
     if text is None:
@@ -233,10 +235,10 @@ def flag(call: Call, name: str) -> bool:
 
 
 def limit(call: Call, default: int, *, most: int) -> int:
-    """How many rows the answer may have, by parameter `limit`.
+    """Return the row limit from `?limit=`, or `default` if it is absent.
 
     Raises:
-        ApiError: 400: none, or more than `most`.
+        ApiError: 400 unless the limit is an integer from 1 to `maximum`.
     """
     text = call.param("limit")
     with suppress(ValueError):
@@ -246,10 +248,10 @@ def limit(call: Call, default: int, *, most: int) -> int:
 
 
 def begins_maintenance(call: Call) -> bool:
-    """Whether a maintenance is to begin, or to end, by parameter `enable`.
+    """Parse `?enable=`: return True to enable maintenance mode, False to disable it.
 
     Raises:
-        ApiError: 400: it does not say so.
+        ApiError: 400 if the parameter is missing or not a boolean.
     """
     text = call.param("enable")
     if text is None:

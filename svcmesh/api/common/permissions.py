@@ -1,14 +1,14 @@
-"""What a token needs for an endpoint.
+"""The ACL permissions that endpoints declare.
 
-| permission | for |
+| Permission | Meaning |
 | --- | --- |
-| `takes(resource, access, name)` | one thing that request and agent name: without the right, 403 |
-| `asks(resource, ...)` | what depends on the body, or on what is found: the endpoint asks itself |
-| `KNOWN` | everybody whose token there is; who shows none is anonymous |
-| `OPEN` | everybody, known or not |
+| `requires(resource, access, name)` | One permission, checked before the handler runs |
+| `checked_by_handler(resource, ...)` | The handler checks, based on the body or the results |
+| `KNOWN` | Any existing token, including the anonymous token |
+| `OPEN` | Any request, even with an unknown token |
 
-Without access control nothing of this is in the way of a request. A test goes through all
-endpoints, and fails for one that asks nobody.
+With ACLs disabled, none of these apply. A test iterates over all endpoints and fails for any that
+performs no check.
 """
 
 from collections.abc import Callable
@@ -30,17 +30,20 @@ READ, WRITE = AccessLevel.READ, AccessLevel.WRITE
 def takes(
     resource: Resource, access: AccessLevel, name: Callable[[Call], str] = lambda _: ""
 ) -> Permission:
-    """For who has a right: `access` to the resource that `name` finds in the request."""
+    """Return a permission that requires `access` to the resource named by `name(call)`."""
     return Permission(lambda call: demand(call, resource, access, name(call)))
 
 
 def asks(*about: Resource, check: Check | None = None, unseen: Unseen | None = None) -> Permission:
-    """For who passes `check`, since the endpoint itself asks about these resources."""
+    """Return a permission for a handler that does its own ACL checks on `resources`.
+
+    `check`, if given, runs before the handler.
+    """
     return Permission(check, about, unseen)
 
 
 def _of_catalog(resource: Resource, name: Callable[[Call], str]) -> Permission:
-    """For rows about one service or node."""
+    """Return the permission for a filtered read of one named service or node."""
 
     def unseen(call: Call, rights: Authorizer) -> RequiredAccess | None:
         need = RequiredAccess(resource, READ, name(call))
@@ -50,7 +53,7 @@ def _of_catalog(resource: Resource, name: Callable[[Call], str]) -> Permission:
 
 
 def list_of(resource: Resource) -> Permission:
-    """For all rows of a kind, which show empty to who may read none."""
+    """Return the permission for a filtered list, empty if the token can read no `resource`."""
 
     def unseen(_: Call, rights: Authorizer) -> RequiredAccess | None:
         return (
@@ -61,18 +64,17 @@ def list_of(resource: Resource) -> Permission:
 
 
 def own_node(call: Call) -> str:
-    """The name of this agent's node."""
     return call.parts.config.node_name
 
 
 def node_in_path(call: Call) -> str:
-    """The node that the path names, as it is called: letter case makes no other of it."""
+    """Return the node name in the path, in the catalog's spelling (lookup ignores case)."""
     found = call.parts.view.node(call.rest)
     return call.rest if found is None else found.name
 
 
 def in_path(call: Call) -> str:
-    """The name that the path ends in."""
+    """Return the path argument, which is the part of the URL path after the route's prefix."""
     return call.rest
 
 
@@ -88,5 +90,5 @@ NODE_READ: Final = takes(Resource.NODE, READ, node_in_path)
 SERVICE_READ: Final = takes(Resource.SERVICE, READ, in_path)
 CATALOG: Final = asks(Resource.NODE, Resource.SERVICE)
 ONE_SERVICE: Final = _of_catalog(Resource.SERVICE, in_path)
-"""Rows about the service that the path names."""
+"""The permission for a filtered read of the service named in the path."""
 ONE_NODE: Final = _of_catalog(Resource.NODE, node_in_path)

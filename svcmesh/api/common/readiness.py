@@ -1,8 +1,8 @@
-"""Answers from the catalog are whole, or say that they are not.
+"""Prevents clients from mistaking a partially synced catalog for a complete one.
 
-Until this agent knows what the others know, who asks it waits, and then gets an error: programs
-write into their configuration what a list leaves out. An agent that reaches no other answers with
-what it has, and says so in headers.
+Until this agent has synced with its peers, catalog reads wait and then fail, because tools that
+generate configuration would drop the missing entries. An agent that cannot reach any peer responds
+with the data it has, and reports this in response headers.
 """
 
 import asyncio
@@ -13,46 +13,46 @@ from svcmesh.api.components import Call
 from svcmesh.net.http.messages import ApiError
 
 WAIT_S: Final = 10.0
-"""For the catalog. An agent that finds nobody counts as alone by then."""
+"""How long a read waits for the catalog. By then, an agent with no peers counts as isolated."""
 ALONE: Final = "X-Svcmesh-Alone"
 
 
 class NotReadyError(ApiError):
-    """The catalog is not in sync yet: others may know more."""
+    """The local catalog is not in sync yet, so it may be missing entries."""
 
     def __init__(self) -> None:
         super().__init__(500, "The catalog is not in sync yet")
 
 
 async def whole_catalog(call: Call) -> None:
-    """Return when the catalog is whole.
+    """Wait until the local catalog is in sync.
 
     Raises:
-        NotReadyError: It is not, and somebody else may answer or time is over.
+        NotReadyError: The wait timed out, or the request was forwarded and does not wait.
     """
     readiness = call.parts.readiness
     if readiness.is_ready:
         return
-    # Another data center has other servers of ours to ask.
+    # A remote datacenter can retry on another server, so fail without waiting.
     if call.origin is not None or not await readiness.wait(WAIT_S):
         raise NotReadyError
 
 
 class Contact(NamedTuple):
-    """How far an answer can be relied on, in Consul's words.
+    """The staleness of a response, expressed as Consul's `KnownLeader` and `LastContact`.
 
-    There a server that has lost its leader says how old its knowledge may be. The catalog has no
-    leader to lose: what counts is whether there are other agents.
+    In Consul, these describe a server's contact with the leader. The svcmesh catalog has no leader,
+    so they describe this agent's contact with other agents.
     """
 
     has_leader: bool
     last_contact_ms: int
     headers: Mapping[str, str]
-    """The same as header fields."""
+    """The two values as response headers."""
 
 
 def contact_headers(has_leader: bool, last_contact_ms: int) -> dict[str, str]:
-    """Header fields that say how far an answer can be relied on."""
+    """Return the `X-Consul-KnownLeader` and `X-Consul-LastContact` headers."""
     return {
         "X-Consul-KnownLeader": "true" if has_leader else "false",
         "X-Consul-LastContact": str(last_contact_ms),
@@ -60,7 +60,7 @@ def contact_headers(has_leader: bool, last_contact_ms: int) -> dict[str, str]:
 
 
 def contact_json(has_leader: bool, last_contact_ms: int, consistency: str) -> dict[str, object]:
-    """The same for answers that have it in their bodies."""
+    """Return Consul's query metadata fields, for responses that carry them in the JSON body."""
     return {
         "Index": 0,
         "LastContact": last_contact_ms,
@@ -73,7 +73,7 @@ _IN_CONTACT: Final = Contact(True, 0, contact_headers(True, 0))
 
 
 def contact(call: Call) -> Contact:
-    """How far an answer of now can be relied on."""
+    """Return the catalog's current staleness. An isolated agent reports no known leader."""
     readiness = call.parts.readiness
     if not readiness.is_alone:
         return _IN_CONTACT

@@ -1,9 +1,9 @@
-"""Answers of other data centers, kept for a while: for who takes a cached one, and for outages.
+"""Cache of responses from other datacenters, for `?cached` requests and for outages.
 
-Only answers about the catalog are kept, never those of the consistent store: whoever reads a lock
-must not read an old one. What a client says of it is Consul's: `?cached`, and in `Cache-Control`
-`max-age`, `must-revalidate` and `stale-if-error`. A kept answer says its age, and one that is given
-because nobody can be reached says that too.
+Only catalog responses are cached, never reads of the Raft state store, because a client must not
+see a stale lock. Clients control the cache as in Consul: with `?cached` and the `Cache-Control`
+directives `max-age`, `must-revalidate` and `stale-if-error`. A cached response has an `Age` header,
+and a `Warning` header if it is served because the datacenter is unreachable.
 """
 
 from collections import OrderedDict
@@ -19,33 +19,33 @@ from svcmesh.api.components import Call
 from svcmesh.net.http.messages import Response
 
 FRESH_S: Final = 2.0
-"""How old a cached answer may be if the client says nothing of it."""
+"""The maximum age of a cached response if the client does not send `max-age`."""
 KEPT_BYTES_MAX: Final = 8 * 1024 * 1024
 ANSWER_BYTES_MAX: Final = 1024 * 1024
 OVERHEAD_BYTES: Final = 2048
 
-STALE_WARNING: Final = '111 svcmesh "the data center cannot be reached"'
+STALE_WARNING: Final = '111 svcmesh "the datacenter cannot be reached"'
 """RFC 7234, 5.5.2."""
 
 Key = tuple[str, str, bool, Hashable]
-"""Data center, target, whether the client takes gzip, and its token with what that may see now."""
+"""Datacenter, request target, whether the client accepts gzip, and its token and read access."""
 
 
 class CachePolicy(Struct, frozen=True):
-    """Which kept answers a client takes."""
+    """Which cached responses a client accepts."""
 
     is_cached: bool
-    """Whether any but a new one."""
+    """Whether the client accepts a cached response while the datacenter is reachable."""
     age_s_max: float
     stale_s_max: float
-    """The same while nobody can be reached; 0: none."""
+    """The maximum age while the datacenter is unreachable. 0 disables stale responses."""
 
 
 def freshness(call: Call) -> CachePolicy:
-    """What a request says of it, and the configuration (`discovery_max_stale`).
+    """Return the cache policy from the request and the `discovery_max_stale` setting.
 
     Raises:
-        ApiError: 400, what it says cannot be read.
+        ApiError: 400 if the `Cache-Control` header is invalid.
     """
     if "consistent" in call.params:
         return CachePolicy(is_cached=False, age_s_max=0.0, stale_s_max=0.0)
@@ -61,21 +61,21 @@ def freshness(call: Call) -> CachePolicy:
 
 
 class RemoteResponseCache:
-    """Kept answers, the least recently used go first."""
+    """A size-bounded LRU cache of catalog responses from other datacenters."""
 
     def __init__(self) -> None:
         self._kept: OrderedDict[Key, tuple[float, Response]] = OrderedDict()
-        """And when they were asked for."""
+        """Each response, with the monotonic time at which it was requested."""
         self._bytes = 0
 
     def fresh(self, key: Key, wanted: CachePolicy) -> Response | None:
-        """The answer that a client takes without anybody being asked."""
+        """Return a cached response that `policy` accepts without a remote call, or None."""
         if not wanted.is_cached:
             return None
         return self._answer(key, wanted.age_s_max)
 
     def stale(self, key: Key, wanted: CachePolicy) -> Response | None:
-        """The answer that a client takes while nobody can be asked."""
+        """Return a cached response marked as stale for use in an outage, if `policy` allows it."""
         response = self._answer(key, wanted.stale_s_max) if wanted.stale_s_max > 0 else None
         if response is not None:
             headers = response.headers
@@ -86,15 +86,15 @@ class RemoteResponseCache:
         return response
 
     def clock(self) -> float:
-        """For `keep`, before an answer is asked for."""
+        """Return the monotonic time. Read it before sending a request, and pass it to `keep`."""
         return monotonic()
 
     def keep(
         self, key: Key, response: Response, wanted: CachePolicy, *, asked_at: float
     ) -> Response:
-        """Keep a new answer; it, to send.
+        """Cache a successful response if it fits, and return it with its cache headers set.
 
-        One that was asked for earlier may come later, and is the older one all the same.
+        Responses can arrive out of order, so one never replaces an entry that was requested later.
         """
         is_latest = asked_at >= self._kept.get(key, (asked_at, None))[0]
         if response.status == HTTPStatus.OK and _size(response) <= ANSWER_BYTES_MAX and is_latest:
@@ -103,7 +103,7 @@ class RemoteResponseCache:
             self._bytes += _size(response)
             while self._bytes > KEPT_BYTES_MAX:
                 self._drop(next(iter(self._kept)))
-        # The other side says what its own cache did, which is none.
+        # The remote server's cache headers do not describe this cache.
         response.headers.pop("Age", None)
         if wanted.is_cached:
             response.headers["X-Cache"] = "MISS"

@@ -1,4 +1,4 @@
-"""Catalog rows and service definitions as Consul's API shows them, field for field."""
+"""Rendering of catalog rows and service definitions in Consul's exact JSON format."""
 
 from collections.abc import Mapping
 from functools import lru_cache
@@ -16,15 +16,15 @@ from svcmesh.services.definitions.services import ServiceDefinition
 Json = dict[str, object]
 
 is_shown: Final = attrgetter("is_shown")
-"""Whether a node is still there: it may go while a list is being made."""
+"""Tests whether a node is still visible. It can be removed while a list is being built."""
 has_shown_node: Final = attrgetter("node.is_shown")
-"""The same for the node of an instance or check."""
+"""Tests whether the node of an instance or check is still visible."""
 
 NO_PROXY: Json = {"MeshGateway": {}, "Expose": {}}
 
 
 def node_json(node: NodeRow) -> Json:
-    """A node, as in `/v1/catalog/nodes`."""
+    """Render a node as in `/v1/catalog/nodes`."""
     record = node.body
     return {
         "ID": node.id,
@@ -39,7 +39,7 @@ def node_json(node: NodeRow) -> Json:
 
 
 def catalog_service_json(row: ServiceRow) -> Json:
-    """An instance joined with its node, as in `/v1/catalog/service/:name`."""
+    """Render a service instance with its node, as in `/v1/catalog/service/:name`."""
     node, record = row.node, row.record
     body = node.body
     value: Json = {
@@ -68,7 +68,7 @@ def catalog_service_json(row: ServiceRow) -> Json:
 
 
 def node_service_json(row: ServiceRow) -> Json:
-    """An instance by itself, as in `/v1/catalog/node/:name` and in health."""
+    """Render a service instance without its node, as in `/v1/catalog/node/:name`."""
     record = row.record
     value: Json = _kind(record)
     value |= {
@@ -90,14 +90,14 @@ def node_service_json(row: ServiceRow) -> Json:
 
 
 def check_json(row: CheckRow) -> Json:
-    """A check, as in `/v1/health/node/:name`."""
+    """Render a health check as in `/v1/health/node/:name`."""
     record = row.record
     definition = orjson.Fragment(record.definition) if record.definition else {}
     return _check(row.node.name, record, definition, (row.create_index, row.modify_index))
 
 
 def health_json(row: ServiceRow) -> Json:
-    """An instance with its node and the checks that decide on it."""
+    """Render a service instance with its node, its node's checks and its own checks."""
     return {
         "Node": node_json(row.node),
         "Service": node_service_json(row),
@@ -106,7 +106,7 @@ def health_json(row: ServiceRow) -> Json:
 
 
 def selected_json(row: ServiceRow) -> Json:
-    """The same as prepared queries show it: as in Consul, no tags and no checks are null."""
+    """Render an instance for a prepared query. As in Consul, empty tags and checks are null."""
     checks = chain(row.node.node_checks, row.checks)
     return {
         "Node": node_json(row.node),
@@ -119,12 +119,12 @@ def selected_json(row: ServiceRow) -> Json:
 
 
 def own_check_json(node: str, record: CheckRecord) -> Json:
-    """A check of this agent, as in `/v1/agent/checks`."""
+    """Render a local health check as in `/v1/agent/checks`."""
     return _check(node, record, {}, (0, 0))
 
 
 def definition_json(definition: ServiceDefinition) -> Json:
-    """A service of this agent, as in `/v1/agent/services`."""
+    """Render a local service as in `/v1/agent/services`."""
     record = definition.record
     value: Json = _kind(record)
     value |= {
@@ -146,14 +146,14 @@ def definition_json(definition: ServiceDefinition) -> Json:
 
 
 def _kind(record: ServiceRecord) -> Json:
-    """What an instance is, if that is anything special."""
+    """Return the `Kind` field, or an empty dict for an ordinary service."""
     if isinstance(record, MeshServiceRecord) and record.kind:
         return {"Kind": record.kind}
     return {}
 
 
 def _in_mesh(record: ServiceRecord) -> tuple[object, Json]:
-    """What an instance does as a proxy, and by itself."""
+    """Return the values of an instance's `Proxy` and `Connect` fields."""
     if not isinstance(record, MeshServiceRecord):
         return NO_PROXY, {}
     proxy = orjson.Fragment(record.proxy) if record.proxy else NO_PROXY
@@ -181,7 +181,7 @@ def _check(node: str, record: CheckRecord, definition: object, indexes: tuple[in
 def _or_null(
     record: NodeRecord | ServiceRecord, name: str, given: Mapping[str, str]
 ) -> Mapping[str, str] | None:
-    """A map as Consul shows it: null when it was never given."""
+    """Return the map `given`, or None if the field `name` was never set, as Consul does."""
     return given if given or name in (record.given_empty or ()) else None
 
 
@@ -190,7 +190,7 @@ def _weights(record: ServiceRecord) -> Json:
 
 
 def row_addresses(row: ServiceRow) -> Json:
-    """The tagged addresses of an instance, by tag."""
+    """Render the tagged addresses of a service instance, keyed by tag."""
     record = row.record
     if row.node.is_own:
         return agent_addresses(record) if record.address or record.tagged_addresses else {}
@@ -198,7 +198,11 @@ def row_addresses(row: ServiceRow) -> Json:
 
 
 def agent_addresses(record: ServiceRecord) -> Json:
-    """An agent gives its services addresses by family too, as their own address says."""
+    """Render a local service's tagged addresses, with defaults such as `lan_ipv4` added.
+
+    If the service address is an IP address, it is the default for the LAN and WAN tags of its
+    family.
+    """
     addresses = _addresses(record)
     if record.address and (family := _family(record.address)):
         own = {"Address": record.address, "Port": record.port}

@@ -1,4 +1,4 @@
-"""What `?filter=` can select in the rows of each list, by the names that the answers use."""
+"""Schemas of the fields that `?filter=` can select in each list, under their JSON names."""
 
 from collections.abc import Callable
 from typing import Any, Final
@@ -20,7 +20,7 @@ from svcmesh.lib.filters.schema import (
 
 
 def _in_json(name: str, absent: object) -> Callable[[Any], Any]:
-    """Reads a field of a JSON object."""
+    """Return a getter for the JSON field `name` that yields `absent` if it is unset or empty."""
     return lambda value: value.get(name) or absent
 
 
@@ -61,7 +61,7 @@ _PROXY: Final = Group(
         **_GATEWAY,
         "Expose": Group(_EXPOSED, _in_json("Expose", {})),
     },
-    # Only records of the service mesh have any of this.
+    # Only service mesh records have a proxy configuration.
     lambda row: orjson.loads(getattr(row.record, "proxy", "") or "{}"),
 )
 _CONNECT: Final = Group({"Native": Flag(lambda row: getattr(row.record, "is_native", False))})
@@ -85,7 +85,7 @@ NODE: Final[Schema] = {
     "TaggedAddresses": ValueMap(lambda node: node.body.tagged_addresses, Text()),
     "Meta": ValueMap(lambda node: node.body.meta, Text()),
 }
-"""Rows: `NodeRow`."""
+"""Filter selectors for a `NodeRow`."""
 
 CATALOG_SERVICE: Final[Schema] = {
     "ID": Text(lambda row: row.node.id),
@@ -107,7 +107,7 @@ CATALOG_SERVICE: Final[Schema] = {
     "ServiceProxy": _PROXY,
     "ServiceConnect": _CONNECT,
 }
-"""Rows: `ServiceRow`, as `catalog_service_json` shows it."""
+"""Filter selectors for a `ServiceRow` as rendered by `catalog_service_json`."""
 
 NODE_SERVICE: Final[Schema] = {
     "Kind": _KIND,
@@ -123,7 +123,7 @@ NODE_SERVICE: Final[Schema] = {
     "Proxy": _PROXY,
     "Connect": _CONNECT,
 }
-"""Rows: `ServiceRow`, as `node_service_json` shows it."""
+"""Filter selectors for a `ServiceRow` as rendered by `node_service_json`."""
 
 CHECK: Final[Schema] = {
     "Node": Text(lambda row: row.node.name),
@@ -137,18 +137,18 @@ CHECK: Final[Schema] = {
     "ServiceTags": TextList(lambda row: row.record.service_tags),
     "Type": Text(lambda row: row.record.type),
 }
-"""Rows: `CheckRow`, or anything else with a `node` that has a name and a `CheckRecord`."""
+"""Filter selectors for a `CheckRow`, or any object with `node.name` and a check `record`."""
 
 HEALTH: Final[Schema] = {
     "Node": Group(NODE, lambda row: row.node),
     "Service": Group(NODE_SERVICE),
     "Checks": GroupList(lambda row: (*row.node.node_checks, *row.checks), CHECK),
 }
-"""Rows: `ServiceRow`, as `health_json` shows it."""
+"""Filter selectors for a `ServiceRow` as rendered by `health_json`."""
 
 
 def node_info(sight: ResultFilter) -> Schema:
-    """Rows: `NodeRow`, as the page of nodes shows it, without what is not seen."""
+    """Return filter selectors for the web UI's node list, without rows that ACLs hide."""
     return {
         **{name: selector for name, selector in NODE.items() if name != "Datacenter"},
         "Services": GroupList(
@@ -162,4 +162,4 @@ AGENT_SERVICE: Final[Schema] = {
     **NODE_SERVICE,
     "TaggedAddresses": ValueMap(lambda definition: agent_addresses(definition.record), _ADDRESS),
 }
-"""Rows: `ServiceDefinition`, as `definition_json` shows it."""
+"""Filter selectors for a `ServiceDefinition` as rendered by `definition_json`."""

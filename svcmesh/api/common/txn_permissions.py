@@ -1,6 +1,6 @@
-"""What the operations of a transaction take: one write that is refused stops all of it.
+"""ACL checks for transactions. One denied write fails the whole transaction.
 
-As in Consul, what may not be read is left out of the results.
+As in Consul, entries that the token may not read are omitted from the results.
 """
 
 from collections.abc import Callable, Sequence
@@ -27,7 +27,10 @@ from svcmesh.store.state import WRITES
 def judge_operations(
     call: Call, operations: Sequence[KeyOperation | Operation]
 ) -> tuple[list[int], list[int]]:
-    """Numbers of the operations to carry out, and of those that are refused."""
+    """Return the positions of the allowed and of the denied operations.
+
+    A read that ACLs hide appears in neither list.
+    """
     if call.asker is None:
         return list(range(len(operations))), []
     sight, view = sight_of(call), call.parts.view
@@ -47,7 +50,7 @@ def judge_operations(
 
 
 def result_test(call: Call) -> Callable[[Any], bool] | None:
-    """Whether a result may be read: an entry of a tree may not, though the tree was asked for."""
+    """Return a predicate that hides unreadable `get-tree` results, or None if none is needed."""
     sees = sight_of(call).named(Resource.KEY, lambda one: one[0][0])
     return sees and (lambda one: isinstance(one, dict) or sees(one))
 
@@ -55,7 +58,7 @@ def result_test(call: Call) -> Callable[[Any], bool] | None:
 def _missing(
     rights: Authorizer, operation: KeyOperation | Operation, view: CatalogView
 ) -> RequiredAccess | None:
-    """What an operation takes that stops the transaction, and is not allowed."""
+    """Return the permission that a write or check operation lacks, or None if it is allowed."""
     if isinstance(operation, Operation):
         return catalog_permissions.first_missing(
             rights, catalog_permissions.of_operation(operation, view)
@@ -64,7 +67,7 @@ def _missing(
     if verb == "delete-tree":
         tree = RequiredPrefixAccess(Resource.KEY, AccessLevel.WRITE, key)
         return None if rights.allows_tree(*tree) else tree
-    # Others check something, by which its value shows.
+    # The remaining verbs are checks, which reveal the key's state and so require read access.
     need = RequiredAccess(
         Resource.KEY, AccessLevel.WRITE if verb in WRITES else AccessLevel.READ, key
     )
@@ -74,17 +77,17 @@ def _missing(
 def _sees(
     sight: ResultFilter, operation: KeyOperation | Operation, view: CatalogView
 ) -> bool | None:
-    """Whether what a read asks for may be read; None: it is no mere read."""
+    """Return whether a read operation's target is readable, or None if it is not a pure read."""
     if isinstance(operation, Operation):
         return _sees_row(sight, operation, view) if operation.verb == READ else None
     verb, key, *_ = operation
     if verb == "get-tree":
-        return True  # `result_test`
+        return True  # entries are filtered by `result_test`
     return sight.may_read(Resource.KEY, key) if verb in ("get", GET_OR_EMPTY) else None
 
 
 def _sees_row(sight: ResultFilter, operation: Operation, view: CatalogView) -> bool:
-    """Whether what is asked for may be read: as in Consul, a service also without its node."""
+    """Return whether a catalog row is readable. As in Consul, a service needs no `node:read`."""
     name = node_name(operation, view)
     node = view.node(name)
     owner = ""

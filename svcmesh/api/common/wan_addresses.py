@@ -1,7 +1,7 @@
-"""Answers of other data centers, with the addresses at which those are reached from here.
+"""WAN address translation for responses from other datacenters.
 
-As in Consul with `translate_wan_addrs`: where a node or service has an address tagged `wan`, that
-stands in place of its own.
+As with Consul's `translate_wan_addrs`, a node's or service's `wan` tagged address replaces its
+regular address.
 """
 
 import zlib
@@ -12,13 +12,13 @@ import orjson
 from svcmesh.net.http.encoding import GZIP
 
 Json = Any
-"""An answer's value, whose shape is our own API's."""
+"""A decoded response body of the svcmesh HTTP API."""
 
 TRANSLATED: Final = {"X-Consul-Translate-Addresses": "true"}
 
 
 def translated_answer(answer: object) -> object:
-    """Translate a carried answer `[status, headers, body, run]`; as it is, if it is no JSON."""
+    """Use WAN addresses in a packed response. Return it unchanged if its body is not JSON."""
     match answer:
         case [int() as status, dict() as headers, bytes() as body, run]:
             is_packed = headers.get("Content-Encoding") == "gzip"
@@ -33,7 +33,7 @@ def translated_answer(answer: object) -> object:
 
 
 def prefer_wan(value: Json) -> Json:
-    """The value with every `Address` that has a `wan` one beside it replaced by that."""
+    """Return a copy of `value` with each address replaced by its `wan` tagged address, if any."""
     if isinstance(value, list):
         return [prefer_wan(one) for one in value]
     if not isinstance(value, dict):

@@ -7,6 +7,5 @@ __all__ = ["add_routes"]
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     for module in agent, ca, entries, intentions, seen:
         module.add_routes(endpoints)

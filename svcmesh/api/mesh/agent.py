@@ -1,6 +1,6 @@
-"""`/v1/agent/connect/...`: certificates of this host's services, and whether somebody may call one.
+"""`/v1/agent/connect/...`: CA roots, leaf certificates and connection authorization.
 
-Both are answered here, by what this agent knows, and so also while no server answers.
+These are served from the agent's local data, so they keep working while no server is reachable.
 """
 
 from collections.abc import Awaitable, Callable
@@ -34,7 +34,6 @@ ByTable = Callable[[Call, MeshTable], Awaitable[Response]]
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     endpoints.add("GET", "/v1/agent/connect/ca/roots", by_copy(roots), OPEN, DcForwarding.OURS)
     endpoints.add("GET", "/v1/connect/ca/roots", by_copy(roots), OPEN, DcForwarding.ANY)
     leaf_of = takes(Resource.SERVICE, AccessLevel.WRITE, in_path)
@@ -47,7 +46,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 def by_copy(handler: ByTable) -> Handler:
-    """A handler that gets what this agent knows; if that is nothing, it is called at the leader."""
+    """Wrap `handler` to receive the local mesh replica, or forward to the leader without one."""
 
     async def handle(call: Call) -> Response:
         try:
@@ -62,7 +61,7 @@ def by_copy(handler: ByTable) -> Handler:
 
 
 async def roots(call: Call, _: MeshTable) -> Response:
-    """The certificates that everybody trusts."""
+    """Return the trusted root CA certificates, as JSON or with `?pem` as a PEM bundle."""
     index, wait_s = wait_options(call)
     known = call.parts.mesh.known
     authority = await authority_of(call)
@@ -82,7 +81,7 @@ async def roots(call: Call, _: MeshTable) -> Response:
 
 
 async def leaf(call: Call) -> Response:
-    """A certificate of a service with its key; a blocking query waits for the next one."""
+    """Return a service's leaf certificate and private key. A blocking query awaits renewal."""
     if not call.rest:
         raise ApiError(500, "URI must be either service or agent")
     index, wait_s = wait_options(call)
@@ -96,7 +95,7 @@ async def leaf(call: Call) -> Response:
             await judge_again(call)
             found = await leaves.find(service, given_secret(call))
     except SvcmeshError as error:
-        raise ApiError(500, f"no certificate for {service}: {error}") from error
+        raise ApiError(500, f"cannot get a leaf certificate for {service}: {error}") from error
     return await json_response(call, _leaf_json(found), {"X-Consul-Index": str(found.index)})
 
 
@@ -107,7 +106,7 @@ async def grpc(call: Call) -> Response:
 
 
 async def authorize(call: Call, _: MeshTable) -> Response:
-    """Whether who has a certificate may call a service."""
+    """Report whether the holder of a client certificate may connect to the target service."""
     fields = await read_fields(call.request, failed=f"Bad request: {DECODE_FAILED}")
     target, uri = fields.string("Target"), fields.string("ClientCertURI")
     fields.skip("ClientCertSerial", "Namespace")

@@ -1,4 +1,4 @@
-"""`/v1/connect/ca/configuration`: what the authority works by, and another root."""
+"""`/v1/connect/ca/configuration`: CA settings and root rotation."""
 
 import logging
 import time
@@ -28,13 +28,12 @@ FAILED: Final = "Bad request: Request decode failed"
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     endpoints.add("GET", PATH, at_leader(get), OPERATOR_READ, DcForwarding.ANY)
     endpoints.add("PUT", PATH, at_leader(kept_by_primary(put)), OPERATOR_WRITE, DcForwarding.ANY)
 
 
 async def get(call: Call) -> Response:
-    """The settings. The key is nobody's business."""
+    """Return the CA configuration, without the private key."""
     authority = await records.authority_of(call)
     shown = {
         "Provider": PROVIDER,
@@ -48,9 +47,9 @@ async def get(call: Call) -> Response:
 
 
 async def put(call: Call) -> Response:
-    """Change them; with another `PrivateKey` another root signs from now on.
+    """Update the CA configuration. A new `PrivateKey` rotates the root.
 
-    `DistrustOld`, which Consul has not, ends the trust in all others at once.
+    `DistrustOld`, a svcmesh extension, stops trusting all previous roots immediately.
     """
     fields = await read_fields(call.request, failed=FAILED)
     provider = fields.string("Provider") or PROVIDER
@@ -58,7 +57,7 @@ async def put(call: Call) -> Response:
     key, certificate = config.string("PrivateKey"), config.string("RootCert")
     given = {name: config.raw(name) for name in SETTINGS}
     if not key and config.string("PrivateKeyType") not in ("", "ec"):
-        text = "PrivateKeyType: roots are made with EC keys; give another one as PrivateKey"
+        text = "PrivateKeyType: only EC keys are generated; supply other key types in PrivateKey"
         raise ApiError(400, text)
     config.skip("PrivateKeyType", "PrivateKeyBits", "CSRMaxPerSecond", "CSRMaxConcurrent")
     config.skip("DisableCrossSigning")
@@ -67,7 +66,7 @@ async def put(call: Call) -> Response:
     fields.skip("State", "ForceWithoutCrossSigning", "CreateIndex", "ModifyIndex")
     fields.finish()
     if provider != PROVIDER:
-        text = f"the certificate authority is built in: Provider {provider!r} is not built"
+        text = f"Provider {provider!r} is not supported: only the built-in CA is available"
         raise ApiError(500, text)
     if certificate and not key:
         raise ApiError(500, "RootCert: its PrivateKey is missing")
@@ -75,10 +74,8 @@ async def put(call: Call) -> Response:
     table = await records.read(call)
     changed = replace(authority, settings=authority.settings | _settings(given))
     if distrusts_old and not key and not authority.roots[0].is_ours:
-        text = (
-            "DistrustOld: the present root is a company's own: PrivateKey and RootCert of the next"
-        )
-        raise ApiError(500, f"{text} are missing")
+        text = "DistrustOld: the active root was supplied by an operator"
+        raise ApiError(500, f"{text}, so PrivateKey and RootCert of the next root are required")
     if key or distrusts_old:
         changed = _with_root(changed, key, certificate, distrusts_old=distrusts_old)
     await records.put(call, table, changed)
@@ -98,15 +95,15 @@ def _with_root(
     except SvcmeshError as error:
         raise ApiError(500, f"error configuring the certificate authority: {error}") from error
     if changed is not authority:
-        logger.info("another root signs the certificates of services: %s", changed.roots[0].id)
+        logger.info("rotated the service mesh CA: new root %s", changed.roots[0].id)
     return without_former(changed) if distrusts_old else changed
 
 
 def _settings(given: dict[str, Any]) -> dict[str, str]:
-    """Those that are given, as they are kept.
+    """Validate the CA's duration settings and return them as strings, skipping None values.
 
     Raises:
-        ApiError: 500: one is no duration, or certificates would end too soon.
+        ApiError: 500 if a value is not a duration, or `LeafCertTTL` is under one hour.
     """
     found: dict[str, str] = {}
     for name, value in given.items():

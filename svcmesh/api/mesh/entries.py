@@ -1,4 +1,4 @@
-"""`/v1/config...`: settings that many proxies share."""
+"""`/v1/config...`: service mesh configuration entries."""
 
 import time
 from functools import partial
@@ -27,7 +27,6 @@ FAILED: Final = "Bad request: Request decoding failed"
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     asked = asks(Resource.SERVICE, Resource.INTENTION, Resource.OPERATOR)
     lead = records.leader_routes(endpoints, asked)
     lead("PUT", PATH, put)
@@ -36,7 +35,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def put(call: Call) -> Response:
-    """Write an entry; with `cas` if nobody else has."""
+    """Create or replace a configuration entry, with check-and-set if `?cas=` is given."""
     cas = call.param("cas")
     form = DecodeOptions(failed=FAILED, takes_snake_case=True)
     fields = JsonFields(await read_json(call.request, failed=FAILED), form)
@@ -56,7 +55,7 @@ async def put(call: Call) -> Response:
 
 
 async def get(call: Call) -> Response:
-    """One entry, or all of a kind."""
+    """Return one configuration entry, or all readable entries of a kind."""
     kind, _, name = call.rest.partition("/")
     if problem := kind_problem(kind):
         raise ApiError(400 if name else 500, problem)
@@ -76,12 +75,12 @@ async def get(call: Call) -> Response:
     rights = rights_of(call)
     seen = filter(lambda name: rights.allows(*_to_read(kind, name)), names)
     listed = await collect(map(partial(_shown, table, kind), seen))
-    # Without one that has gone meanwhile.
+    # Skip entries that were deleted while the list was being built.
     return await json_response(call, [*filter(None, listed)], from_leader(table.index))
 
 
 async def delete(call: Call) -> Response:
-    """Delete an entry; one that is not there is as the caller wants it."""
+    """Delete a configuration entry. A missing entry is not an error."""
     kind, _, name = call.rest.partition("/")
     if problem := kind_problem(kind):
         raise ApiError(400, problem)
@@ -110,7 +109,7 @@ def _shown(table: MeshTable, kind: str, name: str) -> dict[str, Any] | None:
         found = table.entry(kind, name)
         if found is None:
             return None
-        # As Consul has them, for who compares what he sent.
+        # Consul includes these empty fields, and clients compare against them.
         fields, created = {**found.fields, "MeshGateway": {}, "Expose": {}}, found.create_index
         name = found.name
     changed = _modify_index(table, kind, name)
@@ -128,7 +127,7 @@ def _source_json(one: Intention) -> dict[str, Any]:
 
 
 def _modify_index(table: MeshTable, kind: str, name: str) -> int:
-    """When an entry was changed last; 0: it is not there."""
+    """Return a configuration entry's modify index, or 0 if it does not exist."""
     kept = (table.get(key) for key in kept_as(table, kind, name))
     return max((one.modify_index for one in kept if one is not None), default=0)
 

@@ -1,4 +1,4 @@
-"""`/v1/connect/intentions...`: who may call whom."""
+"""`/v1/connect/intentions...`: intentions, which allow or deny connections between services."""
 
 import time
 from functools import partial
@@ -45,7 +45,6 @@ _FILTERED: Final[Schema] = {
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     asked = asks(Resource.INTENTION)
 
     lead = records.leader_routes(endpoints, asked)
@@ -62,7 +61,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def list_(call: Call) -> Response:
-    """All that the caller may see, the one that decides first."""
+    """List the intentions that the token may read, highest precedence first."""
     table = await records.read(call)
     keep = all_of(partial(_is_seen, call), row_filter(call, _FILTERED))
     rows = Rows(table.intentions(), intention_json, keep=keep)
@@ -70,7 +69,7 @@ async def list_(call: Call) -> Response:
 
 
 async def create(call: Call) -> Response:
-    """Make one; its id."""
+    """Create an intention and return its ID."""
     given = await _read(call)
     if given.id:
         raise ApiError(400, "Bad request: ID must be empty when creating a new intention")
@@ -83,7 +82,7 @@ async def create(call: Call) -> Response:
 
 
 async def get(call: Call) -> Response:
-    """One by its id."""
+    """Return the intention whose ID is in the path."""
     table = await records.read(call)
     found = table.intention(_id(call))
     if found is None:
@@ -93,7 +92,7 @@ async def get(call: Call) -> Response:
 
 
 async def update(call: Call) -> Response:
-    """Replace all fields of one."""
+    """Replace the intention whose ID is in the path."""
     id_, given = _id(call), await _read(call)
     table = await records.read(call)
     before = _known(table, id_)
@@ -106,13 +105,13 @@ async def update(call: Call) -> Response:
 
 
 async def delete(call: Call) -> Response:
-    """Delete one by its id."""
+    """Delete the intention whose ID is in the path."""
     table = await records.read(call)
     return await _delete(call, table, _known(table, _id(call)))
 
 
 async def get_exact(call: Call) -> Response:
-    """One by its two names."""
+    """Return the intention for exactly `?source=` and `?destination=`."""
     source, destination = pair_of(call)
     demand(call, Resource.INTENTION, AccessLevel.READ, destination)
     table = await records.read(call)
@@ -123,7 +122,7 @@ async def get_exact(call: Call) -> Response:
 
 
 async def put_exact(call: Call) -> Response:
-    """Make or replace the one of two names."""
+    """Create or replace the intention for `?source=` and `?destination=`."""
     source, destination = pair_of(call)
     given = await _read(call, source=source, destination=destination)
     _demand_write(call, given)
@@ -139,7 +138,7 @@ async def put_exact(call: Call) -> Response:
 
 
 async def delete_exact(call: Call) -> Response:
-    """Delete the one of two names; one that is not there is as the caller wants it."""
+    """Delete the intention for `?source=` and `?destination=`, if it exists."""
     source, destination = pair_of(call)
     demand(call, Resource.INTENTION, AccessLevel.WRITE, destination)
     table = await records.read(call)
@@ -148,7 +147,7 @@ async def delete_exact(call: Call) -> Response:
 
 
 async def match(call: Call, table: MeshTable) -> Response:
-    """Those that may decide about calls of some services, or to them."""
+    """List the intentions that match each `?name=` as source or destination, per `?by=`."""
     by, names = call.param("by"), call.params.get("name", [])
     if by not in ("source", "destination"):
         raise ApiError(400, 'Bad request: required query parameter "by": source or destination')
@@ -164,11 +163,11 @@ async def match(call: Call, table: MeshTable) -> Response:
 
 
 async def check(call: Call, table: MeshTable) -> Response:
-    """Whether one service may call another."""
+    """Report whether intentions allow `?source=` to connect to `?destination=`."""
     source, destination = pair_of(call)
     if (kind := call.param("source-type") or "consul") != "consul":
         raise ApiError(500, f'unsupported SourceType: "{kind}"')
-    # Either end may know. Whoever sees the service only is told no, as in Consul.
+    # As in Consul, a token that can read the service but not its intentions always gets false.
     demand(call, Resource.SERVICE, AccessLevel.READ, destination)
     default = call.parts.mesh.allows_by_default
     decision = table.decide(source, destination, default=default)
@@ -177,7 +176,6 @@ async def check(call: Call, table: MeshTable) -> Response:
 
 
 def intention_json(one: Intention) -> dict[str, Any]:
-    """One as the API shows it."""
     return {
         "ID": one.id,
         "Description": one.description,
@@ -201,7 +199,7 @@ def intention_json(one: Intention) -> dict[str, Any]:
 
 def _parse(fields: JsonFields, *, source: str, destination: str, now_ns: int) -> Intention:
     if fields.nested_list("Permissions"):
-        raise ApiError(400, "Permissions: rules about paths and methods are not built")
+        raise ApiError(400, "Permissions: L7 rules (HTTP paths and methods) are not supported")
     in_body = fields.string("SourceName"), fields.string("DestinationName")
     given = Intention(
         id=fields.string("ID"),
@@ -224,7 +222,7 @@ def _parse(fields: JsonFields, *, source: str, destination: str, now_ns: int) ->
 
 
 async def _read(call: Call, *, source: str = "", destination: str = "") -> Intention:
-    """The one in a body; names in the address count before those in it."""
+    """Parse the intention in the request body. Nonempty arguments override the body's names."""
     fields = await read_fields(call.request, failed=FAILED)
     return _parse(fields, source=source, destination=destination, now_ns=time.time_ns())
 
@@ -257,10 +255,10 @@ def _known(table: MeshTable, id_: str) -> Intention:
 
 
 def pair_of(call: Call) -> tuple[str, str]:
-    """Source and destination that a request names.
+    """Return the `source` and `destination` query parameters, without a `default/` prefix.
 
     Raises:
-        ApiError: 400: one is missing.
+        ApiError: 400 if either is missing.
     """
     source, destination = (_without_namespace(call.param(name)) for name in PAIR)
     for name, value in zip(PAIR, (source, destination), strict=True):
@@ -286,7 +284,7 @@ def _demand_write(call: Call, one: Intention) -> None:
 
 
 def _is_seen(call: Call, one: Intention) -> bool:
-    """Whether the caller may read it, by its right to either end."""
+    """Return True if the token may read intentions of the source or of the destination."""
     may_read = partial(rights_of(call).allows, Resource.INTENTION, AccessLevel.READ)
     return any(may_read(name) for name in (one.source, one.destination) if name != ALL) or (
         may_read(one.destination)

@@ -1,4 +1,4 @@
-"""What endpoints about the mesh's records share. They run where the leader is."""
+"""Helpers for the endpoints that read and write service mesh records on the leader."""
 
 from collections.abc import Callable, Iterable
 from typing import Final
@@ -14,11 +14,11 @@ from svcmesh.mesh.serving import NotEnabledError
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.http.messages import ApiError
 
-CHANGED: Final = "Somebody else goes on changing this: try again"
+CHANGED: Final = "The record was modified concurrently: try again"
 
 
 def leader_routes(endpoints: Endpoints, asked: Permission) -> Callable[[str, str, Handler], None]:
-    """Add endpoints of records by method, path and handler: what writes goes to the primary."""
+    """Return a function that adds leader routes, with writes sent to the primary datacenter."""
 
     def add(method: str, path: str, handler: Handler) -> None:
         answer = handler if method == "GET" else kept_by_primary(handler)
@@ -28,10 +28,10 @@ def leader_routes(endpoints: Endpoints, asked: Permission) -> Callable[[str, str
 
 
 async def authority_of(call: Call) -> CertificateAuthority:
-    """Who signs; made by a server, if this is the first question.
+    """Return the service mesh CA. A server creates it on first use.
 
     Raises:
-        ApiError: 500: there is none.
+        ApiError: 500 if the mesh is disabled, or the CA is missing and cannot be created.
     """
     mesh = call.parts.mesh
     if not mesh.is_enabled:
@@ -39,18 +39,19 @@ async def authority_of(call: Call) -> CertificateAuthority:
     if (found := mesh.known.table.authority) is not None:
         return found
     if mesh.offer is None:
-        raise ApiError(500, "the servers have no certificate authority: is connect.enabled there?")
+        text = "the servers have no certificate authority: check their connect.enabled setting"
+        raise ApiError(500, text)
     try:
         return await mesh.offer.authority()
     except SvcmeshError as error:
-        raise ApiError(500, f"the certificate authority cannot be made: {error}") from error
+        raise ApiError(500, f"cannot create the certificate authority: {error}") from error
 
 
 async def read(call: Call) -> MeshTable:
-    """All records; a blocking query waits for a change of any.
+    """Return all service mesh records. A blocking query waits until any of them changes.
 
     Raises:
-        ApiError: Nobody leads, or the request's parameters.
+        ApiError: There is no leader, or the query parameters are invalid.
     """
     store = call.parts.mesh.store
     assert store is not None
@@ -60,10 +61,12 @@ async def read(call: Call) -> MeshTable:
 async def write(
     call: Call, written: Iterable[Record], gone: Iterable[Key], seen: Iterable[Key], at: MeshTable
 ) -> bool:
-    """Write and delete, unless one of the records that were `seen` is another by now.
+    """Write and delete mesh records atomically, and return True on success.
+
+    Return False and change nothing if a `guarded` record has changed since `table` was read.
 
     Raises:
-        ApiError: It was refused.
+        ApiError: The write was rejected.
     """
     store = call.parts.mesh.store
     assert store is not None
@@ -72,10 +75,10 @@ async def write(
 
 
 async def put(call: Call, table: MeshTable, record: Record, gone: Iterable[Key] = ()) -> None:
-    """Write a record over the one that is in `table`.
+    """Write a mesh record and delete the `deleted` keys, with check-and-set against `table`.
 
     Raises:
-        ApiError: It was refused, or somebody else was faster.
+        ApiError: The write was rejected, or a record was modified concurrently.
     """
     if not await write(call, [record], gone, [key_of(record), *gone], table):
         raise ApiError(500, CHANGED)

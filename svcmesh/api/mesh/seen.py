@@ -1,4 +1,4 @@
-"""`/v1/connect/intentions/seen` and `/why`: who calls whom, and why not. Not in Consul."""
+"""`/v1/connect/intentions/seen` and `/why`: observed and denied connections. Not in Consul."""
 
 import time
 from typing import Any
@@ -22,14 +22,16 @@ from svcmesh.services.definitions.config_entries import check_intention
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    """Add this area's endpoints."""
     asked = asks(Resource.INTENTION)
     endpoints.add("GET", f"{PATH}/seen", at_leader(seen), asked, DcForwarding.ANY)
     endpoints.add("GET", f"{PATH}/why", at_leader(why), asked, DcForwarding.ANY)
 
 
 async def seen(call: Call) -> Response:
-    """The calls of the last 7 days. With `action`, those that such an intention would end."""
+    """List the connections between services that were observed in the last 7 days.
+
+    With `?action=`, list only those that the proposed intention would newly deny.
+    """
     table, rights = await records.read(call), rights_of(call)
     tried = None
     if action := call.param("action"):
@@ -56,7 +58,7 @@ async def seen(call: Call) -> Response:
 
 
 async def why(call: Call) -> Response:
-    """Whether one service may call another, what decides, and who was refused."""
+    """Report whether a connection is allowed, the deciding intention and recent denials."""
     source, destination = pair_of(call)
     demand(call, Resource.INTENTION, AccessLevel.READ, destination)
     table = await records.read(call)

@@ -153,7 +153,7 @@ def ask(
         ("auth-method", {"Name": "a", "Type": "x"}, 500, "Type should be one of: [jwt kubernetes]"),
         ("auth-method", {"Name": "a", "Type": "kubernetes"}, 501, "use type jwt"),
         ("auth-method", {"Name": "a", "Type": "jwt"}, 500, "exactly one of 'JWTValidationPubKeys'"),
-        ("auth-method", {"Name": "a", "Type": "jwt", "Config": 1}, 400, "Config is no object"),
+        ("auth-method", {"Name": "a", "Type": "jwt", "Config": 1}, 400, "Config is not an object"),
         ("auth-method", {"Name": "a", "Type": "jwt", "Config": {"X": 1}}, 500, "unknown field `X`"),
         (
             "auth-method",

@@ -95,7 +95,7 @@ async def test_without_servers_it_finds_the_rest_and_says_so(
     agent.store.failure = NoLeaderError()
     answer = (await client.get(f"{FIND}web")).json
     assert [one["Kind"] for one in answer["Found"]] == ["service", "instance", "query"]
-    assert answer["Missing"] == "keys, sessions and access control: no server answers"
+    assert answer["Missing"] == "keys, sessions and ACLs: no server is reachable"
 
 
 async def test_of_many_the_best_are_shown_and_all_counted(client: Client, agent: FakeAgent) -> None:
@@ -110,10 +110,10 @@ async def test_of_many_the_best_are_shown_and_all_counted(client: Client, agent:
 @pytest.mark.parametrize(
     ("query", "problem"),
     [
-        ("text=+", "Missing text to look for"),
+        ("text=+", "Missing search text"),
         ("text=a&limit=0", "Invalid limit: expected a number from 1 to 200"),
         ("text=a&limit=x", "Invalid limit: expected a number from 1 to 200"),
-        ("text=a&in=moon", 'Invalid in: "moon" is none of catalog, store, values'),
+        ("text=a&in=moon", 'Invalid in: "moon" is not one of catalog, store, values'),
     ],
 )
 async def test_what_cannot_be_looked_for_is_refused(

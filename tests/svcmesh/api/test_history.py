@@ -86,11 +86,11 @@ async def test_it_can_be_asked_for_some_subjects_and_few_lines(
 @pytest.mark.parametrize(
     ("query", "problem"),
     [
-        ("since=x", 'Invalid since: "x" is neither a time such as 24h or 7d nor an instant'),
-        ("since=xd", 'Invalid since: "xd" is neither a time such as 24h or 7d nor an instant'),
-        ("since=1h&until=2h", "Invalid since: it is not before until"),
+        ("since=x", 'Invalid since: "x" is not a duration (such as 24h or 7d) or a timestamp'),
+        ("since=xd", 'Invalid since: "xd" is not a duration (such as 24h or 7d) or a timestamp'),
+        ("since=1h&until=2h", "Invalid since: must be earlier than until"),
         ("limit=0", "Invalid limit: expected a number from 1 to 2000"),
-        ("about=x", 'Invalid about: "x" is none of '
+        ("about=x", 'Invalid about: "x" is not one of '
                     "health, versions, registrations, nodes, agent, keys"),
     ],
 )  # fmt: skip
@@ -102,7 +102,7 @@ async def test_what_cannot_be_answered_is_refused(client: Client, query: str, pr
 @pytest.mark.parametrize(
     ("failure", "missing"),
     [
-        (NoLeaderError(), "keys: no server answers"),
+        (NoLeaderError(), "keys: no server is reachable"),
         (StoreError("unknown query 'kv.news'"), "keys: unknown query 'kv.news'"),
     ],
 )

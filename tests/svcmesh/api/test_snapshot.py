@@ -46,5 +46,5 @@ async def test_a_disk_that_has_no_room_for_a_snapshot_is_said(
     monkeypatch.setattr(snapshot.tempfile, "TemporaryFile", lambda: open("/dev/full", "r+b"))  # noqa: SIM115 -- the snapshot's
     for size in (10, snapshot.WRITTEN_BYTES):
         answer = await client.put("/v1/snapshot", data=bytes(size))
-        text = "failed to keep the snapshot: No space left on device"
+        text = "failed to store the uploaded snapshot: No space left on device"
         assert (answer.status, answer.text) == (500, text)

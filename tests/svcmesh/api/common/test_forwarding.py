@@ -284,7 +284,7 @@ def test_an_answer_that_is_too_large_says_so(monkeypatch: pytest.MonkeyPatch) ->
     async def scenario(client: Client, _: FakeAgent, __: FakeAgent) -> None:
         answer = await client.get("/v1/catalog/nodes?dc=dc2")
         assert answer.status == 500
-        assert "other data centers get at most 10" in answer.text
+        assert "the limit between datacenters is 10" in answer.text
 
     run_two(scenario)
 
