@@ -1,4 +1,4 @@
-"""A client for the API of a fake agent."""
+"""An HTTP client for the API of a fake agent."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
@@ -21,7 +21,7 @@ class Answer:
     status: int
     headers: Mapping[str, str]
     body: bytes
-    json: Any = None  # whatever the body says
+    json: Any = None  # the decoded body, if it is JSON
 
     @property
     def text(self) -> str:
@@ -33,7 +33,7 @@ class Answer:
 
 
 class Client:
-    """Talks to the API of one agent."""
+    """Sends requests to one agent's HTTP API."""
 
     def __init__(self, session: aiohttp.ClientSession, base: str) -> None:
         self._session, self.base = session, base
@@ -70,7 +70,7 @@ class Client:
 
 
 async def waiting(client: Client, path: str) -> asyncio.Task[Answer]:
-    """A blocking query that has reached the server and is waiting there."""
+    """Start a blocking query on `path`, check that it blocks, and return its task."""
     index = (await client.get(path)).index
     joint = "&" if "?" in path else "?"
     task = asyncio.create_task(client.get(f"{path}{joint}index={index}&wait=30s"))
@@ -111,7 +111,7 @@ def http_api(agent: FakeAgent) -> HttpApi:
 
 
 def all_endpoints() -> Mapping[tuple[str, str], Endpoint]:
-    """By method and path; also those that agents load when they are first asked for them."""
+    """Return all endpoints by method and path, including the lazily loaded ones."""
     endpoints = http_api(FakeAgent()).endpoints
     endpoints.router.add_all()
     return endpoints.said

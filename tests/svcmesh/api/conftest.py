@@ -1,4 +1,4 @@
-"""The API of a fake agent, as `client`; who needs the agent itself asks for `agent` too."""
+"""Fixtures: `agent` is a fake agent, and `client` is connected to its HTTP API."""
 
 from contextlib import AbstractAsyncContextManager
 

@@ -1,4 +1,4 @@
-"""The store of a fake agent: the real state machine, and servers that do what they are told."""
+"""A fake Raft state store: the real state machine, with scripted servers."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
@@ -36,7 +36,7 @@ from svcmesh.store.state.queries import QUERIES
 
 
 class FakeOperator:
-    """A group of two servers, of which the second is ill."""
+    """Reports a Raft cluster of two servers, the second of which is unhealthy."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[str, ...]] = []
@@ -78,7 +78,7 @@ def _server(server_id: str) -> dict[str, Any]:
 
 
 class FakeSnapshots:
-    """Gives a file of two pieces, and keeps what it is to restore."""
+    """Returns a two-chunk snapshot, and records the snapshots that it is given to restore."""
 
     def __init__(self) -> None:
         self.modes: list[ConsistencyMode] = []
@@ -103,13 +103,13 @@ class FakeSnapshots:
 
 
 class FakeStoreParts:
-    """The real state machine, with neither log nor other servers."""
+    """The real state machine, without a Raft log or other servers."""
 
     def __init__(self) -> None:
         self.state = StoreState()
         self.service = self.access = self.search = self
         self.is_here = True
-        """Whether access control is looked after here: it is the leader."""
+        """Whether this agent is the leader, and so handles ACL requests itself."""
         self.operator = FakeOperator()
         self.snapshots = FakeSnapshots()
         self.is_server = False
@@ -119,11 +119,11 @@ class FakeStoreParts:
         self.renewed: list[str] = []
         self.modes: list[ConsistencyMode] = []
         self.is_direct = True
-        """Whether it can answer without a task for each."""
+        """Whether the fast paths, which need no task per request, are available."""
         self.apart: list[str] = []
-        """What the store says of servers that are not in one group."""
+        """The problems that the store reports about servers in different Raft clusters."""
         self.held: list[Callable[[], None]] | None = None
-        """What was begun so, if it is to wait until a test calls it."""
+        """If not None, fast-path callbacks are queued here for the test to run."""
 
     async def read(self, *, index: int = 0, wait_s: float = 0.0) -> AclComponent:
         if self.failure is not None:
@@ -147,7 +147,7 @@ class FakeStoreParts:
         return self.leader if self.is_server else None
 
     def lead(self, host: str) -> None:
-        """Be the server that leads."""
+        """Make this agent the only server and the leader, at address `host`."""
         self.is_server, self.leader = True, ServerId("a")
         self.servers = [KnownServer("a", "n1", (host, 8300), 1, ServerLiveness.ALIVE)]
 
@@ -160,7 +160,7 @@ class FakeStoreParts:
     def gauges(self) -> dict[str, float]:
         return {"server.isLeader": 1} if self.is_server else {}
 
-    async def write(self, kind: CommandKind, body: Sequence[object]) -> Any:  # the answer
+    async def write(self, kind: CommandKind, body: Sequence[object]) -> Any:  # the command's result
         if self.failure is not None:
             raise self.failure
         index = self.state.index + 1
@@ -170,7 +170,7 @@ class FakeStoreParts:
         return value
 
     async def write_key(self, key: str, value: bytes) -> None:
-        """Somebody else writes."""
+        """Write a key directly, as another client would."""
         await self.write(CommandKind.SET, [key, value, 0])
 
     async def query(
@@ -247,7 +247,7 @@ class FakeStoreParts:
 
 
 class FakeMeshStore:
-    """The service mesh in it."""
+    """Service mesh records backed by the fake store."""
 
     age_s, leads = 0.0, True
 

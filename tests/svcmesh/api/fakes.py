@@ -83,7 +83,7 @@ def config(**flags: object) -> AgentConfig:
 
 @dataclass
 class FakeInsight:
-    """Knows what a test has put there."""
+    """Returns the member histories and doctor report that a test has set."""
 
     standings: dict[str, MemberStatusReport] = field(default_factory=dict)
     report: DoctorReport = field(
@@ -102,7 +102,7 @@ class FakeInsight:
 
 @dataclass
 class FakeConsistency:
-    """Reports what a test says."""
+    """Returns the catalog consistency report that a test has set."""
 
     agrees: bool | None = True
     lag_s: float = 0.0
@@ -114,7 +114,7 @@ class FakeConsistency:
 
 @dataclass
 class FakeReloading:
-    """Reads nothing; says what it is told to say."""
+    """Returns a preset reload result without reading any configuration."""
 
     found: Reload = field(
         default_factory=lambda: Reload(config(), (), (), services=DefinitionChanges())
@@ -134,7 +134,7 @@ class FakeReloading:
 
 @dataclass
 class FakePool:
-    """A pool of one member that does what it is told."""
+    """A gossip pool with one member, which records keyring and force-leave calls."""
 
     member: str = "n1"
     report: KeyReport = field(default_factory=lambda: KeyReport(1, answers=1))
@@ -160,7 +160,7 @@ class FakePool:
 
 @dataclass
 class FakeCalls:
-    """Who calls, as a test says."""
+    """Reports the inbound RPC connections that a test has set."""
 
     found: Callers = field(default_factory=Callers)
     certificate_expires_utc: datetime | None = None
@@ -171,7 +171,7 @@ class FakeCalls:
 
 @dataclass
 class FakeWan:
-    """The data centers that a test says there are; a pool if it gives one."""
+    """Reports the datacenters that a test has set. It has a WAN pool only if `pool` is set."""
 
     pool: FakePool | None = None
     has_own_key: bool = False
@@ -214,7 +214,7 @@ class FakeWan:
 
 
 class FakeLan:
-    """The member table of a fake agent, and who joins it."""
+    """The LAN member list of a fake agent. Records join requests."""
 
     def __init__(self, agent: "FakeAgent") -> None:
         self._agent, self.pool, self.joiner = agent, agent.pool, self
@@ -239,7 +239,7 @@ class FakeLan:
 
 @dataclass
 class FakeAgent:
-    """Does at once what a real agent does by way of gossip and disk."""
+    """An agent that applies changes immediately, without gossip or disk I/O."""
 
     config: AgentConfig = field(default_factory=config)
     readiness: Readiness = field(default_factory=lambda: Readiness(is_ready=True))
@@ -270,7 +270,7 @@ class FakeAgent:
             index_start=1000,
         )
         self.agent_coordinates: dict[str, Coordinate] = {}
-        """Where gossip knows agents to be; `coordinates.refresh` shows it."""
+        """Agent coordinates as learned by gossip. `coordinates.refresh` publishes them."""
         self.insight = FakeInsight()
         self.calls = FakeCalls()
         self.consistency = FakeConsistency()
@@ -283,7 +283,7 @@ class FakeAgent:
             only_passing=lambda: False,
         )
         self.facts = Facts(node="n1")
-        """What a test says that the agent knows, beside its store and what its peers know."""
+        """Diagnostic facts set by the test. Store and consistency facts are added when gathered."""
         self.findings = Findings(self.explainer, self.insight.verdict, self._gather)
         self.coordinates = NodeCoordinates(self.view, moves=lambda: self.agent_coordinates.items())
         self.pool = FakePool()
@@ -362,7 +362,7 @@ class FakeAgent:
 
     @property
     def local(self) -> LocalState:
-        """The real thing, with nothing on disk."""
+        """A real `LocalState` that does not persist anything."""
         if self._local is None:
             self._local = LocalState(
                 GroupCommitter(DataDir(None)),
@@ -391,11 +391,11 @@ class FakeAgent:
 
 
 class FakeRecords:
-    """External records that go straight to the view."""
+    """Applies external catalog records directly to the view."""
 
     def __init__(self, view: CatalogView, agent: FakeAgent | None = None) -> None:
         self.view, self.agent = view, agent
-        """The agent says whether its name and its disk are well."""
+        """The agent supplies simulated name conflicts and disk failures."""
         self.clock = 0
 
     def check_identity(self) -> None:
@@ -421,12 +421,12 @@ class FakeRecords:
 
 @dataclass
 class FakeRemote:
-    """Other data centers: what a test has put there, by name."""
+    """Routes cross-datacenter RPCs to the handlers that a test has registered by name."""
 
     others: dict[str, Callable[[object, float], Awaitable[object]]] = field(default_factory=dict)
     failure: Exception | None = None
     asked: list[tuple[str, bool, float, float]] = field(default_factory=list)
-    """Data center, whether it is a write, how long is waited and how much of that on purpose."""
+    """Each call's datacenter, write flag, timeout and blocking query wait time."""
 
     async def call(
         self,
@@ -437,7 +437,7 @@ class FakeRemote:
         timeout_s: float,
         is_write: bool = False,
         waits_s: float = 0.0,
-    ) -> Any:  # the method's answer
+    ) -> Any:  # the RPC result
         self.asked.append((datacenter, is_write, timeout_s, waits_s))
         if self.failure is not None:
             raise self.failure

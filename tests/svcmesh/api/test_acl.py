@@ -1,4 +1,4 @@
-"""`/v1/acl/...`: what is refused in which words, who logs in, and how requests reach the leader."""
+"""`/v1/acl/...`: validation errors, JWT login and forwarding to the leader."""
 
 import asyncio
 import json
@@ -37,7 +37,7 @@ SOME_ID = "11111111-2222-4333-8444-555555555555"
 
 
 class StateTokens:
-    """Knows what the state of a server knows."""
+    """Resolves tokens from a server's state store."""
 
     def __init__(self, store: Callable[[], FakeStoreParts]) -> None:
         self._store = store
@@ -60,7 +60,7 @@ def guarded() -> FakeAgent:
 
 
 class Caller:
-    """Asks with a token that may do everything."""
+    """Sends ACL API requests, by default with a management token."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -276,7 +276,7 @@ async def test_another_first_token_takes_the_index_in_a_file(tmp_path: Path) -> 
         first = await call("PUT", "bootstrap", token="")
         assert first.json["ID"] == first.json["SecretID"]
         refused = await call("PUT", "bootstrap", token="")
-        # Word by word Consul's: installers cut it up.
+        # Must match Consul's text exactly, because installers parse it.
         known = r"Permission denied: ACL bootstrap no longer allowed \(reset index: (\d+)\)"
         found = re.fullmatch(known, refused.text)
         assert refused.status == 403
@@ -468,7 +468,7 @@ def test_keys_of_an_issuer_are_fetched_once_for_all(monkeypatch: pytest.MonkeyPa
     assert fetched == [discovery, "https://issuer/keys", discovery]
 
 
-# -- the way to the leader ------------------------------------------------------------------------
+# -- forwarding to the leader ---------------------------------------------------------------------
 
 
 async def test_other_agents_pass_requests_on_with_their_token() -> None:

@@ -95,7 +95,7 @@ async def test_durations_of_the_configuration_are_gos(client: Client) -> None:
     assert shown["DNSNodeTTL"] == "0s"
     assert (shown["DefaultQueryTime"], shown["MaxQueryTime"]) == ("5m0s", "10m0s")
     assert shown["SessionTTLMin"] == "10s"
-    # Tools look for these: Consul's own for the first, Nomad for the others.
+    # Consul's CLI needs the first field, and Nomad needs the others.
     assert (shown["EnableDebug"], shown["GRPCPort"], shown["ConnectEnabled"]) == (
         False,
         -1,

@@ -1,4 +1,4 @@
-"""Checks, maintenance and health of the agent's services, as Consul 1.8 has recorded them."""
+"""Local checks, maintenance mode and service health, compared with recorded Consul 1.8 output."""
 
 import asyncio
 import json
@@ -18,7 +18,7 @@ REGISTER, REGISTER_CHECK = "/v1/agent/service/register", "/v1/agent/check/regist
 
 
 def own_check(check_id: str, **more: object) -> dict[str, object]:
-    """A check as `/v1/agent/checks` shows it."""
+    """Return a check in the format of `/v1/agent/checks`."""
     return {
         "Node": "n1",
         "CheckID": check_id,
@@ -87,7 +87,7 @@ async def test_checks_come_with_their_service_and_are_in_the_catalog(
         "service:web-1:2": "passing",
         "third": "warning",
     }
-    # One check alone has no number.
+    # A single check's ID has no numeric suffix.
     await client.put(REGISTER, {"Name": "db", "Check": {"TTL": "60s"}})
     assert "service:db" in (await client.get("/v1/agent/checks")).json
     await client.put("/v1/agent/service/deregister/web-1")
@@ -138,7 +138,7 @@ async def test_field_names_are_taken_in_any_case_and_in_snake_case(
         success_before_passing=2,
         failures_before_warning=1,
         failures_before_critical=3,
-        # As in Consul: not sooner than a minute.
+        # As in Consul, the minimum is one minute.
         deregister_after_s=60.0,
         output_bytes_max=10,
     )
@@ -161,7 +161,7 @@ DECODE = "Request decode failed: "
 @pytest.mark.parametrize(
     ("check", "status", "text"),
     [
-        # Consul's words.
+        # Consul's error messages.
         ({"Notes": "x"}, 400, NO_TTL),
         ({"Interval": "5s"}, 400, NO_TTL),
         ({"TTL": "-5s"}, 400, NO_TTL),
@@ -204,7 +204,7 @@ async def test_a_check_that_cannot_be_is_refused_alone_and_with_its_service(
 @pytest.mark.parametrize(
     ("path", "body", "status", "text"),
     [
-        # Consul's words.
+        # Consul's error messages.
         (REGISTER_CHECK, {"TTL": "5s"}, 400, "Missing check name"),
         (REGISTER_CHECK, {"Name": "x", "TTL": "5s", "Status": "fine"}, 400, "Bad check status"),
         (REGISTER_CHECK, {"Name": "x", "TTL": "5s", "ServiceID": "no"}, 500,
@@ -341,7 +341,7 @@ async def test_the_worst_check_decides_on_the_status_code(
         found = answer.json if which == "id" else answer.json[0]
         assert found["AggregatedStatus"] == word
         assert sorted(check["Status"] for check in found["Checks"]) == sorted(statuses)
-    # A critical check of the node is one of every service.
+    # A critical node check applies to every service on the node.
     await client.put(REGISTER_CHECK, {"Name": "disk", "TTL": "60s"})
     answer = await client.get("/v1/agent/health/service/id/web?format=text")
     assert (answer.status, answer.text) == (503, "critical")

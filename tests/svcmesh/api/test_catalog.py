@@ -230,7 +230,7 @@ async def test_whoever_asks_for_the_services_of_others_is_not_given_ours(
 ) -> None:
     agent = with_web()
     async with serving(agent) as client:
-        # The answer without all that is kept, and would be sent again.
+        # Warm the response cache first: the cached response must not be served.
         for path in ("/v1/health/service/web", "/v1/kv/a", "/v1/agent/services"):
             for _ in range(2):
                 await client.get(path)

@@ -1,4 +1,4 @@
-"""`/v1/catalog/register` and `deregister`: nodes without an agent."""
+"""`/v1/catalog/register` and `/v1/catalog/deregister`: external nodes."""
 
 import orjson
 import pytest

@@ -147,7 +147,7 @@ async def test_a_token_finds_and_counts_only_what_it_may_read() -> None:
             for text in ("anonymous", "jobs", "127.0.0.9", "8044", "maintenance n1"):
                 answer = (await by(client, secret, "GET", FIND + quote(text))).json
                 assert (answer["Found"], answer["Totals"]) == ([], {}), (secret, text)
-        # The number of its instances is no secret's way out.
+        # The instance count must not reveal instances that ACLs hide.
         (service, *_) = (await by(client, "service", "GET", f"{FIND}web")).json["Found"]
         assert service["Address"] == "0 instances"
 

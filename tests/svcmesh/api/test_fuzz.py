@@ -1,7 +1,7 @@
-"""Whatever is sent, the API answers with words: no failure of ours, and a refusal changes nothing.
+"""Fuzz tests: no request causes an internal error, and a rejected request changes nothing.
 
-The seeds are real bodies; hypothesis changes values, kinds and names in them. A status of 500 is
-Consul's for many mistakes of clients; ours are told apart by their text.
+The seeds are valid bodies, in which Hypothesis mutates values, types and field names. Consul
+responds to many client errors with 500, so internal errors are recognized by their text.
 """
 
 import asyncio
@@ -104,7 +104,7 @@ ODD = st.one_of(
 
 
 def change(draw: st.DrawFn, value: object) -> object:
-    """`value`, or something else at some place in it."""
+    """Return `value` with random mutations at any depth."""
     if draw(st.integers(0, 9)) == 0:
         return draw(ODD)
     match value:
@@ -139,7 +139,7 @@ def odd_queries(draw: st.DrawFn) -> str:
                          "%zz", "Service+==+web", "Nope", "Node+matches+%22(%22", "(" * 70]),
     )  # fmt: skip
     pairs = draw(st.lists(st.tuples(st.sampled_from(PARAMETERS), values), max_size=4))
-    # A query that waits is cut short by its wait.
+    # Keep blocking queries short.
     return (
         draw(st.sampled_from(READS))
         + "?"
@@ -172,7 +172,7 @@ def filled(settings: AgentConfig | None = None) -> FakeAgent:
 
 
 def all_at_once(cases: list[Any], send: Callable[[Client, FakeAgent, Any], Any]) -> None:
-    """One server for many cases: starting it costs more than they do."""
+    """Send all cases to one server, because starting a server costs more than the requests."""
 
     async def main() -> None:
         agent = filled()
@@ -210,7 +210,7 @@ def test_a_check_is_taken_or_refused_and_a_refusal_changes_nothing(
 ) -> None:
     async def send(client: Client, agent: FakeAgent, case: tuple[str, bytes]) -> None:
         path, body = case
-        # Not the catalog's index: checks that were taken run, and change it when they like.
+        # Do not compare the catalog index: accepted checks run and can change it at any time.
         before = (dict(agent.local.running.services), set(agent.local.running.table))
         answer = await client.put(path, data=body)
         assert answer.status in (200, 400, 404, 500), case

@@ -1,7 +1,8 @@
-"""Every route there is, with odd arguments, parameters and bodies: words come back, no failure.
+"""Fuzzes every route with unusual path arguments, parameters and bodies.
 
-The router itself says which routes there are, so a new one is tried without a word here; it is
-tried harder with a real body in `SEEDS`. What is refused leaves everything as it was.
+The route list comes from the router, so a new route is covered automatically. A valid body in
+`SEEDS` improves its coverage. No request may cause an internal error, and a rejected request must
+change nothing.
 """
 
 import asyncio
@@ -101,12 +102,12 @@ SEEDS: dict[str, list[object]] = {
 SEEDS["/v1/query/"] = SEEDS["/v1/query"]
 
 ENDLESS = {"/v1/agent/monitor"}
-"""Answers that go on until the client hangs up; `test_pool.py` has these."""
+"""Routes that stream until the client disconnects. `test_keyring.py` covers them."""
 
 ROUTES = sorted(HttpApi(FakeAgent()).endpoints.said)
 TRIED = [(method, path) for method, path in ROUTES if path not in ENDLESS]
 BUILT = [each for each in TRIED if each[1] not in unsupported.UNBUILT]
-"""Most of the effort goes to these: the others refuse everything."""
+"""Implemented routes get most of the cases, because the others reject every request."""
 
 ARGUMENTS = st.one_of(
     st.sampled_from([
@@ -157,7 +158,7 @@ def cases(draw: st.DrawFn) -> Case:
 
 
 def kept(agent: FakeAgent) -> object:
-    """Everything that requests can change, but for what checks find out by themselves."""
+    """Return all state that requests can change, except for check results."""
     view, state = agent.view, agent.store.state
     return (
         [(node.body, sorted(node.services), sorted(node.checks)) for node in view.nodes()],
@@ -174,7 +175,7 @@ def kept(agent: FakeAgent) -> object:
 
 
 class Errors(logging.Handler):
-    """Keeps what is logged as an error."""
+    """Collects error-level log messages."""
 
     def __init__(self) -> None:
         super().__init__(logging.ERROR)
@@ -185,7 +186,7 @@ class Errors(logging.Handler):
 
 
 async def try_all(requests: list[Case]) -> None:
-    """Send them to one agent: starting it costs more than they do."""
+    """Send all requests to one agent, because starting an agent costs more than the requests."""
     brief = config(**{"default-query-time": "1ms", "max-query-time": "1ms"})
     agent = seeds.filled(brief)
     errors = Errors()
@@ -201,7 +202,7 @@ async def try_all(requests: list[Case]) -> None:
 
 
 async def _make_state(client: Client) -> None:
-    """Something of each kind that requests can find."""
+    """Create one object of each type for the requests to act on."""
     await client.put("/v1/agent/service/register", json={"ID": "s", "Name": "web"})
     ok = {"ID": "ok", "Name": "ok", "ServiceID": "s", "TTL": "10m", "Status": "passing"}
     await client.put("/v1/agent/check/register", json=ok)
@@ -215,7 +216,7 @@ async def _make_state(client: Client) -> None:
 async def _try(client: Client, agent: FakeAgent, case: Case, errors: Errors) -> None:
     before = kept(agent)
     answer = await client.call(case.method, case.path, data=case.body)
-    # 503 is the health of a critical service, 501 what is not built.
+    # 503 reports a critical service, and 501 an unsupported feature.
     assert answer.status in {500, 501, 503} or answer.status < 500, case
     assert not errors.texts, (case, errors.texts)
     assert b"Internal error" not in answer.body, case
@@ -225,7 +226,7 @@ async def _try(client: Client, agent: FakeAgent, case: Case, errors: Errors) -> 
         assert kept(agent) == before, case
 
 
-# Forty requests are short enough to read: making them fewer would take minutes.
+# Skip shrinking, which would take minutes. Forty requests are few enough to read.
 @settings(max_examples=25, phases=[Phase.generate])
 @given(st.lists(cases(), min_size=40, max_size=40))
 def test_every_route_takes_or_refuses_what_comes_and_a_refusal_changes_nothing(
@@ -235,18 +236,18 @@ def test_every_route_takes_or_refuses_what_comes_and_a_refusal_changes_nothing(
 
 
 async def test_every_seed_is_a_body_that_its_route_takes() -> None:
-    """A seed that is refused at once would try nothing."""
+    """A seed that is rejected outright would exercise none of its handler."""
     for method, route in TRIED:
         if method not in {"PUT", "POST"}:
             continue
         for body in SEEDS.get(route, ()):
             async with asyncio.timeout(30), serving(seeds.filled()) as client:
-                if route != "/v1/query":  # which makes just these
+                if route != "/v1/query":  # its seeds would duplicate the setup's queries
                     await _make_state(client)
                 query = "?source=a&destination=b" if route.endswith("/exact") else ""
                 answer = await client.call(method, route + query, json=body)
                 assert b"decode" not in answer.body, (method, route, answer)
-                if not route.endswith("/"):  # the others want an argument first
+                if not route.endswith("/"):  # the other routes also need a path argument
                     assert answer.status == 200, (method, route, answer)
 
 

@@ -14,7 +14,7 @@ STATES = ("passing", "warning", "critical")
 
 
 def three_states() -> FakeAgent:
-    """Three external nodes with one instance of `web` each, by the state of their check."""
+    """Return an agent with three external `web` nodes, each named after its check status."""
     agent = FakeAgent()
     for state in STATES:
         owner = ExternalNode(state)

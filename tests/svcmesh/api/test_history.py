@@ -18,7 +18,7 @@ K = ChangeKind
 
 
 def fill(agent: FakeAgent) -> None:
-    """An hour ago a deployment, and an outage of a minute; long before, a node that came."""
+    """Log a deployment and a one-minute outage an hour ago, and a much earlier node join."""
     now_utc = time.time()
     agent.changes.began_utc = now_utc - 90_000
 
@@ -173,7 +173,7 @@ async def test_who_waits_is_not_woken_by_what_he_may_not_read(
         fill(agent)
         write(agent, "a/1")
         index = (await by(client, "mine", "GET", HISTORY)).index
-        # Before the question, and while it waits.
+        # Make unreadable changes both before the query and while it blocks.
         write(agent, "secret/1")
         agent.changes.add(db("critical"))
         path = f"{HISTORY}?index={index}&wait=60s"

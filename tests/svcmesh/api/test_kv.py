@@ -1,4 +1,4 @@
-"""`/v1/kv` and `/v1/txn`: parameters, answers and refusals, over the real state machine."""
+"""`/v1/kv` and `/v1/txn`: parameters, responses and errors, using the real state machine."""
 
 import base64
 import gzip
@@ -59,7 +59,7 @@ async def test_of_a_long_answer_there_is_one_copy_for_all(
 
 
 async def test_names_of_keys_are_bytes_and_shown_as_go_shows_them(client: Client) -> None:
-    """As Consul 1.8.7 answers."""
+    """The expected values are those of Consul 1.8.7."""
     for name in ("a%ff/x", "a%fe/x", "a%ef%bf%bd/x"):
         assert (await client.put(f"/v1/kv/{name}", data=name.encode())).json is True
     for name in ("a%ff/x", "a%FE/x", "a%ef%bf%bd/x"):
@@ -72,7 +72,7 @@ async def test_names_of_keys_are_bytes_and_shown_as_go_shows_them(client: Client
         "a\ufffd",
         "a\ufffd/x",
     ]
-    get = [{"KV": {"Verb": "get", "Key": "a\udcff/x"}}]  # what is no text in JSON is lost before
+    get = [{"KV": {"Verb": "get", "Key": "a\udcff/x"}}]  # JSON decoding replaces the invalid byte
     found = (await client.put("/v1/txn", json=get)).json["Results"]
     assert found[0]["KV"]["Value"] == b64("a%ef%bf%bd/x")
     await client.call("DELETE", "/v1/kv/a%ff?recurse")
@@ -242,7 +242,7 @@ async def test_get_or_empty_gives_an_entry_for_every_key(client: Client, agent: 
     wanted = [operation("get-or-empty", key) for key in ("app/a", "none", "app/b")]
     for operations, value in (
         ([*wanted, operation("get-tree", "app/")], None),
-        # What comes before counts, as for any other operation.
+        # As with any operation, earlier operations in the transaction are visible.
         ([operation("set", "app/b", "2"), *wanted, operation("delete", "x")], b64("2")),
     ):
         answer = await client.put("/v1/txn", json=operations)

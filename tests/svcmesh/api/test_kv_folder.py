@@ -1,4 +1,4 @@
-"""What a list of keys and the history of one show, and to whom."""
+"""KV folder listings (`?folder`) and key history (`?history`)."""
 
 import base64
 
@@ -11,7 +11,7 @@ from tests.svcmesh.api.fakes import FakeAgent
 
 
 def write(agent: FakeAgent, key: str, value: bytes) -> None:
-    """As a leader of this release does it, for a token."""
+    """Write a key with a timestamp and token accessor ID, as a current leader does."""
     state = agent.store.state
     index = state.index + 1
     command = encode_command(CommandKind.SET, [key, value, 7], wall_ms=1000 * index, accessor="ci")

@@ -1,4 +1,4 @@
-"""Certificates, intentions and shared settings over HTTP."""
+"""Service mesh endpoints: certificates, intentions and configuration entries."""
 
 import time
 
@@ -130,7 +130,7 @@ async def test_a_sidecar_is_found_in_place_of_its_service_and_goes_with_it(clien
     own = (await client.get("/v1/agent/services")).json
     assert own["web-sidecar-proxy"]["Port"] == 21000
     assert own["web-sidecar-proxy"]["Proxy"]["DestinationServiceName"] == "web"
-    # Again without a sidecar: it stays, with its port.
+    # Registering again without a sidecar keeps the existing sidecar.
     assert (await client.put(register, json={"Name": "web", "Port": 82})).status == 200
     assert "web-sidecar-proxy" in (await client.get("/v1/agent/services")).json
     assert (await client.put("/v1/agent/service/deregister/web")).status == 200

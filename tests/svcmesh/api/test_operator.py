@@ -1,4 +1,4 @@
-"""The group of servers and autopilot over HTTP; texts are those of a recorded Consul 1.8.7."""
+"""Raft and autopilot endpoints. Expected messages were recorded from Consul 1.8.7."""
 
 from urllib.parse import quote
 

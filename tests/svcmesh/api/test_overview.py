@@ -1,4 +1,4 @@
-"""`/v1/agent/overview`, and queries that wait for another answer."""
+"""`/v1/agent/overview`, and blocking queries based on a hash of the response."""
 
 import asyncio
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""Access control at the HTTP API: nobody gets past it, on whatever route."""
+"""ACL enforcement and result filtering on every route of the HTTP API."""
 
 import asyncio
 import json
@@ -38,7 +38,7 @@ ACCESS = {
 
 
 def rules(text: str) -> list[Rule]:
-    """`key:w:a/*` is a prefix, `key:w:a` one name."""
+    """Parse shorthand ACL rules: `key:w:a/*` is a prefix rule, and `key:w:a` an exact one."""
     found = []
     for one in text.split():
         resource, access, name = f"{one}:".split(":")[:3]
@@ -48,7 +48,7 @@ def rules(text: str) -> list[Rule]:
 
 
 class Tokens:
-    """Knows those that a test gives rules to; `slow` ones only when asked."""
+    """A token source with rules by secret ID. Tokens in `slow` resolve only asynchronously."""
 
     def __init__(self, given: Mapping[str, str], slow: tuple[str, ...] = ()) -> None:
         self.bearers = {
@@ -99,7 +99,7 @@ async def by(client: Client, secret: str, method: str, path: str, body: object =
 
 
 class Watchful(Authorizer):
-    """Allows nothing, and counts how often it is asked."""
+    """Denies everything and counts its calls."""
 
     asked = 0
 
@@ -113,7 +113,7 @@ class Watchful(Authorizer):
 
 ENDPOINTS = all_endpoints()
 QUERY = "?enable=true&text=x&by=source&name=x&source=x&destination=x"
-"""What one endpoint or another takes."""
+"""The query parameters that various endpoints require."""
 
 
 async def test_every_endpoint_but_the_open_ones_asks_what_the_caller_may_do() -> None:
@@ -163,7 +163,7 @@ async def test_every_endpoint_but_the_open_ones_asks_what_the_caller_may_do() ->
         assert not agent.has_left
 
 
-# -- single things --------------------------------------------------------------------------------
+# -- individual cases -----------------------------------------------------------------------------
 
 
 async def test_a_token_is_found_where_consuls_clients_put_it() -> None:
@@ -203,7 +203,7 @@ async def test_what_is_on_the_last_servers_disk_lets_in_to_look_around_and_to_re
         for method, path, status in (
             ("GET", "/v1/agent/members", 200),
             ("GET", "/v1/agent/self", 200),
-            # It is let in, and this agent is no server.
+            # The request is authorized, but recovery itself fails.
             ("PUT", "/v1/operator/raft/recover", 500),
             ("PUT", "/v1/agent/leave", 500),
             ("PUT", "/v1/agent/force-leave/x", 500),
@@ -301,7 +301,7 @@ async def test_each_refusal_leaves_a_trace(caplog: pytest.LogCaptureFixture) -> 
             ("a", "DELETE", "/v1/kv/d/?recurse", None, 'key_prefix "d/" { policy = "write" }'),
             ("a", "GET", "/v1/kv/c/?recurse", None, 'key_prefix "c/" { policy = "read" }'),
             ("a", "GET", "/v1/event/list?name=e", None, 'event "e" { policy = "read" }'),
-            # Not refused, but answered as if there were none, and with a kept answer.
+            # Hidden instead of denied. The denial is recorded even if a response is cached.
             ("a", "GET", "/v1/health/service/web", None, 'service "web" { policy = "read" }'),
             ("b", "GET", "/v1/health/service/web", None, 'service "web" { policy = "read" }'),
             ("a", "GET", "/v1/catalog/services", None, 'service_prefix "" { policy = "read" }'),
@@ -314,7 +314,7 @@ async def test_each_refusal_leaves_a_trace(caplog: pytest.LogCaptureFixture) -> 
         before = len(caplog.messages)
         assert (await by(client, "nobody", "GET", "/v1/kv/a")).status == 403
         assert caplog.messages[before:] == ["refused GET /v1/kv/a from 127.0.0.1: ACL not found"]
-        # What is read by who may leaves none.
+        # Permitted reads log nothing.
         await by(client, "a", "GET", "/v1/kv/?recurse")
         await by(client, "a", "GET", "/v1/catalog/node/x")
         assert len(caplog.messages) == before + 1
@@ -378,7 +378,7 @@ async def test_the_overview_tells_of_what_the_caller_may_see() -> None:
             assert sorted(one["Name"] for one in found["Problems"]) == seen
             assert sorted(one["Service"] for one in found["Changes"]) == seen
             assert (found["Services"], found["SeesAll"]) == (len(seen), secret == "all")
-        # Nor where a service is that he may not see, by asking for changes of its nodes.
+        # Node changes must not reveal where an unreadable service runs.
         change = RecordChanged(
             ExternalNode("db"), Kind.NODE, "", None, NodeRecord("db", "10.0.0.2", "dc1")
         )
@@ -428,7 +428,7 @@ async def test_a_check_of_another_service_cannot_be_taken_over() -> None:
             ("/v1/agent/check/register", {"ID": "c", "Name": "c", "TTL": "9m"}),
             ("/v1/agent/check/pass/c", None),
             ("/v1/agent/check/deregister/c", None),
-            # One that is not there is the node's.
+            # A check of an unknown service is authorized as a node check.
             ("/v1/agent/check/register", {"Name": "d", "TTL": "9m", "ServiceID": "x"}),
         ):
             assert (await by(client, "web", "PUT", path, body)).status == 403, path
@@ -466,7 +466,7 @@ async def test_a_secret_that_is_also_a_tokens_has_the_rights_of_both() -> None:
             web = {"Name": "web"}
             assert (await by(client, "one", "PUT", "/v1/agent/service/register", web)).status == 200
             assert (await by(client, "one", "GET", "/v1/agent/self")).status == 200
-        # In an emergency it still opens the agent.
+        # During an outage, it still works as the agent master token.
         tokens.slow, tokens.is_away = ("one",), True
         assert (await by(client, "one", "GET", "/v1/agent/self")).status == 200
 
@@ -509,7 +509,7 @@ async def test_a_query_names_its_token_by_accessor_and_runs_with_it() -> None:
         (row,) = agent.view.queries
         assert row.record.token == "accessor:of-see"
         assert len((await client.get("/v1/query/q/execute")).json["Nodes"]) == 1
-        # Who manages tokens sees every query.
+        # A token with `acl:write` can read every prepared query.
         shown = [await by(client, one, "GET", f"/v1/query/{query_id}") for one in ("own", "root")]
         assert [one.json[0]["Token"] for one in shown] == ["<hidden>", "see"]
         taken = {**body, "Token": "accessor:of-root"}

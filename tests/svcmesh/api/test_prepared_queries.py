@@ -1,4 +1,4 @@
-"""`/v1/query`: storing, executing and explaining prepared queries. Consul 1.8.7's words."""
+"""`/v1/query`: storing, executing and explaining prepared queries, with Consul 1.8.7's errors."""
 
 from typing import Any
 
@@ -23,7 +23,7 @@ WEB = {"Service": "web"}
 
 
 def add_instance(agent: FakeAgent, number: int, status: str = "passing", **fields: Any) -> None:
-    """`web-N` on the external node `nodeN` at 10.0.0.N."""
+    """Add the instance `web-N` on the external node `nodeN` at 10.0.0.N."""
     owner = ExternalNode(f"node{number}")
     meta = {"rack": str(number)}
     agent.change(owner, NodeRecord(f"node{number}", f"10.0.0.{number}", "dc1", meta=meta))
@@ -149,7 +149,7 @@ async def test_a_query_without_its_name_says_who_has_it_and_is_executed_by_its_i
     first, other = await create(client, Name="web"), await create(client, Name="other")
     row = agent.view.queries.get(other)
     assert row is not None
-    # As when another side of a split gives the name away.
+    # Simulate the same name being assigned on the other side of a network partition.
     agent.change(ExternalNode(""), replace(row.record, name="web"))
     held = {one["ID"]: one.get("NameHeldBy") for one in (await client.get("/v1/query")).json}
     assert held == {first: None, other: first}
@@ -172,7 +172,7 @@ async def test_executing_leaves_out_critical_instances_and_says_where_they_are(
     }  # fmt: skip
     assert sorted(one["Node"]["Node"] for one in found) == ["node1", "node2"]
     assert {check["CheckID"] for one in found for check in one["Checks"]} == {"c1", "c2"}
-    # As in Consul; its health endpoints have an empty list there.
+    # As in Consul, where only the health endpoints return an empty list here.
     assert [one["Service"]["Tags"] for one in found] == [None, None]
     assert {str(check["ServiceTags"]) for one in found for check in one["Checks"]} == {"None"}
     assert sorted(await nodes(client, f"/v1/query/{query_id}/execute")) == ["node1", "node2"]
@@ -300,7 +300,7 @@ async def test_a_query_bound_to_a_session_needs_no_name_and_a_store_that_answers
     body = {"Name": "b", "Service": WEB, "Session": session}
     answer = await client.call("POST", "/v1/query", json=body)
     assert (answer.status, answer.text) == (500, "No cluster leader")
-    # Others wait for nobody.
+    # Queries without a session do not need a leader.
     await create(client, Name="c")
 
 

@@ -1,4 +1,4 @@
-"""Every endpoint is found, whatever was asked for before."""
+"""Route registration, lazy loading of endpoint modules, and coverage in the manual."""
 
 import asyncio
 import pkgutil
@@ -17,7 +17,7 @@ from svcmesh.net.http.messages import ApiError
 from tests.svcmesh.api.client import all_endpoints, http_api, serving
 from tests.svcmesh.api.fakes import FakeAgent
 
-# Those that Consul has, below /v1/, apart from what our own manual names.
+# Consul's own routes under /v1/, which the svcmesh manual does not have to list.
 CONSULS = """
     acl/auth-method acl/auth-methods acl/binding-rule acl/binding-rules acl/bootstrap acl/clone
     acl/create acl/destroy acl/info acl/list acl/login acl/logout acl/policies acl/policy
@@ -46,7 +46,7 @@ async def test_an_endpoint_is_found_by_the_first_request_of_all() -> None:
         try:
             route, _ = await router.find(method, f"{path}x" if path.endswith("/") else path)
         except ApiError:
-            pytest.fail(f"name the beginning of {path} in SELDOM in svcmesh/api/routes.py")
+            pytest.fail(f"add a prefix of {path} to LAZY_AREAS in svcmesh/api/routes.py")
         assert route.path == path
 
 
@@ -56,7 +56,7 @@ def test_every_area_is_in_a_list() -> None:
     ]
     areas = {module for module in modules if hasattr(module, "add_routes")}
     listed = {*AREAS, kv, *(import_module(f"{api.__name__}.{name}") for name in SELDOM)}
-    assert areas - listed == set(), "add it to AREAS or SELDOM in svcmesh/api/routes.py"
+    assert areas - listed == set(), "add it to AREAS or LAZY_AREAS in svcmesh/api/routes.py"
 
 
 def test_the_manual_has_what_consul_does_not_have() -> None:
@@ -90,7 +90,7 @@ async def test_what_is_seldom_asked_for_is_loaded_beside_the_event_loop(
 async def test_an_agent_whose_files_were_replaced_says_so_until_it_is_restarted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    # As if the new release had another module in its place.
+    # Simulate an upgrade that removed the module.
     monkeypatch.setitem(sys.modules, "svcmesh.api.txn", None)
     async with serving(FakeAgent()) as client:
         for _ in range(2):

@@ -18,7 +18,7 @@ def place(x: float) -> Coordinate:
 
 
 def with_nodes() -> FakeAgent:
-    """Nodes `a` to `d`, each with an instance of `web`; nobody knows where `d` is."""
+    """Return an agent with nodes `a` to `d`, each running `web`. Node `d` has no coordinate."""
     agent = FakeAgent()
     for name, x in (("a", 0.3), ("b", 0.1), ("c", 0.2), ("d", None)):
         owner = ExternalNode(name)
@@ -41,7 +41,7 @@ LISTS = ["catalog/nodes", "catalog/service/web", "health/service/web", "health/c
 
 
 async def listed(client: Client, path: str) -> str:
-    """The names of the nodes in a list, one after the other, without the agent's own."""
+    """Return the node names in a list response, concatenated, without the agent's own node."""
     answer = await client.get(f"/v1/{path}")
     assert answer.status == 200
     names = [row["Node"]["Node"] if "Service" in row else row["Node"] for row in answer.json]

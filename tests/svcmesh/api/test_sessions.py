@@ -1,4 +1,4 @@
-"""`/v1/session`: what a session is made of, and what is refused."""
+"""`/v1/session`: the session lifecycle, fields and validation."""
 
 import time
 from dataclasses import replace

@@ -43,7 +43,7 @@ async def test_another_data_center_is_not_asked(client: Client, agent: FakeAgent
 async def test_a_disk_that_has_no_room_for_a_snapshot_is_said(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshot.tempfile, "TemporaryFile", lambda: open("/dev/full", "r+b"))  # noqa: SIM115 -- the snapshot's
+    monkeypatch.setattr(snapshot.tempfile, "TemporaryFile", lambda: open("/dev/full", "r+b"))  # noqa: SIM115 -- closed by the handler
     for size in (10, snapshot.WRITTEN_BYTES):
         answer = await client.put("/v1/snapshot", data=bytes(size))
         text = "failed to store the uploaded snapshot: No space left on device"

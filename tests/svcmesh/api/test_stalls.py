@@ -1,4 +1,4 @@
-"""The event loop is never away from its sockets for long, whatever is asked of the catalog."""
+"""Large catalog requests must not block the event loop for long."""
 
 import asyncio
 import time
@@ -26,16 +26,16 @@ from tests.svcmesh.net.http.wire import wired
 
 NODES = 300
 SERVICES = 40
-"""On each node."""
+"""Services per node."""
 
 CHANGES = 2000
 
 LINES_MAX = 20_000
-"""In one go it is 30,000 to 200,000."""
+"""Lines executed per event loop iteration. Without yielding, these take 30,000 to 200,000."""
 
 
 def fill(agent: FakeAgent, in_web: int = 3, on_first: int = SERVICES) -> None:
-    """`in_web`: how many instances of each node are of one service."""
+    """Fill the catalog. `in_web` is how many of each node's instances belong to `web`."""
 
     def added(node: str, body: Body) -> RecordChanged:
         key = body_key(body)

@@ -1,4 +1,4 @@
-"""`/v1/txn` on the catalog: verbs, conditions, and what it has to do with the keys."""
+"""`/v1/txn` with catalog operations: verbs, check-and-set, and mixing with KV operations."""
 
 import base64
 from typing import Any
@@ -111,7 +111,7 @@ async def test_a_compared_write_needs_the_index_that_is_there(
         assert await refused(client, stale) == [0]
     fresh = {kind: {**operation[kind], kind: {**body, "ModifyIndex": right}}}
     await done(client, fresh)
-    # Once only: it is another one by now, or none.
+    # A repeat fails, because the record has now been modified or deleted.
     assert await refused(client, fresh) == [0]
 
 

@@ -1,4 +1,4 @@
-"""Blocking queries, consistency modes, and answers that are kept."""
+"""Blocking queries, consistency modes and the response cache."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Requests for another data center: passed on whole, and answered by that one's router."""
+"""Forwarding of HTTP requests to another datacenter."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -23,7 +23,7 @@ Scenario = Callable[[Client, FakeAgent, FakeAgent], Coroutine[None, None, None]]
 
 
 def run_two(scenario: Scenario, *, is_server: bool = True) -> None:
-    """A scenario with the API of an agent of dc1, that agent, and a server of dc2."""
+    """Run a scenario with an API client for an agent in dc1, that agent, and a dc2 server."""
 
     async def main(client: Client, asked: FakeAgent) -> None:
         there = FakeAgent(config(datacenter="dc2", node="m1"))
@@ -107,7 +107,7 @@ def _node(name: str) -> NodeRecord:
 def test_a_session_without_a_node_is_for_the_agent_that_was_asked() -> None:
     async def scenario(client: Client, _: FakeAgent, __: FakeAgent) -> None:
         answer = await client.put("/v1/session/create?dc=dc2", json={"Name": "mine"})
-        # There is no such node there, as in Consul.
+        # As in Consul, this fails because that node is not in the remote catalog.
         assert (answer.status, answer.text) == (500, "Missing node registration")
 
     run_two(scenario)
@@ -218,7 +218,7 @@ def test_nothing_of_an_agents_own_is_reached_from_another_data_center(target: st
             try:
                 answer = await asked.remote.others["dc2"](request(method, target), 1.0)
             except RpcError as error:
-                assert error.code == "refused"  # noqa: PT017 -- or an answer, below
+                assert error.code == "refused"  # noqa: PT017 -- or a 405, checked below
             else:
                 assert isinstance(answer, list)
                 assert answer[0] == 405
@@ -321,7 +321,7 @@ def test_an_index_of_another_server_of_the_data_center_does_not_wait() -> None:
         assert (answer.status, answer.index) == (200, index)
         waiting = asyncio.create_task(client.get(f"/v1/catalog/nodes?dc=dc2&index={index}&wait=5m"))
         await asyncio.sleep(0.05)
-        assert not waiting.done(), "now it is known to be that server's"
+        assert not waiting.done(), "the index now belongs to the new server"
         waiting.cancel()
         await other.close()
 

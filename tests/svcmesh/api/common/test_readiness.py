@@ -1,4 +1,4 @@
-"""Answers from a catalog that is not whole yet, and from an agent that is alone."""
+"""Catalog reads before the first sync, and on an isolated agent."""
 
 import asyncio
 

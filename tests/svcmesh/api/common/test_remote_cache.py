@@ -1,4 +1,4 @@
-"""Kept answers of other data centers."""
+"""The cache of responses from other datacenters."""
 
 from svcmesh.api.common.remote_cache import CachePolicy, RemoteResponseCache
 from svcmesh.net.http.messages import Response
