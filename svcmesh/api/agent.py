@@ -61,9 +61,9 @@ Groups = dict[str, dict[str, str]]
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    shown = waiting(endpoints.reads, members)
+    list_members = waiting(endpoints.reads, members)
     endpoints.add("GET", "/v1/agent/self", self_, AGENT_READ, DcForwarding.OURS)
-    endpoints.add("GET", "/v1/agent/members", shown, asks(Resource.NODE), DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/members", list_members, asks(Resource.NODE), DcForwarding.OURS)
     endpoints.add("PUT", "/v1/agent/join/", join, AGENT_WRITE, DcForwarding.OURS)
     endpoints.add("PUT", "/v1/agent/leave", leave, AGENT_WRITE, DcForwarding.OURS)
     endpoints.add("PUT", "/v1/agent/reload", reload, AGENT_WRITE, DcForwarding.OURS)
@@ -73,7 +73,7 @@ async def self_(call: Call) -> Response:
     """Return this agent's configuration, gossip member entry and statistics."""
     parts = call.parts
     config = parts.config
-    where = parts.coordinates.of(config.node_name)
+    coordinate = parts.coordinates.of(config.node_name)
     return await json_response(
         call,
         {
@@ -86,7 +86,7 @@ async def self_(call: Call) -> Response:
                 "Version": f"{CONSUL_VERSION}+svcmesh.{parts.version}",
             },
             "DebugConfig": debug_config(config, node_id=parts.node_id, version=parts.version),
-            "Coord": None if where is None else coordinate_json(where),
+            "Coord": None if coordinate is None else coordinate_json(coordinate),
             "Member": member_json(parts.lan.pool.gossip.local),
             "Stats": stats(parts),
             "Meta": {**config.node_meta, "consul-network-segment": ""},
@@ -132,7 +132,7 @@ async def leave(call: Call) -> Response:
 async def reload(call: Call) -> Response:
     """Reload the configuration. With `?report`, list what was applied and what needs a restart."""
     try:
-        found = await asyncio.shield(call.parts.reloading.reload())
+        result = await asyncio.shield(call.parts.reloading.reload())
     except ConfigError as error:
         raise ApiError(500, str(error)) from error
     if call.param("report") is None:
@@ -140,9 +140,9 @@ async def reload(call: Call) -> Response:
     return await json_response(
         call,
         {
-            "Applied": found.applied_lines(),
-            "NeedsRestart": found.restart_lines(),
-            "Warnings": list(found.config.warnings),
+            "Applied": result.applied_lines(),
+            "NeedsRestart": result.restart_lines(),
+            "Warnings": list(result.config.warnings),
         },
     )
 
@@ -164,8 +164,8 @@ def stats(parts: AgentComponents) -> Groups:
     """Return the statistics that `svcmesh info` prints, by section, with string values."""
     table = parts.lan.members()
     view, leader = parts.view, leader_address(parts.store)
-    own = parts.lan.pool.gossip.local
-    is_leader = is_server(own.tags) and leader == server_address(own)
+    local = parts.lan.pool.gossip.local
+    is_leader = is_server(local.tags) and leader == server_address(local)
     counters, checks = parts.counters(), parts.local.running.table
     upstream = {} if parts.upstream is None else parts.upstream.stats()
     groups: dict[str, dict[str, object]] = {
@@ -197,7 +197,7 @@ def stats(parts: AgentComponents) -> Groups:
         "gossip": {**counters["gossip"]},
         **{name: {**group} for name, group in upstream.items()},
         **({"raft": {**raft}} if (raft := parts.store.stats()) else {}),
-        "rpc": {**counters["rpc"], **_callers(parts)},
+        "rpc": {**counters["rpc"], **_rpc_connection_stats(parts)},
         "runtime": {
             "arch": _ARCHITECTURES.get(platform.machine(), platform.machine()),
             "cpu_count": os.cpu_count() or 1,
@@ -226,7 +226,7 @@ def _counts(table: Sequence[Member]) -> dict[str, int]:
     }
 
 
-def _callers(parts: AgentComponents) -> dict[str, object]:
+def _rpc_connection_stats(parts: AgentComponents) -> dict[str, object]:
     """Return inbound RPC connection counts, including plaintext ones, to track a TLS rollout."""
     callers, expires = parts.calls.callers(), parts.calls.certificate_expires_utc
     hosts = Counter(callers.plain_hosts).most_common(HOSTS_MAX)

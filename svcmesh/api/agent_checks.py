@@ -46,13 +46,19 @@ def add_routes(endpoints: Endpoints) -> None:
 
 async def checks(call: Call) -> Response:
     """Return this agent's health checks, keyed by check ID."""
-    sight = sight_of(call)
+    acl_filter = sight_of(call)
 
-    def sees(row: _Row) -> bool:
+    def is_readable(row: _Row) -> bool:
         of_service = row.record.service_name
-        return sight.service(of_service) if row.record.service_id else sight.node(row.node.name)
+        return (
+            acl_filter.service(of_service)
+            if row.record.service_id
+            else acl_filter.node(row.node.name)
+        )
 
-    keep = all_of(None if sight.instances is None else sees, row_filter(call, selectors.CHECK))
+    keep = all_of(
+        None if acl_filter.instances is None else is_readable, row_filter(call, selectors.CHECK)
+    )
     running, node = call.parts.local.running, _Node(call.parts.config.node_name)
     records = await collect(map(running.find_check, sorted(running.table)))
     rows = [_Row(node, record) for record in records if record is not None]
@@ -75,7 +81,7 @@ async def check_results(call: Call) -> Response:
     table = call.parts.local.running.table
     states = await collect(table[check_id] for check_id in [*table] if check_id in table)
     probed = (state for state in states if state.definition.probe is not None)
-    return await json_response(call, {one.definition.id: one.last_result for one in probed})
+    return await json_response(call, {state.definition.id: state.last_result for state in probed})
 
 
 async def register(call: Call) -> Response:

@@ -31,7 +31,7 @@ _CODES: Final = {
 }
 """HTTP status codes by health status, ordered from best to worst."""
 
-_WORSE: Final = list(_CODES)
+_BEST_TO_WORST: Final = list(_CODES)
 
 
 def add_routes(endpoints: Endpoints) -> None:
@@ -51,7 +51,7 @@ async def by_id(call: Call) -> Response:
         return await _json(call, reason if _wants_text(call) else nothing, 404, reason)
     demand(call, Resource.SERVICE, AccessLevel.READ, definition.name)
     status, value = _health(call.parts, definition)
-    return await _answer(call, value, _CODES[status], status)
+    return await _respond(call, value, _CODES[status], status)
 
 
 async def by_name(call: Call) -> Response:
@@ -64,9 +64,9 @@ async def by_name(call: Call) -> Response:
         if definition.name == call.rest
     ]
     if not found:
-        return await _answer(call, [], 404, f"ServiceName {call.rest} Not Found")
-    worst = max((status for status, _ in found), key=_WORSE.index)
-    return await _answer(call, [value for _, value in found], _CODES[worst], worst)
+        return await _respond(call, [], 404, f"ServiceName {call.rest} Not Found")
+    worst = max((status for status, _ in found), key=_BEST_TO_WORST.index)
+    return await _respond(call, [value for _, value in found], _CODES[worst], worst)
 
 
 def _health(parts: AgentComponents, definition: ServiceDefinition) -> tuple[str, Json]:
@@ -76,7 +76,7 @@ def _health(parts: AgentComponents, definition: ServiceDefinition) -> tuple[str,
         status = MAINTENANCE
     else:
         statuses = {check.status for check in checks}
-        status = max(statuses, key=_WORSE.index, default=HealthStatus.PASSING.value)
+        status = max(statuses, key=_BEST_TO_WORST.index, default=HealthStatus.PASSING.value)
     return status, {
         "AggregatedStatus": status,
         "Service": definition_json(definition),
@@ -105,17 +105,21 @@ def _wants_text(call: Call) -> bool:
     return call.param("format") == "text" or accepted.startswith("text/plain")
 
 
-async def _answer(call: Call, value: object, code: int, reason: str) -> Response:
+async def _respond(call: Call, value: object, code: int, reason: str) -> Response:
     if not _wants_text(call):
         return await _json(call, value, code, reason)
-    headers = {**BASE_HEADERS, "Content-Type": "text/plain", "X-Consul-Reason": _line(reason)}
+    headers = {
+        **BASE_HEADERS,
+        "Content-Type": "text/plain",
+        "X-Consul-Reason": _header_value(reason),
+    }
     return Response(reason.encode("utf-8", "replace"), headers, code)
 
 
 async def _json(call: Call, value: object, code: int, reason: str) -> Response:
-    return await json_response(call, value, {"X-Consul-Reason": _line(reason)}, code)
+    return await json_response(call, value, {"X-Consul-Reason": _header_value(reason)}, code)
 
 
-def _line(text: str) -> str:
+def _header_value(text: str) -> str:
     """Replace unprintable characters so that text from a request is safe in a header."""
     return "".join(char if char.isprintable() else " " for char in text)

@@ -75,11 +75,11 @@ class ServiceList:
             return answers[key]
         rows = _by_id(services)  # Capture the services now, in case they change before encoding.
 
-        async def make() -> Response:
+        async def build() -> Response:
             answers[key] = await json_response(call, rows)
             return answers[key]
 
-        return make()
+        return build()
 
 
 def _by_id(services: Mapping[str, ServiceDefinition], keep: RowTest | None = None) -> Rows:

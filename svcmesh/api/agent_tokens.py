@@ -36,8 +36,8 @@ def _check(call: Call) -> None:
 
 async def put(call: Call) -> Response:
     """Set one of the agent's ACL tokens. An empty value clears it."""
-    judge = call.parts.judge
-    if judge is None:
+    resolver = call.parts.judge
+    if resolver is None:
         raise ApiError(401, "ACL support disabled")
     kind = _KINDS.get(call.rest)
     if kind is None:
@@ -45,5 +45,5 @@ async def put(call: Call) -> Response:
     fields = await read_fields(call.request)
     secret = fields.string("Token")
     fields.finish()
-    await judge.put_own(kind, secret)
+    await resolver.put_own(kind, secret)
     return empty_response()

@@ -81,12 +81,12 @@ def nodes(call: Call) -> Read:
 
 def services(call: Call) -> Read:
     """List service names with their tags."""
-    has_meta, view, sight = node_meta(call), call.parts.view, sight_of(call)
+    has_meta, view, acl_filter = node_meta(call), call.parts.view, sight_of(call)
     matches = row_filter(call, selectors.CATALOG_SERVICE)
     if has_meta is None and matches is None:
-        return Read((SERVICES,), lambda: sight.by_service(view.service_tags()))
+        return Read((SERVICES,), lambda: acl_filter.by_service(view.service_tags()))
     topics = (SERVICES, NODES) if matches is None else (INSTANCES,)
-    keep = all_of(sight.instances, matches)
+    keep = all_of(acl_filter.instances, matches)
     return Read(topics, lambda: IncrementalJson(lambda: _tags_on(view.nodes(), has_meta, keep)))
 
 
@@ -133,14 +133,14 @@ def node_services(call: Call) -> Read:
 
 
 def _node(call: Call, *, as_list: bool) -> Read:
-    name, view, sight = call.rest, call.parts.view, sight_of(call)
-    keep = all_of(sight.instances, row_filter(call, selectors.NODE_SERVICE))
-    named = view.node(name)
-    other = view.node_by_id(name.lower()) if named is None else None
+    name, view, acl_filter = call.rest, call.parts.view, sight_of(call)
+    keep = all_of(acl_filter.instances, row_filter(call, selectors.NODE_SERVICE))
+    by_name = view.node(name)
+    by_id = view.node_by_id(name.lower()) if by_name is None else None
 
     def build() -> object:
         found = view.node(name) or view.node_by_id(name.lower())
-        if found is None or not sight.node(found.name):
+        if found is None or not acl_filter.node(found.name):
             return {"Node": None, "Services": None} if as_list else None
         return Rows(
             [row for _, row in sorted(found.services.items())],
@@ -153,7 +153,7 @@ def _node(call: Call, *, as_list: bool) -> Read:
         )
 
     # Do not cache lookups by ID prefix: no topic signals another node with the same prefix.
-    return Read((node_topic(other.name if other else name),), build, is_kept=named is not None)
+    return Read((node_topic(by_id.name if by_id else name),), build, is_kept=by_name is not None)
 
 
 async def datacenters(call: Call) -> Response:

@@ -18,67 +18,69 @@ from svcmesh.net.http.responses import json_response
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    answer = waiting(endpoints.reads, consistency)
-    endpoints.add("GET", "/v1/agent/consistency", answer, AGENT_READ, DcForwarding.OURS)
+    handler = waiting(endpoints.reads, consistency)
+    endpoints.add("GET", "/v1/agent/consistency", handler, AGENT_READ, DcForwarding.OURS)
 
 
 async def consistency(call: Call) -> Response:
     """Report the latest catalog comparison with each peer, omitting nodes that ACLs hide."""
-    sight = sight_of(call)
+    acl_filter = sight_of(call)
     report = call.parts.consistency.report()
     peers = [
-        replace(peer, differences=tuple(one for one in peer.differences if sight.node(one.node)))
+        replace(
+            peer, differences=tuple(diff for diff in peer.differences if acl_filter.node(diff.node))
+        )
         for peer in report.peers
-        if sight.node(peer.name)
+        if acl_filter.node(peer.name)
     ]
     report = replace(report, peers=tuple(peers))
     node = call.parts.config.node_name
     # Leave comparison times out of the index, so that they do not wake blocking queries.
-    gist = [
-        (peer.name, peer.agrees, [one.node for one in peer.differences]) for peer in report.peers
+    summary = [
+        (peer.name, peer.agrees, [diff.node for diff in peer.differences]) for peer in report.peers
     ]
-    headers = {INDEX: index_of(repr((report.agrees, report.is_ready, gist)).encode())}
-    shown = report_json(report, node=node, now_utc=time.time())
-    return await json_response(call, shown, headers)
+    headers = {INDEX: index_of(repr((report.agrees, report.is_ready, summary)).encode())}
+    body = report_json(report, node=node, now_utc=time.time())
+    return await json_response(call, body, headers)
 
 
 def report_json(report: Report, *, node: str, now_utc: float) -> dict[str, object]:
     """Render a consistency report as JSON, converting ages to timestamps using `now_utc`."""
 
-    def instant(ago_s: float) -> str:
+    def timestamp(ago_s: float) -> str:
         return instant_string(now_utc - ago_s)
 
     return {
         "Node": node,
         "Agrees": report.agrees,
-        "Since": instant(report.since_s),
+        "Since": timestamp(report.since_s),
         "LagSeconds": round(report.lag_s, 3),
         "Fingerprint": f"{report.fingerprint:016x}",
         "Ready": report.is_ready,
-        "Peers": [_peer_json(peer, instant) for peer in report.peers],
+        "Peers": [_peer_json(peer, timestamp) for peer in report.peers],
     }
 
 
-def _peer_json(peer: PeerReport, instant: Callable[[float], str]) -> dict[str, object]:
+def _peer_json(peer: PeerReport, timestamp: Callable[[float], str]) -> dict[str, object]:
     was_compared = peer.agrees is not None
     return {
         "Node": peer.name,
         "Agrees": peer.agrees,
-        "Since": instant(peer.since_s) if was_compared else None,
-        "Compared": instant(peer.compared_s) if was_compared else None,
+        "Since": timestamp(peer.since_s) if was_compared else None,
+        "Compared": timestamp(peer.compared_s) if was_compared else None,
         "DifferingBuckets": peer.differing_buckets,
-        "Differences": [_difference_json(one, instant) for one in peer.differences],
+        "Differences": [_difference_json(diff, timestamp) for diff in peer.differences],
     }
 
 
-def _difference_json(one: NamedDifference, instant: Callable[[float], str]) -> dict[str, object]:
+def _difference_json(one: NamedDifference, timestamp: Callable[[float], str]) -> dict[str, object]:
     return {
         "Node": one.node,
         "External": one.is_external,
         "Ours": _version_json(one.ours),
         "Theirs": _version_json(one.theirs),
         "WeLack": one.we_lack,
-        "Since": instant(one.age_s),
+        "Since": timestamp(one.age_s),
     }
 
 

@@ -45,11 +45,11 @@ def node(call: Call) -> Read:
     parts, name, segment = call.parts, call.rest, call.param("segment")
 
     def build() -> object:
-        where = parts.coordinates.of(name)
-        if where is None or segment:
+        coordinate = parts.coordinates.of(name)
+        if coordinate is None or segment:
             raise ApiError(404, "")
         row = parts.view.node(name)
-        return [_entry_json((name if row is None else row.name, where))]
+        return [_entry_json((name if row is None else row.name, coordinate))]
 
     return Read((COORDINATES,), build)
 
@@ -77,13 +77,13 @@ async def update(call: Call) -> Response:
     fields = await read_fields(call.request)
     name, segment = fields.string("Node"), fields.string("Segment")
     datacenter = fields.string("Datacenter")
-    where = _coordinate(fields.nested("Coord"))
+    coordinate = _coordinate(fields.nested("Coord"))
     fields.string("Token")
     fields.finish()
     if segment:
         raise ApiError(500, "Network segments are not supported")
-    if (there := elsewhere(call, datacenter)) is not None:
-        return await forward_write(call, there)
+    if (remote := elsewhere(call, datacenter)) is not None:
+        return await forward_write(call, remote)
     await whole_catalog(call)
     view = call.parts.view
     row = view.node(name)
@@ -94,7 +94,7 @@ async def update(call: Call) -> Response:
     if row.is_own:
         raise ApiError(500, f'node "{row.name}" has an agent, which sets its own coordinate')
     # Do not wait for the disk write, because the next measurement will arrive soon.
-    publish(call.parts.catalog, row.name, [replace(row.body, coordinate=where)])
+    publish(call.parts.catalog, row.name, [replace(row.body, coordinate=coordinate)])
     return empty_response()
 
 
@@ -113,20 +113,20 @@ def coordinate_json(where: Coordinate) -> dict[str, object]:
 
 
 def _entry_json(entry: tuple[str, Coordinate]) -> dict[str, object]:
-    name, where = entry
-    return {"Node": name, "Segment": "", "Coord": coordinate_json(where)}
+    name, coordinate = entry
+    return {"Node": name, "Segment": "", "Coord": coordinate_json(coordinate)}
 
 
 def _coordinate(fields: JsonFields | None) -> Coordinate:
     if fields is None:
         raise ApiError(400, "Request decode failed: a coordinate (Coord) is missing")
-    where = Coordinate(
+    coordinate = Coordinate(
         fields.numbers("Vec"),
         fields.number("Error"),
         fields.number("Adjustment"),
         fields.number("Height"),
     )
     fields.finish()
-    if not is_believable(where):
+    if not is_believable(coordinate):
         raise ApiError(500, "incompatible coordinate")
-    return where
+    return coordinate

@@ -41,7 +41,9 @@ def debug_config(config: AgentConfig, *, node_id: str, version: str) -> dict[str
         "BindAddr": config.bind_addr,
         "Bootstrap": config.bootstrap,
         "BootstrapExpect": config.bootstrap_expect,
-        "AllowWriteHTTPFrom": [str(one) for one in config.http_config.allow_write_http_from],
+        "AllowWriteHTTPFrom": [
+            str(network) for network in config.http_config.allow_write_http_from
+        ],
         "CheckOutputMaxSize": config.check_output_max_size,
         "CheckUpdateInterval": duration_string(config.check_update_interval_s),
         "CAFile": config.tls.defaults.ca_file,
@@ -104,8 +106,8 @@ def debug_config(config: AgentConfig, *, node_id: str, version: str) -> dict[str
         "GossipWANRetransmitMult": gossip_wan.retransmit_mult,
         "GossipWANSuspicionMult": gossip_wan.suspicion_mult,
         "HTTPAddrs": [
-            one if one.startswith(UNIX) else _url("tcp", one, ports.http)
-            for one in config.http_addrs
+            address if address.startswith(UNIX) else _url("tcp", address, ports.http)
+            for address in config.http_addrs
         ],
         "HTTPBlockEndpoints": list(config.http_config.block_endpoints),
         "HTTPMaxConnsPerClient": config.limits.http_max_conns_per_client,

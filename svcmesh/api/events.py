@@ -19,13 +19,13 @@ from svcmesh.net.http.responses import json_response
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    fires = takes(Resource.EVENT, AccessLevel.WRITE, in_path)
-    sees = asks(Resource.EVENT, unseen=_unseen)
-    endpoints.add("PUT", "/v1/event/fire/", fire, fires, DcForwarding.ANY, argument="name")
-    endpoints.add("GET", "/v1/event/list", partial(list_, endpoints.reads), sees, DcForwarding.OURS)
+    write = takes(Resource.EVENT, AccessLevel.WRITE, in_path)
+    read = asks(Resource.EVENT, unseen=_missing_read_access)
+    endpoints.add("PUT", "/v1/event/fire/", fire, write, DcForwarding.ANY, argument="name")
+    endpoints.add("GET", "/v1/event/list", partial(list_, endpoints.reads), read, DcForwarding.OURS)
 
 
-def _unseen(call: Call, rights: Authorizer) -> RequiredAccess | None:
+def _missing_read_access(call: Call, rights: Authorizer) -> RequiredAccess | None:
     """Return the missing permission if `?name=` is unreadable, so that the denial is recorded.
 
     Without a record, a watch on that event would block forever with no explanation.

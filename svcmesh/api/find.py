@@ -20,13 +20,13 @@ from svcmesh.net.http.responses import json_response
 from svcmesh.store.forwarding.search import SearchRequest
 from svcmesh.store.results import NoLeaderError, StoreError
 
-PLACES: Final = ("catalog", "store", "values")
+SCOPES: Final = ("catalog", "store", "values")
 """The values of `?in=`: the catalog, the Raft state store, and the values of KV entries."""
 ACTIONS_SHOWN: Final = 5
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    about = asks(
+    permission = asks(
         Resource.NODE,
         Resource.SERVICE,
         Resource.KEY,
@@ -34,7 +34,7 @@ def add_routes(endpoints: Endpoints) -> None:
         Resource.SESSION,
         Resource.ACL,
     )
-    endpoints.add("GET", "/v1/agent/find", find, about, DcForwarding.ANY)
+    endpoints.add("GET", "/v1/agent/find", find, permission, DcForwarding.ANY)
 
 
 async def find(call: Call) -> Response:
@@ -44,28 +44,28 @@ async def find(call: Call) -> Response:
     this.
     """
     config = call.parts.config
-    wanted = read_wanted(call.param("text") or "", filter(None, (config.domain, config.alt_domain)))
-    if not wanted.texts:
+    query = read_wanted(call.param("text") or "", filter(None, (config.domain, config.alt_domain)))
+    if not query.texts:
         raise ApiError(400, "Missing search text")
-    most, places = limit(call, SHOWN, most=SHOWN_MAX), _places(call)
+    max_matches, scopes = limit(call, SHOWN, most=SHOWN_MAX), _scopes(call)
     found, totals, missing = list[tuple[int, Match]](), dict[str, int](), ""
-    if "catalog" in places:
-        found += await _in_catalog(call, wanted, most, totals)
-        if (thing := without_deed(wanted)) is not None:
-            found += await _actions(call, thing)
-    if "store" in places or "values" in places:
-        asked = SearchRequest(
-            wanted.texts, most, "values" in places, config.acl.enable_key_list_policy
+    if "catalog" in scopes:
+        found += await _in_catalog(call, query, max_matches, totals)
+        if (target := without_deed(query)) is not None:
+            found += await _actions(call, target)
+    if "store" in scopes or "values" in scopes:
+        search_request = SearchRequest(
+            query.texts, max_matches, "values" in scopes, config.acl.enable_key_list_policy
         )
         try:
-            in_store = await call.parts.store.search.find(asked, rights_of(call))
+            in_store = await call.parts.store.search.find(search_request, rights_of(call))
         except (NoLeaderError, StoreError) as error:
-            missing = f"keys, sessions and ACLs: {_why(error)}"
+            missing = f"keys, sessions and ACLs: {_error_text(error)}"
         else:
             totals |= in_store.totals
             found += [
-                (one.rank, Match(one.kind, one.name, one.why, one.id, one.node))
-                for one in in_store.matches
+                (hit.rank, Match(hit.kind, hit.name, hit.why, hit.id, hit.node))
+                for hit in in_store.matches
             ]
     return await json_response(
         call,
@@ -77,14 +77,14 @@ async def find(call: Call) -> Response:
     )
 
 
-def _places(call: Call) -> list[str]:
-    places = (call.param("in") or "catalog,store").split(",")
-    if unknown := next((one for one in places if one not in PLACES), None):
-        raise ApiError(400, f'Invalid in: "{unknown}" is not one of {", ".join(PLACES)}')
-    return places
+def _scopes(call: Call) -> list[str]:
+    scopes = (call.param("in") or "catalog,store").split(",")
+    if unknown := next((scope for scope in scopes if scope not in SCOPES), None):
+        raise ApiError(400, f'Invalid in: "{unknown}" is not one of {", ".join(SCOPES)}')
+    return scopes
 
 
-def _why(error: Exception) -> str:
+def _error_text(error: Exception) -> str:
     return "no server is reachable" if isinstance(error, NoLeaderError) else str(error)
 
 
@@ -94,14 +94,14 @@ async def _in_catalog(
     best: TopMatches[Found] = TopMatches(most)
     await in_turns(CatalogSearch(call.parts.view, wanted, sight_of(call)).find(best))
     totals |= best.totals
-    made = ((rank, make()) for _, rank, make in best.ranked())
-    return [(rank, match) for rank, match in made if match is not None]
+    matches = ((rank, make()) for _, rank, make in best.ranked())
+    return [(rank, match) for rank, match in matches if match is not None]
 
 
-async def _actions(call: Call, thing: SearchQuery) -> list[tuple[int, Match]]:
-    found = await _in_catalog(call, thing, ACTIONS_SHOWN, {})
-    made = ((rank, maintenance_of(match, call.parts.view)) for rank, match in found)
-    return [(rank, match) for rank, match in made if match is not None][:ACTIONS_SHOWN]
+async def _actions(call: Call, target: SearchQuery) -> list[tuple[int, Match]]:
+    found = await _in_catalog(call, target, ACTIONS_SHOWN, {})
+    matches = ((rank, maintenance_of(match, call.parts.view)) for rank, match in found)
+    return [(rank, match) for rank, match in matches if match is not None][:ACTIONS_SHOWN]
 
 
 def _by_kind(found: list[tuple[int, Match]]) -> list[Match]:
@@ -110,5 +110,5 @@ def _by_kind(found: list[tuple[int, Match]]) -> list[Match]:
     for rank, match in found:
         best[match.kind] = min(rank, best.get(match.kind, rank))
     kinds = list(best)
-    found.sort(key=lambda one: (best[one[1].kind], kinds.index(one[1].kind)))
+    found.sort(key=lambda entry: (best[entry[1].kind], kinds.index(entry[1].kind)))
     return [match for _, match in found]

@@ -108,8 +108,8 @@ def _checks(
 ) -> Read:
     on_node, distance = node_meta(call), near(call)
     has_meta: RowTest | None = None if on_node is None else lambda row: on_node(row.node)
-    sees = sight_of(call).checks
-    keep = all_of(has_shown_node, sees, also, has_meta, row_filter(call, selectors.CHECK))
+    is_readable = sight_of(call).checks
+    keep = all_of(has_shown_node, is_readable, also, has_meta, row_filter(call, selectors.CHECK))
     return Read(
         (topic,) if on_node is None else (topic, NODES),
         lambda: Rows(

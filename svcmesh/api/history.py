@@ -28,7 +28,7 @@ from svcmesh.store.results import ConsistencyMode, NoLeaderError, StoreError
 from svcmesh.store.state.recent_keys import RecentKeys
 
 KEYS: Final = "keys"
-SUBJECTS: Final = (*(one.value for one in Subject), KEYS)
+SUBJECTS: Final = (*(subject.value for subject in Subject), KEYS)
 SINCE: Final = "24h"
 LINES: Final = 200
 LINES_MAX: Final = 2000
@@ -42,9 +42,9 @@ INDEX: Final = "X-Consul-Index"
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    about = asks(Resource.NODE, Resource.SERVICE, Resource.KEY)
+    permission = asks(Resource.NODE, Resource.SERVICE, Resource.KEY)
     endpoints.add(
-        "GET", "/v1/agent/history", partial(history, endpoints.reads), about, DcForwarding.ANY
+        "GET", "/v1/agent/history", partial(history, endpoints.reads), permission, DcForwarding.ANY
     )
 
 
@@ -54,7 +54,7 @@ async def history(reads: ReadService, call: Call) -> Response:
     With `?index=`, block until there is a new change. If no server is reachable, KV changes are
     omitted, and `Missing` reports this.
     """
-    known, wait_s = wait_options(call)
+    known_index, wait_s = wait_options(call)
     deadline_at = asyncio.get_running_loop().time() + wait_s
     while True:
         number, now_utc = call.parts.changes.last_number, time.time()
@@ -62,18 +62,18 @@ async def history(reads: ReadService, call: Call) -> Response:
         until_utc = _time(call, "until", "0s", now_utc)
         if since_utc >= until_utc:
             raise ApiError(400, "Invalid since: must be earlier than until")
-        news, keys_index, missing = await _key_news(call, since_utc, until_utc)
+        key_changes, keys_index, missing = await _key_changes(call, since_utc, until_utc)
         # Both numbers only increase, so their sum changes whenever either one does.
-        index = 1 + await in_turns(_last_seen(call, until_utc))
-        index += 0 if missing else max((one.changed_at for one in news), default=1)
-        if index != known:
+        index = 1 + await in_turns(_last_readable_change(call, until_utc))
+        index += 0 if missing else max((change.changed_at for change in key_changes), default=1)
+        if index != known_index:
             break
         if not await _has_changed(reads, call, number, keys_index, deadline_at):
-            known = 0  # timed out: respond with the unchanged result
-    most, wanted = limit(call, LINES, most=LINES_MAX), _subjects(call)
-    log, sight = call.parts.changes, sight_of(call)
+            known_index = 0  # timed out: respond with the unchanged result
+    max_lines, subjects = limit(call, LINES, most=LINES_MAX), _subjects(call)
+    log, acl_filter = call.parts.changes, sight_of(call)
     changes = log.between(since_utc, until_utc)
-    seen = await collect(changes, sight.change)
+    readable = await collect(changes, acl_filter.change)
     difference = await in_turns(
         compare(
             changes,
@@ -81,20 +81,20 @@ async def history(reads: ReadService, call: Call) -> Response:
             # Downtime before the start of the change log is unknown.
             since_utc=max(since_utc, log.whole_since_utc),
             until_utc=until_utc,
-            sight=sight,
+            sight=acl_filter,
         )
     )
-    told = await in_turns(tell(seen))
-    lines: list[ChangeGroup | KeyGroup] = [line for line in told if line.subject in wanted]
-    if KEYS in wanted:
-        lines += await in_turns(in_groups(news, window_ms=TOGETHER_S * 1000))
+    groups = await in_turns(tell(readable))
+    lines: list[ChangeGroup | KeyGroup] = [line for line in groups if line.subject in subjects]
+    if KEYS in subjects:
+        lines += await in_turns(in_groups(key_changes, window_ms=TOGETHER_S * 1000))
         lines.sort(key=_at_utc, reverse=True)
-    keys = await in_turns(in_groups(news, window_ms=float("inf")))
-    shown = {
+    keys = await in_turns(in_groups(key_changes, window_ms=float("inf")))
+    body = {
         "Since": instant_string(since_utc),
         "Until": instant_string(until_utc),
         "KnownSince": instant_string(log.whole_since_utc),
-        "Away": [_away_json(one) for one in changes if one.what is ChangeKind.AWAY],
+        "Away": [_away_json(change) for change in changes if change.what is ChangeKind.AWAY],
         "Difference": {
             "Services": await collect(map(_versions_json, difference.services)),
             "NewNodes": difference.new_nodes,
@@ -103,24 +103,24 @@ async def history(reads: ReadService, call: Call) -> Response:
             "Keys": await collect(map(_keys_json, keys)),
         },
         "Changes": await collect(
-            _line_json(one) if isinstance(one, ChangeGroup) else _key_line_json(one)
-            for one in lines[:most]
+            _line_json(line) if isinstance(line, ChangeGroup) else _key_line_json(line)
+            for line in lines[:max_lines]
         ),
         "ChangeCount": len(lines),
         "Missing": missing,
     }
-    return await json_response(call, shown, {INDEX: str(index)})
+    return await json_response(call, body, {INDEX: str(index)})
 
 
-def _last_seen(call: Call, until_utc: float) -> Generator[None, None, int]:
+def _last_readable_change(call: Call, until_utc: float) -> Generator[None, None, int]:
     """Return the number of the last readable change up to `until_utc`, or 0 if there is none."""
-    sight = sight_of(call)
-    for number, one in reversed(call.parts.changes.after(0)):
+    acl_filter = sight_of(call)
+    for number, change in reversed(call.parts.changes.after(0)):
         yield
         if (
-            one.at_utc <= until_utc
-            and sight.service(one.service)
-            and (not one.node or sight.node(one.node))
+            change.at_utc <= until_utc
+            and acl_filter.service(change.service)
+            and (not change.node or acl_filter.node(change.node))
         ):
             return number
     return 0
@@ -131,7 +131,7 @@ async def _has_changed(
 ) -> bool:
     """Wait for a new catalog or KV change, readable or not. Return False on timeout or shutdown."""
     loop, waiting = asyncio.get_running_loop(), reads.waiting
-    look_at = loop.time() + LOOK_S
+    next_poll_at = loop.time() + LOOK_S
     keys = asyncio.create_task(_change_of_keys(call, keys_index))
     try:
         while call.parts.changes.last_number == number and not keys.done():
@@ -144,7 +144,7 @@ async def _has_changed(
     finally:
         await end_all([keys])
     # Rate-limit rebuilds, since most changes may be unreadable. Only shutdown ends this early.
-    await waiting.next_change((), min(deadline_at, look_at))
+    await waiting.next_change((), min(deadline_at, next_poll_at))
     await judge_again(call)
     return True
 
@@ -194,28 +194,28 @@ def _subjects(call: Call) -> frozenset[str]:
     return given or frozenset(SUBJECTS)
 
 
-async def _key_news(
+async def _key_changes(
     call: Call, since_utc: float, until_utc: float
 ) -> tuple[list[RecentKeys], int, str]:
     """Return the keys changed in the time range, the KV index, and an error message or ""."""
     try:
-        answer = await call.parts.store.service.query(
+        result = await call.parts.store.service.query(
             "kv.news", int(since_utc * 1000), mode=ConsistencyMode.STALE
         )
     except NoLeaderError:
         return [], 0, "keys: no server is reachable"
     except StoreError as error:
         return [], 0, f"keys: {error}"
-    rows: list[Any] = answer.value
+    rows: list[Any] = result.value
     found = await collect(RecentKeys(*row) for row in rows if row[2] <= until_utc * 1000)
     if call.parts.config.acl.enable_key_list_policy:
-        rights = rights_of(call)
+        authorizer = rights_of(call)
         found = await collect(
-            found, lambda one: rights.allows(Resource.KEY, AccessLevel.LIST, one.key)
+            found, lambda change: authorizer.allows(Resource.KEY, AccessLevel.LIST, change.key)
         )
-    elif (sees := sight_of(call).named(Resource.KEY, itemgetter(0))) is not None:
-        found = await collect(found, sees)
-    return found, answer.index, ""
+    elif (is_readable := sight_of(call).named(Resource.KEY, itemgetter(0))) is not None:
+        found = await collect(found, is_readable)
+    return found, result.index, ""
 
 
 def _away_json(one: Change) -> dict[str, str]:

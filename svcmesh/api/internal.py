@@ -61,11 +61,11 @@ def add_routes(endpoints: Endpoints) -> None:
 
 def services(summaries: Summaries, call: Call) -> Read:
     """List every service with its instance count, nodes and check counts by status."""
-    view, sight = call.parts.view, sight_of(call)
+    view, acl_filter = call.parts.view, sight_of(call)
     matches = row_filter(call, selectors.HEALTH)
-    keep = all_of(sight.instances, matches)
+    keep = all_of(acl_filter.instances, matches)
 
-    def whole(name: str) -> Generator[None, None, orjson.Fragment]:
+    def cached_summary(name: str) -> Generator[None, None, orjson.Fragment]:
         """Return a service's unfiltered summary, rebuilding it only if it changed."""
         index = view.topic_index((service_topic(name), service_checks_topic(name)))
         if summaries.get(name, (0,))[0] != index:
@@ -73,11 +73,11 @@ def services(summaries: Summaries, call: Call) -> Read:
             summaries[name] = index, orjson.Fragment(json_bytes(summary))
         return summaries[name][1]
 
-    def make() -> Generator[None, None, Rows]:
+    def build() -> Generator[None, None, Rows]:
         found: list[object] = []
-        for name in list(sight.by_service(view.service_tags())):
+        for name in list(acl_filter.by_service(view.service_tags())):
             if keep is None:
-                found.append((yield from whole(name)))
+                found.append((yield from cached_summary(name)))
                 continue
             summary = yield from _summary(name, view.service(name), keep)
             # With `?filter=`, omit services that have no matching instance.
@@ -85,36 +85,36 @@ def services(summaries: Summaries, call: Call) -> Read:
                 found.append(summary)
         return Rows(found, lambda summary: summary)
 
-    return Read((SERVICES, NODES, CHECKS), lambda: IncrementalJson(make), is_kept=matches is None)
+    return Read((SERVICES, NODES, CHECKS), lambda: IncrementalJson(build), is_kept=matches is None)
 
 
 def nodes(call: Call) -> Read:
     """List every node with its services and checks."""
-    view, sight = call.parts.view, sight_of(call)
-    keep = row_filter(call, selectors.node_info(sight))
-    is_there = all_of(is_shown, sight.nodes, keep)
+    view, acl_filter = call.parts.view, sight_of(call)
+    keep = row_filter(call, selectors.node_info(acl_filter))
+    is_included = all_of(is_shown, acl_filter.nodes, keep)
 
-    def make() -> Generator[None, None, Rows]:
+    def build() -> Generator[None, None, Rows]:
         found: list[object] = []
         for row in view.nodes():
-            if is_there is None or is_there(row):
-                found.append((yield from _node_steps(row, sight)))
+            if is_included is None or is_included(row):
+                found.append((yield from _node_steps(row, acl_filter)))
             yield
         return Rows(found, lambda shown: shown)
 
     # Not cached, because none of these topics covers the instances of all services.
-    return Read((NODES, SERVICES, CHECKS), lambda: IncrementalJson(make), is_kept=False)
+    return Read((NODES, SERVICES, CHECKS), lambda: IncrementalJson(build), is_kept=False)
 
 
 def node(call: Call) -> Read:
     """Return one node with its services and checks."""
-    name, view, sight = call.rest, call.parts.view, sight_of(call)
+    name, view, acl_filter = call.rest, call.parts.view, sight_of(call)
 
     def build() -> object:
         found = view.node(name)
-        if found is None or not sight.node(found.name):
+        if found is None or not acl_filter.node(found.name):
             raise ApiError(404, "")
-        return IncrementalJson(partial(_node_steps, found, sight))
+        return IncrementalJson(partial(_node_steps, found, acl_filter))
 
     return Read((node_topic(name), node_checks_topic(name)), build)
 
@@ -139,7 +139,7 @@ def _summary(
                 kind = row.record.kind
                 proxied.add(row.record.stands_for)
             # As in Consul, the checks of a node count for each of its instances.
-            counts.update(one.record.status for one in chain(row.checks, row.node.node_checks))
+            counts.update(check.record.status for check in chain(row.checks, row.node.node_checks))
         yield
     return {
         **({"Kind": kind, "ProxyFor": sorted(proxied)} if kind else {}),
@@ -157,24 +157,24 @@ def _summary(
 
 def _node_steps(row: NodeRow, sight: ResultFilter) -> Generator[None, None, orjson.Fragment]:
     """Encode a node with its services and checks incrementally, since there may be thousands."""
-    shown = node_json(row)
+    fields = node_json(row)
     value: Json = {
-        name: shown[name] for name in ("ID", "Node", "Address", "TaggedAddresses", "Meta")
+        name: fields[name] for name in ("ID", "Node", "Address", "TaggedAddresses", "Meta")
     }
     rows: tuple[tuple[str, Iterable[ServiceRow | CheckRow], RowTest | None, Render], ...] = (
         (
             "Services",
-            [one for _, one in sorted(row.services.items())],
+            [service for _, service in sorted(row.services.items())],
             sight.instances,
             node_service_json,
         ),
         ("Checks", [*row.all_checks()], sight.checks, _check_json),
     )
-    for name, each, sees, render in rows:
-        found, keep = list[orjson.Fragment](), all_of(has_shown_node, sees)
-        for one in each:
-            if keep is None or keep(one):
-                found.append(orjson.Fragment(json_bytes(render(one))))
+    for name, items, is_readable, render in rows:
+        found, keep = list[orjson.Fragment](), all_of(has_shown_node, is_readable)
+        for item in items:
+            if keep is None or keep(item):
+                found.append(orjson.Fragment(json_bytes(render(item))))
             yield
         value[name] = found
     return orjson.Fragment(json_bytes(value))

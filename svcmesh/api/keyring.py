@@ -21,13 +21,13 @@ _LAN, _WAN = "LAN", "WAN"
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    path, changes = "/v1/operator/keyring", takes(Resource.KEYRING, AccessLevel.WRITE)
+    path, write = "/v1/operator/keyring", takes(Resource.KEYRING, AccessLevel.WRITE)
     endpoints.add(
         "GET", path, list_keys, takes(Resource.KEYRING, AccessLevel.READ), DcForwarding.OURS
     )
-    endpoints.add("POST", path, _change(KeyOperation.INSTALL), changes, DcForwarding.OURS)
-    endpoints.add("PUT", path, _change(KeyOperation.USE), changes, DcForwarding.OURS)
-    endpoints.add("DELETE", path, _change(KeyOperation.REMOVE), changes, DcForwarding.OURS)
+    endpoints.add("POST", path, _change(KeyOperation.INSTALL), write, DcForwarding.OURS)
+    endpoints.add("PUT", path, _change(KeyOperation.USE), write, DcForwarding.OURS)
+    endpoints.add("DELETE", path, _change(KeyOperation.REMOVE), write, DcForwarding.OURS)
     endpoints.add("PUT", "/v1/agent/force-leave/", force_leave, OPERATOR_WRITE, DcForwarding.OURS)
 
 
@@ -36,11 +36,11 @@ async def list_keys(call: Call) -> Response:
     listing = KeyChange(KeyOperation.LIST, b"", _relay_factor(call), is_lans=False)
     reports = dict[str, KeyReport]()
     if not _local_only(call):
-        await _ask_wan(call, listing, reports)
+        await _run_on_wan(call, listing, reports)
     if "wan" not in call.params:
-        reports[_LAN] = await _ask_lan(call, listing)
+        reports[_LAN] = await _run_on_lan(call, listing)
     datacenter = call.parts.view.datacenter
-    _refuse_incomplete(reports, datacenter)
+    _raise_if_incomplete(reports, datacenter)
     return await json_response(
         call, [_ring(report, pool, datacenter) for pool, report in reports.items()]
     )
@@ -69,15 +69,15 @@ def _change(operation: KeyOperation) -> Handler:
                 "Bad request: Invalid use of local-only: "
                 "local-only can only be set for list requests",
             )
-        is_lans = "wan" not in call.params
-        wanted = KeyChange(operation, await _key(call), relay_factor, is_lans)
+        includes_lan = "wan" not in call.params
+        key_change = KeyChange(operation, await _key(call), relay_factor, includes_lan)
         datacenter = call.parts.view.datacenter
         reports = dict[str, KeyReport]()
-        await _ask_wan(call, wanted, reports)
+        await _run_on_wan(call, key_change, reports)
         # If the WAN pool failed, leave the LAN pool unchanged.
-        _refuse_incomplete(reports, datacenter)
-        if is_lans:
-            _refuse_incomplete({_LAN: await _ask_lan(call, wanted)}, datacenter)
+        _raise_if_incomplete(reports, datacenter)
+        if includes_lan:
+            _raise_if_incomplete({_LAN: await _run_on_lan(call, key_change)}, datacenter)
         return empty_response()
 
     return change
@@ -108,7 +108,7 @@ async def force_leave(call: Call) -> Response:
     return empty_response()
 
 
-async def _ask_wan(call: Call, change: KeyChange, reports: dict[str, KeyReport]) -> None:
+async def _run_on_wan(call: Call, change: KeyChange, reports: dict[str, KeyReport]) -> None:
     """Run a keyring operation on the WAN pool, if there is one, and add its report to `reports`.
 
     Raises:
@@ -125,7 +125,7 @@ async def _ask_wan(call: Call, change: KeyChange, reports: dict[str, KeyReport])
         raise ApiError(500, "there is no WAN pool")
 
 
-async def _ask_lan(call: Call, change: KeyChange) -> KeyReport:
+async def _run_on_lan(call: Call, change: KeyChange) -> KeyReport:
     try:
         return await call.parts.lan.pool.change_keys(
             change.operation, change.key, relay_factor=change.relay_factor
@@ -134,7 +134,7 @@ async def _ask_lan(call: Call, change: KeyChange) -> KeyReport:
         raise ApiError(500, str(error)) from error
 
 
-def _refuse_incomplete(reports: Mapping[str, KeyReport], datacenter: str) -> None:
+def _raise_if_incomplete(reports: Mapping[str, KeyReport], datacenter: str) -> None:
     """Raise an error unless every member of every pool completed the keyring operation.
 
     Raises:

@@ -44,7 +44,7 @@ RAW_HEADERS: Final = {
 
 
 _FRESH_HEADERS: Final = {**JSON_HEADERS, **FROM_LEADER}
-_SHORT: Final = frozenset({"raw"})
+_FAST_PATH_PARAMETERS: Final = frozenset({"raw"})
 """Parameters that only change the response format, and so still allow the fast path."""
 
 SHARED_ROWS_MIN: Final = 50
@@ -64,8 +64,8 @@ Bodies = SingleFlight[tuple[bytes, dict[str, str]]]
 
 def add_routes(endpoints: Endpoints, kept: KvResponseCache) -> None:
     """Register the KV endpoints. `cache` holds responses to simple single-key reads."""
-    answer, set_ = partial(get, kept, Bodies()), partial(put, Response(b"true", JSON_HEADERS))
-    endpoints.add("GET", "/v1/kv/", answer, KEY_READ, DcForwarding.ANY)
+    get_, set_ = partial(get, kept, Bodies()), partial(put, Response(b"true", JSON_HEADERS))
+    endpoints.add("GET", "/v1/kv/", get_, KEY_READ, DcForwarding.ANY)
     value_max = attrgetter("config.limits.kv_max_value_size")
     endpoints.add("PUT", "/v1/kv/", set_, KEY_WRITE, DcForwarding.ANY, body_max=value_max)
     endpoints.add("DELETE", "/v1/kv/", delete, KEY_DELETE, DcForwarding.ANY)
@@ -83,7 +83,7 @@ def get(kept: KvResponseCache, bodies: Bodies, call: Call) -> Answer | Awaitable
     - `changes`: each change since `index`.
     - `history`: all retained revisions of a key.
     """
-    if call.rest and call.request.is_ordinary and call.params.keys() <= _SHORT:
+    if call.rest and call.request.is_ordinary and call.params.keys() <= _FAST_PATH_PARAMETERS:
         # Fast path for the most common read. Its response is the same as that of `_get`.
         service = call.parts.store.service
         if service.is_fresh:
@@ -128,26 +128,26 @@ def _is_plain(call: Call) -> bool:
 
 
 async def _get(bodies: Bodies, call: Call) -> Response:
-    for name, answer in _OTHERS.items():
+    for name, handler in _SPECIAL_READS.items():
         if name in call.params:
-            return await answer(call)
+            return await handler(call)
     return await (_names if "keys" in call.params else _entries)(bodies, call)
 
 
 async def _names(bodies: Bodies, call: Call) -> Response:
     key, separator = call.rest, call.param("separator") or ""
     # A prefix reveals the keys under it. If some may be unreadable, filter first and fold here.
-    sees_all = strict(rights_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, key)
-    answer, headers = await ask(call, "kv.keys", key, separator if sees_all else "")
-    names = await _seen(call, answer.value, str)
-    if separator and not sees_all:
+    may_read_all = strict(rights_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, key)
+    result, headers = await ask(call, "kv.keys", key, separator if may_read_all else "")
+    names = await _readable(call, result.value, str)
+    if separator and not may_read_all:
         names = await in_turns(_folded(names, key, separator))
     if not names and key:  # the root is never missing
         return _missing(headers)
     value = Rows(names, str) if names and "pretty" in call.params else names
     if len(names) < SHARED_ROWS_MIN:
         return await json_response(call, value, headers)
-    return await _shared(bodies, call, answer.value, value, headers)
+    return await _shared(bodies, call, result.value, value, headers)
 
 
 async def _entries(bodies: Bodies, call: Call) -> Response:
@@ -156,13 +156,13 @@ async def _entries(bodies: Bodies, call: Call) -> Response:
         raise ApiError(400, "Missing key name")
     revision = number(call, "revision")
     if revision is not None:
-        answer, headers = await ask(call, "kv.at", key, revision, not is_tree)
-        entries = _known(answer.value, revision)
+        result, headers = await ask(call, "kv.at", key, revision, not is_tree)
+        entries = _unless_compacted(result.value, revision)
     else:
-        answer, headers = await ask(call, "kv.list" if is_tree else "kv.get", key)
-        entries = answer.value if is_tree else [answer.value] if answer.value else []
+        result, headers = await ask(call, "kv.list" if is_tree else "kv.get", key)
+        entries = result.value if is_tree else [result.value] if result.value else []
     if is_tree:
-        entries = await _seen(call, entries, itemgetter(0))
+        entries = await _readable(call, entries, itemgetter(0))
     if not entries:
         return _missing(headers)
     if "raw" in call.params and not is_tree:
@@ -171,7 +171,7 @@ async def _entries(bodies: Bodies, call: Call) -> Response:
     size_bytes = sum(len(row[1]) for row in entries)
     if len(entries) < SHARED_ROWS_MIN and size_bytes < SHARED_BYTES_MIN:
         return await json_response(call, value, headers)
-    return await _shared(bodies, call, answer.value, value, headers)
+    return await _shared(bodies, call, result.value, value, headers)
 
 
 def _missing(headers: dict[str, str]) -> Response:
@@ -190,8 +190,8 @@ async def _shared(
 
 
 async def _locks(call: Call) -> Response:
-    answer, headers = await ask(call, "kv.locks", call.rest)
-    locks = await _seen(call, answer.value, itemgetter(0))
+    result, headers = await ask(call, "kv.locks", call.rest)
+    locks = await _readable(call, result.value, itemgetter(0))
     return await json_response(call, Rows(locks, _row_json), headers)
 
 
@@ -208,12 +208,14 @@ async def _changes(call: Call) -> Response:
     if not key and not is_tree:
         raise ApiError(400, "Missing key name")
     after, _ = wait_options(call)
-    answer, headers = await ask(call, "kv.changes", key, after, not is_tree)
+    result, headers = await ask(call, "kv.changes", key, after, not is_tree)
     value = [
         {"Index": index, "Key": name, "Deleted": True}
         if packed is None
         else {"Index": index, "Deleted": False, **entry_json(KvEntry(*packed))}
-        for index, name, packed in await _seen(call, _known(answer.value, after), itemgetter(1))
+        for index, name, packed in await _readable(
+            call, _unless_compacted(result.value, after), itemgetter(1)
+        )
     ]
     return await json_response(call, value, headers)
 
@@ -221,7 +223,7 @@ async def _changes(call: Call) -> Response:
 async def _history(call: Call) -> Response:
     if not call.rest:
         raise ApiError(400, "Missing key name")
-    answer, headers = await ask(call, "kv.revisions", call.rest)
+    result, headers = await ask(call, "kv.revisions", call.rest)
     value = [
         {
             "Index": index,
@@ -229,22 +231,27 @@ async def _history(call: Call) -> Response:
             **({} if packed is None else entry_json(KvEntry(*packed))),
             **changed_json(changed_ms, accessor),
         }
-        for index, packed, changed_ms, accessor in answer.value
+        for index, packed, changed_ms, accessor in result.value
     ]
     return await json_response(call, value, headers)
 
 
-_OTHERS: Final = {"changes": _changes, "history": _history, "folder": folder, "locks": _locks}
+_SPECIAL_READS: Final = {
+    "changes": _changes,
+    "history": _history,
+    "folder": folder,
+    "locks": _locks,
+}
 """Handlers for the parameters that select something other than entries or key names."""
 
 
-async def _seen(call: Call, found: list[Any], key_of: Callable[[Any], str]) -> list[Any]:
+async def _readable(call: Call, found: list[Any], key_of: Callable[[Any], str]) -> list[Any]:
     """Return the items whose key the request's token may read."""
-    sees = sight_of(call).named(Resource.KEY, key_of)
-    return found if sees is None else await collect(found, sees)
+    is_readable = sight_of(call).named(Resource.KEY, key_of)
+    return found if is_readable is None else await collect(found, is_readable)
 
 
-def _known(answer: list[Any], index: int) -> list[Any]:
+def _unless_compacted(answer: list[Any], index: int) -> list[Any]:
     """Return the rows of a history query's result.
 
     Raises:
@@ -262,8 +269,8 @@ def put(written: Response, call: Call) -> Awaitable[Answer]:
     Simple writes all respond with the same `written` object, so its headers are encoded only once.
     """
     value = call.request.whole_body
-    is_taken = value is not None and len(value) <= call.request.body_bytes_max
-    if call.rest and value is not None and is_taken and _is_plain(call):
+    fits = value is not None and len(value) <= call.request.body_bytes_max
+    if call.rest and value is not None and fits and _is_plain(call):
         pending = Pending()
         if call.parts.store.service.begin_set(
             call.rest, value, partial(_put_done, written, call, pending)
@@ -327,32 +334,32 @@ def _row_json(packed: Sequence[Any]) -> dict[str, object]:
 def entry_json(entry: KvEntry, *, with_value: bool = True) -> dict[str, object]:
     """Render a KV entry as JSON. `Value` is base64, or null if empty or `with_value` is False."""
     value = base64.b64encode(entry.value).decode() if with_value and entry.value else None
-    shown: dict[str, object] = {
+    fields: dict[str, object] = {
         "LockIndex": entry.lock_index,
         "Key": entry.key,
         "Flags": entry.flags,
         "Value": value,
     }
     if entry.session:
-        shown["Session"] = entry.session
-    shown |= {"CreateIndex": entry.create_index, "ModifyIndex": entry.modify_index}
-    return shown
+        fields["Session"] = entry.session
+    fields |= {"CreateIndex": entry.create_index, "ModifyIndex": entry.modify_index}
+    return fields
 
 
 def _write_of(call: Call) -> tuple[CommandKind, list[object]]:
     """Return the write command that the query parameters select, and its extra arguments."""
-    asked = [name for name in ("cas", "acquire", "release") if name in call.params]
-    if len(asked) > 1:
+    modes = [name for name in ("cas", "acquire", "release") if name in call.params]
+    if len(modes) > 1:
         raise ApiError(400, f"Conflicting flags: {_query(call)}")
     if "sequence" in call.params:
-        if "cas" in asked or "release" in asked:
+        if "cas" in modes or "release" in modes:
             raise ApiError(400, f"Conflicting flags: {_query(call)}")
-        return CommandKind.SEQUENCE, [_session(call) if "acquire" in asked else ""]
-    if "cas" in asked:
+        return CommandKind.SEQUENCE, [_session(call) if "acquire" in modes else ""]
+    if "cas" in modes:
         return CommandKind.CAS, [number(call, "cas") or 0]
-    if "acquire" in asked:
+    if "acquire" in modes:
         return CommandKind.LOCK, [_session(call)]
-    if "release" in asked:
+    if "release" in modes:
         if not (holder := call.param("release")):
             raise ApiError(500, NO_SESSION)
         return CommandKind.UNLOCK, [holder]

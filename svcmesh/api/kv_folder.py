@@ -27,34 +27,34 @@ async def folder(call: Call) -> Response:
     """List the keys under a prefix with value previews, and subfolders with key counts."""
     prefix = call.rest
     # A folder reveals the keys in it. If some may be unreadable, filter first and fold here.
-    sees_all = strict(rights_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, prefix)
+    may_read_all = strict(rights_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, prefix)
     try:
-        answer, headers = await ask(call, "kv.listed", prefix, sees_all)
-        found = await collect(starmap(Listed, answer.value))
+        result, headers = await ask(call, "kv.listed", prefix, may_read_all)
+        found = await collect(starmap(Listed, result.value))
     except StoreError as error:
         if "unknown query" not in str(error):
             raise
         # Older servers can list only key names.
-        answer, headers = await ask(call, "kv.keys", prefix, "")
-        found = await collect(map(Listed, answer.value))
-        sees_all = False
-    if not sees_all:
-        sees = sight_of(call).named(Resource.KEY, attrgetter("name"))
-        seen = found if sees is None else await collect(found, sees)
-        found = await in_turns(_folded(seen, prefix))
+        result, headers = await ask(call, "kv.keys", prefix, "")
+        found = await collect(map(Listed, result.value))
+        may_read_all = False
+    if not may_read_all:
+        is_readable = sight_of(call).named(Resource.KEY, attrgetter("name"))
+        readable = found if is_readable is None else await collect(found, is_readable)
+        found = await in_turns(_folded(readable, prefix))
     return await json_response(call, Rows(found, _listed_json), headers)
 
 
 def _folded(keys: Iterable[Listed], prefix: str) -> Steps[list[Listed]]:
     """Collapse sorted keys so that each subfolder of `prefix` becomes one entry."""
     found: list[Listed] = []
-    for count, one in enumerate(keys):
+    for count, entry in enumerate(keys):
         if count % KEYS_PER_STEP == 0:
             yield
-        if name := folder_of(one.name, prefix):
-            add_to_folder(found, name, one)
+        if name := folder_of(entry.name, prefix):
+            add_to_folder(found, name, entry)
         else:
-            found.append(one)
+            found.append(entry)
     return found
 
 

@@ -35,10 +35,10 @@ async def metrics(call: Call) -> Response:
     """Return the last interval's metrics, or with `?format=prometheus` totals since startup."""
     parts = call.parts
     parts.metrics.refresh()
-    shown = gauges(parts) | await _problems(parts)
+    values = gauges(parts) | await _problems(parts)
     if call.param("format") == "prometheus":
         prometheus = await imported("svcmesh.api.prometheus")
-        text: Response = prometheus.text_of(parts, shown)
+        text: Response = prometheus.text_of(parts, values)
         return text
     interval = parts.metrics.interval
     began_at = datetime.fromtimestamp(interval.began_at_utc, tz=UTC)
@@ -48,7 +48,7 @@ async def metrics(call: Call) -> Response:
             "Timestamp": f"{began_at:%Y-%m-%d %H:%M:%S} +0000 UTC",
             "Gauges": [
                 {**_named(series), "Value": value, "Labels": dict(series.labels)}
-                for series, value in sorted(shown.items())
+                for series, value in sorted(values.items())
             ],
             "Points": [],
             "Counters": [_summary(*entry) for entry in sorted(interval.counters.items(), key=_key)],
@@ -60,15 +60,15 @@ async def metrics(call: Call) -> Response:
 async def _problems(parts: AgentComponents) -> dict[Series, float]:
     """Return gauges for disk space and for problem counts by type, without ACL filtering."""
     found = Counter(
-        (("severity", one.severity.value), ("subject", one.subject.value))
-        for one in await parts.findings.all_problems(age_s_max=FACTS_S)
+        (("severity", problem.severity.value), ("subject", problem.subject.value))
+        for problem in await parts.findings.all_problems(age_s_max=FACTS_S)
     )
-    shown: dict[Series, float] = {Series("problems", kind): count for kind, count in found.items()}
+    values: dict[Series, float] = {Series("problems", kind): count for kind, count in found.items()}
     facts = parts.findings.facts
     if facts is not None and facts.host is not None and (disk := facts.host.disk) is not None:
-        shown[Series("agent.disk.free_bytes")] = disk.free_bytes
-        shown[Series("agent.disk.total_bytes")] = disk.total_bytes
-    return shown
+        values[Series("agent.disk.free_bytes")] = disk.free_bytes
+        values[Series("agent.disk.total_bytes")] = disk.total_bytes
+    return values
 
 
 def gauges(parts: AgentComponents) -> dict[Series, float]:
@@ -90,31 +90,31 @@ def gauges(parts: AgentComponents) -> dict[Series, float]:
     }
     # Member counts are reported below, labeled by status.
     gossip = {name: gossip[name] for name in gossip if name not in ("members", "failed", "left")}
-    known = {"health_score": "memberlist.health.score", "event_queue": "serf.queue.Event",
+    consul_names = {"health_score": "memberlist.health.score", "event_queue": "serf.queue.Event",
              "intent_queue": "serf.queue.Intent", "query_queue": "serf.queue.Query"}  # fmt: skip
-    values |= {known.get(name, f"serf.{name}"): value for name, value in gossip.items()}
+    values |= {consul_names.get(name, f"serf.{name}"): value for name, value in gossip.items()}
     # While an upstream is authoritative the local store is unused, and must not trigger alerts.
     if parts.upstream is None or not parts.upstream.is_authoritative:
         values |= parts.store.gauges()
-    shown = {Series(name): value for name, value in values.items()}
-    shown |= {series: read() for series, read in parts.metrics.gauges.items()}
+    by_series = {Series(name): value for name, value in values.items()}
+    by_series |= {series: read() for series, read in parts.metrics.gauges.items()}
     callers, expires = parts.calls.callers(), parts.calls.certificate_expires_utc
     plain = len(callers.plain_hosts)
     for is_encrypted, count in (("true", callers.connections - plain), ("false", plain)):
-        shown[Series("rpc.connections", (("encrypted", is_encrypted),))] = count
+        by_series[Series("rpc.connections", (("encrypted", is_encrypted),))] = count
     if expires is not None:
         left_s = (expires - datetime.now(UTC)).total_seconds()
-        shown[Series("agent.tls.cert.expiry")] = round(left_s)
+        by_series[Series("agent.tls.cert.expiry")] = round(left_s)
     members = dict.fromkeys(MemberStatus, 0)
     for member in parts.lan.members():
         members[member.status] += 1
     for status, count in members.items():
         if status is not MemberStatus.NONE:
-            shown[Series("serf.members", (("status", status.value),))] = count
+            by_series[Series("serf.members", (("status", status.value),))] = count
     for state in (HealthStatus.WARNING, HealthStatus.CRITICAL):
         count = sum(1 for _ in view.checks_in_state(state))
-        shown[Series("state.checks", (("status", state.value),))] = count
-    return shown
+        by_series[Series("state.checks", (("status", state.value),))] = count
+    return by_series
 
 
 def _key(entry: tuple[Series, Distribution]) -> Series:

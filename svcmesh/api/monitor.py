@@ -22,10 +22,10 @@ async def monitor(call: Call) -> Stream:
         lines = call.parts.logs.open(level, as_json=as_json, on_overflow=call.request.abort)
     except KeyError:
         raise ApiError(400, f"Bad request: Unknown log level: {level}") from None
-    return Stream(_pieces(lines), {**BASE_HEADERS, "Content-Type": "text/plain; charset=utf-8"})
+    return Stream(_chunks(lines), {**BASE_HEADERS, "Content-Type": "text/plain; charset=utf-8"})
 
 
-async def _pieces(stream: LogStream) -> AsyncGenerator[bytes, None]:
+async def _chunks(stream: LogStream) -> AsyncGenerator[bytes, None]:
     try:
         while True:
             text = "\n".join(await stream.lines()) + "\n"

@@ -29,7 +29,7 @@ from svcmesh.net.http.responses import empty_response
 from svcmesh.services.definitions.external import Deregistration
 from svcmesh.services.external import plan_deregistration
 
-LASTS_S_MAX: Final = 366 * 86_400.0
+DURATION_S_MAX: Final = 366 * 86_400.0
 """The longest `?for=` duration of maintenance mode."""
 
 
@@ -40,15 +40,17 @@ def add_routes(endpoints: Endpoints) -> None:
 
 async def maintain(call: Call) -> Response:
     """Enable or disable maintenance mode for a node or service. `?for=` sets a duration."""
-    begins, ends_utc = begins_maintenance(call), _ends_utc(call)
+    enables, expires_utc = begins_maintenance(call), _expires_utc(call)
     reason = call.param("reason") or ""
-    if not begins and (reason or ends_utc):
+    if not enables and (reason or expires_utc):
         raise ApiError(400, "the reason and for parameters require enable=true")
     node, service_id = await _target(call)
     if not node.is_own:
         raise ApiError(400, f"{node.name} has no agent, which maintenance mode requires")
-    action = Action.BEGIN_MAINTENANCE if begins else Action.END_MAINTENANCE
-    return await _send(call, node, RemoteCommand(node.name, action, service_id, reason, ends_utc))
+    action = Action.BEGIN_MAINTENANCE if enables else Action.END_MAINTENANCE
+    return await _send(
+        call, node, RemoteCommand(node.name, action, service_id, reason, expires_utc)
+    )
 
 
 async def deregister(call: Call) -> Response:
@@ -94,10 +96,10 @@ def _has_failed(node: NodeRow) -> bool:
     return check is not None and check.record.status == HealthStatus.CRITICAL
 
 
-async def _send(call: Call, node: NodeRow, errand: RemoteCommand) -> Response:
+async def _send(call: Call, node: NodeRow, command: RemoteCommand) -> Response:
     try:
         # Finish sending even if the client disconnects.
-        await asyncio.shield(call.parts.errands.send(errand))
+        await asyncio.shield(call.parts.errands.send(command))
     except RemoteCommandError as error:
         if error.code != UNREACHED or not _has_failed(node):
             raise
@@ -109,14 +111,14 @@ async def _send(call: Call, node: NodeRow, errand: RemoteCommand) -> Response:
     return empty_response()
 
 
-def _ends_utc(call: Call) -> float:
+def _expires_utc(call: Call) -> float:
     """Return when maintenance mode expires according to `?for=`, in Unix seconds, or 0 if never."""
     if not (text := call.param("for")):
         return 0.0
     try:
-        lasts_s = parse_duration(text)
+        duration_s = parse_duration(text)
     except ValueError:
-        lasts_s = 0.0
-    if not 0 < lasts_s <= LASTS_S_MAX:
+        duration_s = 0.0
+    if not 0 < duration_s <= DURATION_S_MAX:
         raise ApiError(400, f'Invalid value for for: "{text}"; expected a duration such as 2h')
-    return time.time() + lasts_s
+    return time.time() + duration_s

@@ -93,19 +93,19 @@ async def transfer_leader(call: Call) -> Response:
 async def recover(call: Call) -> Response:
     """Recover this server as a single-server cluster after the others are permanently lost."""
     check_datacenter(call)
-    group = await call.parts.store.operator.recover()
-    return await json_response(call, {"Group": group})
+    cluster_id = await call.parts.store.operator.recover()
+    return await json_response(call, {"Group": cluster_id})
 
 
 async def get_autopilot(call: Call) -> Response:
     """Return the autopilot configuration."""
-    answer, _ = await ask(call, "autopilot.get")
-    shown: dict[str, Any] = {
-        name: _go_duration(answer.value[key]) if key in DURATIONS else answer.value[key]
+    result, _ = await ask(call, "autopilot.get")
+    body: dict[str, Any] = {
+        name: _go_duration(result.value[key]) if key in DURATIONS else result.value[key]
         for key, (name, _) in SETTINGS.items()
     }
-    shown |= {"CreateIndex": answer.index, "ModifyIndex": answer.index}
-    return await json_response(call, shown)
+    body |= {"CreateIndex": result.index, "ModifyIndex": result.index}
+    return await json_response(call, body)
 
 
 async def set_autopilot(call: Call) -> Response:

@@ -34,21 +34,23 @@ from svcmesh.net.http.singleflight import SingleFlight
 
 AGE_S_MAX: Final = 0.5
 CHANGES_SHOWN: Final = 100
-CHANGES_TOLD: Final = 1000
+CHANGES_MAX: Final = 1000
 PROBLEMS_SHOWN: Final = 200
 """The maximum number of problems listed, most severe first. The counts include all."""
 SERVICES_SHOWN: Final = 300
 SINGLE_SHOWN: Final = 12
-OWN: Final = ("consul", BACKUPS)
+BUILT_IN_SERVICES: Final = ("consul", BACKUPS)
 """Services of svcmesh itself, which are not flagged for having a single instance."""
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    whole = asks(Resource.NODE, Resource.SERVICE, Resource.OPERATOR, Resource.AGENT, Resource.ACL)
-    shown = waiting(endpoints.reads, partial(overview, SingleFlight()))
-    endpoints.add("GET", "/v1/agent/overview", shown, whole, DcForwarding.ANY)
-    shown = waiting(endpoints.reads, changes)
-    endpoints.add("GET", "/v1/agent/changes", shown, CATALOG, DcForwarding.ANY)
+    permission = asks(
+        Resource.NODE, Resource.SERVICE, Resource.OPERATOR, Resource.AGENT, Resource.ACL
+    )
+    handler = waiting(endpoints.reads, partial(overview, SingleFlight()))
+    endpoints.add("GET", "/v1/agent/overview", handler, permission, DcForwarding.ANY)
+    handler = waiting(endpoints.reads, changes)
+    endpoints.add("GET", "/v1/agent/changes", handler, CATALOG, DcForwarding.ANY)
     endpoints.add("GET", "/v1/agent/datacenters", datacenters, OPEN, DcForwarding.OURS)
 
 
@@ -57,12 +59,10 @@ async def datacenters(call: Call) -> Response:
     known = (await call.parts.findings.recent_facts()).datacenters
     # Servers of older versions report only the datacenter names.
     found = known or [DcHealth(name, 0, 0) for name in call.parts.wan.datacenters()]
-    return await json_response(
-        call, [{**_standing_json(one), "RttMs": one.rtt_ms} for one in found]
-    )
+    return await json_response(call, [{**_datacenter_json(dc), "RttMs": dc.rtt_ms} for dc in found])
 
 
-async def overview(made: SingleFlight[Response], call: Call) -> Response:
+async def overview(responses: SingleFlight[Response], call: Call) -> Response:
     """Return the cluster's problems, most severe first, and recent changes, filtered by ACLs.
 
     Requests with the same read access share one response, because every open web UI page polls this
@@ -71,53 +71,60 @@ async def overview(made: SingleFlight[Response], call: Call) -> Response:
     parts, request = call.parts, call.request
     state = parts.view.index, parts.changes.last_number, parts.readiness.is_ready
     # Changes that `state` does not capture appear within `AGE_S_MAX`.
-    moment = asyncio.get_running_loop().time() // AGE_S_MAX
-    who = request.sight, request.takes_gzip, "pretty" in call.params
-    source = (*state, parts.consistency.agrees, moment)
-    return await made.get(who, source, partial(_overview, call))
+    time_slot = asyncio.get_running_loop().time() // AGE_S_MAX
+    cache_key = request.sight, request.takes_gzip, "pretty" in call.params
+    source = (*state, parts.consistency.agrees, time_slot)
+    return await responses.get(cache_key, source, partial(_overview, call))
 
 
 async def _overview(call: Call) -> Response:
-    parts, sight = call.parts, sight_of(call)
-    problems = await parts.findings.problems(sight)
+    parts, acl_filter = call.parts, sight_of(call)
+    problems = await parts.findings.problems(acl_filter)
     facts = await parts.findings.recent_facts()
-    services = await in_turns(count_services(parts.view, sight))
-    single = [one.name for one in services if one.instances == 1 and one.name not in OWN]
+    services = await in_turns(count_services(parts.view, acl_filter))
+    single = [
+        service.name
+        for service in services
+        if service.instances == 1 and service.name not in BUILT_IN_SERVICES
+    ]
     # The per-service list is sent only while there are no problems other than maintenance.
-    is_calm = all(one.severity is Severity.MAINTENANCE for one in problems)
+    is_healthy = all(problem.severity is Severity.MAINTENANCE for problem in problems)
     view, name = parts.view, parts.config.node_name
-    changes = filter(sight.change, parts.changes.latest())
-    shown = {
-        "Node": name if sight.node(name) else "",
+    changes = filter(acl_filter.change, parts.changes.latest())
+    body = {
+        "Node": name if acl_filter.node(name) else "",
         "Datacenter": view.datacenter,
         "Ready": parts.readiness.is_ready,
         "RemembersSince": instant_string(parts.explainer.remembers_since_utc),
         "Agrees": parts.consistency.agrees,
-        "SeesAll": sight.checks is None,
-        "Nodes": sum(1 for _ in filter(sight.nodes, view.nodes())),
-        "Services": len(sight.by_service(view.service_tags())),
-        "Instances": sum(one.instances for one in services),
+        "SeesAll": acl_filter.checks is None,
+        "Nodes": sum(1 for _ in filter(acl_filter.nodes, view.nodes())),
+        "Services": len(acl_filter.by_service(view.service_tags())),
+        "Instances": sum(service.instances for service in services),
         "Single": single[:SINGLE_SHOWN],
         "SingleCount": len(single),
-        "Each": services[:SERVICES_SHOWN] if is_calm else [],
-        "Store": _store_json(facts.store, sight),
-        "Datacenters": [_standing_json(one) for one in facts.datacenters],
-        "BackupAt": _instant(last_backup_utc(view, sight)),
-        "CertificatesEnd": _first_end(facts, sight),
+        "Each": services[:SERVICES_SHOWN] if is_healthy else [],
+        "Store": _store_json(facts.store, acl_filter),
+        "Datacenters": [_datacenter_json(dc) for dc in facts.datacenters],
+        "BackupAt": _timestamp(last_backup_utc(view, acl_filter)),
+        "CertificatesEnd": _earliest_expiry(facts, acl_filter),
         "Summary": headline(problems),
-        "Counts": {one.value: sum(each.severity is one for each in problems) for one in Severity},
-        "Problems": [problem_json(one) for one in problems[:PROBLEMS_SHOWN]],
-        "Changes": [_change_json(one) for one in islice(changes, CHANGES_SHOWN)],
+        "Counts": {
+            severity.value: sum(problem.severity is severity for problem in problems)
+            for severity in Severity
+        },
+        "Problems": [problem_json(problem) for problem in problems[:PROBLEMS_SHOWN]],
+        "Changes": [_change_json(change) for change in islice(changes, CHANGES_SHOWN)],
         "ChangesSince": instant_string(parts.changes.whole_since_utc),
     }
-    return await json_response(call, shown)
+    return await json_response(call, body)
 
 
 def _store_json(store: StoreFacts | None, sight: ResultFilter) -> dict[str, object] | None:
     if store is None or not (store.servers and store.counts):
         return None
-    alive = sum(one.presence is ServerLiveness.ALIVE for one in store.servers)
-    known = sum(one.presence is not ServerLiveness.LEFT for one in store.servers)
+    alive = sum(server.presence is ServerLiveness.ALIVE for server in store.servers)
+    known = sum(server.presence is not ServerLiveness.LEFT for server in store.servers)
     leader = store.leader if sight.node(store.leader) else ""
     return {
         "Servers": known,
@@ -129,7 +136,7 @@ def _store_json(store: StoreFacts | None, sight: ResultFilter) -> dict[str, obje
     }
 
 
-def _standing_json(one: DcHealth) -> dict[str, object]:
+def _datacenter_json(one: DcHealth) -> dict[str, object]:
     """Render a datacenter's health, without the round-trip time, which changes constantly."""
     return {
         "Name": one.name,
@@ -139,19 +146,19 @@ def _standing_json(one: DcHealth) -> dict[str, object]:
     }
 
 
-def _first_end(facts: Facts, sight: ResultFilter) -> str | None:
+def _earliest_expiry(facts: Facts, sight: ResultFilter) -> str | None:
     """Return the earliest known certificate expiry, or None if there is none or ACLs hide it."""
     if not (sight.may_read(Resource.OPERATOR) or sight.may_read(Resource.AGENT, facts.node)):
         return None
-    ends = [one.expires_utc.timestamp() for one in facts.certificates]
-    return _instant(min(ends, default=None))
+    expiries = [cert.expires_utc.timestamp() for cert in facts.certificates]
+    return _timestamp(min(expiries, default=None))
 
 
 async def changes(call: Call) -> Response:
     """List recent changes, optionally for `?node=`, or for `?service=` and the nodes it runs on."""
     service, node = (call.param(name) or "" for name in ("service", "node"))
-    sight = sight_of(call)
-    instances = filter(sight.instances, call.parts.view.service_rows(service))
+    acl_filter = sight_of(call)
+    instances = filter(acl_filter.instances, call.parts.view.service_rows(service))
     hosts = {row.node.name for row in instances}
 
     def is_wanted(one: Change) -> bool:
@@ -165,10 +172,10 @@ async def changes(call: Call) -> Response:
 
     def steps() -> Generator[None, None, list[orjson.Fragment]]:
         found = list[orjson.Fragment]()
-        for one in [*call.parts.changes.latest()]:
-            if is_wanted(one) and sight.change(one):
-                found.append(_change_json(one))
-            if len(found) == CHANGES_TOLD:
+        for change in [*call.parts.changes.latest()]:
+            if is_wanted(change) and acl_filter.change(change):
+                found.append(_change_json(change))
+            if len(found) == CHANGES_MAX:
                 break
             yield
         return found
@@ -182,7 +189,7 @@ def problem_json(one: Problem) -> dict[str, object]:
         "Subject": one.subject,
         "Name": one.name,
         "Text": one.text,
-        "Since": _instant(one.since_utc),
+        "Since": _timestamp(one.since_utc),
         "Causes": [_cause_json(cause) for cause in one.causes],
         "CauseCount": one.cause_count,
         "Services": list(one.services),
@@ -201,17 +208,17 @@ def _cause_json(one: Cause) -> dict[str, object]:
         "Service": one.service,
         "ServiceID": one.service_id,
         "Check": one.check,
-        "Since": _instant(one.since_utc),
+        "Since": _timestamp(one.since_utc),
         "Count": one.count,
         "Names": one.names,
     }
 
 
-@lru_cache(CHANGES_TOLD)
+@lru_cache(CHANGES_MAX)
 def _change_json(one: Change) -> orjson.Fragment:
     """Encode a change as JSON. Cached, because watchers refetch the whole list on each change."""
     is_health = one.what is ChangeKind.HEALTH
-    shown = {
+    fields = {
         "At": instant_string(one.at_utc),
         "Began": instant_string(one.first_utc),
         "What": one.what,
@@ -226,8 +233,8 @@ def _change_json(one: Change) -> orjson.Fragment:
         "Version": "" if one.check_id else one.new,
         "Text": one.text,
     }
-    return orjson.Fragment(json_bytes(shown))
+    return orjson.Fragment(json_bytes(fields))
 
 
-def _instant(at_utc: float | None) -> str | None:
+def _timestamp(at_utc: float | None) -> str | None:
     return None if at_utc is None else instant_string(at_utc)

@@ -51,36 +51,39 @@ def add_routes(endpoints: Endpoints) -> None:
 
     async def list_(call: Call) -> Answer:
         await whole_catalog(call)
-        return await awaited(reads.answer(call, partial(all_, await _secrets(call))))
+        return await awaited(reads.answer(call, partial(list_queries, await _secrets(call))))
 
     async def get(call: Call) -> Answer:
         await whole_catalog(call)
-        if _is_about(call.rest, _EXECUTE):
+        if _has_suffix(call.rest, _EXECUTE):
             return await execute(call)
-        if _is_about(call.rest, _EXPLAIN):
+        if _has_suffix(call.rest, _EXPLAIN):
             return await explain(call)
-        return await awaited(reads.answer(call, partial(one, await _secrets(call))))
+        return await awaited(reads.answer(call, partial(get_query, await _secrets(call))))
 
-    all_asked, asked = asks(Resource.QUERY), asks(Resource.QUERY, Resource.NODE, Resource.SERVICE)
-    endpoints.add("GET", "/v1/query", list_, all_asked, DcForwarding.CATALOG)
-    endpoints.add("POST", "/v1/query", create, all_asked, DcForwarding.CATALOG)
-    endpoints.add("GET", "/v1/query/", get, asked, DcForwarding.CATALOG)
-    endpoints.add("PUT", "/v1/query/", update, asked, DcForwarding.CATALOG)
-    endpoints.add("DELETE", "/v1/query/", delete, asked, DcForwarding.CATALOG)
-    endpoints.router.refuse_others("/v1/query/", _refusal)
+    query_only, permission = (
+        asks(Resource.QUERY),
+        asks(Resource.QUERY, Resource.NODE, Resource.SERVICE),
+    )
+    endpoints.add("GET", "/v1/query", list_, query_only, DcForwarding.CATALOG)
+    endpoints.add("POST", "/v1/query", create, query_only, DcForwarding.CATALOG)
+    endpoints.add("GET", "/v1/query/", get, permission, DcForwarding.CATALOG)
+    endpoints.add("PUT", "/v1/query/", update, permission, DcForwarding.CATALOG)
+    endpoints.add("DELETE", "/v1/query/", delete, permission, DcForwarding.CATALOG)
+    endpoints.router.refuse_others("/v1/query/", _method_error)
 
 
-def all_(secrets: Mapping[str, str], call: Call) -> Read:
+def list_queries(secrets: Mapping[str, str], call: Call) -> Read:
     """List the prepared queries that the token may read."""
-    queries, sees = call.parts.view.queries, sight_of(call).queries
+    queries, is_readable = call.parts.view.queries, sight_of(call).queries
     return Read(
         (QUERIES,),
-        lambda: Rows(tuple(queries), lambda row: _row_json(call, row, secrets), keep=sees),
+        lambda: Rows(tuple(queries), lambda row: _row_json(call, row, secrets), keep=is_readable),
         is_kept=call.asker is None,
     )
 
 
-def one(secrets: Mapping[str, str], call: Call) -> Read:
+def get_query(secrets: Mapping[str, str], call: Call) -> Read:
     """Return the prepared query whose ID is in the path, as a one-element list."""
     query_id = call.rest
 
@@ -90,7 +93,7 @@ def one(secrets: Mapping[str, str], call: Call) -> Read:
         row = call.parts.view.queries.get(query_id)
         if row is None:
             raise QueryNotFoundError
-        _demand(call, row.record, AccessLevel.READ)
+        _require_access(call, row.record, AccessLevel.READ)
         return [_row_json(call, row, secrets)]
 
     return Read((QUERIES,), build, is_kept=call.asker is None)
@@ -103,28 +106,32 @@ async def create(call: Call) -> Response:
     if "preview" in call.params:
         name = call.param("preview") or ""
         work = call.parts.queries.preview(
-            body, name, _asker(call), limit=_limit(call), admit=partial(_with_named_token, call)
+            body,
+            name,
+            _query_source(call),
+            limit=_limit(call),
+            admit=partial(_with_named_token, call),
         )
-        return await _executed(call, read_options(call), await work)
+        return await _result_response(call, read_options(call), await work)
     query_id = await call.parts.queries.create(body, partial(_admit, call))
     return await json_response(call, {"ID": query_id})
 
 
 async def update(call: Call) -> Response:
     """Replace the prepared query whose ID is in the path."""
-    _refuse_method(call)
+    _reject_write_method(call)
     body = await read_json(call.request) if await call.request.read() else None
     await whole_catalog(call)
-    _demand_stored(call)
+    _require_stored_write(call)
     await call.parts.queries.update(call.rest, body, partial(_admit, call))
     return empty_response()
 
 
 async def delete(call: Call) -> Response:
     """Delete the prepared query whose ID is in the path."""
-    _refuse_method(call)
+    _reject_write_method(call)
     await whole_catalog(call)
-    _demand_stored(call)
+    _require_stored_write(call)
     await call.parts.queries.delete(call.rest)
     return empty_response()
 
@@ -135,25 +142,25 @@ async def execute(call: Call) -> Response:
     limit, is_connect = _limit(call), _flag(call, "connect")
     name = call.rest.removesuffix(_EXECUTE)
     outcome = await call.parts.queries.execute(
-        name, _asker(call), limit=limit, is_connect=is_connect
+        name, _query_source(call), limit=limit, is_connect=is_connect
     )
     need = RequiredAccess(Resource.SERVICE, AccessLevel.READ, outcome.service)
     if not (outcome.rows or outcome.query.token or strict(rights_of(call)).allows(*need)):
         hide(call, need)
-    return await _executed(call, options, outcome)
+    return await _result_response(call, options, outcome)
 
 
-def _asker(call: Call) -> QuerySource:
+def _query_source(call: Call) -> QuerySource:
     near = call.param("near") or ""
     # In a forwarded request, `_agent` still means the agent that the client contacted.
     near = agent_name(call) if near == NEAR_AGENT else near
-    rights = None if call.asker is None else rights_of(call)
-    return QuerySource(near=near, address=_client_address(call), rights=rights)
+    authorizer = None if call.asker is None else rights_of(call)
+    return QuerySource(near=near, address=_client_address(call), rights=authorizer)
 
 
-async def _executed(call: Call, options: ReadOptions, outcome: QueryResult) -> Response:
-    is_here = outcome.datacenter == call.parts.view.datacenter
-    translates = call.parts.config.translate_wan_addrs and not is_here
+async def _result_response(call: Call, options: ReadOptions, outcome: QueryResult) -> Response:
+    is_local = outcome.datacenter == call.parts.view.datacenter
+    translates = call.parts.config.translate_wan_addrs and not is_local
     value = Rows(
         outcome.rows,
         (lambda row: prefer_wan(selected_json(row))) if translates else selected_json,
@@ -166,7 +173,7 @@ async def _executed(call: Call, options: ReadOptions, outcome: QueryResult) -> R
             **_query_meta(call, options),
         },
     )
-    return await _answer(call, options, value)
+    return await _respond(call, options, value)
 
 
 async def explain(call: Call) -> Response:
@@ -174,13 +181,13 @@ async def explain(call: Call) -> Response:
     options = read_options(call)
     _limit(call)
     record, row = call.parts.queries.resolve(call.rest.removesuffix(_EXPLAIN))
-    _demand(call, row.record, AccessLevel.READ)
-    record = replace(record, token=_shown_token(call, record, await _secrets(call)))
+    _require_access(call, row.record, AccessLevel.READ)
+    record = replace(record, token=_visible_token(call, record, await _secrets(call)))
     shown = query_json(record, create_index=row.create_index, modify_index=row.modify_index)
-    return await _answer(call, options, {"Query": shown, **_query_meta(call, options)})
+    return await _respond(call, options, {"Query": shown, **_query_meta(call, options)})
 
 
-async def _answer(call: Call, options: ReadOptions, value: object) -> Response:
+async def _respond(call: Call, options: ReadOptions, value: object) -> Response:
     # As in Consul, these endpoints do not support blocking, so the index is constant.
     return await json_response(call, value, read_headers(call, options, index=1))
 
@@ -189,20 +196,20 @@ def _is_named(record: QueryRecord) -> bool:
     return bool(record.name or record.template_type)
 
 
-def _manages(call: Call) -> bool:
+def _manages_acls(call: Call) -> bool:
     return rights_of(call).allows(Resource.ACL, AccessLevel.WRITE)
 
 
-def _demand(call: Call, record: QueryRecord, access: AccessLevel) -> None:
+def _require_access(call: Call, record: QueryRecord, access: AccessLevel) -> None:
     """Require `access` to a prepared query. For an unnamed query, knowing its ID is enough."""
-    if _is_named(record) and not (access is AccessLevel.READ and _manages(call)):
+    if _is_named(record) and not (access is AccessLevel.READ and _manages_acls(call)):
         demand(call, Resource.QUERY, access, record.name)
 
 
-def _demand_stored(call: Call) -> None:
+def _require_stored_write(call: Call) -> None:
     row = call.parts.view.queries.get(call.rest)
     if row is not None:
-        _demand(call, row.record, AccessLevel.WRITE)
+        _require_access(call, row.record, AccessLevel.WRITE)
 
 
 async def _admit(call: Call, record: QueryRecord) -> QueryRecord:
@@ -211,7 +218,7 @@ async def _admit(call: Call, record: QueryRecord) -> QueryRecord:
     Raises:
         ApiError: 403 if write access is denied or the query's token does not exist.
     """
-    _demand(call, record, AccessLevel.WRITE)
+    _require_access(call, record, AccessLevel.WRITE)
     return await _with_named_token(call, record)
 
 
@@ -221,38 +228,40 @@ async def _with_named_token(call: Call, record: QueryRecord) -> QueryRecord:
     Raises:
         ApiError: 403 if the token does not exist.
     """
-    judge, token = call.parts.judge, record.token
-    if judge is None or not token or token == HIDDEN_TOKEN:
+    resolver, token = call.parts.judge, record.token
+    if resolver is None or not token or token == HIDDEN_TOKEN:
         return record
     if token.startswith(BY_ACCESSOR):
         # Callers with `acl:write` may receive the token in this form and send it back.
         demand(call, Resource.ACL, AccessLevel.WRITE)
         return record
     try:
-        return await with_named_token(record, judge)
+        return await with_named_token(record, resolver)
     except (UnknownTokenError, AclUnavailableError) as error:
         raise ApiError(error.http_status, f"Token: {error}") from error
 
 
 async def _secrets(call: Call) -> Mapping[str, str]:
     """Fetch the uncached secret IDs of query tokens, by accessor. Empty without `acl:write`."""
-    judge = call.parts.judge
-    if judge is None or not _manages(call):
+    resolver = call.parts.judge
+    if resolver is None or not _manages_acls(call):
         return {}
     tokens = (row.record.token for row in call.parts.view.queries)
-    accessors = {one.removeprefix(BY_ACCESSOR) for one in tokens if one.startswith(BY_ACCESSOR)}
-    unknown = [one for one in accessors if judge.secret_of(one) is None]
-    return await judge.find_secrets(unknown) if unknown else {}
+    accessors = {
+        token.removeprefix(BY_ACCESSOR) for token in tokens if token.startswith(BY_ACCESSOR)
+    }
+    unknown = [accessor for accessor in accessors if resolver.secret_of(accessor) is None]
+    return await resolver.find_secrets(unknown) if unknown else {}
 
 
-def _shown_token(call: Call, record: QueryRecord, secrets: Mapping[str, str]) -> str:
+def _visible_token(call: Call, record: QueryRecord, secrets: Mapping[str, str]) -> str:
     """Return a prepared query's token, or a placeholder if the caller lacks `acl:write`."""
-    judge, token = call.parts.judge, record.token
-    if judge is None or not token:
+    resolver, token = call.parts.judge, record.token
+    if resolver is None or not token:
         return token
-    if not _manages(call):
+    if not _manages_acls(call):
         return HIDDEN_TOKEN
-    return secret_inside(record, judge) or secrets.get(token.removeprefix(BY_ACCESSOR), token)
+    return secret_inside(record, resolver) or secrets.get(token.removeprefix(BY_ACCESSOR), token)
 
 
 def _row_json(call: Call, row: QueryRow, secrets: Mapping[str, str]) -> JsonObject:
@@ -260,7 +269,7 @@ def _row_json(call: Call, row: QueryRow, secrets: Mapping[str, str]) -> JsonObje
     if row.name_key is not None:
         holder = call.parts.view.queries.holder(row.name_key)
     return query_json(
-        replace(row.record, token=_shown_token(call, row.record, secrets)),
+        replace(row.record, token=_visible_token(call, row.record, secrets)),
         create_index=row.create_index,
         modify_index=row.modify_index,
         name_held_by="" if holder is None or holder is row else holder.record.id,
@@ -272,19 +281,19 @@ def _query_meta(call: Call, options: ReadOptions) -> JsonObject:
     return contact_json(has_leader, last_contact_ms, options.consistency)
 
 
-def _is_about(rest: str, what: str) -> bool:
+def _has_suffix(rest: str, what: str) -> bool:
     # As in Consul, `/v1/query/execute` executes the query with an empty name.
     return f"/{rest}".endswith(what)
 
 
-def _refuse_method(call: Call) -> None:
-    if _is_about(call.rest, _EXECUTE) or _is_about(call.rest, _EXPLAIN):
-        raise _refusal(call.request.method, call.rest)
+def _reject_write_method(call: Call) -> None:
+    if _has_suffix(call.rest, _EXECUTE) or _has_suffix(call.rest, _EXPLAIN):
+        raise _method_error(call.request.method, call.rest)
 
 
-def _refusal(method: str, rest: str) -> ApiError:
+def _method_error(method: str, rest: str) -> ApiError:
     """Return the response to OPTIONS or an unsupported method, as Consul does for this route."""
-    reads_only = _is_about(rest, _EXECUTE) or _is_about(rest, _EXPLAIN)
+    reads_only = _has_suffix(rest, _EXECUTE) or _has_suffix(rest, _EXPLAIN)
     allowed = "GET" if reads_only else "GET,PUT,DELETE"
     if method == "OPTIONS":
         return ApiError(200, "{}", {**JSON_HEADERS, "Allow": f"OPTIONS,{allowed}"})

@@ -21,13 +21,13 @@ from svcmesh.net.http.encoding import BASE_HEADERS
 from svcmesh.net.http.messages import Response
 from svcmesh.telemetry.metrics import KNOWN_NAMES, Series
 
-_CONSULS: Final = frozenset(KNOWN_NAMES.values())
+_CONSUL_COUNTERS: Final = frozenset(KNOWN_NAMES.values())
 """The counters that also exist in Consul."""
 
 _NOT_IN_A_NAME: Final = re.compile(r"[^a-zA-Z0-9_]")
 
 
-class _Everything(Collector):
+class _AgentCollector(Collector):
     def __init__(self, parts: AgentComponents, gauges: Mapping[Series, float]) -> None:
         self._parts, self._gauges = parts, gauges
 
@@ -38,7 +38,7 @@ class _Everything(Collector):
 def text_of(parts: AgentComponents, gauges: Mapping[Series, float]) -> Response:
     """Return a Prometheus response with the totals since startup and the current `gauges`."""
     registry = CollectorRegistry()
-    registry.register(_Everything(parts, gauges))
+    registry.register(_AgentCollector(parts, gauges))
     headers = {**BASE_HEADERS, "Content-Type": CONTENT_TYPE_PLAIN_0_0_4}
     return Response(generate_latest(registry), headers)
 
@@ -48,11 +48,13 @@ def _families(parts: AgentComponents, gauges: Mapping[Series, float]) -> Iterato
     measured = {series: (value,) for series, value in gauges.items()}
     counted = {series: (count,) for series, count in metrics.counted.items()}
     # Also export Consul's counters without the `_total` suffix, as Consul does.
-    consuls = {series: count for series, count in counted.items() if series.name in _CONSULS}
-    sampled = {series: (each.count, each.total) for series, each in metrics.sampled.items()}
+    consul_counters = {
+        series: count for series, count in counted.items() if series.name in _CONSUL_COUNTERS
+    }
+    sampled = {series: (sample.count, sample.total) for series, sample in metrics.sampled.items()}
     yield from _of_kind(GaugeMetricFamily, measured)
     yield from _of_kind(CounterMetricFamily, counted)
-    yield from _of_kind(UnknownMetricFamily, consuls)
+    yield from _of_kind(UnknownMetricFamily, consul_counters)
     yield from _of_kind(SummaryMetricFamily, sampled)
 
 

@@ -89,7 +89,7 @@ LEADERLESS_S: Final = 7.0
 LEADERLESS_PAUSE_S: Final = 0.1
 
 
-MINDED: Final = frozenset({"cache-control", *HEADERS_OF_OTHERS})
+CACHE_BYPASS_HEADERS: Final = frozenset({"cache-control", *HEADERS_OF_OTHERS})
 """Request headers, other than `Accept-Encoding`, that affect catalog reads."""
 
 
@@ -120,23 +120,25 @@ class HttpApi:
         """
         config = parts.config
         self._parts = parts
-        self._kept = ResponseCache(parts.view)
-        self._kept_keys = KvResponseCache(parts.store.service)
-        self._reads = ReadService(parts.view, self._kept, Random())
-        self._run = secrets.token_hex(6)
+        self._catalog_cache = ResponseCache(parts.view)
+        self._kv_cache = KvResponseCache(parts.store.service)
+        self._reads = ReadService(parts.view, self._catalog_cache, Random())
+        self._run_id = secrets.token_hex(6)
         """Identifies this process as the issuer of the catalog indexes in forwarded responses."""
         self.endpoints = self._endpoints(page or _no_page, extra_routes)
         self._router = self.endpoints.router
         guard = RequestGuard(guard_settings(config), hosts=names_of_host())
-        elsewhere = None if parts.upstream is None else self._forward_upstream
-        self._dispatcher = Dispatcher(parts, self._router, guard, parts.metrics, elsewhere)
+        upstream = None if parts.upstream is None else self._forward_upstream
+        self._dispatcher = Dispatcher(parts, self._router, guard, parts.metrics, upstream)
         self._bounds = bounds or ConnectionBounds(
             per_client_max=lambda: parts.config.limits.http_max_conns_per_client
         )
         self._server = HttpServer(
             self._dispatcher.handle,
             self._recall,
-            minded=MINDED if parts.judge is None else MINDED | {"authorization"},
+            minded=CACHE_BYPASS_HEADERS
+            if parts.judge is None
+            else CACHE_BYPASS_HEADERS | {"authorization"},
             hosts=guard.known_hosts,
             has_tokens=parts.judge is not None,
             bounds=self._bounds,
@@ -149,7 +151,7 @@ class HttpApi:
 
     def counters(self) -> dict[str, int]:
         """Return the counts of cache hits and rejected connections since startup."""
-        return {"hot_answers": self._kept.recalled, **self._bounds.refused}
+        return {"hot_answers": self._catalog_cache.recalled, **self._bounds.refused}
 
     def _count_blocking(self) -> int:
         # There may be thousands of requests, so search the URLs instead of parsing them.
@@ -193,7 +195,7 @@ class HttpApi:
             UnreachableError: The catalog is not in sync yet, so the caller should try another
                 server.
         """
-        return await self._serve(body, _is_of_datacenter, timeout_s)
+        return await self._serve(body, _is_datacenter_wide, timeout_s)
 
     async def serve_agent(self, body: object, timeout_s: float) -> object:
         """Handle the `METHOD` RPC: serve an HTTP request as the leader, or forward it there.
@@ -205,7 +207,7 @@ class HttpApi:
             case [[str() as method, *_] as request, int() as hops]:
                 access = self._parts.store.access
                 if access.is_here:
-                    return await self._serve(request, _is_led, timeout_s)
+                    return await self._serve(request, _is_leader_endpoint, timeout_s)
                 is_write = method != "GET"
                 passed = access.pass_on(METHOD, request, hops=hops, is_write=is_write)
                 return await for_rpc(passed)
@@ -224,7 +226,7 @@ class HttpApi:
         if config.followed_datacenter:
             text = f"{config.datacenter} is not the primary datacenter: check primary_datacenter"
             raise RpcError("refused", text)
-        return await self._serve(body, _is_led, timeout_s)
+        return await self._serve(body, _is_leader_endpoint, timeout_s)
 
     async def _serve(
         self, body: object, is_offered: Callable[[Endpoint], bool], timeout_s: float
@@ -236,7 +238,7 @@ class HttpApi:
         """
         forwarded = forwarding.unpack_request_untrusted(body)
         request = forwarded.request
-        ends_at = asyncio.get_running_loop().time() + min(timeout_s, LEADERLESS_S)
+        deadline_at = asyncio.get_running_loop().time() + min(timeout_s, LEADERLESS_S)
         answer: Answer
         try:
             path, query, params = split_target(request.target)
@@ -245,11 +247,11 @@ class HttpApi:
             if not is_offered(endpoint):
                 raise RpcError("refused", f"{route.path} cannot be forwarded by other agents")
             request.body_bytes_max = route.body_max(self._parts)
-            if forwarded.run != self._run and endpoint.dc is DcForwarding.CATALOG:
+            if forwarded.run != self._run_id and endpoint.dc is DcForwarding.CATALOG:
                 # The index was issued by a different server, so respond without blocking.
                 params.pop("index", None)
             call = Call(self._parts, request, route, rest, params, origin=forwarded.origin)
-            answer = await self._answer_with_leader(call, ends_at)
+            answer = await self._answer_with_leader(call, deadline_at)
         except NotReadyError as error:
             raise UnreachableError from error
         except SvcmeshError as error:
@@ -257,7 +259,7 @@ class HttpApi:
                 raise
             answer = error_response(error)
         assert isinstance(answer, Response)
-        return forwarding.pack_response(answer, self._run)
+        return forwarding.pack_response(answer, self._run_id)
 
     async def _answer_with_leader(self, call: Call, ends_at: float) -> Answer:
         """Run the handler, retrying until `deadline_at` while there is no leader.
@@ -290,9 +292,9 @@ class HttpApi:
         if not parts.readiness.is_whole or (parts.upstream and parts.upstream.is_authoritative):
             return None
         if parts.judge is None:
-            return self._kept.recall(asked) or self._kept_keys.recall(asked)
-        asked_by = question(parts.judge, *asked)
-        return None if asked_by is None else self._kept.recall(asked_by)
+            return self._catalog_cache.recall(asked) or self._kv_cache.recall(asked)
+        cache_key = question(parts.judge, *asked)
+        return None if cache_key is None else self._catalog_cache.recall(cache_key)
 
     def _endpoints(self, page: Handler, extra_routes: Sequence[LazyRoutes]) -> Endpoints:
         endpoints = Endpoints(self._reads, self._parts.judge)
@@ -300,7 +302,7 @@ class HttpApi:
         endpoints.add("HEAD", "/ui/", page, OPEN, DcForwarding.OURS)
         for area in AREAS:
             area.add_routes(endpoints)
-        kv.add_routes(endpoints, self._kept_keys)
+        kv.add_routes(endpoints, self._kv_cache)
         for routes in (*(_lazy_area(*area) for area in SELDOM.items()), *extra_routes):
             load = partial(_load, routes, endpoints)
             endpoints.router.add_later(routes.prefixes, routes.module, load)
@@ -322,11 +324,11 @@ def _load(routes: LazyRoutes, endpoints: Endpoints) -> None:
     routes.add_routes(endpoints)
 
 
-def _is_of_datacenter(endpoint: Endpoint) -> bool:
+def _is_datacenter_wide(endpoint: Endpoint) -> bool:
     return endpoint.dc is not DcForwarding.OURS
 
 
-def _is_led(endpoint: Endpoint) -> bool:
+def _is_leader_endpoint(endpoint: Endpoint) -> bool:
     return endpoint.path.startswith(("/v1/acl/", "/v1/connect/", "/v1/config"))
 
 

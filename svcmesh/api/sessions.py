@@ -33,17 +33,21 @@ BEHAVIORS: Final = ("release", "delete")
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    asked = asks(Resource.SESSION)
-    endpoints.add("PUT", "/v1/session/create", create, asked, DcForwarding.ANY)
+    permission = asks(Resource.SESSION)
+    endpoints.add("PUT", "/v1/session/create", create, permission, DcForwarding.ANY)
     endpoints.add(
-        "PUT", "/v1/session/destroy/", destroy, asked, DcForwarding.ANY, argument="session"
+        "PUT", "/v1/session/destroy/", destroy, permission, DcForwarding.ANY, argument="session"
     )
-    endpoints.add("PUT", "/v1/session/renew/", renew, asked, DcForwarding.ANY, argument="session")
-    endpoints.add("GET", "/v1/session/info/", info, asked, DcForwarding.INDEXED, argument="session")
     endpoints.add(
-        "GET", "/v1/session/node/", node, asked, DcForwarding.INDEXED, argument="node name"
+        "PUT", "/v1/session/renew/", renew, permission, DcForwarding.ANY, argument="session"
     )
-    endpoints.add("GET", "/v1/session/list", list_, asked, DcForwarding.INDEXED)
+    endpoints.add(
+        "GET", "/v1/session/info/", info, permission, DcForwarding.INDEXED, argument="session"
+    )
+    endpoints.add(
+        "GET", "/v1/session/node/", node, permission, DcForwarding.INDEXED, argument="node name"
+    )
+    endpoints.add("GET", "/v1/session/list", list_, permission, DcForwarding.INDEXED)
 
 
 async def create(call: Call) -> Response:
@@ -59,7 +63,7 @@ async def create(call: Call) -> Response:
 async def destroy(call: Call) -> Response:
     """Destroy a session. A missing session is not an error."""
     session_id = _id(call)
-    await _demand_write(call, session_id)
+    await _require_write(call, session_id)
     write = call.parts.store.service.write
     await write(CommandKind.SESSION_DESTROY, [session_id, True])
     return await json_response(call, True)
@@ -69,7 +73,7 @@ async def renew(call: Call) -> Response:
     """Renew a session, resetting its TTL."""
     read_options(call)
     session_id = _id(call)
-    await _demand_write(call, session_id)
+    await _require_write(call, session_id)
     packed = await call.parts.store.service.renew(session_id)
     if packed is None:
         raise ApiError(404, f"Session id '{session_id}' not found")
@@ -79,20 +83,20 @@ async def renew(call: Call) -> Response:
 async def info(call: Call) -> Response:
     """Return a session as a one-element list, or an empty list if it does not exist."""
     session_id = _id(call)
-    answer, headers = await ask(call, "session.get", session_id)
-    return await _answer(call, [answer.value] if answer.value else [], headers)
+    result, headers = await ask(call, "session.get", session_id)
+    return await _sessions_response(call, [result.value] if result.value else [], headers)
 
 
 async def node(call: Call) -> Response:
     """List the sessions of the node named in the path."""
-    answer, headers = await ask(call, "session.node", call.rest)
-    return await _answer(call, answer.value, headers)
+    result, headers = await ask(call, "session.node", call.rest)
+    return await _sessions_response(call, result.value, headers)
 
 
 async def list_(call: Call) -> Response:
     """List all sessions."""
-    answer, headers = await ask(call, "session.list")
-    return await _answer(call, answer.value, headers)
+    result, headers = await ask(call, "session.list")
+    return await _sessions_response(call, result.value, headers)
 
 
 def session_json(session: Session) -> dict[str, object]:
@@ -113,7 +117,7 @@ def session_json(session: Session) -> dict[str, object]:
     }
 
 
-async def _demand_write(call: Call, session_id: str) -> None:
+async def _require_write(call: Call, session_id: str) -> None:
     """Require `session:write` on the session's node. A missing session needs no permission.
 
     Raises:
@@ -121,14 +125,14 @@ async def _demand_write(call: Call, session_id: str) -> None:
     """
     if call.asker is None:
         return
-    answer = await call.parts.store.service.query("session.get", session_id)
-    if answer.value:
-        demand(call, Resource.SESSION, AccessLevel.WRITE, Session.unpack(answer.value).node)
+    result = await call.parts.store.service.query("session.get", session_id)
+    if result.value:
+        demand(call, Resource.SESSION, AccessLevel.WRITE, Session.unpack(result.value).node)
 
 
-async def _answer(call: Call, packed: list[Any], headers: dict[str, str]) -> Response:
-    keep = sight_of(call).named(Resource.SESSION, lambda one: Session(*one).node)
-    sessions = Rows(packed, lambda one: session_json(Session(*one)), keep=keep)
+async def _sessions_response(call: Call, packed: list[Any], headers: dict[str, str]) -> Response:
+    keep = sight_of(call).named(Resource.SESSION, lambda row: Session(*row).node)
+    sessions = Rows(packed, lambda row: session_json(Session(*row)), keep=keep)
     return await json_response(call, sessions, headers)
 
 
@@ -173,7 +177,7 @@ async def _session(call: Call, fields: JsonFields) -> Session:
         found = call.parts.view.node(session.node)
     node = session.node if found is None else found.name
     demand(call, Resource.SESSION, AccessLevel.WRITE, node)
-    _check_wellness(found, session)
+    _check_health(found, session)
     return session
 
 
@@ -223,7 +227,7 @@ def _check_ttl(ttl: str, *, least_s: float) -> None:
         raise ApiError(500, text, bound="session-ttl")
 
 
-def _check_wellness(found: NodeRow | None, session: Session) -> None:
+def _check_health(found: NodeRow | None, session: Session) -> None:
     if found is None:
         raise ApiError(500, "Missing node registration")
     statuses = {check.record.id: check.record.status for check in found.all_checks()}

@@ -62,18 +62,18 @@ async def restore(call: Call) -> Response:
 
 async def _receive(call: Call, file: IO[bytes]) -> None:
     """Write the request body to `file` and rewind it."""
-    size_bytes, ahead = 0, bytearray()
-    async for part in call.request.pieces():
-        size_bytes += len(part)
+    size_bytes, buffer = 0, bytearray()
+    async for chunk in call.request.pieces():
+        size_bytes += len(chunk)
         if size_bytes > FILE_BYTES_MAX:
             text = f"The snapshot is larger than {FILE_BYTES_MAX} bytes"
             raise ApiError(413, text, bound="snapshot")
-        ahead += part
-        if len(ahead) >= WRITTEN_BYTES:
+        buffer += chunk
+        if len(buffer) >= WRITTEN_BYTES:
             # Batch writes, because a thread handoff per small chunk costs more than the write.
-            await in_thread(partial(file.write, ahead))
-            ahead = bytearray()
-    file.write(ahead)
+            await in_thread(partial(file.write, buffer))
+            buffer = bytearray()
+    file.write(buffer)
     file.seek(0)
 
 

@@ -50,5 +50,5 @@ def leader_address(store: ConsistentStore) -> str:
 
 def _alive_servers(store: ConsistentStore) -> dict[str, str]:
     """Return the RPC addresses of the alive servers, keyed by server ID."""
-    alive = (one for one in store.known_servers() if one.presence is ServerLiveness.ALIVE)
-    return dict(sorted((one.id, join_host_port(*one.address)) for one in alive))
+    alive = (server for server in store.known_servers() if server.presence is ServerLiveness.ALIVE)
+    return dict(sorted((server.id, join_host_port(*server.address)) for server in alive))

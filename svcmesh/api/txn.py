@@ -70,15 +70,15 @@ class _KeyFields(Struct, forbid_unknown_fields=True):
     Session: str = ""
 
 
-class _OnKeys(Struct, forbid_unknown_fields=True):
+class _KvOperation(Struct, forbid_unknown_fields=True):
     """The usual form of a KV operation. Other forms are valid, but decode ten times slower."""
 
     KV: _KeyFields
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    asked = asks(Resource.KEY, Resource.NODE, Resource.SERVICE)
-    endpoints.add("PUT", "/v1/txn", run, asked, DcForwarding.ANY, body_max=_body_bytes_max)
+    permission = asks(Resource.KEY, Resource.NODE, Resource.SERVICE)
+    endpoints.add("PUT", "/v1/txn", run, permission, DcForwarding.ANY, body_max=_body_bytes_max)
 
 
 def _body_bytes_max(parts: AgentComponents) -> int:
@@ -89,33 +89,33 @@ def _body_bytes_max(parts: AgentComponents) -> int:
 async def run(call: Call) -> Response:
     """Run a transaction. If any operation fails, change nothing and return 409 with the errors."""
     value_bytes_max = call.parts.config.limits.kv_max_value_size
-    asked = _operations(await read_json(call.request, failed=PARSE_FAILED), value_bytes_max)
-    numbers_asked, refused = judge_operations(call, asked)
-    if refused:
-        errors = [{"OpIndex": number, "What": DENIED} for number in refused]
+    requested = _operations(await read_json(call.request, failed=PARSE_FAILED), value_bytes_max)
+    allowed, denied = judge_operations(call, requested)
+    if denied:
+        errors = [{"OpIndex": number, "What": DENIED} for number in denied]
         return await json_response(call, {"Results": None, "Errors": errors}, status=409)
-    operations = [asked[number] for number in numbers_asked]
-    if any(isinstance(each, Operation) for each in operations):
+    operations = [requested[number] for number in allowed]
+    if any(isinstance(op, Operation) for op in operations):
         await whole_catalog(call)
     steps, problems = _draft(operations, call.parts.view)
-    only_reads = all(_is_read(each) for each in operations)
+    only_reads = all(_is_read(op) for op in operations)
     has_leader, last_contact_ms, _ = contact(call)
     done = KeysDone(has_leader=has_leader, last_contact_ms=last_contact_ms)
     results: Sequence[object] | None = None
-    if not any(what == NO_KEY for _, what in problems):
-        carrying = _carry_out(call, operations, steps, problems, done)
+    if not any(message == NO_KEY for _, message in problems):
+        execution = _execute(call, operations, steps, problems, done)
         # The KV commit is atomic, but a client disconnect must not cancel the catalog writes.
-        is_one = only_reads or not steps
-        done, results = await (carrying if is_one else asyncio.shield(carrying))
-        numbers = [n for n, each in enumerate(operations) if isinstance(each, list)]
-        problems = sorted([*problems, *((numbers[n], what) for n, what in done.problems)])
-    headers, more = dict[str, str](), dict[str, object]()
+        is_atomic = only_reads or not steps
+        done, results = await (execution if is_atomic else asyncio.shield(execution))
+        numbers = [n for n, op in enumerate(operations) if isinstance(op, list)]
+        problems = sorted([*problems, *((numbers[n], message) for n, message in done.problems)])
+    headers, query_meta = dict[str, str](), dict[str, object]()
     if only_reads:
         headers = contact_headers(done.has_leader, done.last_contact_ms)
-        more = contact_json(done.has_leader, done.last_contact_ms, consistency="")
+        query_meta = contact_json(done.has_leader, done.last_contact_ms, consistency="")
     head = {
-        "Errors": [{"OpIndex": numbers_asked[n], "What": what} for n, what in problems] or None,
-        **more,
+        "Errors": [{"OpIndex": allowed[n], "What": message} for n, message in problems] or None,
+        **query_meta,
     }
     value: object = {"Results": None, **head}
     if results is not None:
@@ -148,7 +148,7 @@ def _key_problem(operation: KeyOperation) -> str | None:
     return session_problem(session_id) if verb == "lock" else None
 
 
-async def _carry_out(
+async def _execute(
     call: Call,
     operations: Sequence[KeyOperation | Operation],
     steps: dict[int, CatalogStep],
@@ -159,12 +159,14 @@ async def _carry_out(
 
     The KV operations are evaluated even after an earlier error, so that all errors are reported.
     """
-    wrong = {number for number, _ in problems}
-    keys = [(number, each) for number, each in enumerate(operations) if isinstance(each, list)]
+    failed = {number for number, _ in problems}
+    keys = [(number, op) for number, op in enumerate(operations) if isinstance(op, list)]
     if keys or not operations:
-        refused = [place for place, (number, _) in enumerate(keys) if number in wrong]
-        tried = [each for _, each in keys]
-        done = await run_keys(call, tried, refused=refused, fails=len(wrong) > len(refused))
+        rejected = [place for place, (number, _) in enumerate(keys) if number in failed]
+        key_operations = [op for _, op in keys]
+        done = await run_keys(
+            call, key_operations, refused=rejected, fails=len(failed) > len(rejected)
+        )
     if done.problems or problems:
         return done, None
     return done, await _results(call, operations, steps, done) if steps else done.results
@@ -177,20 +179,20 @@ async def _results(
     done: KeysDone,
 ) -> list[object]:
     """Apply the catalog steps, and return all results in operation order for `_result_json`."""
-    of_keys = iter(done.results)
-    singles = sum(result_count(each) or 0 for each in operations if isinstance(each, list))
-    shown: list[object] = []
+    key_results = iter(done.results)
+    singles = sum(result_count(op) or 0 for op in operations if isinstance(op, list))
+    results: list[object] = []
     with call.parts.view.one_step():
         for number, operation in enumerate(operations):
             if isinstance(operation, list):
                 count = result_count(operation)
                 # A `get-tree` gets all the results that the other operations do not account for.
                 count = len(done.results) - singles if count is None else count
-                shown += islice(of_keys, count)
+                results += islice(key_results, count)
             else:
-                shown += _apply(call, steps[number])
+                results += _apply(call, steps[number])
     await asyncio.shield(call.parts.catalog.saved())
-    return shown
+    return results
 
 
 def _result_json(one: Any) -> object:  # noqa: ANN401 -- see below
@@ -207,10 +209,10 @@ def _apply(call: Call, step: CatalogStep) -> list[object]:
         publish(parts.catalog, step.node, step.bodies)
     if step.keys:
         withdraw(parts.catalog, step.node, step.keys)
-    return [] if step.shows is None else _shown(parts.view, step.node, *step.shows)
+    return [] if step.shows is None else _record_json(parts.view, step.node, *step.shows)
 
 
-def _shown(view: CatalogView, node: str, kind: Kind, record_id: str) -> list[object]:
+def _record_json(view: CatalogView, node: str, kind: Kind, record_id: str) -> list[object]:
     """Render a catalog record for a transaction, where empty tags are null unlike elsewhere."""
     row = view.node(node)
     if row is None:
@@ -254,9 +256,9 @@ def _operations(body: object, value_bytes_max: int) -> list[KeyOperation | Opera
         for number, item in enumerate(body)
         if (operation := _operation(number, item, value_bytes_max)) is not None
     ]
-    trees = [each for each in operations if isinstance(each, list) and each[0] == "get-tree"]
+    trees = [op for op in operations if isinstance(op, list) and op[0] == "get-tree"]
     if len(trees) > 1 and any(
-        isinstance(each, Operation) or each[0] == GET_OR_EMPTY for each in operations
+        isinstance(op, Operation) or op[0] == GET_OR_EMPTY for op in operations
     ):
         # KV results come back as one flat list, so the other operations' positions would be
         # unknown.
@@ -272,7 +274,7 @@ def _operation(number: int, item: object, value_bytes_max: int) -> KeyOperation 
         ApiError: 400 if the operation is invalid, or 413 if its value is too large.
     """
     try:
-        keys = convert(item, _OnKeys).KV
+        keys = convert(item, _KvOperation).KV
     except ValidationError:
         operation = _other_operation(number, item)
     else:

@@ -18,13 +18,13 @@ UNBUILT: Final = {
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    for path, (methods, why) in UNBUILT.items():
+    for path, (methods, message) in UNBUILT.items():
         for method in methods.split():
-            endpoints.add(method, path, _refusal(why), OPEN, DcForwarding.OURS)
+            endpoints.add(method, path, _not_implemented(message), OPEN, DcForwarding.OURS)
 
 
-def _refusal(text: str) -> Handler:
-    async def refuse(_: Call) -> Response:
+def _not_implemented(text: str) -> Handler:
+    async def reject(_: Call) -> Response:
         raise ApiError(501, text)
 
-    return refuse
+    return reject

@@ -41,54 +41,58 @@ QUERIES_SHOWN: Final = 20
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    member, service = (waiting(endpoints.reads, one) for one in (why_member, why_service))
-    in_need = replace(AGENT_READ, helps_in_need=True)
+    member, service = (waiting(endpoints.reads, handler) for handler in (why_member, why_service))
+    doctor_permission = replace(AGENT_READ, helps_in_need=True)
     endpoints.add("GET", "/v1/agent/why/", member, NODE_READ, DcForwarding.OURS)
     endpoints.add("GET", "/v1/agent/why/service/", service, ONE_SERVICE, DcForwarding.OURS)
-    endpoints.add("GET", "/v1/agent/doctor", doctor, in_need, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/doctor", doctor, doctor_permission, DcForwarding.OURS)
 
 
 async def why_member(call: Call) -> Response:
     """Return a member's status and its history: each change, its source, time and reason."""
     name = call.rest
-    standing = call.parts.insight.why(name)
-    if standing is None:
+    report = call.parts.insight.why(name)
+    if report is None:
         raise ApiError(404, f'No current or former member named "{name}" is known')
     problems = await call.parts.findings.problems(sight_of(call))
-    shown = standing_json(name, standing, sight_of(call))
-    shown["Problems"] = [problem_json(one) for one in about_nodes(problems, {name.lower()})]
-    return await json_response(call, shown)
+    body = member_status_json(name, report, sight_of(call))
+    body["Problems"] = [problem_json(problem) for problem in about_nodes(problems, {name.lower()})]
+    return await json_response(call, body)
 
 
 def about_nodes(problems: Iterable[Problem], names: Collection[str]) -> list[Problem]:
     """Return the non-service problems that the nodes in `names` (lowercase) have or cause."""
     return [
-        one
-        for one in problems
-        if one.subject is not Subject.SERVICE
-        and any(name.lower() in names for name in (one.name, *(each.node for each in one.causes)))
+        problem
+        for problem in problems
+        if problem.subject is not Subject.SERVICE
+        and any(
+            name.lower() in names
+            for name in (problem.name, *(cause.node for cause in problem.causes))
+        )
     ]
 
 
 async def doctor(call: Call) -> Response:
     """Report the cluster's problems and this agent's connectivity to every other member."""
-    parts, sight = call.parts, sight_of(call)
+    parts, acl_filter = call.parts, sight_of(call)
     report, problems = await asyncio.gather(
         parts.insight.examine(),
-        parts.findings.problems(sight, age_s_max=0.0, in_need=is_in_need(call)),
+        parts.findings.problems(acl_filter, age_s_max=0.0, in_need=is_in_need(call)),
     )
-    members = [one for one in report.members if sight.node(one.diagnosis.name)]
+    members = [member for member in report.members if acl_filter.node(member.diagnosis.name)]
     # Unhealthy services and nodes do not make the cluster itself unhealthy.
-    is_well = all(
-        one.severity is Severity.MAINTENANCE or one.subject in (Subject.SERVICE, Subject.NODE)
-        for one in problems
+    is_healthy = all(
+        problem.severity is Severity.MAINTENANCE
+        or problem.subject in (Subject.SERVICE, Subject.NODE)
+        for problem in problems
     )
-    shown = {
+    body = {
         "Node": parts.config.node_name,
         "Summary": headline(problems),
-        "Healthy": is_well and not any(one.problems for one in members),
-        "Problems": [sentence(one) for one in problems[:PROBLEMS_SHOWN]],
-        "Details": [problem_json(one) for one in problems[:PROBLEMS_SHOWN]],
+        "Healthy": is_healthy and not any(member.problems for member in members),
+        "Problems": [sentence(problem) for problem in problems[:PROBLEMS_SHOWN]],
+        "Details": [problem_json(problem) for problem in problems[:PROBLEMS_SHOWN]],
         "ProblemCount": len(problems),
         "LoopLagMs": _ms(report.own.loop_lag_s),
         "ClockDriftMs": _ms(report.own.clock_drift_s),
@@ -97,7 +101,7 @@ async def doctor(call: Call) -> Response:
         "Members": [_member_json(member) for member in members],
         "HiddenMembers": len(report.members) - len(members),
     }
-    return await json_response(call, shown)
+    return await json_response(call, body)
 
 
 def _member_json(report: MemberReport) -> dict[str, object]:
@@ -120,18 +124,18 @@ def _ms(duration_s: float) -> float:
     return round(duration_s * 1000, 2)
 
 
-def standing_json(
-    name: str, standing: MemberStatusReport, sight: ResultFilter
+def member_status_json(
+    name: str, report: MemberStatusReport, sight: ResultFilter
 ) -> dict[str, object]:
     """Render a member's status and timeline, hiding node names that `acl_filter` excludes."""
-    member = standing.member
+    member = report.member
     status = MemberStatus(member.status).name.lower() if member is not None else _FORGOTTEN
     return {
         "Node": name,
         "Status": status,
         "Address": str(member.address) if member is not None else "",
         "Incarnation": int(member.incarnation) if member is not None else 0,
-        "Timeline": [_step_json(at_utc, step, sight) for at_utc, step in standing.timeline],
+        "Timeline": [_step_json(at_utc, step, sight) for at_utc, step in report.timeline],
     }
 
 
@@ -148,23 +152,23 @@ def _step_json(at_utc: float, step: StateChange, sight: ResultFilter) -> dict[st
 
 async def why_service(call: Call) -> Response:
     """Explain the health of the service instances whose ID or service name is in the path."""
-    parts, sight = call.parts, sight_of(call)
-    found = await parts.explainer.instances(call.rest, sight)
+    parts, acl_filter = call.parts, sight_of(call)
+    found = await parts.explainer.instances(call.rest, acl_filter)
     if not found:
         raise ApiError(404, f'No service has the instance ID or name "{call.rest}"')
-    problems = await parts.findings.problems(sight)
-    sees = sight.queries
+    problems = await parts.findings.problems(acl_filter)
+    is_readable = acl_filter.queries
     queries = await collect(
         parts.queries.engine.asking_for(found[0].service),
-        None if sees is None else lambda one: sees(one[1]),
+        None if is_readable is None else lambda entry: is_readable(entry[1]),
     )
-    nodes = {one.node.lower() for one in found}
-    told = story_of(problems, Ref(Subject.SERVICE, found[0].service.lower()))
-    told += [one for one in about_nodes(problems, nodes) if one not in told]
+    nodes = {instance.node.lower() for instance in found}
+    related = story_of(problems, Ref(Subject.SERVICE, found[0].service.lower()))
+    related += [problem for problem in about_nodes(problems, nodes) if problem not in related]
     head = {
-        "AskedOf": node_called(parts.config.node_name, sight),
+        "AskedOf": node_called(parts.config.node_name, acl_filter),
         "RemembersSince": instant_string(parts.explainer.remembers_since_utc),
-        "Problems": [problem_json(one) for one in told],
+        "Problems": [problem_json(problem) for problem in related],
     }
     return await json_response(
         call, Rows(found, partial(_instance_json, call, queries), head=head, name="Instances")
@@ -174,11 +178,11 @@ async def why_service(call: Call) -> Response:
 def _instance_json(
     call: Call, queries: Sequence[tuple[str, QueryRow, Selection]], one: ExplainedInstance
 ) -> dict[str, object]:
-    sight = sight_of(call)
-    standing = None if one.is_external else call.parts.insight.why(one.node)
+    acl_filter = sight_of(call)
+    report = None if one.is_external else call.parts.insight.why(one.node)
     node = call.parts.view.node(one.node)
     row = None if node is None else node.services.get(one.service_id)
-    asking = (
+    matching = (
         {"ID": query.record.id, "Name": name}
         for name, query, selection in queries
         if row is not None and selection.is_for(row)
@@ -191,10 +195,10 @@ def _instance_json(
         "Port": one.port,
         "External": one.is_external,
         "Answered": one.is_answered,
-        "Checks": [_check_json(check, sight) for check in one.checks],
-        "Queries": [*islice(asking, QUERIES_SHOWN)],
-        "MoreQueries": any(asking),
-        "Member": None if standing is None else standing_json(one.node, standing, sight),
+        "Checks": [_check_json(check, acl_filter) for check in one.checks],
+        "Queries": [*islice(matching, QUERIES_SHOWN)],
+        "MoreQueries": any(matching),
+        "Member": None if report is None else member_status_json(one.node, report, acl_filter),
     }
 
 

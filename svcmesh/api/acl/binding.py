@@ -23,7 +23,7 @@ SERVICE, NODE, ROLE = "service", "node", "role"
 def _claims(read: Callable[[LoginIdentity], Mapping[str, Sequence[str]]], of: Field) -> ValueMap:
     """Return a selector for claims by name. Missing claims are empty, and `in` skips them."""
     return ValueMap(
-        read, of, lambda identity: [name for name, one in read(identity).items() if one]
+        read, of, lambda identity: [name for name, claim in read(identity).items() if claim]
     )
 
 
@@ -55,7 +55,7 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
             raise BindingError(f"Selector is invalid: {error}") from None
 
 
-class Bound(Struct, frozen=True):
+class Bindings(Struct, frozen=True):
     """The roles and identities that binding rules grant to a login."""
 
     roles: tuple[str, ...]
@@ -66,7 +66,7 @@ class Bound(Struct, frozen=True):
 
 def bound(
     part: AclComponent, method: AuthMethod, identity: LoginIdentity, *, datacenter: str
-) -> Bound:
+) -> Bindings:
     """Apply the auth method's binding rules to a login. Node identities get `datacenter`."""
     names: dict[str, dict[str, None]] = {SERVICE: {}, NODE: {}, ROLE: {}}
     for rule in part.all(BindingRule):
@@ -78,7 +78,7 @@ def bound(
         with suppress(BindingError):
             names[rule.bind_type][_bound_name(rule, identity.values)] = None
     roles = (role.id for name in names[ROLE] if (role := part.named(Role, name)) is not None)
-    return Bound(
+    return Bindings(
         tuple(dict.fromkeys(roles)),
         tuple(ServiceIdentity(name) for name in sorted(names[SERVICE])),
         tuple(NodeIdentity(name, datacenter) for name in sorted(names[NODE])),

@@ -26,19 +26,21 @@ RESET_FILE: Final = "acl-bootstrap-reset"
 async def bootstrap(call: Call) -> Response:
     """Create the initial management token. A repeat requires the index in the reset file."""
     check_datacenter(call)
-    store, folder = call.parts.store, call.parts.config.data_dir
-    part = await store.access.read()
-    allowed = part.bootstrap_index
-    reset_file = None if folder is None else folder / RESET_FILE
-    if allowed:
+    store, data_dir = call.parts.store, call.parts.config.data_dir
+    acls = await store.access.read()
+    reset_index = acls.bootstrap_index
+    reset_file = None if data_dir is None else data_dir / RESET_FILE
+    if reset_index:
         given = 0 if reset_file is None else await in_thread(partial(_reset_index, reset_file))
         if not given:
             # Exactly Consul's text, because installers parse the index. The CLI explains it.
-            text = f"Permission denied: ACL bootstrap no longer allowed (reset index: {allowed})"
+            text = (
+                f"Permission denied: ACL bootstrap no longer allowed (reset index: {reset_index})"
+            )
             raise ApiError(403, text)
-        if given != allowed:
-            places = f"(specified {given}, reset index: {allowed})"
-            raise ApiError(500, f"Invalid bootstrap reset index {places}")
+        if given != reset_index:
+            details = f"(specified {given}, reset index: {reset_index})"
+            raise ApiError(500, f"Invalid bootstrap reset index {details}")
     token = Token(
         str(uuid4()),
         str(uuid4()),
@@ -46,17 +48,17 @@ async def bootstrap(call: Call) -> Response:
         policies=(GLOBAL_MANAGEMENT,),
         created_ns_utc=time.time_ns(),
     )
-    body = [encode_record(token), allowed]
+    body = [encode_record(token), reset_index]
     if not await store.service.write(CommandKind.ACCESS_BOOTSTRAP, body):
         raise ApiError(
             403,
             "Permission denied: ACL bootstrap no longer allowed: a concurrent request succeeded",
         )
-    if allowed and reset_file is not None:
+    if reset_index and reset_file is not None:
         await in_thread(partial(reset_file.unlink, missing_ok=True))
     logger.info("created the ACL bootstrap token: accessor=%s", token.id)
     # Older clients read the secret ID from the `ID` field.
-    return await made(call, part, part.get(Token, token.id) or token, {"ID": token.secret})
+    return await made(call, acls, acls.get(Token, token.id) or token, {"ID": token.secret})
 
 
 def _reset_index(path: Path) -> int:

@@ -30,7 +30,7 @@ async def denied(call: Call) -> Response:
     if parts.denied is None:
         raise ApiError(500, "This agent does not collect ACL denial reports")
     reports = parts.denied.reports()
-    together, nodes = await in_turns(_merge(reports))
+    merged, nodes = await in_turns(_merge(reports))
     names = sorted(
         member.name for member in parts.lan.members() if member.status is MemberStatus.ALIVE
     )
@@ -38,7 +38,7 @@ async def denied(call: Call) -> Response:
     return await json_response(
         call,
         {
-            "Tokens": await in_turns(_tokens(together, nodes, records)),
+            "Tokens": await in_turns(_tokens(merged, nodes, records)),
             "Enforced": [node for node, report in sorted(reports.items()) if not report.is_lenient],
             "Unknown": [name for name in names if name not in reports],
         },
@@ -46,17 +46,17 @@ async def denied(call: Call) -> Response:
 
 
 def _tokens(
-    together: Denials, nodes: Mapping[str, Iterable[str]], records: AclComponent
+    merged: Denials, nodes: Mapping[str, Iterable[str]], records: AclComponent
 ) -> Generator[None, None, list[dict[str, object]]]:
     """Build the list of permissions that each token still lacks, yielding between tokens."""
     tokens = list[dict[str, object]]()
-    for accessor, denials in together.by_token().items():
+    for accessor, denials in merged.by_token().items():
         yield
-        token, rights = _held(records, accessor)
-        if rights is None:
+        token, authorizer = _current_token(records, accessor)
+        if authorizer is None:
             # The token was deleted, so further requests with it count as an unknown token.
             continue
-        if not (missing := missing_rules(denials, rights)):
+        if not (missing := missing_rules(denials, authorizer)):
             continue
         lacks = [lack for _, lack in missing]
         tokens.append({
@@ -80,7 +80,7 @@ def _tokens(
     return tokens
 
 
-def _held(records: AclComponent, accessor: str) -> tuple[Token | None, Authorizer | None]:
+def _current_token(records: AclComponent, accessor: str) -> tuple[Token | None, Authorizer | None]:
     """Return a token and its current authorizer, which is None if it is deleted or expired."""
     if accessor == UNKNOWN.accessor:
         return None, UNKNOWN.rights
@@ -93,15 +93,15 @@ def _merge(
     reports: Mapping[str, "Report"],
 ) -> Generator[None, None, tuple[Denials, Mapping[str, Iterable[str]]]]:
     """Merge the agents' denial reports. Also return the reporting nodes for each token."""
-    together, nodes = Denials(lambda: 0.0), dict[str, dict[str, None]]()
+    merged, nodes = Denials(lambda: 0.0), dict[str, dict[str, None]]()
     for node, report in sorted(reports.items()):
         for start in range(0, len(report.packed), ROWS_PER_STEP):
             rows = report.packed[start : start + ROWS_PER_STEP]
             try:
-                together.merge_untrusted(rows)
+                merged.merge_untrusted(rows)
             except ValueError:
                 break  # A newer version's format: skip it, but count the node as reporting.
             for accessor, *_ in rows:
                 nodes.setdefault(accessor, {})[node] = None
             yield
-    return together, nodes
+    return merged, nodes

@@ -17,15 +17,15 @@ from svcmesh.net.http.singleflight import SingleFlight
 
 FRESH_S: Final = 300.0
 """How long fetched keys are cached."""
-ANEW_S: Final = 10.0
+REFETCH_S_MIN: Final = 10.0
 """The minimum age at which keys are fetched again after they fail to verify a JWT."""
 TIMEOUT_S: Final = 5.0
 ANSWER_BYTES_MAX: Final = 1024 * 1024
-KEPT_MAX: Final = 100
+CACHED_ISSUERS_MAX: Final = 100
 DISCOVERY: Final = "/.well-known/openid-configuration"
 
 
-class _Kept(Struct, frozen=True):
+class _CachedKeys(Struct, frozen=True):
     keys: list[Any]
     fetched_at: float
 
@@ -38,7 +38,7 @@ class IssuerKeys:
     """Fetches and caches the public keys of JWT issuers."""
 
     def __init__(self) -> None:
-        self._kept: BoundedDict[_Source, _Kept] = BoundedDict(KEPT_MAX)
+        self._cache: BoundedDict[_Source, _CachedKeys] = BoundedDict(CACHED_ISSUERS_MAX)
         self._fetching = SingleFlight[list[Any]]()
         """Shares one fetch per issuer among concurrent logins."""
 
@@ -56,14 +56,16 @@ class IssuerKeys:
             config.jwks_url or config.oidc_discovery_url,
             config.jwks_ca_cert or config.oidc_discovery_ca_cert,
         )
-        kept = self._kept.get(source)
-        if kept is not None and time.monotonic() - kept.fetched_at < (ANEW_S if anew else FRESH_S):
-            return kept.keys
+        cached = self._cache.get(source)
+        if cached is not None and time.monotonic() - cached.fetched_at < (
+            REFETCH_S_MIN if anew else FRESH_S
+        ):
+            return cached.keys
         return await self._fetching.get(source, None, partial(self._fetch, source, config))
 
     async def _fetch(self, source: _Source, config: LoginConfig) -> list[Any]:
         keys = await in_thread(lambda: _fetch_keys(config))
-        self._kept[source] = _Kept(keys, time.monotonic())
+        self._cache[source] = _CachedKeys(keys, time.monotonic())
         return keys
 
 
@@ -71,19 +73,19 @@ def _fetch_keys(config: LoginConfig) -> list[Any]:
     """Fetch the JWKS keys, using OIDC discovery if no JWKS URL is set. This call blocks."""
     import jwt
 
-    url, authority = config.jwks_url, config.jwks_ca_cert
+    url, ca_cert = config.jwks_url, config.jwks_ca_cert
     if not url:
-        authority = config.oidc_discovery_ca_cert
-        wanted = config.oidc_discovery_url
-        found = _fetch(wanted.removesuffix("/") + DISCOVERY, authority)
-        if (issuer := found.get("issuer")) != wanted:
+        ca_cert = config.oidc_discovery_ca_cert
+        discovery_url = config.oidc_discovery_url
+        discovery = _fetch(discovery_url.removesuffix("/") + DISCOVERY, ca_cert)
+        if (issuer := discovery.get("issuer")) != discovery_url:
             raise LoginError(
-                f'issuer did not match the issuer returned by provider, expected "{wanted}" '
+                f'issuer did not match the issuer returned by provider, expected "{discovery_url}" '
                 f'got "{issuer}"'
             )
-        url = str(found.get("jwks_uri", ""))
+        url = str(discovery.get("jwks_uri", ""))
     try:
-        return [one.key for one in jwt.PyJWKSet.from_dict(_fetch(url, authority)).keys]
+        return [jwk.key for jwk in jwt.PyJWKSet.from_dict(_fetch(url, ca_cert)).keys]
     except jwt.PyJWTError as error:
         raise LoginError(f"fetching keys: {redact_url(url)}: {error}") from None
 
@@ -105,11 +107,11 @@ def _fetch(url: str, authority: str) -> dict[str, Any]:
         context = ssl.create_default_context(cadata=authority or None)
         # As in `net/api_connection.py`, accept the same CA certificates on every Python version.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        with urlopen(url, timeout=TIMEOUT_S, context=context) as answer:  # noqa: S310 -- as above
-            found = json.loads(answer.read(ANSWER_BYTES_MAX))
+        with urlopen(url, timeout=TIMEOUT_S, context=context) as response:  # noqa: S310 -- as above
+            document = json.loads(response.read(ANSWER_BYTES_MAX))
     except (OSError, ValueError) as error:
-        why = error.reason if type(error) is URLError else error
-        raise LoginError(f"fetching keys: {redact_url(url)}: {why}") from None
-    if not isinstance(found, dict):
+        reason = error.reason if type(error) is URLError else error
+        raise LoginError(f"fetching keys: {redact_url(url)}: {reason}") from None
+    if not isinstance(document, dict):
         raise LoginError(f"fetching keys: {redact_url(url)}: expected a JSON object")
-    return found
+    return document

@@ -14,7 +14,7 @@ from svcmesh.net.http.messages import ApiError
 from svcmesh.store.state import AclComponent
 
 IDENTITY: Final = re.compile(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
-NAMED_SO: Final = "has an invalid name. Only alphanumeric characters, '-' and '_' are allowed"
+INVALID_NAME: Final = "has an invalid name. Only alphanumeric characters, '-' and '_' are allowed"
 
 K = TypeVar("K", Policy, Role)
 H = TypeVar("H", Role, Token)
@@ -53,16 +53,16 @@ def read_holdings(fields: JsonFields, holder: str, *, is_local: bool = False) ->
     )
 
 
-def give(part: AclComponent, holder: H, holdings: Grants) -> H:
+def give(part: AclComponent, holder: H, grants: Grants) -> H:
     """Return a copy of a role or token with its links and identities replaced by `grants`.
 
     Raises:
         ApiError: 500 if a linked policy or role does not exist.
     """
-    found = {"policies": _find(part, Policy, holdings.policies)}
+    found = {"policies": _find(part, Policy, grants.policies)}
     if isinstance(holder, Token):
-        found["roles"] = _find(part, Role, holdings.roles)
-    return replace(holder, services=holdings.services, nodes=holdings.nodes, **found)
+        found["roles"] = _find(part, Role, grants.roles)
+    return replace(holder, services=grants.services, nodes=grants.nodes, **found)
 
 
 def _find(part: AclComponent, kind: type[K], links: Iterable[Link]) -> tuple[str, ...]:
@@ -86,23 +86,24 @@ def _find(part: AclComponent, kind: type[K], links: Iterable[Link]) -> tuple[str
 def holdings_json(part: AclComponent, holder: Role | Token) -> dict[str, object]:
     """Render the policies, roles and identities of a role or token, omitting empty lists."""
     roles = holder.roles if isinstance(holder, Token) else ()
-    shown = {
+    fields = {
         "Policies": [
-            {"ID": one.id, "Name": one.name} for one in part.known(Policy, holder.policies)
+            {"ID": policy.id, "Name": policy.name} for policy in part.known(Policy, holder.policies)
         ],
-        "Roles": [{"ID": one.id, "Name": one.name} for one in part.known(Role, roles)],
+        "Roles": [{"ID": role.id, "Name": role.name} for role in part.known(Role, roles)],
         "ServiceIdentities": [
             {
-                "ServiceName": one.service,
-                **({"Datacenters": one.datacenters} if one.datacenters else {}),
+                "ServiceName": identity.service,
+                **({"Datacenters": identity.datacenters} if identity.datacenters else {}),
             }
-            for one in holder.services
+            for identity in holder.services
         ],
         "NodeIdentities": [
-            {"NodeName": one.node, "Datacenter": one.datacenter} for one in holder.nodes
+            {"NodeName": identity.node, "Datacenter": identity.datacenter}
+            for identity in holder.nodes
         ],
     }
-    return {name: value for name, value in shown.items() if value}
+    return {name: value for name, value in fields.items() if value}
 
 
 def _links(fields: JsonFields, key: str) -> tuple[Link, ...]:
@@ -131,7 +132,7 @@ def _services(fields: JsonFields, holder: str, *, is_local: bool) -> tuple[Servi
             text = "cannot specify a list of datacenters on a local token"
             raise ApiError(500, f'Service identity "{name}" {text}')
         if not IDENTITY.fullmatch(name):
-            raise ApiError(500, f'Service identity "{name}" {NAMED_SO}')
+            raise ApiError(500, f'Service identity "{name}" {INVALID_NAME}')
         if (before := found.get(name)) is not None:
             # An identity without a datacenter list already covers all datacenters.
             everywhere = not (before and datacenters)
@@ -152,6 +153,6 @@ def _nodes(fields: JsonFields, holder: str) -> tuple[NodeIdentity, ...]:
         if not identity.datacenter:
             raise ApiError(500, f"Node identity is missing the datacenter field on this {holder}")
         if not IDENTITY.fullmatch(identity.node):
-            raise ApiError(500, f'Node identity "{identity.node}" {NAMED_SO}')
+            raise ApiError(500, f'Node identity "{identity.node}" {INVALID_NAME}')
         found.add((identity.node, identity.datacenter))
-    return tuple(NodeIdentity(*one) for one in sorted(found))
+    return tuple(NodeIdentity(*pair) for pair in sorted(found))

@@ -31,7 +31,7 @@ logger = logging.getLogger("acl")
 async def login(issuers: IssuerKeys, call: Call) -> Response:
     """Verify a JWT and create an ACL token according to the auth method's binding rules."""
     fields = await read_fields(call.request, failed="Bad request: Failed to decode request body")
-    name, shown = fields.string("AuthMethod"), fields.string("BearerToken")
+    name, jwt = fields.string("AuthMethod"), fields.string("BearerToken")
     meta = fields.strings_map("Meta")
     fields.finish()
     method = (await call.parts.store.access.read()).named(AuthMethod, name)
@@ -40,27 +40,27 @@ async def login(issuers: IssuerKeys, call: Call) -> Response:
     await asyncio.to_thread(load_libraries)
     try:
         config = read_config(method.config)
-        identity = await _identify(issuers, shown, config)
+        identity = await _identify(issuers, jwt, config)
     except LoginError as error:
         logger.info("login with auth method %s denied: %s", method.name, error)
         raise ApiError(403, f"Permission denied: {error}") from None
-    about = ""
+    meta_suffix = ""
     if meta:
         text = json.dumps(meta, separators=(",", ":"), ensure_ascii=False, sort_keys=True)
-        about = f": {text}"
+        meta_suffix = f": {text}"
     now_ns = time.time_ns()
 
     def compose(part: AclComponent) -> Token:
-        gets = bound(part, method, identity, datacenter=call.parts.config.datacenter)
-        if not (gets.roles or gets.services or gets.nodes):
+        bindings = bound(part, method, identity, datacenter=call.parts.config.datacenter)
+        if not (bindings.roles or bindings.services or bindings.nodes):
             raise ApiError(403, "Permission denied: no binding rule matches this login")
         return Token(
             str(uuid4()),
             str(uuid4()),
-            f"token created via login{about}",
-            roles=gets.roles,
-            services=gets.services,
-            nodes=gets.nodes,
+            f"token created via login{meta_suffix}",
+            roles=bindings.roles,
+            services=bindings.services,
+            nodes=bindings.nodes,
             is_local=not method.makes_global,
             auth_method=method.name,
             created_ns_utc=now_ns,
@@ -78,19 +78,19 @@ async def logout(call: Call) -> Response:
     return await delete(call, "token", token.id)
 
 
-async def _identify(issuers: IssuerKeys, shown: str, config: LoginConfig) -> LoginIdentity:
+async def _identify(issuers: IssuerKeys, jwt: str, config: LoginConfig) -> LoginIdentity:
     """Verify a JWT and return its identity, retrying with fresh keys in case they rotated.
 
     Raises:
         LoginError: The JWT is invalid, or the issuer's keys cannot be fetched.
     """
-    has_own_keys = bool(config.jwt_validation_pub_keys)
+    has_static_keys = bool(config.jwt_validation_pub_keys)
     keys = await issuers.of(config)
-    check = partial(identify, shown, config, now_utc=time.time())
+    check = partial(identify, jwt, config, now_utc=time.time())
     try:
         return await asyncio.to_thread(check, keys)
     except LoginError:
-        newer = keys if has_own_keys else await issuers.of(config, anew=True)
-        if newer is keys:
+        refreshed = keys if has_static_keys else await issuers.of(config, anew=True)
+        if refreshed is keys:
             raise
-    return await asyncio.to_thread(check, newer)
+    return await asyncio.to_thread(check, refreshed)

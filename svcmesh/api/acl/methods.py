@@ -27,17 +27,17 @@ NO_KUBERNETES: Final = (
 
 async def list_methods(call: Call) -> Response:
     """List all auth methods, without their configuration."""
-    part = await records.read(call)
+    acls = await records.read(call)
     return await records.answer(
-        call, part, [_json(one, is_listed=True) for one in part.all(AuthMethod)]
+        call, acls, [_json(method, is_listed=True) for method in acls.all(AuthMethod)]
     )
 
 
 async def get_method(call: Call) -> Response:
     """Return the auth method named in the path."""
-    part = await records.read(call)
-    method = part.named(AuthMethod, records.in_path(call, "auth method name"))
-    return await records.answer(call, part, None if method is None else _json(method))
+    acls = await records.read(call)
+    method = acls.named(AuthMethod, records.in_path(call, "auth method name"))
+    return await records.answer(call, acls, None if method is None else _json(method))
 
 
 async def put_method(issuers: IssuerKeys, call: Call) -> Response:
@@ -96,21 +96,21 @@ async def delete_method(call: Call) -> Response:
 
 async def list_rules(call: Call) -> Response:
     """List the binding rules, optionally filtered by `?authmethod=`."""
-    part = await records.read(call)
+    acls = await records.read(call)
     method = call.param("authmethod")
     rules = [
-        one
-        for one in part.all(BindingRule)
-        if not method or one.auth_method.lower() == method.lower()
+        rule
+        for rule in acls.all(BindingRule)
+        if not method or rule.auth_method.lower() == method.lower()
     ]
-    return await records.answer(call, part, [_rule_json(one) for one in rules])
+    return await records.answer(call, acls, [_rule_json(rule) for rule in rules])
 
 
 async def get_rule(call: Call) -> Response:
     """Return the binding rule whose ID is in the path."""
-    part = await records.read(call)
-    rule = part.get(BindingRule, _rule_id(call))
-    return await records.answer(call, part, None if rule is None else _rule_json(rule))
+    acls = await records.read(call)
+    rule = acls.get(BindingRule, _rule_id(call))
+    return await records.answer(call, acls, None if rule is None else _rule_json(rule))
 
 
 async def put_rule(call: Call) -> Response:
@@ -178,12 +178,12 @@ def _check(method: AuthMethod) -> None:
     if method.locality not in ("", "local", "global"):
         text = "TokenLocality should be one of 'local' or 'global'"
         raise ApiError(500, f"Invalid Auth Method: {text}")
-    lasts_s = method.token_ttl_ns / 1e9
-    lasts = f"MaxTokenTTL {duration_string(lasts_s)} cannot be"
-    if lasts_s and lasts_s < LASTS_S_MIN:
-        raise ApiError(500, f"{lasts} less than {duration_string(LASTS_S_MIN)}")
-    if lasts_s > LASTS_S_MAX:
-        raise ApiError(500, f"{lasts} more than {duration_string(LASTS_S_MAX)}")
+    ttl_s = method.token_ttl_ns / 1e9
+    prefix = f"MaxTokenTTL {duration_string(ttl_s)} cannot be"
+    if ttl_s and ttl_s < LASTS_S_MIN:
+        raise ApiError(500, f"{prefix} less than {duration_string(LASTS_S_MIN)}")
+    if ttl_s > LASTS_S_MAX:
+        raise ApiError(500, f"{prefix} more than {duration_string(LASTS_S_MAX)}")
     try:
         read_config(method.config)
     except LoginError as error:
@@ -204,20 +204,20 @@ def _rule_id(call: Call) -> str:
 
 
 def _json(method: AuthMethod, *, is_listed: bool = False) -> dict[str, object]:
-    shown: dict[str, object] = {}
+    fields: dict[str, object] = {}
     if method.token_ttl_ns and not is_listed:
-        shown["MaxTokenTTL"] = duration_string(method.token_ttl_ns / 1e9)
-    shown |= {"Name": method.name, "Type": method.kind}
+        fields["MaxTokenTTL"] = duration_string(method.token_ttl_ns / 1e9)
+    fields |= {"Name": method.name, "Type": method.kind}
     for name, text in (
         ("DisplayName", method.display_name),
         ("Description", method.description),
         ("TokenLocality", method.locality),
     ):
         if text:
-            shown[name] = text
+            fields[name] = text
     if not is_listed:
-        shown["Config"] = method.config
-    return shown | {"CreateIndex": method.create_index, "ModifyIndex": method.modify_index}
+        fields["Config"] = method.config
+    return fields | {"CreateIndex": method.create_index, "ModifyIndex": method.modify_index}
 
 
 def _rule_json(rule: BindingRule) -> dict[str, object]:

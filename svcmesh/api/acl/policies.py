@@ -24,21 +24,23 @@ logger = logging.getLogger("acl")
 
 async def list_policies(call: Call) -> Response:
     """List all ACL policies, without their rules."""
-    part = await records.read(call)
-    rows = Rows(part.all(Policy), partial(_json, is_listed=True))
-    return await records.answer(call, part, rows)
+    acls = await records.read(call)
+    rows = Rows(acls.all(Policy), partial(_json, is_listed=True))
+    return await records.answer(call, acls, rows)
 
 
 async def get_policy(call: Call) -> Response:
     """Return the ACL policy whose ID is in the path."""
-    part = await records.read(call)
-    return await _one(call, part, part.get(Policy, records.id_in_path(call, "policy")))
+    acls = await records.read(call)
+    return await _policy_response(call, acls, acls.get(Policy, records.id_in_path(call, "policy")))
 
 
 async def get_policy_by_name(call: Call) -> Response:
     """Return the ACL policy named in the path."""
-    part = await records.read(call)
-    return await _one(call, part, part.named(Policy, records.in_path(call, "policy Name")))
+    acls = await records.read(call)
+    return await _policy_response(
+        call, acls, acls.named(Policy, records.in_path(call, "policy Name"))
+    )
 
 
 async def put_policy(call: Call) -> Response:
@@ -70,11 +72,11 @@ async def put_policy(call: Call) -> Response:
         if before is None:
             raise ApiError(500, f"cannot find policy {given.id}")
         if given.id == GLOBAL_MANAGEMENT:
-            refused = "the builtin global-management policy is not permitted"
+            suffix = "the builtin global-management policy is not permitted"
             if given.text != before.text:
-                raise ApiError(500, f"Changing the Rules for {refused}")
+                raise ApiError(500, f"Changing the Rules for {suffix}")
             if given.datacenters != before.datacenters:
-                raise ApiError(500, f"Changing the Datacenters of {refused}")
+                raise ApiError(500, f"Changing the Datacenters of {suffix}")
         return replace(given, create_index=before.create_index, modify_index=before.modify_index)
 
     _, policy = await records.write(call, compose)
@@ -111,23 +113,23 @@ async def _check_rules(policy: Policy) -> None:
         logger.warning("ACL policy %s: rules for %s have no effect in svcmesh", policy.name, names)
 
 
-async def _one(call: Call, part: AclComponent, policy: Policy | None) -> Response:
+async def _policy_response(call: Call, part: AclComponent, policy: Policy | None) -> Response:
     if policy is None:
         raise records.NotFoundError
     return await records.answer(call, part, _json(policy))
 
 
 def _json(policy: Policy, *, is_listed: bool = False) -> dict[str, object]:
-    shown: dict[str, object] = {
+    fields: dict[str, object] = {
         "ID": policy.id,
         "Name": policy.name,
         "Description": policy.description,
     }
     if not is_listed:
-        shown["Rules"] = policy.text
+        fields["Rules"] = policy.text
     if policy.datacenters or is_listed:
-        shown["Datacenters"] = policy.datacenters or None
-    return shown | {
+        fields["Datacenters"] = policy.datacenters or None
+    return fields | {
         "Hash": policy.hash,
         "CreateIndex": policy.create_index,
         "ModifyIndex": policy.modify_index,

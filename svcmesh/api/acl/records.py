@@ -78,13 +78,13 @@ async def write(call: Call, compose: Callable[[AclComponent], R]) -> tuple[AclCo
     """
     store = call.parts.store
     for _ in range(TRIES_MAX):
-        part = await store.access.read()
-        record = compose(part)
+        acls = await store.access.read()
+        record = compose(acls)
         body = [encode_record(record), record.modify_index]
         index = await store.service.write(CommandKind.ACCESS_SET, body)
         if index:
             created = record.create_index or index
-            return part, replace(record, create_index=created, modify_index=index)
+            return acls, replace(record, create_index=created, modify_index=index)
     raise ApiError(500, "The ACL record is being modified concurrently: try again")
 
 

@@ -18,29 +18,29 @@ from svcmesh.store.state import AclComponent
 
 async def list_roles(call: Call) -> Response:
     """List the ACL roles, optionally only those linked to `?policy=`."""
-    part = await records.read(call)
+    acls = await records.read(call)
     policy = call.param("policy")
-    roles = [one for one in part.all(Role) if not policy or policy.lower() in one.policies]
-    return await records.answer(call, part, Rows(roles, partial(_json, part)))
+    roles = [role for role in acls.all(Role) if not policy or policy.lower() in role.policies]
+    return await records.answer(call, acls, Rows(roles, partial(_json, acls)))
 
 
 async def get_role(call: Call) -> Response:
     """Return the ACL role whose ID is in the path."""
-    part = await records.read(call)
-    return await _one(call, part, part.get(Role, records.id_in_path(call, "role")))
+    acls = await records.read(call)
+    return await _role_response(call, acls, acls.get(Role, records.id_in_path(call, "role")))
 
 
 async def get_role_by_name(call: Call) -> Response:
     """Return the ACL role named in the path."""
-    part = await records.read(call)
-    return await _one(call, part, part.named(Role, records.in_path(call, "role Name")))
+    acls = await records.read(call)
+    return await _role_response(call, acls, acls.named(Role, records.in_path(call, "role Name")))
 
 
 async def put_role(call: Call) -> Response:
     """Create an ACL role, or replace the one whose ID is in the path, clearing omitted fields."""
     fields = await read_fields(call.request, failed="Bad request: Role decoding failed")
     id_, name, description = (fields.string(key) for key in ("ID", "Name", "Description"))
-    holdings = read_holdings(fields, "role")
+    grants = read_holdings(fields, "role")
     records.finish(fields)
     if id_ and id_.lower() != call.rest.lower():
         raise ApiError(400, "Bad request: Role ID in URL and payload do not match")
@@ -54,10 +54,10 @@ async def put_role(call: Call) -> Response:
         )
         if before is None:
             raise ApiError(500, f"cannot find role {call.rest}")
-        return give(part, replace(before, name=name, description=description), holdings)
+        return give(part, replace(before, name=name, description=description), grants)
 
-    part, role = await records.write(call, compose)
-    return await json_response(call, _json(part, role))
+    acls, role = await records.write(call, compose)
+    return await json_response(call, _json(acls, role))
 
 
 async def delete_role(call: Call) -> Response:
@@ -65,7 +65,7 @@ async def delete_role(call: Call) -> Response:
     return await records.delete(call, "role", records.id_in_path(call, "role"))
 
 
-async def _one(call: Call, part: AclComponent, role: Role | None) -> Response:
+async def _role_response(call: Call, part: AclComponent, role: Role | None) -> Response:
     return await records.answer(call, part, None if role is None else _json(part, role))
 
 

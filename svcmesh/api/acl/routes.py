@@ -23,7 +23,7 @@ from svcmesh.net.http.responses import json_response
 ACL_DISABLED: Final = "ACL support disabled"
 """Consul's exact message, which clients match on."""
 
-OLD: Final = {
+LEGACY_ROUTES: Final = {
     "/v1/acl/create": "PUT",
     "/v1/acl/update": "PUT",
     "/v1/acl/destroy/": "PUT",
@@ -43,10 +43,10 @@ def add_routes(endpoints: Endpoints) -> None:
         permission: Permission,
         dc: DcForwarding = DcForwarding.OURS,
     ) -> None:
-        answer = handler if endpoints.have_access_control else _refuse_disabled
+        answer = handler if endpoints.have_access_control else _reject_disabled
         endpoints.add(method, path, answer, permission, dc)
 
-    def lead(
+    def add_at_leader(
         method: str,
         path: str,
         handler: Handler,
@@ -55,60 +55,62 @@ def add_routes(endpoints: Endpoints) -> None:
     ) -> None:
         add(method, path, at_leader(handler), permission, dc)
 
-    lead("PUT", "/v1/acl/bootstrap", at_primary(bootstrap.bootstrap), OPEN, DcForwarding.OURS)
-    lead(
+    add_at_leader(
+        "PUT", "/v1/acl/bootstrap", at_primary(bootstrap.bootstrap), OPEN, DcForwarding.OURS
+    )
+    add_at_leader(
         "GET",
         "/v1/acl/denied",
         waiting(endpoints.reads, denied.denied),
         ACL_READ,
         DcForwarding.OURS,
     )
-    lead("GET", "/v1/acl/replication", replication, OPEN, DcForwarding.OURS)
+    add_at_leader("GET", "/v1/acl/replication", replication, OPEN, DcForwarding.OURS)
 
     issuers = IssuerKeys()
-    lead("POST", "/v1/acl/login", partial(login.login, issuers), OPEN)
-    lead("POST", "/v1/acl/logout", login.logout, KNOWN)
+    add_at_leader("POST", "/v1/acl/login", partial(login.login, issuers), OPEN)
+    add_at_leader("POST", "/v1/acl/logout", login.logout, KNOWN)
 
-    def each(path: str, get: Handler, put: Handler, delete: Handler) -> None:
+    def add_crud(path: str, get: Handler, put: Handler, delete: Handler) -> None:
         """Register the create, read, update and delete routes of one record type."""
-        lead("PUT", path, put, ACL_WRITE)
-        lead("GET", f"{path}/", get, ACL_READ)
-        lead("PUT", f"{path}/", put, ACL_WRITE)
-        lead("DELETE", f"{path}/", delete, ACL_WRITE)
+        add_at_leader("PUT", path, put, ACL_WRITE)
+        add_at_leader("GET", f"{path}/", get, ACL_READ)
+        add_at_leader("PUT", f"{path}/", put, ACL_WRITE)
+        add_at_leader("DELETE", f"{path}/", delete, ACL_WRITE)
 
-    lead("GET", "/v1/acl/policies", policies.list_policies, ACL_READ)
+    add_at_leader("GET", "/v1/acl/policies", policies.list_policies, ACL_READ)
     put, delete = at_primary(policies.put_policy), at_primary(policies.delete_policy)
-    each("/v1/acl/policy", policies.get_policy, put, delete)
-    lead("GET", "/v1/acl/policy/name/", policies.get_policy_by_name, ACL_READ)
+    add_crud("/v1/acl/policy", policies.get_policy, put, delete)
+    add_at_leader("GET", "/v1/acl/policy/name/", policies.get_policy_by_name, ACL_READ)
 
-    lead("GET", "/v1/acl/roles", roles.list_roles, ACL_READ)
+    add_at_leader("GET", "/v1/acl/roles", roles.list_roles, ACL_READ)
     put, delete = at_primary(roles.put_role), at_primary(roles.delete_role)
-    each("/v1/acl/role", roles.get_role, put, delete)
-    lead("GET", "/v1/acl/role/name/", roles.get_role_by_name, ACL_READ)
+    add_crud("/v1/acl/role", roles.get_role, put, delete)
+    add_at_leader("GET", "/v1/acl/role/name/", roles.get_role_by_name, ACL_READ)
 
-    lead("GET", "/v1/acl/tokens", tokens.list_tokens, ACL_READ)
-    each("/v1/acl/token", tokens.get_token, tokens.put_token, tokens.delete_token)
-    lead("GET", "/v1/acl/token/self", tokens.get_own_token, KNOWN)
+    add_at_leader("GET", "/v1/acl/tokens", tokens.list_tokens, ACL_READ)
+    add_crud("/v1/acl/token", tokens.get_token, tokens.put_token, tokens.delete_token)
+    add_at_leader("GET", "/v1/acl/token/self", tokens.get_own_token, KNOWN)
 
-    lead("GET", "/v1/acl/auth-methods", methods.list_methods, ACL_READ)
+    add_at_leader("GET", "/v1/acl/auth-methods", methods.list_methods, ACL_READ)
     put = partial(methods.put_method, issuers)
-    each("/v1/acl/auth-method", methods.get_method, put, methods.delete_method)
+    add_crud("/v1/acl/auth-method", methods.get_method, put, methods.delete_method)
 
-    lead("GET", "/v1/acl/binding-rules", methods.list_rules, ACL_READ)
-    each("/v1/acl/binding-rule", methods.get_rule, methods.put_rule, methods.delete_rule)
+    add_at_leader("GET", "/v1/acl/binding-rules", methods.list_rules, ACL_READ)
+    add_crud("/v1/acl/binding-rule", methods.get_rule, methods.put_rule, methods.delete_rule)
 
     add("POST", "/v1/acl/rules/translate", policies.translate, ACL_READ)
     add("POST", "/v1/internal/acl/authorize", authorize, KNOWN)
-    for path, method in OLD.items():
-        add(method, path, _refuse_old, OPEN)
+    for path, method in LEGACY_ROUTES.items():
+        add(method, path, _reject_legacy, OPEN)
 
 
 async def replication(call: Call) -> Response:
     """Report the status of ACL replication from the primary datacenter."""
     check_datacenter(call)
-    config, copied = call.parts.config, call.parts.copied_access
-    if copied is None:
-        copied = CopyStatus()
+    config, status = call.parts.config, call.parts.copied_access
+    if status is None:
+        status = CopyStatus()
     return await json_response(
         call,
         {
@@ -117,11 +119,11 @@ async def replication(call: Call) -> Response:
             "SourceDatacenter": config.primary_datacenter if config.copies_access else "",
             "ReplicationType": "tokens" if config.copies_access else "",
             # Policies, roles and tokens are replicated together.
-            "ReplicatedIndex": copied.index,
-            "ReplicatedRoleIndex": copied.index,
-            "ReplicatedTokenIndex": copied.index,
-            "LastSuccess": instant_ns_string(copied.succeeded_ns_utc),
-            "LastError": instant_ns_string(copied.failed_ns_utc),
+            "ReplicatedIndex": status.index,
+            "ReplicatedRoleIndex": status.index,
+            "ReplicatedTokenIndex": status.index,
+            "LastSuccess": instant_ns_string(status.succeeded_ns_utc),
+            "LastError": instant_ns_string(status.failed_ns_utc),
         },
     )
 
@@ -129,13 +131,13 @@ async def replication(call: Call) -> Response:
 async def authorize(call: Call) -> Response:
     """Report whether the request's token has each permission listed in the body."""
     form = DecodeOptions(failed="Bad request: Failed to decode request body")
-    asked = await read_json(call.request, failed=form.failed)
-    if not isinstance(asked, list):
+    queries = await read_json(call.request, failed=form.failed)
+    if not isinstance(queries, list):
         raise ApiError(400, f"{form.failed}: expected a list")
-    rights, answers = rights_of(call), []
-    lists = call.parts.config.acl.enable_key_list_policy
-    for one in asked:
-        fields = JsonFields(one, form)
+    authorizer, results = rights_of(call), []
+    has_list_policy = call.parts.config.acl.enable_key_list_policy
+    for query in queries:
+        fields = JsonFields(query, form)
         resource, access, name = (fields.string(key) for key in ("Resource", "Access", "Segment"))
         fields.finish()
         try:
@@ -146,22 +148,22 @@ async def authorize(call: Call) -> Response:
             ) from None
         except KeyError:
             raise ApiError(400, f'Bad request: Invalid access level: "{access}"') from None
-        if need[:2] == (Resource.KEY, AccessLevel.LIST) and not lists:
+        if need[:2] == (Resource.KEY, AccessLevel.LIST) and not has_list_policy:
             # Without `enable_key_list_policy`, read access is enough to list keys.
             need = need._replace(access=AccessLevel.READ)
-        allowed = strict(rights).allows(*need)
-        shown = {"Resource": resource, "Segment": name, "Access": access, "Allow": allowed}
-        if (rule := rights.deciding(Resource(resource), name)) is not None:
+        allowed = strict(authorizer).allows(*need)
+        result = {"Resource": resource, "Segment": name, "Access": access, "Allow": allowed}
+        if (rule := authorizer.deciding(Resource(resource), name)) is not None:
             # A svcmesh extension: Consul does not report the deciding rule.
-            shown |= {"Rule": rule_text(rule), "Policy": rule.policy}
-        answers.append({key: value for key, value in shown.items() if value != ""})
-    return await json_response(call, answers)
+            result |= {"Rule": rule_text(rule), "Policy": rule.policy}
+        results.append({key: value for key, value in result.items() if value != ""})
+    return await json_response(call, results)
 
 
-async def _refuse_disabled(_: Call) -> Response:
+async def _reject_disabled(_: Call) -> Response:
     raise ApiError(401, ACL_DISABLED)
 
 
-async def _refuse_old(call: Call) -> Response:
+async def _reject_legacy(call: Call) -> Response:
     text = f"{call.route.path} was removed in Consul 1.11: use /v1/acl/token and /v1/acl/policy"
     raise ApiError(410, text)

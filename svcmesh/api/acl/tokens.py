@@ -28,55 +28,55 @@ from svcmesh.store.state import AclComponent
 LASTS_S_MIN: Final = 60
 LASTS_S_MAX: Final = 86_400
 HIDDEN: Final = "<hidden>"
-NOTHING_MORE: Final[Mapping[str, object]] = MappingProxyType({})
+NO_EXTRA_FIELDS: Final[Mapping[str, object]] = MappingProxyType({})
 CLONE: Final = "/clone"
 NOT_CLONED: Final = (
     *("AccessorID", "SecretID", "Policies", "Roles", "ServiceIdentities", "NodeIdentities"),
     *("Local", "AuthMethod", "ExpirationTTL", "ExpirationTime", "CreateTime", "Rules"),
 )
 """Fields that a clone request may include but that are ignored."""
-SELF_TAKEN: Final = "Deletion of the request's authorization token is not permitted"
+CANNOT_DELETE_SELF: Final = "Deletion of the request's authorization token is not permitted"
 
 
 async def list_tokens(call: Call) -> Response:
     """List unexpired tokens without secrets, optionally by policy, role or auth method."""
-    part = await records.read(call)
+    acls = await records.read(call)
     wall_ms = time.time_ns() // 1_000_000
     policy, role, method = (call.param(name) or "" for name in ("policy", "role", "authmethod"))
     if sum(map(bool, (policy, role, method))) > 1:
         raise ApiError(500, "can only filter by one of policy, role, or methodName at a time")
     found = [
         token
-        for token in part.all(Token)
+        for token in acls.all(Token)
         if not token.is_expired(wall_ms=wall_ms)
         and (not policy or policy.lower() in token.policies)
         and (not role or role.lower() in token.roles)
         and (not method or method == token.auth_method)
     ]
-    return await records.answer(call, part, Rows(found, partial(_json, part, secret=None)))
+    return await records.answer(call, acls, Rows(found, partial(_json, acls, secret=None)))
 
 
 async def get_token(call: Call) -> Response:
     """Return a token by accessor ID. Its secret ID is hidden unless the caller has acl:write."""
-    part = await records.read(call)
-    token = _known(part, records.id_in_path(call, "token"))
-    may_see = rights_of(call).allows(Resource.ACL, AccessLevel.WRITE)
-    secret = token.secret if may_see else HIDDEN
-    return await records.answer(call, part, _json(part, token, secret=secret))
+    acls = await records.read(call)
+    token = _get_unexpired(acls, records.id_in_path(call, "token"))
+    may_read_secret = rights_of(call).allows(Resource.ACL, AccessLevel.WRITE)
+    secret = token.secret if may_read_secret else HIDDEN
+    return await records.answer(call, acls, _json(acls, token, secret=secret))
 
 
 async def get_own_token(call: Call) -> Response:
     """Return the token that the request was made with, including its secret ID."""
-    part = await records.read(call)
-    token = own_token(call, part)
-    return await records.answer(call, part, _json(part, token, secret=token.secret))
+    acls = await records.read(call)
+    token = own_token(call, acls)
+    return await records.answer(call, acls, _json(acls, token, secret=token.secret))
 
 
 async def put_token(call: Call) -> Response:
     """Create a token, or update or clone the one whose accessor ID is in the path."""
     if call.rest.endswith(CLONE):
         return await _clone(call, call.rest.removesuffix(CLONE))
-    if await _is_elsewhere(call, call.rest):
+    if await _belongs_to_primary(call, call.rest):
         return await in_primary(call)
     fields = await read_fields(call.request, failed="Bad request: Token decoding failed")
     accessor, secret = fields.string("AccessorID"), fields.string("SecretID")
@@ -90,7 +90,7 @@ async def put_token(call: Call) -> Response:
         given_id="" if accessor == accessor.lower() else accessor,
     )
     expires_ns = _expiry(fields, given.created_ns_utc)
-    holdings = read_holdings(fields, "token", is_local=given.is_local)
+    grants = read_holdings(fields, "token", is_local=given.is_local)
     has_rules = bool(fields.string("Rules"))
     _instant_ns(fields, "CreateTime")
     records.finish(fields)
@@ -101,10 +101,10 @@ async def put_token(call: Call) -> Response:
 
     def compose(part: AclComponent) -> Token:
         if call.rest:
-            token = _changed(part, call.rest, given, expires_ns)
+            token = _check_update(part, call.rest, given, expires_ns)
         else:
             token = _new(part, given, expires_ns)
-        return give(part, replace(token, description=given.description), holdings)
+        return give(part, replace(token, description=given.description), grants)
 
     return await made(call, *await records.write(call, compose))
 
@@ -117,14 +117,14 @@ async def delete_token(call: Call) -> Response:
     if accessor == ANONYMOUS:
         raise ApiError(500, "Delete operation not permitted on the anonymous token")
     if call.asker is not None and accessor.lower() == call.asker.bearer.accessor:
-        raise ApiError(500, SELF_TAKEN)
-    if await _is_elsewhere(call, accessor):
+        raise ApiError(500, CANNOT_DELETE_SELF)
+    if await _belongs_to_primary(call, accessor):
         return await in_primary(call)
     return await records.delete(call, "token", accessor.lower())
 
 
 async def made(
-    call: Call, part: AclComponent, token: Token, more: Mapping[str, object] = NOTHING_MORE
+    call: Call, part: AclComponent, token: Token, more: Mapping[str, object] = NO_EXTRA_FIELDS
 ) -> Response:
     """Return the response for a created or updated token, including its secret ID."""
     return await json_response(call, {**more, **_json(part, token, secret=token.secret)})
@@ -143,7 +143,7 @@ def own_token(call: Call, part: AclComponent) -> Token:
     return token
 
 
-async def _is_elsewhere(call: Call, accessor: str) -> bool:
+async def _belongs_to_primary(call: Call, accessor: str) -> bool:
     """Return True if a change to this token must be forwarded to the primary datacenter.
 
     In a secondary datacenter, this applies to every token except local ones.
@@ -155,7 +155,7 @@ async def _is_elsewhere(call: Call, accessor: str) -> bool:
 
 
 async def _clone(call: Call, accessor: str) -> Response:
-    if await _is_elsewhere(call, accessor):
+    if await _belongs_to_primary(call, accessor):
         return await in_primary(call)
     fields = await read_fields(call.request, failed="Bad request: Token decoding failed")
     description = fields.string("Description")
@@ -163,7 +163,7 @@ async def _clone(call: Call, accessor: str) -> Response:
     records.finish(fields)
 
     def compose(part: AclComponent) -> Token:
-        token = _known(part, records.check_id("token", accessor))
+        token = _get_unexpired(part, records.check_id("token", accessor))
         if token.auth_method:
             raise ApiError(500, "Cannot clone a token created from an auth method")
         return replace(
@@ -198,7 +198,7 @@ def _new(part: AclComponent, given: Token, expires_ns: int) -> Token:
     if given.id.startswith(RESERVED) or given.secret.startswith(RESERVED):
         raise ApiError(500, f'Invalid Token: UUIDs with the prefix "{RESERVED}" are reserved')
     if expires_ns:
-        _check_lasting((expires_ns - given.created_ns_utc) / 1e9)
+        _check_ttl((expires_ns - given.created_ns_utc) / 1e9)
     return replace(
         given,
         id=given.id or str(uuid4()),
@@ -207,7 +207,7 @@ def _new(part: AclComponent, given: Token, expires_ns: int) -> Token:
     )
 
 
-def _changed(part: AclComponent, accessor: str, given: Token, expires_ns: int) -> Token:
+def _check_update(part: AclComponent, accessor: str, given: Token, expires_ns: int) -> Token:
     """Check that an update leaves the immutable fields alone, and return the stored token.
 
     Raises:
@@ -236,12 +236,12 @@ def _expiry(fields: JsonFields, now_ns: int) -> int:
     Raises:
         ApiError: Both fields are set, the TTL is negative, or the time is malformed.
     """
-    after_s, ends_ns = fields.duration_s("ExpirationTTL"), _instant_ns(fields, "ExpirationTime")
-    if after_s and ends_ns:
+    ttl_s, expires_ns = fields.duration_s("ExpirationTTL"), _instant_ns(fields, "ExpirationTime")
+    if ttl_s and expires_ns:
         raise ApiError(500, "Token Expiration TTL and Expiration Time cannot both be set")
-    if after_s < 0:
-        raise ApiError(500, f"Token Expiration TTL '{duration_string(after_s)}' should be > 0")
-    return now_ns + round(after_s * 1e9) if after_s else ends_ns
+    if ttl_s < 0:
+        raise ApiError(500, f"Token Expiration TTL '{duration_string(ttl_s)}' should be > 0")
+    return now_ns + round(ttl_s * 1e9) if ttl_s else expires_ns
 
 
 def _instant_ns(fields: JsonFields, name: str) -> int:
@@ -253,7 +253,7 @@ def _instant_ns(fields: JsonFields, name: str) -> int:
         raise ApiError(400, f"Bad request: Token decoding failed: {error}") from None
 
 
-def _check_lasting(lasts_s: float) -> None:
+def _check_ttl(lasts_s: float) -> None:
     if lasts_s < 0:
         raise ApiError(500, "ExpirationTime cannot be before CreateTime")
     if not LASTS_S_MIN <= lasts_s <= LASTS_S_MAX:
@@ -264,7 +264,7 @@ def _check_lasting(lasts_s: float) -> None:
         raise ApiError(500, f"ExpirationTime cannot be {bound} in the future (was {was})")
 
 
-def _known(part: AclComponent, accessor: str) -> Token:
+def _get_unexpired(part: AclComponent, accessor: str) -> Token:
     token = part.get(Token, accessor)
     if token is None or token.is_expired(wall_ms=time.time_ns() // 1_000_000):
         raise records.NotFoundError
@@ -273,16 +273,16 @@ def _known(part: AclComponent, accessor: str) -> Token:
 
 def _json(part: AclComponent, token: Token, *, secret: str | None) -> dict[str, object]:
     """Render a token as JSON. `SecretID` is omitted if `secret` is None."""
-    shown: dict[str, object] = {"AccessorID": token.accessor}
+    fields: dict[str, object] = {"AccessorID": token.accessor}
     if secret is not None:
-        shown["SecretID"] = secret
-    shown |= {"Description": token.description, **holdings_json(part, token)}
-    shown["Local"] = token.is_local
+        fields["SecretID"] = secret
+    fields |= {"Description": token.description, **holdings_json(part, token)}
+    fields["Local"] = token.is_local
     if token.auth_method:
-        shown["AuthMethod"] = token.auth_method
+        fields["AuthMethod"] = token.auth_method
     if token.expires_ns_utc:
-        shown["ExpirationTime"] = instant_ns_string(token.expires_ns_utc)
-    return shown | {
+        fields["ExpirationTime"] = instant_ns_string(token.expires_ns_utc)
+    return fields | {
         "CreateTime": instant_ns_string(token.created_ns_utc),
         "Hash": token.hash,
         "CreateIndex": token.create_index,

@@ -26,13 +26,13 @@ T = TypeVar("T")
 
 def admitting(judge: AclResolver, path: str, handler: Handler, permission: Permission) -> Handler:
     """Wrap `handler` so that it runs only for requests that satisfy `permission`."""
-    of_agent = path.startswith(OF_AGENT)
+    is_agent_path = path.startswith(OF_AGENT)
     # Requests to open endpoints are treated as having no token and no permissions.
-    nobody = RequestAuth(judge, OPEN, "", gives_token=False)
+    unauthenticated = RequestAuth(judge, OPEN, "", gives_token=False)
 
     def open_to_all(call: Call) -> Answer | Awaitable[Answer]:
         TOKEN.set(ANONYMOUS)
-        call.asker = nobody
+        call.asker = unauthenticated
         return handler(call)
 
     def handle(call: Call) -> Answer | Awaitable[Answer]:
@@ -40,22 +40,22 @@ def admitting(judge: AclResolver, path: str, handler: Handler, permission: Permi
         # This agent's default token does not apply to requests forwarded by other agents.
         secret = given or ("" if call.origin is not None else judge.tokens.default)
         TOKEN.set(secret or ANONYMOUS)
-        asker = call.asker = RequestAuth(judge, permission, secret, gives_token=bool(given))
-        bearer = judge.known(secret, of_agent=of_agent)
-        if bearer is None:
-            return _find_first(call, asker, handler)
-        asker.enter(call, bearer)
-        return _told(call, handler(call)) if permission.about else handler(call)
+        auth = call.asker = RequestAuth(judge, permission, secret, gives_token=bool(given))
+        token = judge.known(secret, of_agent=is_agent_path)
+        if token is None:
+            return _resolve_then_handle(call, auth, handler)
+        auth.enter(call, token)
+        return _with_filtered_header(call, handler(call)) if permission.about else handler(call)
 
-    def handle_asked(call: Call) -> Answer | Awaitable[Answer]:
+    def handle_authenticated(call: Call) -> Answer | Awaitable[Answer]:
         return decided(partial(handle, call)) if judge.asks_others else handle(call)
 
-    return open_to_all if permission.who is AuthRequirement.ANYBODY else handle_asked
+    return open_to_all if permission.who is AuthRequirement.ANYBODY else handle_authenticated
 
 
-async def _find_first(call: Call, asker: RequestAuth, handler: Handler) -> Answer:
+async def _resolve_then_handle(call: Call, asker: RequestAuth, handler: Handler) -> Answer:
     await asker.find(call)
-    answer = _told(call, handler(call))
+    answer = _with_filtered_header(call, handler(call))
     return await answer if isinstance(answer, Awaitable) else answer
 
 
@@ -63,27 +63,29 @@ def question(judge: AclResolver, target: str, gzip: bool, secret: str = "") -> Q
     """Return the cache key for a catalog read, or None if the request needs full handling."""
     if "token=" in target or "%" in target:
         return None
-    bearer = judge.known(secret or judge.tokens.default)
-    return None if bearer is None else (target, gzip, seen(bearer, bool(secret), CATALOG))
+    token = judge.known(secret or judge.tokens.default)
+    return None if token is None else (target, gzip, seen(token, bool(secret), CATALOG))
 
 
-def _told(call: Call, answer: Answer | Awaitable[Answer]) -> Answer | Awaitable[Answer]:
+def _with_filtered_header(
+    call: Call, answer: Answer | Awaitable[Answer]
+) -> Answer | Awaitable[Answer]:
     """Add the filtered-by-ACLs header to `answer`, once it is ready, if results were hidden."""
     if not call.asker.gives_token:
         return answer
     if isinstance(answer, Pending):
-        return answer.then(partial(_tell, call))
+        return answer.then(partial(_add_filtered_header, call))
     if isinstance(answer, Awaitable):
-        return _told_later(call, answer)
-    return _tell(call, answer)
+        return _add_filtered_header_later(call, answer)
+    return _add_filtered_header(call, answer)
 
 
-async def _told_later(call: Call, awaited: Awaitable[Answer]) -> Answer:
-    return _tell(call, await awaited)
+async def _add_filtered_header_later(call: Call, awaited: Awaitable[Answer]) -> Answer:
+    return _add_filtered_header(call, await awaited)
 
 
-def _tell(call: Call, answer: T) -> T:
+def _add_filtered_header(call: Call, answer: T) -> T:
     # Build a new mapping, because responses may share their headers.
-    if (told := filtered_header(call)) and isinstance(answer, Response):
-        answer.headers = answer.headers | told
+    if (header := filtered_header(call)) and isinstance(answer, Response):
+        answer.headers = answer.headers | header
     return answer

@@ -19,14 +19,14 @@ def demand_service(call: Call, service_id: str, new: ServiceDefinition | None = 
     Raises:
         ApiError: 403 if a permission is missing.
     """
-    if (there := call.parts.local.running.services.get(service_id)) is not None:
-        demand(call, Resource.SERVICE, AccessLevel.WRITE, there.name)
+    if (existing := call.parts.local.running.services.get(service_id)) is not None:
+        demand(call, Resource.SERVICE, AccessLevel.WRITE, existing.name)
     if new is not None:
         demand(call, Resource.SERVICE, AccessLevel.WRITE, new.name)
         for check in new.checks:
             # The check ID may currently belong to a different service or to the node.
             demand_check(call, check.id)
-            _demand_original(call, check)
+            _require_alias_target_read(call, check)
 
 
 def demand_check(call: Call, check_id: str, new: CheckDefinition | None = None) -> None:
@@ -37,10 +37,10 @@ def demand_check(call: Call, check_id: str, new: CheckDefinition | None = None) 
     """
     table = call.parts.local.running.table
     if check_id in table:
-        _demand_owner(call, table[check_id].definition.service_id)
+        _require_owner_write(call, table[check_id].definition.service_id)
     if new is not None:
-        _demand_owner(call, new.service_id)
-        _demand_original(call, new)
+        _require_owner_write(call, new.service_id)
+        _require_alias_target_read(call, new)
 
 
 def with_token(call: Call, definition: D) -> D:
@@ -51,7 +51,7 @@ def with_token(call: Call, definition: D) -> D:
     return replace(definition, token=token)
 
 
-def _demand_original(call: Call, check: CheckDefinition) -> None:
+def _require_alias_target_read(call: Call, check: CheckDefinition) -> None:
     """Require read permission on an alias check's target, whose health the alias reveals."""
     alias = check.source
     if not isinstance(alias, Alias):
@@ -61,12 +61,18 @@ def _demand_original(call: Call, check: CheckDefinition) -> None:
         demand(call, Resource.NODE, AccessLevel.READ, alias.node if node is None else node.name)
     if alias.service_id:
         row = None if node is None else node.services.get(alias.service_id)
-        own = None if alias.node else call.parts.local.running.services.get(alias.service_id)
-        name = own.name if own is not None else alias.service_id if row is None else row.record.name
+        local = None if alias.node else call.parts.local.running.services.get(alias.service_id)
+        name = (
+            local.name
+            if local is not None
+            else alias.service_id
+            if row is None
+            else row.record.name
+        )
         demand(call, Resource.SERVICE, AccessLevel.READ, name)
 
 
-def _demand_owner(call: Call, service_id: str) -> None:
+def _require_owner_write(call: Call, service_id: str) -> None:
     if service_id in call.parts.local.running.services:
         demand_service(call, service_id)
     else:

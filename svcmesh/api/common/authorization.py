@@ -23,7 +23,7 @@ TOKEN_HEADER: Final = "x-consul-token"  # noqa: S105 -- a header name
 FILTERED_HEADER: Final = "X-Consul-Results-Filtered-By-ACLs"
 OF_AGENT: Final = ("/v1/agent/", "/v1/event/list")
 """Path prefixes of agent-local endpoints, which accept the `agent_master` token."""
-EMERGENCY: Final = ("/v1/agent/", "/v1/operator/")
+DIAGNOSTIC_PATHS: Final = ("/v1/agent/", "/v1/operator/")
 """Path prefixes of agent and server status, readable with a cached token during an outage."""
 
 Check = Callable[[Call], None]
@@ -58,9 +58,9 @@ class Permission(Struct, frozen=True):
     who: AuthRequirement = AuthRequirement.ALLOWED
 
 
-NOBODY: Final = ResolvedToken("", Authorizer(()))
-_WHOLE_SIGHT: Final = ResultFilter(EVERYTHING)
-WAY_OUT: Final = (
+UNRESOLVED_TOKEN: Final = ResolvedToken("", Authorizer(()))
+_UNFILTERED: Final = ResultFilter(EVERYTHING)
+NO_SERVER_HINT: Final = (
     "no server is reachable: see `svcmesh doctor` and the agent's log for the cause. Until one is, "
     "use this agent's acl.tokens.agent_master token for the agent endpoints"
 )
@@ -84,8 +84,8 @@ class RequestAuth:
         """The secret ID that the request presented, or else the agent's default token."""
         self.gives_token = gives_token
         """Whether the request presented a token instead of relying on the agent's default."""
-        self.bearer = NOBODY
-        self.sight = ResultFilter(NOBODY.rights)
+        self.bearer = UNRESOLVED_TOKEN
+        self.sight = ResultFilter(UNRESOLVED_TOKEN.rights)
         self.is_judged = True
         """False if the token could not be resolved and the handler runs without authorization."""
 
@@ -99,25 +99,28 @@ class RequestAuth:
         if self._permission.check is not None:
             self._permission.check(call)
         if self._permission.about:
-            call.request.sight = self._seen(call, bearer)
-            if (unseen := self._unseen(call, bearer)) is not None:
+            call.request.sight = self._visibility_key(call, bearer)
+            if (unseen := self._missing_read_access(call, bearer)) is not None:
                 hide(call, unseen)
 
-    def _seen(self, call: Call, bearer: ResolvedToken) -> Hashable:
-        found = seen(bearer, self.gives_token, self._permission)
+    def _visibility_key(self, call: Call, bearer: ResolvedToken) -> Hashable:
+        key = seen(bearer, self.gives_token, self._permission)
         # Use a separate key for hidden objects, so that another token's cached response does not
         # keep the denial from being recorded.
-        return found if self._unseen(call, bearer) is None else (found, bearer.accessor)
+        return key if self._missing_read_access(call, bearer) is None else (key, bearer.accessor)
 
-    def _unseen(self, call: Call, bearer: ResolvedToken) -> RequiredAccess | None:
+    def _missing_read_access(self, call: Call, bearer: ResolvedToken) -> RequiredAccess | None:
         return self._permission.unseen and self._permission.unseen(call, strict(bearer.rights))
 
     def is_still_let_in(self, call: Call) -> bool:
         """Return True if the cached token still has the read access it was authorized with."""
-        bearer = self.judge.known(self.secret, of_agent=call.route.path.startswith(OF_AGENT))
-        if bearer is None:
+        token = self.judge.known(self.secret, of_agent=call.route.path.startswith(OF_AGENT))
+        if token is None:
             return False
-        return bearer.rights is self.bearer.rights or self._seen(call, bearer) == call.request.sight
+        return (
+            token.rights is self.bearer.rights
+            or self._visibility_key(call, token) == call.request.sight
+        )
 
     async def find(self, call: Call) -> None:
         """Resolve the request's token, querying a server if necessary, and authorize it.
@@ -125,31 +128,31 @@ class RequestAuth:
         Raises:
             ApiError: 403 if access is denied, or 500 if no server can resolve the token.
         """
-        of_agent = call.route.path.startswith(OF_AGENT)
+        is_agent_path = call.route.path.startswith(OF_AGENT)
         try:
-            bearer = await self.judge.find(self.secret, of_agent=of_agent)
+            token = await self.judge.find(self.secret, of_agent=is_agent_path)
         except UnknownTokenError as error:
-            refused = f"refused {described(call.request, origin=call.origin or '')}"
-            self.judge.refusals.note_unknown(call.request.remote, refused, str(error))
+            description = f"refused {described(call.request, origin=call.origin or '')}"
+            self.judge.refusals.note_unknown(call.request.remote, description, str(error))
             _record_if_backup(call)
             raise
         except AclUnavailableError as error:
-            recalled = self.judge.recall(self.secret) if _is_for_emergencies(call) else None
-            if recalled is None:
+            cached = self.judge.recall(self.secret) if _is_diagnostic_or_recovery(call) else None
+            if cached is None:
                 if self._permission.helps_in_need:
                     self.is_judged = False
                     return
-                text = f"{error}: {WAY_OUT}" if of_agent else str(error)
+                text = f"{error}: {NO_SERVER_HINT}" if is_agent_path else str(error)
                 raise ApiError(500, text) from error
-            bearer = recalled
+            token = cached
         self.is_judged = True
-        self.enter(call, bearer)
+        self.enter(call, token)
 
 
-def _is_for_emergencies(call: Call) -> bool:
+def _is_diagnostic_or_recovery(call: Call) -> bool:
     """Return True for agent and operator reads and Raft recovery, which outages require."""
     path = call.route.path
-    is_read = call.request.method == "GET" and path.startswith(EMERGENCY)
+    is_read = call.request.method == "GET" and path.startswith(DIAGNOSTIC_PATHS)
     return is_read or path == "/v1/operator/raft/recover"
 
 
@@ -193,8 +196,8 @@ def filtered_header(call: Call) -> dict[str, str]:
 
     Requests without a token never get the header, because it reveals that hidden data exists.
     """
-    asker = call.asker
-    if asker is None or not (asker.gives_token and asker.sight.has_hidden):
+    auth = call.asker
+    if auth is None or not (auth.gives_token and auth.sight.has_hidden):
         return {}
     return {FILTERED_HEADER: "true"}
 
@@ -206,7 +209,7 @@ def rights_of(call: Call) -> Authorizer:
 
 def sight_of(call: Call) -> ResultFilter:
     """Return the filter that hides results that the request's token may not read."""
-    return _WHOLE_SIGHT if call.asker is None else call.asker.sight
+    return _UNFILTERED if call.asker is None else call.asker.sight
 
 
 def is_in_need(call: Call) -> bool:

@@ -63,12 +63,12 @@ class ReadService:
 
     def __init__(self, view: CatalogView, kept: ResponseCache, rng: Random) -> None:
         """Create the service. `rng` adds jitter to the timeouts of blocking queries."""
-        self._view, self._kept, self._rng = view, kept, rng
+        self._view, self._cache, self._rng = view, kept, rng
         self.waiting = BlockingQueries(view, self._ready)
         """The pending blocking queries. Other endpoints also use it to wait for changes."""
         self._fragments = Fragments()
         view.listen(lambda rows, _: self._fragments.forget(rows))
-        self._long = SingleFlight[Response]()
+        self._large_builds = SingleFlight[Response]()
 
     def close(self) -> None:
         """Complete all pending blocking queries immediately."""
@@ -84,9 +84,9 @@ class ReadService:
         read = endpoint(call)
         if not options.index or not self.waiting.is_known(read.topics, options.index):
             return self.build(call, options, read)
-        spread_s = self._rng.uniform(0, options.wait_s / 16)
-        ends_at = asyncio.get_running_loop().time() + options.wait_s + spread_s
-        query = _BlockingQuery(self, call, endpoint, options, read.topics, ends_at)
+        jitter_s = self._rng.uniform(0, options.wait_s / 16)
+        deadline_at = asyncio.get_running_loop().time() + options.wait_s + jitter_s
+        query = _BlockingQuery(self, call, endpoint, options, read.topics, deadline_at)
         self.waiting.add(query)
         return query
 
@@ -98,24 +98,24 @@ class ReadService:
         """
         readiness = call.parts.readiness
         if not readiness.is_ready:
-            return self._build_when_whole(call, options, read)
+            return self._build_when_synced(call, options, read)
         # Read the index first. A concurrent change then makes the data newer than its index, never
         # older.
         index = self._view.topic_index(read.topics)
-        topics, made_at, question = read.topics, index, None
-        is_kept = read.is_kept and not readiness.is_alone
+        topics, built_at_index, cache_key = read.topics, index, None
+        is_cacheable = read.is_kept and not readiness.is_alone
         if "near" in call.params:
             # Coordinate updates invalidate the cache entry, but do not wake blocking queries.
             topics = (*topics, COORDINATES)
-            made_at = self._view.topic_index(topics)
+            built_at_index = self._view.topic_index(topics)
             # In a forwarded request, the same URL (`near=_agent`) refers to a different agent.
-            is_kept = is_kept and call.origin is None
-        if is_kept:
-            question = question_of(call.request)
-            if (kept := self._kept.get(question)) is not None:
-                return kept.response
-            if (making := self._long.find((question, made_at))) is not None:
-                return making
+            is_cacheable = is_cacheable and call.origin is None
+        if is_cacheable:
+            cache_key = question_of(call.request)
+            if (cached := self._cache.get(cache_key)) is not None:
+                return cached.response
+            if (in_flight := self._large_builds.find((cache_key, built_at_index))) is not None:
+                return in_flight
 
         def respond(body: bytes, more: Mapping[str, str]) -> Response:
             headers = {
@@ -125,8 +125,8 @@ class ReadService:
                 **filtered_header(call),
             }
             response = Response(body, headers)
-            if question is not None:
-                self._kept.put(question, CachedResponse(topics, made_at, response))
+            if cache_key is not None:
+                self._cache.put(cache_key, CachedResponse(topics, built_at_index, response))
             return response
 
         steps = encode(read.build(), pretty="pretty" in call.params, fragments=self._fragments)
@@ -139,15 +139,21 @@ class ReadService:
                 *await packed_long(call, await in_turns(steps) if body is None else body)
             )
 
-        return finish() if question is None else self._long.get((question, made_at), None, finish)
+        return (
+            finish()
+            if cache_key is None
+            else self._large_builds.get((cache_key, built_at_index), None, finish)
+        )
 
-    async def _build_when_whole(self, call: Call, options: ReadOptions, read: Read) -> Answer:
+    async def _build_when_synced(self, call: Call, options: ReadOptions, read: Read) -> Answer:
         await whole_catalog(call)
         return await awaited(self.build(call, options, read))
 
     def _ready(self, question: Question) -> CachedResponse | None:
-        kept = self._kept.get(question)
-        return kept if kept is not None and len(kept.response.body) <= DIRECT_BYTES_MAX else None
+        cached = self._cache.get(question)
+        return (
+            cached if cached is not None and len(cached.response.body) <= DIRECT_BYTES_MAX else None
+        )
 
 
 class _BlockingQuery(Waiter):

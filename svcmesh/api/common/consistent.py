@@ -54,19 +54,19 @@ async def ask(call: Call, name: str, *arguments: object) -> tuple[ReadResult, di
     """
     options = read_options(call)
     mode = read_mode(options)
-    answer = await call.parts.store.service.query(
+    result = await call.parts.store.service.query(
         name, *arguments, mode=mode, index=options.index, wait_s=options.wait_s
     )
     if options.index:
         await judge_again(call)
     headers = {
         "X-Consul-Effective-Consistency": options.consistency,
-        "X-Consul-Index": str(answer.index),
-        **contact_headers(answer.has_leader, answer.last_contact_ms),
+        "X-Consul-Index": str(result.index),
+        **contact_headers(result.has_leader, result.last_contact_ms),
     }
     if mode is ConsistencyMode.STALE:
-        headers[SERVER_HEADER] = quote(answer.server or call.parts.config.node_name)
-    return answer, {**JSON_HEADERS, **headers}
+        headers[SERVER_HEADER] = quote(result.server or call.parts.config.node_name)
+    return result, {**JSON_HEADERS, **headers}
 
 
 def number(call: Call, name: str) -> int | None:

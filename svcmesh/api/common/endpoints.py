@@ -41,11 +41,11 @@ class Endpoints:
         """Serves catalog reads, including blocking queries."""
         self.said: dict[tuple[str, str], Endpoint] = {}
         """Endpoints by method and path. A path that ends in a slash takes an argument."""
-        self._judge, self._forwarder = judge, DatacenterForwarder()
+        self._acl_resolver, self._forwarder = judge, DatacenterForwarder()
 
     @property
     def have_access_control(self) -> bool:
-        return self._judge is not None
+        return self._acl_resolver is not None
 
     def add(
         self,
@@ -66,16 +66,22 @@ class Endpoints:
         "node name", the path argument is required and the error for a missing one uses that text.
         """
         self.said[method, path] = Endpoint(path, permission, dc)
-        here = handler if self._judge is None else admitting(self._judge, path, handler, permission)
-        is_passed_on = dc not in (DcForwarding.OURS, DcForwarding.IN_BODY)
+        local_handler = (
+            handler
+            if self._acl_resolver is None
+            else admitting(self._acl_resolver, path, handler, permission)
+        )
+        is_forwardable = dc not in (DcForwarding.OURS, DcForwarding.IN_BODY)
 
         def handle(call: Call) -> Answer | Awaitable[Answer]:
             check_ours(call)
-            if is_passed_on and (name := elsewhere(call)):
+            if is_forwardable and (name := elsewhere(call)):
                 return self._forwarder.forward(call, name, dc)
-            return here(call)
+            return local_handler(call)
 
-        self.router.add(method, path, handle, plain=here, body_max=body_max, argument=argument)
+        self.router.add(
+            method, path, handle, plain=local_handler, body_max=body_max, argument=argument
+        )
 
     def add_read(
         self, path: str, endpoint: blocking.Endpoint, permission: Permission, argument: str = ""

@@ -48,7 +48,7 @@ STATUS_MAX: Final = 599
 
 CLIENT_HEADER: Final = "X-Forwarded-For"
 """The original client's address, used to sort results by distance from that client."""
-PASSED_HEADERS: Final = ("Accept-Encoding", CLIENT_HEADER)
+FORWARDED_HEADERS: Final = ("Accept-Encoding", CLIENT_HEADER)
 """Headers to forward. The RPC carries the ACL token itself (`net/rpc/token_context.py`)."""
 
 
@@ -67,7 +67,7 @@ class DcForwarding(Enum):
     """The handler forwards the request itself, because the body can also name the datacenter."""
 
 
-_OF_CATALOG: Final = (Resource.NODE, Resource.SERVICE, Resource.QUERY)
+_CATALOG_RESOURCES: Final = (Resource.NODE, Resource.SERVICE, Resource.QUERY)
 """The ACL resource types that appear in catalog responses."""
 _FAILED_READ_HEADERS: Final = {"X-Consul-Index": "1", **contact_headers(False, 0)}
 """Headers of an indexed read that failed because no server was reachable, as in Consul."""
@@ -100,7 +100,7 @@ class DatacenterForwarder:
     def __init__(self) -> None:
         self._runs: BoundedDict[tuple[str, str, int], str] = BoundedDict(INDEXES_MAX)
         """The server process that issued each index, by datacenter, request and index."""
-        self._answers = RemoteResponseCache()
+        self._cache = RemoteResponseCache()
 
     async def forward(self, call: Call, datacenter: str, dc: DcForwarding) -> Response:
         """Forward the request to a server in `datacenter`, or serve a cached catalog response.
@@ -110,30 +110,30 @@ class DatacenterForwarder:
         """
         if call.request.method != "GET":
             return await forward_write(call, datacenter)
-        secret = _show_token(call)
+        secret = _set_rpc_token(call)
         if dc is not DcForwarding.CATALOG or call.param("index"):
             return await self._read(call, datacenter, dc)
-        wanted, sight = freshness(call), None
-        if (judge := call.parts.judge) is not None:
-            bearer = judge.known(secret)
-            if bearer is None:
+        policy, visibility = freshness(call), None
+        if (resolver := call.parts.judge) is not None:
+            token = resolver.known(secret)
+            if token is None:
                 # The token may be revoked or local to that datacenter, so bypass the cache.
                 return await self._read(call, datacenter, dc)
-            sight = tuple(map(bearer.rights.readable, _OF_CATALOG))
+            visibility = tuple(map(token.rights.readable, _CATALOG_RESOURCES))
         target = without_token(call.request.target)
-        key = (datacenter.lower(), target, call.request.takes_gzip, (secret, sight))
-        if (response := self._answers.fresh(key, wanted)) is not None:
+        key = (datacenter.lower(), target, call.request.takes_gzip, (secret, visibility))
+        if (response := self._cache.fresh(key, policy)) is not None:
             return response
-        asked_at = self._answers.clock()
+        requested_at = self._cache.clock()
         try:
             response = await self._read(call, datacenter, dc)
         except ApiError as error:
-            is_lost = isinstance(error.__cause__, UnreachableError)
-            kept = self._answers.stale(key, wanted) if is_lost else None
-            if kept is None:
+            is_unreachable = isinstance(error.__cause__, UnreachableError)
+            cached = self._cache.stale(key, policy) if is_unreachable else None
+            if cached is None:
                 raise
-            return kept
-        return self._answers.keep(key, response, wanted, asked_at=asked_at)
+            return cached
+        return self._cache.keep(key, response, policy, asked_at=requested_at)
 
     async def _read(self, call: Call, datacenter: str, dc: DcForwarding) -> Response:
         index, wait_s = wait_options(call)
@@ -142,19 +142,21 @@ class DatacenterForwarder:
         run = ""
         if index and dc is DcForwarding.CATALOG:
             run = self._runs.get((datacenter.lower(), request, index), "")
-        failed = (
+        error_headers = (
             _FAILED_READ_HEADERS if dc in (DcForwarding.CATALOG, DcForwarding.INDEXED) else None
         )
-        answer = await _ask(call, datacenter, run=run, waits_s=waits_s, failed=failed)
+        answer = await _call_datacenter(
+            call, datacenter, run=run, waits_s=waits_s, failed=error_headers
+        )
         if call.parts.config.translate_wan_addrs and dc is DcForwarding.CATALOG:
             answer = translated_answer(answer)
         response, answered_by = response_untrusted(answer)
         if not given_secret(call):
             # The remote server saw this agent's default token, but the client presented none.
             response.headers.pop(FILTERED_HEADER, None)
-        given = response.headers.get(INDEX_HEADER, "")
+        index_text = response.headers.get(INDEX_HEADER, "")
         with suppress(ValueError):  # the response has no index
-            key = (datacenter.lower(), request, parse_uint(given))
+            key = (datacenter.lower(), request, parse_uint(index_text))
             self._runs[key] = answered_by
         return response
 
@@ -165,13 +167,13 @@ async def forward_write(call: Call, datacenter: str) -> Response:
     Raises:
         ApiError: 500 if the datacenter is unreachable or the outcome is unknown.
     """
-    _show_token(call)
+    _set_rpc_token(call)
     content = await call.request.read()
-    answer = await _ask(call, datacenter, content=content, is_write=True)
+    answer = await _call_datacenter(call, datacenter, content=content, is_write=True)
     return response_untrusted(answer)[0]
 
 
-async def _ask(
+async def _call_datacenter(
     call: Call,
     datacenter: str,
     *,
@@ -202,7 +204,7 @@ async def _ask(
         raise ApiError(500, f"rpc error making call: {error}") from error
 
 
-def _show_token(call: Call) -> str:
+def _set_rpc_token(call: Call) -> str:
     """Use the request's token, or else the default token, for outgoing RPCs, and return it.
 
     Raises:
@@ -210,8 +212,8 @@ def _show_token(call: Call) -> str:
     """
     if call.origin is not None:
         raise ApiError(500, str(NoPathError()))
-    judge = call.parts.judge
-    secret = given_secret(call) or ("" if judge is None else judge.tokens.default)
+    resolver = call.parts.judge
+    secret = given_secret(call) or ("" if resolver is None else resolver.tokens.default)
     TOKEN.set(secret or None)
     return secret
 
@@ -220,7 +222,7 @@ def pack_request(call: Call, content: bytes, run: str = "") -> list[object]:
     """Pack an HTTP request for RPC. `run` identifies the server that issued its index."""
     request = call.request
     headers = {
-        name: value for name in PASSED_HEADERS if (value := request.headers.get(name.lower()))
+        name: value for name in FORWARDED_HEADERS if (value := request.headers.get(name.lower()))
     }
     if request.remote:
         headers.setdefault(CLIENT_HEADER, request.remote)
@@ -257,10 +259,12 @@ def unpack_request_untrusted(body: object) -> Forwarded:
         ] if (
             len(target) <= TARGET_BYTES_MAX
             and len(content) <= VALUE_BYTES_MAX
-            and _are_texts(headers)
+            and _are_valid_headers(headers)
         ):  # fmt: skip
-            kept = {name.lower(): headers[name] for name in PASSED_HEADERS if name in headers}
-            return Forwarded(Request(method, target, kept, body=content), origin, run)
+            forwarded_headers = {
+                name.lower(): headers[name] for name in FORWARDED_HEADERS if name in headers
+            }
+            return Forwarded(Request(method, target, forwarded_headers, body=content), origin, run)
         case _:
             expected = "[method, target, headers, body, node, run]"
             raise RpcError("refused", f"{METHOD}: expected {expected}")
@@ -274,15 +278,17 @@ def response_untrusted(answer: object) -> tuple[Response, str]:
     """
     match answer:
         case [int() as status, dict() as headers, bytes() as content, str() as run] if (
-            STATUS_MIN <= status <= STATUS_MAX and _are_texts(headers)
+            STATUS_MIN <= status <= STATUS_MAX and _are_valid_headers(headers)
         ):
-            kept = {name: value for name, value in headers.items() if name != "Content-Length"}
-            return Response(content, kept, status), run
+            response_headers = {
+                name: value for name, value in headers.items() if name != "Content-Length"
+            }
+            return Response(content, response_headers, status), run
         case _:
             raise ApiError(500, "rpc error making call: malformed response")
 
 
-def _are_texts(headers: Mapping[object, object]) -> bool:
+def _are_valid_headers(headers: Mapping[object, object]) -> bool:
     return all(
         isinstance(text, str) and "\n" not in text and "\r" not in text
         for item in headers.items()

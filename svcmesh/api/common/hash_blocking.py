@@ -16,7 +16,7 @@ from svcmesh.api.components import Call, Handler
 from svcmesh.catalog.view.topics import CHECKS, INSTANCES, NODES
 from svcmesh.net.http.messages import Response
 
-LOOK_S: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 SETTLE_S: Final = 0.1
 """The delay between a catalog change and the next poll, so that related changes can arrive."""
 PACE_S: Final = 0.7
@@ -32,20 +32,20 @@ def waiting(reads: ReadService, handler: Callable[[Call], Awaitable[Response]]) 
     """
 
     async def handle(call: Call) -> Response:
-        wanted, wait_s = wait_options(call)
+        known_index, wait_s = wait_options(call)
         loop = asyncio.get_running_loop()
         deadline_at = loop.time() + wait_s
         while True:
-            looked_at = loop.time()
-            answer = await handler(call)
-            index = answer.headers.setdefault(INDEX, index_of(answer.body))
-            if index != str(wanted) or reads.waiting.is_closed or loop.time() >= deadline_at:
-                return answer
-            look_at = min(deadline_at, loop.time() + LOOK_S)
-            if await reads.waiting.next_change((CHECKS, INSTANCES, NODES), look_at):
-                look_at = max(loop.time() + SETTLE_S, looked_at + PACE_S)
+            polled_at = loop.time()
+            response = await handler(call)
+            index = response.headers.setdefault(INDEX, index_of(response.body))
+            if index != str(known_index) or reads.waiting.is_closed or loop.time() >= deadline_at:
+                return response
+            next_poll_at = min(deadline_at, loop.time() + POLL_INTERVAL_S)
+            if await reads.waiting.next_change((CHECKS, INSTANCES, NODES), next_poll_at):
+                next_poll_at = max(loop.time() + SETTLE_S, polled_at + PACE_S)
                 # With no topics, only shutdown ends this wait early.
-                await reads.waiting.next_change((), min(look_at, deadline_at))
+                await reads.waiting.next_change((), min(next_poll_at, deadline_at))
             await judge_again(call)
 
     return handle

@@ -64,27 +64,31 @@ async def run_keys(
     missing: set[int] = set()
     """Positions of the `get-or-empty` operations whose key was missing in the last attempt."""
     for _ in range(TRIES_MAX):
-        asked = [
-            _FAILS if number in refused else _as_known(each, is_missing=number in missing)
-            for number, each in enumerate(operations)
+        attempt = [
+            _FAILS
+            if number in refused
+            else _translate_get_or_empty(operation, is_missing=number in missing)
+            for number, operation in enumerate(operations)
         ]
-        done = await _run(call, [*asked, _FAILS] if fails else asked)
-        if not done.problems:
-            results = _with_empty(operations, asked, done.results) if missing else done.results
-            return KeysDone(results, (), done.has_leader, done.last_contact_ms)
-        changed = {n for n, _ in done.problems if _is_optional(operations, n)}
+        result = await _run(call, [*attempt, _FAILS] if fails else attempt)
+        if not result.problems:
+            results = (
+                _with_empty(operations, attempt, result.results) if missing else result.results
+            )
+            return KeysDone(results, (), result.has_leader, result.last_contact_ms)
+        changed = {n for n, _ in result.problems if _is_optional(operations, n)}
         problems = [
-            (n, what)
-            for n, what in done.problems
+            (n, message)
+            for n, message in result.problems
             if n not in changed and n not in refused and n < len(operations)
         ]
         if problems or fails or refused:
-            return KeysDone((), problems, done.has_leader, done.last_contact_ms)
+            return KeysDone((), problems, result.has_leader, result.last_contact_ms)
         missing ^= changed
     raise ApiError(500, "the get-or-empty keys of this transaction change too fast: try again")
 
 
-def _as_known(operation: KeyOperation, *, is_missing: bool) -> KeyOperation:
+def _translate_get_or_empty(operation: KeyOperation, *, is_missing: bool) -> KeyOperation:
     if operation[0] != GET_OR_EMPTY:
         return operation
     return ["check-not-exists" if is_missing else "get", *operation[1:]]
@@ -110,13 +114,13 @@ def _with_empty(
 ) -> list[tuple[Any, bool]]:
     """Return `results` with an empty entry for each `get-or-empty` whose key is missing."""
     rest = iter(results)
-    singles = sum(result_count(each) or 0 for each in asked)
+    singles = sum(result_count(sent) or 0 for sent in asked)
     complete: list[tuple[Any, bool]] = []
-    for operation, each in zip(operations, asked, strict=True):
-        if operation[0] == GET_OR_EMPTY and each[0] != "get":
+    for operation, sent in zip(operations, asked, strict=True):
+        if operation[0] == GET_OR_EMPTY and sent[0] != "get":
             complete.append((KvEntry(operation[1], b"", operation[3]).pack(), True))
             continue
-        count = result_count(each)
+        count = result_count(sent)
         count = len(results) - singles if count is None else count
         complete += islice(rest, count)
     return complete

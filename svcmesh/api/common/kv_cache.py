@@ -18,7 +18,7 @@ ANSWERS_MAX: Final = 4096
 BODY_BYTES_MAX: Final = 2048
 
 
-class _Kept(Struct, frozen=True):
+class _CacheEntry(Struct, frozen=True):
     key: str
     row: Row
     """The stored row that the response was built from."""
@@ -30,22 +30,22 @@ class KvResponseCache:
 
     def __init__(self, service: StoreClient) -> None:
         self._service = service
-        self._answers: BoundedDict[Question, _Kept] = BoundedDict(ANSWERS_MAX)
+        self._answers: BoundedDict[Question, _CacheEntry] = BoundedDict(ANSWERS_MAX)
 
     def recall(self, question: Question) -> Response | None:
         """Return the cached response if the key is unchanged and local reads are up to date."""
-        kept = self._answers.get(question)
-        if kept is None:
+        entry = self._answers.get(question)
+        if entry is None:
             return None
         service = self._service
         keys = service.keys
-        if keys is None or keys.row(kept.key) is not kept.row:
+        if keys is None or keys.row(entry.key) is not entry.row:
             del self._answers[question]
             return None
-        return kept.response if service.is_fresh else None
+        return entry.response if service.is_fresh else None
 
     def put(self, question: Question, key: str, row: Row, response: Response) -> None:
         """Cache a response, unless its body exceeds `BODY_BYTES_MAX`."""
         if len(response.body) > BODY_BYTES_MAX:
             return
-        self._answers[question] = _Kept(key, row, response)
+        self._answers[question] = _CacheEntry(key, row, response)

@@ -75,11 +75,11 @@ async def pass_on(call: Call) -> Response:
         ApiError: There is no leader, or the outcome of a write is unknown.
     """
     index, wait_s = wait_options(call)
-    passed = call.parts.store.access.pass_on(
+    pending = call.parts.store.access.pass_on(
         METHOD,
         pack_request(call, await call.request.read()),
         hops=0,
         is_write=call.request.method != "GET",
         waits_s=wait_s if index else 0.0,
     )
-    return response_untrusted(await passed)[0]
+    return response_untrusted(await pending)[0]

@@ -24,7 +24,7 @@ FILTER_PROBLEM: Final = "Failed to create boolean expression evaluator"
 _INVALID: Final = "Bad request: Invalid"
 _NO_NAMESPACES: Final = "there are no namespaces"
 _NO_PARTITIONS: Final = "there are no partitions"
-_PARAMETERS_OF_OTHERS: Final = {
+_TENANCY_PARAMETERS: Final = {
     "ns": _NO_NAMESPACES,
     "partition": _NO_PARTITIONS,
     "peer": "there are no cluster peerings",
@@ -51,7 +51,7 @@ class ReadOptions(Struct, frozen=True):
     is_cached: bool = False
 
 
-_OF_READS: Final = frozenset({"index", "wait", "cached", "stale", "consistent", "max_stale"})
+_READ_PARAMETERS: Final = frozenset({"index", "wait", "cached", "stale", "consistent", "max_stale"})
 
 
 def agent_name(call: Call) -> str:
@@ -65,7 +65,7 @@ def read_options(call: Call) -> ReadOptions:
     Raises:
         ApiError: 400 with Consul's message if a parameter is invalid.
     """
-    if _OF_READS.isdisjoint(call.params):
+    if _READ_PARAMETERS.isdisjoint(call.params):
         options = ReadOptions(wait_s=call.parts.config.default_query_time_s)
     else:
         index, wait_s = wait_options(call)
@@ -122,15 +122,15 @@ def cache_control(call: Call) -> dict[str, float]:
     Raises:
         ApiError: 400 with Consul's message if a duration is invalid.
     """
-    said: dict[str, float] = {}
+    directives: dict[str, float] = {}
     for part in call.request.headers.get("cache-control", "").lower().split(","):
         name, has_value, value = part.strip().partition("=")
-        said[name] = 0.0
+        directives[name] = 0.0
         if has_value and name in _IN_SECONDS:
             if not _SECONDS.fullmatch(value):
                 raise ApiError(400, "Invalid Cache-Control header.")
-            said[name] = max(0.0, float(value))
-    return said
+            directives[name] = max(0.0, float(value))
+    return directives
 
 
 def check_datacenter(call: Call) -> None:
@@ -157,14 +157,14 @@ def check_ours(call: Call) -> None:
         ApiError: 400, in Consul's format.
     """
     params, headers = call.params, call.request.headers
-    if not _PARAMETERS_OF_OTHERS.keys().isdisjoint(params):
-        for name, others in _PARAMETERS_OF_OTHERS.items():
+    if not _TENANCY_PARAMETERS.keys().isdisjoint(params):
+        for name, reason in _TENANCY_PARAMETERS.items():
             if call.param(name):
-                raise ApiError(400, f'{_INVALID} query parameter: "{name}" - {others}')
+                raise ApiError(400, f'{_INVALID} query parameter: "{name}" - {reason}')
     if not HEADERS_OF_OTHERS.keys().isdisjoint(headers):
-        for name, others in HEADERS_OF_OTHERS.items():
+        for name, reason in HEADERS_OF_OTHERS.items():
             if headers.get(name):
-                raise ApiError(400, f'{_INVALID} header: "{name.title()}" - {others}')
+                raise ApiError(400, f'{_INVALID} header: "{name.title()}" - {reason}')
 
 
 def row_filter(call: Call, schema: Schema) -> RowTest | None:
@@ -208,11 +208,11 @@ def node_meta(call: Call) -> Callable[[NodeRow], bool] | None:
 
 def all_of(*tests: RowTest | None) -> RowTest | None:
     """Combine predicates with AND, skipping None. Return None if no predicate remains."""
-    together: RowTest | None = None
+    combined: RowTest | None = None
     for test in tests:
         if test is not None:
-            together = test if together is None else _both(together, test)
-    return together
+            combined = test if combined is None else _both(combined, test)
+    return combined
 
 
 def _both(first: RowTest, second: RowTest) -> RowTest:

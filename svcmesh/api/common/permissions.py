@@ -42,7 +42,7 @@ def asks(*about: Resource, check: Check | None = None, unseen: Unseen | None = N
     return Permission(check, about, unseen)
 
 
-def _of_catalog(resource: Resource, name: Callable[[Call], str]) -> Permission:
+def _catalog_lookup(resource: Resource, name: Callable[[Call], str]) -> Permission:
     """Return the permission for a filtered read of one named service or node."""
 
     def unseen(call: Call, rights: Authorizer) -> RequiredAccess | None:
@@ -89,6 +89,6 @@ ACL_WRITE: Final = takes(Resource.ACL, WRITE)
 NODE_READ: Final = takes(Resource.NODE, READ, node_in_path)
 SERVICE_READ: Final = takes(Resource.SERVICE, READ, in_path)
 CATALOG: Final = asks(Resource.NODE, Resource.SERVICE)
-ONE_SERVICE: Final = _of_catalog(Resource.SERVICE, in_path)
+ONE_SERVICE: Final = _catalog_lookup(Resource.SERVICE, in_path)
 """The permission for a filtered read of the service named in the path."""
-ONE_NODE: Final = _of_catalog(Resource.NODE, node_in_path)
+ONE_NODE: Final = _catalog_lookup(Resource.NODE, node_in_path)

@@ -20,7 +20,7 @@ from svcmesh.net.http.messages import Response
 
 FRESH_S: Final = 2.0
 """The maximum age of a cached response if the client does not send `max-age`."""
-KEPT_BYTES_MAX: Final = 8 * 1024 * 1024
+CACHE_BYTES_MAX: Final = 8 * 1024 * 1024
 ANSWER_BYTES_MAX: Final = 1024 * 1024
 OVERHEAD_BYTES: Final = 2048
 
@@ -49,14 +49,14 @@ def freshness(call: Call) -> CachePolicy:
     """
     if "consistent" in call.params:
         return CachePolicy(is_cached=False, age_s_max=0.0, stale_s_max=0.0)
-    said = cache_control(call)
+    directives = cache_control(call)
     is_cached = "cached" in call.params
-    age_s_max = said.get("max-age", FRESH_S)
-    if "must-revalidate" in said:
+    age_s_max = directives.get("max-age", FRESH_S)
+    if "must-revalidate" in directives:
         age_s_max = 0.0
     stale_s_max = call.parts.config.discovery_max_stale_s
     if is_cached:
-        stale_s_max = max(stale_s_max, said.get("stale-if-error", 0.0))
+        stale_s_max = max(stale_s_max, directives.get("stale-if-error", 0.0))
     return CachePolicy(is_cached, age_s_max, stale_s_max)
 
 
@@ -64,7 +64,7 @@ class RemoteResponseCache:
     """A size-bounded LRU cache of catalog responses from other datacenters."""
 
     def __init__(self) -> None:
-        self._kept: OrderedDict[Key, tuple[float, Response]] = OrderedDict()
+        self._entries: OrderedDict[Key, tuple[float, Response]] = OrderedDict()
         """Each response, with the monotonic time at which it was requested."""
         self._bytes = 0
 
@@ -96,13 +96,13 @@ class RemoteResponseCache:
 
         Responses can arrive out of order, so one never replaces an entry that was requested later.
         """
-        is_latest = asked_at >= self._kept.get(key, (asked_at, None))[0]
+        is_latest = asked_at >= self._entries.get(key, (asked_at, None))[0]
         if response.status == HTTPStatus.OK and _size(response) <= ANSWER_BYTES_MAX and is_latest:
             self._drop(key)
-            self._kept[key] = (asked_at, _copy(response))
+            self._entries[key] = (asked_at, _copy(response))
             self._bytes += _size(response)
-            while self._bytes > KEPT_BYTES_MAX:
-                self._drop(next(iter(self._kept)))
+            while self._bytes > CACHE_BYTES_MAX:
+                self._drop(next(iter(self._entries)))
         # The remote server's cache headers do not describe this cache.
         response.headers.pop("Age", None)
         if wanted.is_cached:
@@ -110,22 +110,22 @@ class RemoteResponseCache:
         return response
 
     def _answer(self, key: Key, age_s_max: float) -> Response | None:
-        at, kept = self._kept.get(key, (0.0, None))
-        if kept is None:
+        requested_at, cached = self._entries.get(key, (0.0, None))
+        if cached is None:
             return None
-        age_s = monotonic() - at
+        age_s = monotonic() - requested_at
         if age_s > age_s_max:
             return None
-        self._kept.move_to_end(key)
-        response = _copy(kept)
+        self._entries.move_to_end(key)
+        response = _copy(cached)
         response.headers["X-Cache"] = "HIT"
         response.headers["Age"] = str(int(age_s))
         return response
 
     def _drop(self, key: Key) -> None:
-        _, kept = self._kept.pop(key, (0.0, None))
-        if kept is not None:
-            self._bytes -= _size(kept)
+        _, cached = self._entries.pop(key, (0.0, None))
+        if cached is not None:
+            self._bytes -= _size(cached)
 
 
 def _copy(response: Response) -> Response:

@@ -61,7 +61,7 @@ def catalog_service_json(row: ServiceRow) -> Json:
     value["ServiceMeta"] = record.meta
     value["ServicePort"] = record.port
     value["ServiceEnableTagOverride"] = record.enable_tag_override
-    value["ServiceProxy"], value["ServiceConnect"] = _in_mesh(record)
+    value["ServiceProxy"], value["ServiceConnect"] = _proxy_and_connect(record)
     value["CreateIndex"] = row.create_index
     value["ModifyIndex"] = row.modify_index
     return value
@@ -83,7 +83,7 @@ def node_service_json(row: ServiceRow) -> Json:
     value["Port"] = record.port
     value["Weights"] = _weights(record)
     value["EnableTagOverride"] = record.enable_tag_override
-    value["Proxy"], value["Connect"] = _in_mesh(record)
+    value["Proxy"], value["Connect"] = _proxy_and_connect(record)
     value["CreateIndex"] = row.create_index
     value["ModifyIndex"] = row.modify_index
     return value
@@ -112,7 +112,8 @@ def selected_json(row: ServiceRow) -> Json:
         "Node": node_json(row.node),
         "Service": {**node_service_json(row), "Tags": row.record.tags or None},
         "Checks": [
-            {**check_json(one), "ServiceTags": one.record.service_tags or None} for one in checks
+            {**check_json(check), "ServiceTags": check.record.service_tags or None}
+            for check in checks
         ]
         or None,
     }
@@ -141,7 +142,7 @@ def definition_json(definition: ServiceDefinition) -> Json:
     value["EnableTagOverride"] = record.enable_tag_override
     if isinstance(record, MeshServiceRecord):
         name, shown = ("Proxy", 0) if record.proxy else ("Connect", 1)
-        value[name] = _in_mesh(record)[shown]
+        value[name] = _proxy_and_connect(record)[shown]
     return value
 
 
@@ -152,7 +153,7 @@ def _kind(record: ServiceRecord) -> Json:
     return {}
 
 
-def _in_mesh(record: ServiceRecord) -> tuple[object, Json]:
+def _proxy_and_connect(record: ServiceRecord) -> tuple[object, Json]:
     """Return the values of an instance's `Proxy` and `Connect` fields."""
     if not isinstance(record, MeshServiceRecord):
         return NO_PROXY, {}
@@ -205,9 +206,9 @@ def agent_addresses(record: ServiceRecord) -> Json:
     """
     addresses = _addresses(record)
     if record.address and (family := _family(record.address)):
-        own = {"Address": record.address, "Port": record.port}
+        default = {"Address": record.address, "Port": record.port}
         for network in ("lan", "wan"):
-            addresses.setdefault(f"{network}_{family}", own)
+            addresses.setdefault(f"{network}_{family}", default)
     return addresses
 
 

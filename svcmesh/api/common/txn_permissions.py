@@ -33,26 +33,26 @@ def judge_operations(
     """
     if call.asker is None:
         return list(range(len(operations))), []
-    sight, view = sight_of(call), call.parts.view
-    wanted, refused = list[int](), list[int]()
+    acl_filter, view = sight_of(call), call.parts.view
+    allowed, denied = list[int](), list[int]()
     for number, operation in enumerate(operations):
-        if (sees := _sees(sight, operation, view)) is not None:
-            if sees:
-                wanted.append(number)
+        if (is_readable := _is_readable(acl_filter, operation, view)) is not None:
+            if is_readable:
+                allowed.append(number)
             elif not isinstance(operation, Operation):
                 hide(call, RequiredAccess(Resource.KEY, AccessLevel.READ, operation[1]))
         elif (need := _missing(rights_of(call), operation, view)) is None:
-            wanted.append(number)
+            allowed.append(number)
         else:
             refuse(call, need)
-            refused.append(number)
-    return wanted, refused
+            denied.append(number)
+    return allowed, denied
 
 
 def result_test(call: Call) -> Callable[[Any], bool] | None:
     """Return a predicate that hides unreadable `get-tree` results, or None if none is needed."""
-    sees = sight_of(call).named(Resource.KEY, lambda one: one[0][0])
-    return sees and (lambda one: isinstance(one, dict) or sees(one))
+    is_readable = sight_of(call).named(Resource.KEY, lambda result: result[0][0])
+    return is_readable and (lambda one: isinstance(one, dict) or is_readable(one))
 
 
 def _missing(
@@ -74,19 +74,19 @@ def _missing(
     return None if rights.allows(*need) else need
 
 
-def _sees(
+def _is_readable(
     sight: ResultFilter, operation: KeyOperation | Operation, view: CatalogView
 ) -> bool | None:
     """Return whether a read operation's target is readable, or None if it is not a pure read."""
     if isinstance(operation, Operation):
-        return _sees_row(sight, operation, view) if operation.verb == READ else None
+        return _is_row_readable(sight, operation, view) if operation.verb == READ else None
     verb, key, *_ = operation
     if verb == "get-tree":
         return True  # entries are filtered by `result_test`
     return sight.may_read(Resource.KEY, key) if verb in ("get", GET_OR_EMPTY) else None
 
 
-def _sees_row(sight: ResultFilter, operation: Operation, view: CatalogView) -> bool:
+def _is_row_readable(sight: ResultFilter, operation: Operation, view: CatalogView) -> bool:
     """Return whether a catalog row is readable. As in Consul, a service needs no `node:read`."""
     name = node_name(operation, view)
     node = view.node(name)

@@ -21,13 +21,15 @@ def translated_answer(answer: object) -> object:
     """Use WAN addresses in a packed response. Return it unchanged if its body is not JSON."""
     match answer:
         case [int() as status, dict() as headers, bytes() as body, run]:
-            is_packed = headers.get("Content-Encoding") == "gzip"
+            is_gzipped = headers.get("Content-Encoding") == "gzip"
             try:
-                value = orjson.loads(zlib.decompress(body, wbits=GZIP) if is_packed else body)
+                value = orjson.loads(zlib.decompress(body, wbits=GZIP) if is_gzipped else body)
             except (zlib.error, ValueError):
                 return answer
-            kept = {name: text for name, text in headers.items() if name != "Content-Encoding"}
-            return [status, kept | TRANSLATED, orjson.dumps(prefer_wan(value)), run]
+            plain_headers = {
+                name: text for name, text in headers.items() if name != "Content-Encoding"
+            }
+            return [status, plain_headers | TRANSLATED, orjson.dumps(prefer_wan(value)), run]
         case _:
             return answer
 
@@ -35,14 +37,17 @@ def translated_answer(answer: object) -> object:
 def prefer_wan(value: Json) -> Json:
     """Return a copy of `value` with each address replaced by its `wan` tagged address, if any."""
     if isinstance(value, list):
-        return [prefer_wan(one) for one in value]
+        return [prefer_wan(item) for item in value]
     if not isinstance(value, dict):
         return value
-    found = {key: prefer_wan(inner) for key, inner in value.items()}
-    for what in ("", "Service"):
-        wan = (value.get(f"{what}TaggedAddresses") or {}).get("wan")
+    translated = {key: prefer_wan(inner) for key, inner in value.items()}
+    for prefix in ("", "Service"):
+        wan = (value.get(f"{prefix}TaggedAddresses") or {}).get("wan")
         if isinstance(wan, str):
-            found[f"{what}Address"] = wan
+            translated[f"{prefix}Address"] = wan
         elif wan:
-            found[f"{what}Address"], found[f"{what}Port"] = wan["Address"], wan["Port"]
-    return found
+            translated[f"{prefix}Address"], translated[f"{prefix}Port"] = (
+                wan["Address"],
+                wan["Port"],
+            )
+    return translated

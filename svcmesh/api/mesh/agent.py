@@ -36,12 +36,12 @@ ByTable = Callable[[Call, MeshTable], Awaitable[Response]]
 def add_routes(endpoints: Endpoints) -> None:
     endpoints.add("GET", "/v1/agent/connect/ca/roots", by_copy(roots), OPEN, DcForwarding.OURS)
     endpoints.add("GET", "/v1/connect/ca/roots", by_copy(roots), OPEN, DcForwarding.ANY)
-    leaf_of = takes(Resource.SERVICE, AccessLevel.WRITE, in_path)
-    endpoints.add("GET", "/v1/agent/connect/ca/leaf/", leaf, leaf_of, DcForwarding.OURS)
-    endpoints.add("GET", "/v1/agent/connect/grpc/", grpc, leaf_of, DcForwarding.OURS)
-    asked = asks(Resource.SERVICE)
+    service_write = takes(Resource.SERVICE, AccessLevel.WRITE, in_path)
+    endpoints.add("GET", "/v1/agent/connect/ca/leaf/", leaf, service_write, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/connect/grpc/", grpc, service_write, DcForwarding.OURS)
+    permission = asks(Resource.SERVICE)
     endpoints.add(
-        "POST", "/v1/agent/connect/authorize", by_copy(authorize), asked, DcForwarding.OURS
+        "POST", "/v1/agent/connect/authorize", by_copy(authorize), permission, DcForwarding.OURS
     )
 
 
@@ -68,16 +68,16 @@ async def roots(call: Call, _: MeshTable) -> Response:
     if index and authority.modify_index == index:
         await wait_for(known, lambda table: _index(table) != index, wait_s=wait_s)
         authority = known.table.authority or authority
-    number = {"X-Consul-Index": str(max(1, authority.modify_index))}
+    index_header = {"X-Consul-Index": str(max(1, authority.modify_index))}
     if flag(call, "pem"):
         text = "".join(root.certificate.rstrip() + "\n" for root in authority.roots)
-        return Response(text.encode(), {**PEM_HEADERS, **number})
-    shown = {
+        return Response(text.encode(), {**PEM_HEADERS, **index_header})
+    body = {
         "ActiveRootID": authority.roots[0].id,
         "TrustDomain": authority.trust_domain,
         "Roots": [_root_json(authority, root) for root in authority.roots],
     }
-    return await json_response(call, shown, number)
+    return await json_response(call, body, index_header)
 
 
 async def leaf(call: Call) -> Response:
@@ -115,10 +115,10 @@ async def authorize(call: Call, _: MeshTable) -> Response:
         raise ApiError(400, "Bad request: Target service must be specified")
     demand(call, Resource.SERVICE, AccessLevel.WRITE, target)
     try:
-        found = await authorizing.authorize(call.parts.mesh, uri, target, given_secret(call))
+        decision = await authorizing.authorize(call.parts.mesh, uri, target, given_secret(call))
     except NoCallerError as error:
         raise ApiError(400, f"Bad request: {error}") from None
-    return await json_response(call, {"Authorized": found.is_allowed, "Reason": found.reason})
+    return await json_response(call, {"Authorized": decision.is_allowed, "Reason": decision.reason})
 
 
 def _index(table: MeshTable) -> int:

@@ -35,7 +35,7 @@ def add_routes(endpoints: Endpoints) -> None:
 async def get(call: Call) -> Response:
     """Return the CA configuration, without the private key."""
     authority = await records.authority_of(call)
-    shown = {
+    body = {
         "Provider": PROVIDER,
         "Config": dict(sorted(authority.settings.items())),
         "State": None,
@@ -43,7 +43,7 @@ async def get(call: Call) -> Response:
         "CreateIndex": authority.create_index,
         "ModifyIndex": authority.modify_index,
     }
-    return await json_response(call, shown)
+    return await json_response(call, body)
 
 
 async def put(call: Call) -> Response:

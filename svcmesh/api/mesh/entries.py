@@ -27,11 +27,11 @@ FAILED: Final = "Bad request: Request decoding failed"
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    asked = asks(Resource.SERVICE, Resource.INTENTION, Resource.OPERATOR)
-    lead = records.leader_routes(endpoints, asked)
-    lead("PUT", PATH, put)
-    lead("GET", f"{PATH}/", get)
-    lead("DELETE", f"{PATH}/", delete)
+    permission = asks(Resource.SERVICE, Resource.INTENTION, Resource.OPERATOR)
+    add_at_leader = records.leader_routes(endpoints, permission)
+    add_at_leader("PUT", PATH, put)
+    add_at_leader("GET", f"{PATH}/", get)
+    add_at_leader("DELETE", f"{PATH}/", delete)
 
 
 async def put(call: Call) -> Response:
@@ -42,12 +42,12 @@ async def put(call: Call) -> Response:
     entry = parse_entry(fields)
     demand(call, *_to_write(entry.kind, entry.name))
     table = await records.read(call)
-    _demand_stored(call, table, entry.kind, entry.name)
+    _require_stored_write(call, table, entry.kind, entry.name)
     if cas is not None and _number(cas) != _modify_index(table, entry.kind, entry.name):
         return await json_response(call, False)
-    written, gone = as_kept(entry, table, now_ns=time.time_ns())
-    seen = {*gone, *map(key_of, written)}
-    if not await records.write(call, written, gone, sorted(seen), table):
+    written, deleted = as_kept(entry, table, now_ns=time.time_ns())
+    guarded = {*deleted, *map(key_of, written)}
+    if not await records.write(call, written, deleted, sorted(guarded), table):
         if cas is None:
             raise ApiError(500, records.CHANGED)
         return await json_response(call, False)
@@ -62,19 +62,23 @@ async def get(call: Call) -> Response:
     table = await records.read(call)
     if name:
         demand(call, *_to_read(kind, name))
-        found = _shown(table, kind, name)
+        found = _entry_json(table, kind, name)
         if found is None:
             text = f'Config entry not found for "{kind}" / "{name}"'
             raise ApiError(404, text, from_leader(table.index))
         return await json_response(call, found, from_leader(table.index))
     names = (
-        sorted({one.destination.lower(): one.destination for one in table.intentions()}.values())
+        sorted(
+            {
+                record.destination.lower(): record.destination for record in table.intentions()
+            }.values()
+        )
         if kind == INTENTIONS
-        else [one.name for one in table.entries(kind)]
+        else [entry.name for entry in table.entries(kind)]
     )
-    rights = rights_of(call)
-    seen = filter(lambda name: rights.allows(*_to_read(kind, name)), names)
-    listed = await collect(map(partial(_shown, table, kind), seen))
+    authorizer = rights_of(call)
+    readable = filter(lambda name: authorizer.allows(*_to_read(kind, name)), names)
+    listed = await collect(map(partial(_entry_json, table, kind), readable))
     # Skip entries that were deleted while the list was being built.
     return await json_response(call, [*filter(None, listed)], from_leader(table.index))
 
@@ -88,22 +92,22 @@ async def delete(call: Call) -> Response:
         raise ApiError(400, "Bad request: Must provide both a kind and name to delete")
     demand(call, *_to_write(kind, name))
     table = await records.read(call)
-    _demand_stored(call, table, kind, name)
-    gone = kept_as(table, kind, name)
-    if gone and not await records.write(call, [], gone, gone, table):
+    _require_stored_write(call, table, kind, name)
+    keys = kept_as(table, kind, name)
+    if keys and not await records.write(call, [], keys, keys, table):
         raise ApiError(500, records.CHANGED)
     return await json_response(call, {})
 
 
-def _shown(table: MeshTable, kind: str, name: str) -> dict[str, Any] | None:
+def _entry_json(table: MeshTable, kind: str, name: str) -> dict[str, Any] | None:
     if kind == INTENTIONS:
         intentions = to(table, name)
         if not intentions:
             return None
-        fields: dict[str, Any] = {"Sources": [_source_json(one) for one in intentions]}
-        if (meta := intentions[0].meta) and all(one.meta == meta for one in intentions):
+        fields: dict[str, Any] = {"Sources": [_source_json(intention) for intention in intentions]}
+        if (meta := intentions[0].meta) and all(intention.meta == meta for intention in intentions):
             fields["Meta"] = meta
-        created = min(one.create_index for one in intentions)
+        created = min(intention.create_index for intention in intentions)
         name = intentions[0].destination
     else:
         found = table.entry(kind, name)
@@ -128,8 +132,8 @@ def _source_json(one: Intention) -> dict[str, Any]:
 
 def _modify_index(table: MeshTable, kind: str, name: str) -> int:
     """Return a configuration entry's modify index, or 0 if it does not exist."""
-    kept = (table.get(key) for key in kept_as(table, kind, name))
-    return max((one.modify_index for one in kept if one is not None), default=0)
+    stored = (table.get(key) for key in kept_as(table, kind, name))
+    return max((record.modify_index for record in stored if record is not None), default=0)
 
 
 def _to_read(kind: str, name: str) -> RequiredAccess:
@@ -146,12 +150,12 @@ def _to_write(kind: str, name: str) -> RequiredAccess:
     return RequiredAccess(resource, AccessLevel.WRITE, name)
 
 
-def _demand_stored(call: Call, table: MeshTable, kind: str, name: str) -> None:
+def _require_stored_write(call: Call, table: MeshTable, kind: str, name: str) -> None:
     """Require write permission for the stored spellings of `name`: ACL rules are case-sensitive."""
     if kind == INTENTIONS:
-        stored = {one.destination for one in to(table, name)}
+        stored = {intention.destination for intention in to(table, name)}
     else:
-        stored = {one.name for one in table.entry_spellings(kind, name)}
+        stored = {entry.name for entry in table.entry_spellings(kind, name)}
     for spelling in sorted(stored - {name}):
         demand(call, *_to_write(kind, spelling))
 

@@ -32,7 +32,7 @@ PATH: Final = "/v1/connect/intentions"
 FAILED: Final = "Bad request: Failed to decode request body"
 
 _FILTERED: Final[Schema] = {
-    "ID": Text(lambda one: one.id),
+    "ID": Text(lambda intention: intention.id),
     "Description": Text(lambda one: one.description),
     "SourceName": Text(lambda one: one.source),
     "DestinationName": Text(lambda one: one.destination),
@@ -45,25 +45,25 @@ _FILTERED: Final[Schema] = {
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    asked = asks(Resource.INTENTION)
+    permission = asks(Resource.INTENTION)
 
-    lead = records.leader_routes(endpoints, asked)
-    lead("GET", PATH, list_)
-    lead("POST", PATH, create)
-    lead("GET", f"{PATH}/", get)
-    lead("PUT", f"{PATH}/", update)
-    lead("DELETE", f"{PATH}/", delete)
-    lead("GET", f"{PATH}/exact", get_exact)
-    lead("PUT", f"{PATH}/exact", put_exact)
-    lead("DELETE", f"{PATH}/exact", delete_exact)
-    endpoints.add("GET", f"{PATH}/match", by_copy(match), asked, DcForwarding.ANY)
-    endpoints.add("GET", f"{PATH}/check", by_copy(check), asked, DcForwarding.ANY)
+    add_at_leader = records.leader_routes(endpoints, permission)
+    add_at_leader("GET", PATH, list_)
+    add_at_leader("POST", PATH, create)
+    add_at_leader("GET", f"{PATH}/", get)
+    add_at_leader("PUT", f"{PATH}/", update)
+    add_at_leader("DELETE", f"{PATH}/", delete)
+    add_at_leader("GET", f"{PATH}/exact", get_exact)
+    add_at_leader("PUT", f"{PATH}/exact", put_exact)
+    add_at_leader("DELETE", f"{PATH}/exact", delete_exact)
+    endpoints.add("GET", f"{PATH}/match", by_copy(match), permission, DcForwarding.ANY)
+    endpoints.add("GET", f"{PATH}/check", by_copy(check), permission, DcForwarding.ANY)
 
 
 async def list_(call: Call) -> Response:
     """List the intentions that the token may read, highest precedence first."""
     table = await records.read(call)
-    keep = all_of(partial(_is_seen, call), row_filter(call, _FILTERED))
+    keep = all_of(partial(_is_readable, call), row_filter(call, _FILTERED))
     rows = Rows(table.intentions(), intention_json, keep=keep)
     return await json_response(call, rows, from_leader(table.index))
 
@@ -73,12 +73,12 @@ async def create(call: Call) -> Response:
     given = await _read(call)
     if given.id:
         raise ApiError(400, "Bad request: ID must be empty when creating a new intention")
-    _demand_write(call, given)
-    made = replace(given, id=str(uuid4()))
+    _require_write(call, given)
+    intention = replace(given, id=str(uuid4()))
     table = await records.read(call)
-    _reject_duplicate(table, made)
-    await records.put(call, table, made)
-    return await json_response(call, {"ID": made.id})
+    _reject_duplicate(table, intention)
+    await records.put(call, table, intention)
+    return await json_response(call, {"ID": intention.id})
 
 
 async def get(call: Call) -> Response:
@@ -96,8 +96,8 @@ async def update(call: Call) -> Response:
     id_, given = _id(call), await _read(call)
     table = await records.read(call)
     before = _known(table, id_)
-    _demand_write(call, before)
-    _demand_write(call, given)
+    _require_write(call, before)
+    _require_write(call, given)
     changed = replace(given, id=id_, created_ns_utc=before.created_ns_utc)
     _reject_duplicate(table, changed)
     await records.put(call, table, changed)
@@ -125,13 +125,13 @@ async def put_exact(call: Call) -> Response:
     """Create or replace the intention for `?source=` and `?destination=`."""
     source, destination = pair_of(call)
     given = await _read(call, source=source, destination=destination)
-    _demand_write(call, given)
+    _require_write(call, given)
     table = await records.read(call)
     before = table.between(source, destination)
     if before is None:
         changed = replace(given, id=str(uuid4()))
     else:
-        _demand_write(call, before)
+        _require_write(call, before)
         changed = replace(given, id=before.id, created_ns_utc=before.created_ns_utc)
     await records.put(call, table, changed)
     return await json_response(call, True)
@@ -156,9 +156,9 @@ async def match(call: Call, table: MeshTable) -> Response:
     found: dict[str, Any] = {}
     for name in filter(None, names):
         demand(call, Resource.INTENTION, AccessLevel.READ, name)
-        about = table.about(source=name) if by == "source" else table.about(destination=name)
-        seen = await collect(about, partial(_is_seen, call) if by == "source" else None)
-        found[name] = await collect(map(intention_json, seen)) or None
+        matching = table.about(source=name) if by == "source" else table.about(destination=name)
+        readable = await collect(matching, partial(_is_readable, call) if by == "source" else None)
+        found[name] = await collect(map(intention_json, readable)) or None
     return await json_response(call, found)
 
 
@@ -228,7 +228,7 @@ async def _read(call: Call, *, source: str = "", destination: str = "") -> Inten
 
 
 async def _delete(call: Call, table: MeshTable, one: Intention) -> Response:
-    _demand_write(call, one)
+    _require_write(call, one)
     key = key_of(one)
     if not await records.write(call, [], [key], [key], table):
         raise ApiError(500, records.CHANGED)
@@ -275,15 +275,15 @@ def _without_namespace(name: str | None) -> str:
 
 
 def _exact_json(one: Intention) -> dict[str, Any]:
-    left_out = ("ID", "CreatedAt", "UpdatedAt", "Hash", "DefaultAddr", "DefaultPort")
-    return {name: value for name, value in intention_json(one).items() if name not in left_out}
+    omitted = ("ID", "CreatedAt", "UpdatedAt", "Hash", "DefaultAddr", "DefaultPort")
+    return {name: value for name, value in intention_json(one).items() if name not in omitted}
 
 
-def _demand_write(call: Call, one: Intention) -> None:
+def _require_write(call: Call, one: Intention) -> None:
     demand(call, Resource.INTENTION, AccessLevel.WRITE, one.destination)
 
 
-def _is_seen(call: Call, one: Intention) -> bool:
+def _is_readable(call: Call, one: Intention) -> bool:
     """Return True if the token may read intentions of the source or of the destination."""
     may_read = partial(rights_of(call).allows, Resource.INTENTION, AccessLevel.READ)
     return any(may_read(name) for name in (one.source, one.destination) if name != ALL) or (

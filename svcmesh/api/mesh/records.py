@@ -70,7 +70,9 @@ async def write(
     """
     store = call.parts.mesh.store
     assert store is not None
-    expected = [(key, 0 if (one := at.get(key)) is None else one.modify_index) for key in seen]
+    expected = [
+        (key, 0 if (record := at.get(key)) is None else record.modify_index) for key in seen
+    ]
     return await store.change(written, gone, expected)
 
 

@@ -22,9 +22,9 @@ from svcmesh.services.definitions.config_entries import check_intention
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    asked = asks(Resource.INTENTION)
-    endpoints.add("GET", f"{PATH}/seen", at_leader(seen), asked, DcForwarding.ANY)
-    endpoints.add("GET", f"{PATH}/why", at_leader(why), asked, DcForwarding.ANY)
+    permission = asks(Resource.INTENTION)
+    endpoints.add("GET", f"{PATH}/seen", at_leader(seen), permission, DcForwarding.ANY)
+    endpoints.add("GET", f"{PATH}/why", at_leader(why), permission, DcForwarding.ANY)
 
 
 async def seen(call: Call) -> Response:
@@ -32,23 +32,23 @@ async def seen(call: Call) -> Response:
 
     With `?action=`, list only those that the proposed intention would newly deny.
     """
-    table, rights = await records.read(call), rights_of(call)
-    tried = None
+    table, authorizer = await records.read(call), rights_of(call)
+    proposed_table = None
     if action := call.param("action"):
         source, destination = pair_of(call)
         check_intention(source, destination, action)
-        one_more = Intention("", source, destination, action)
-        tried = MeshTable(records=[*table.intentions(), one_more])
+        proposed = Intention("", source, destination, action)
+        proposed_table = MeshTable(records=[*table.intentions(), proposed])
     default = call.parts.mesh.allows_by_default
 
     def is_wanted(row: tuple[Pair, ConnectionStats]) -> bool:
-        pair, one = row
-        if not rights.allows(Resource.INTENTION, AccessLevel.READ, pair[1]):
+        pair, stats = row
+        if not authorizer.allows(Resource.INTENTION, AccessLevel.READ, pair[1]):
             return False
-        return tried is None or (
-            one.last_s_utc > 0
+        return proposed_table is None or (
+            stats.last_s_utc > 0
             and table.decide(*pair, default=default).is_allowed
-            and not tried.decide(*pair, default=default).is_allowed
+            and not proposed_table.decide(*pair, default=default).is_allowed
         )
 
     calls = await call.parts.mesh.seen.all()
@@ -64,15 +64,15 @@ async def why(call: Call) -> Response:
     table = await records.read(call)
     decision = table.decide(source, destination, default=call.parts.mesh.allows_by_default)
     calls = await call.parts.mesh.seen.all()
-    one = calls.between(source, destination, since_s_utc=time.time() - KEPT_S)
-    decides = None if decision.intention is None else intention_json(decision.intention)
-    shown = {"Allowed": decision.is_allowed, "Intention": decides, **_json(one)}
-    return await json_response(call, shown)
+    stats = calls.between(source, destination, since_s_utc=time.time() - KEPT_S)
+    intention = None if decision.intention is None else intention_json(decision.intention)
+    body = {"Allowed": decision.is_allowed, "Intention": intention, **_json(stats)}
+    return await json_response(call, body)
 
 
 def _row_json(row: tuple[Pair, ConnectionStats]) -> dict[str, Any]:
-    (source, destination), one = row
-    return {"Source": source, "Destination": destination, **_json(one)}
+    (source, destination), stats = row
+    return {"Source": source, "Destination": destination, **_json(stats)}
 
 
 def _json(one: ConnectionStats) -> dict[str, Any]:
@@ -83,11 +83,11 @@ def _json(one: ConnectionStats) -> dict[str, Any]:
         "Refused": [
             {
                 "Why": reason,
-                "Count": refusal.count,
-                "Last": instant_string(refusal.last_s_utc),
-                "From": refusal.address,
-                "By": refusal.proxy,
+                "Count": denial.count,
+                "Last": instant_string(denial.last_s_utc),
+                "From": denial.address,
+                "By": denial.proxy,
             }
-            for reason, refusal in one.refused.items()
+            for reason, denial in one.refused.items()
         ],
     }

@@ -72,8 +72,8 @@ class Client:
 async def waiting(client: Client, path: str) -> asyncio.Task[Answer]:
     """Start a blocking query on `path`, check that it blocks, and return its task."""
     index = (await client.get(path)).index
-    joint = "&" if "?" in path else "?"
-    task = asyncio.create_task(client.get(f"{path}{joint}index={index}&wait=30s"))
+    separator = "&" if "?" in path else "?"
+    task = asyncio.create_task(client.get(f"{path}{separator}index={index}&wait=30s"))
     done, _ = await asyncio.wait([task], timeout=0.05)
     assert not done
     return task

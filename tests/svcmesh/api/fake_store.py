@@ -43,25 +43,25 @@ class FakeOperator:
         self.failure: Exception | None = None
 
     async def configuration(self, mode: ConsistencyMode) -> dict[str, Any]:
-        self._note("configuration", mode.value)
+        self._record("configuration", mode.value)
         return {"servers": [_server("a"), _server("b")], "index": 7}
 
     async def health(self) -> dict[str, Any]:
-        self._note("health")
+        self._record("health")
         servers = [_server("a"), _server("b")]
         return {"is_healthy": False, "tolerance": 0, "leader": "a", "servers": servers}
 
     async def remove(self, kind: str, value: str) -> None:
-        self._note("remove", kind, value)
+        self._record("remove", kind, value)
 
     async def recover(self) -> str:
         raise StoreError("the group has a leader: nothing has to be recovered")
 
     async def transfer(self, to: str) -> bool:
-        self._note("transfer", to)
+        self._record("transfer", to)
         return to != "b"
 
-    def _note(self, *call: str) -> None:
+    def _record(self, *call: str) -> None:
         self.asked.append(call)
         if self.failure is not None:
             raise self.failure

@@ -195,7 +195,7 @@ class FakeWan:
         return [place.name for place in self.found]
 
     def servers(self, datacenter: str) -> Sequence[DcServer]:
-        return [one for one in self.known_servers if one.datacenter == datacenter]
+        return [server for server in self.known_servers if server.datacenter == datacenter]
 
     async def places(self) -> Sequence[DcPlace]:
         return self.found
@@ -292,7 +292,7 @@ class FakeAgent:
         self.logs = LogStreams()
         self.events = UserEvents(
             node="n1",
-            services=lambda: [each.record for each in self.local.running.services.values()],
+            services=lambda: [service.record for service in self.local.running.services.values()],
             send=self._send_user_event,
         )
         self._local: LocalState | None = None

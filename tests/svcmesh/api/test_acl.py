@@ -43,16 +43,16 @@ class StateTokens:
         self._store = store
 
     def known(self, secret: str) -> ResolvedToken | None:
-        part, wall_ms = self._store().state.part(AclComponent), time.time_ns() // 1_000_000
-        token = part.token(secret, wall_ms=wall_ms)
-        rights = part.rights_of(secret, wall_ms=wall_ms)
-        return None if token is None or rights is None else ResolvedToken(token.id, rights)
+        acls, wall_ms = self._store().state.part(AclComponent), time.time_ns() // 1_000_000
+        token = acls.token(secret, wall_ms=wall_ms)
+        authorizer = acls.rights_of(secret, wall_ms=wall_ms)
+        return None if token is None or authorizer is None else ResolvedToken(token.id, authorizer)
 
     async def find(self, secret: str) -> ResolvedToken | None:
         return self.known(secret)
 
 
-def guarded() -> FakeAgent:
+def agent_with_acls() -> FakeAgent:
     agent = FakeAgent()
     own = AgentTokenStore(agent.config.acl, GroupCommitter(DataDir(None)))
     agent.judge = AclResolver(own, StateTokens(lambda: agent.store), node_name="n1")
@@ -78,14 +78,14 @@ async def with_tokens(agent: FakeAgent) -> None:
     await agent.store.write(CommandKind.ACCESS_BOOTSTRAP, [encode_record(token), 0])
 
 
-def ask(
+def run_as_root(
     scenario: Callable[[Caller], Coroutine[None, None, None]], agent: FakeAgent | None = None
 ) -> None:
     async def with_caller(client: Client, agent: FakeAgent) -> None:
         await with_tokens(agent)
         await scenario(Caller(client))
 
-    run(with_caller, agent or guarded())
+    run(with_caller, agent or agent_with_acls())
 
 
 @pytest.mark.parametrize(
@@ -183,21 +183,21 @@ def ask(
         ("create", {}, 410, "/v1/acl/create was removed in Consul 1.11"),
     ],
 )
-def test_what_consul_refuses_is_refused_in_its_words(
+def test_invalid_acl_writes_fail_with_consul_errors(
     path: str, body: object, status: int, text: str
 ) -> None:
     async def scenario(call: Caller) -> None:
         answer = await call("PUT", path, body)
         assert (answer.status, text in answer.text) == (status, True), answer.text
 
-    ask(scenario)
+    run_as_root(scenario)
 
 
-def test_only_who_may_write_access_control_sees_secrets() -> None:
+def test_reading_another_tokens_secret_requires_acl_write() -> None:
     async def scenario(call: Caller) -> None:
         await call("PUT", "policy", {"Name": "r", "Rules": 'acl = "read"'})
-        made = await call("PUT", "token", {"SecretID": READER, "Policies": [{"Name": "r"}]})
-        path = f"token/{made.json['AccessorID']}"
+        created = await call("PUT", "token", {"SecretID": READER, "Policies": [{"Name": "r"}]})
+        path = f"token/{created.json['AccessorID']}"
         assert (await call("GET", path)).json["SecretID"] == READER
         assert (await call("GET", path, token=READER)).json["SecretID"] == "<hidden>"
         assert (await call("GET", "token/self", token=READER)).json["SecretID"] == READER
@@ -206,14 +206,14 @@ def test_only_who_may_write_access_control_sees_secrets() -> None:
         assert (await call("GET", path, token="")).status == 403
         assert (await call("GET", "token/self", token="")).text == "ACL not found"
 
-    ask(scenario)
+    run_as_root(scenario)
 
 
-def test_an_accessor_keeps_its_letters_and_is_found_in_any() -> None:
+def test_accessor_id_keeps_its_case_and_is_matched_case_insensitively() -> None:
     async def scenario(call: Caller) -> None:
         given = "8D2F41C7-90AB-4E16-B7D3-5C0E6F1A2B94"
-        made = (await call("PUT", "token", {"AccessorID": given})).json
-        assert made["AccessorID"] == given
+        created = (await call("PUT", "token", {"AccessorID": given})).json
+        assert created["AccessorID"] == given
         for written in (given, given.lower()):
             assert (await call("GET", f"token/{written}")).json["AccessorID"] == given
             body = {"AccessorID": written, "Description": "d"}
@@ -225,33 +225,35 @@ def test_an_accessor_keeps_its_letters_and_is_found_in_any() -> None:
         assert (await call("DELETE", f"token/{given.lower()}")).status == 200
         assert (await call("GET", f"token/{given}")).status == 403
 
-    ask(scenario)
+    run_as_root(scenario)
 
 
-def test_an_expiry_that_a_tool_sends_back_is_no_change() -> None:
+def test_token_update_accepts_unchanged_expiration_time() -> None:
     async def scenario(call: Caller) -> None:
-        made = (await call("PUT", "token", {"ExpirationTTL": "1h"})).json
-        changed = await call("PUT", f"token/{made['AccessorID']}", {**made, "Description": "d"})
+        created = (await call("PUT", "token", {"ExpirationTTL": "1h"})).json
+        changed = await call(
+            "PUT", f"token/{created['AccessorID']}", {**created, "Description": "d"}
+        )
         assert changed.status == 200
-        assert changed.json["ExpirationTime"] == made["ExpirationTime"]
-        clone = await call("PUT", f"token/{made['AccessorID']}/clone", {})
-        assert clone.json["ExpirationTime"] == made["ExpirationTime"]
-        assert clone.json["SecretID"] != made["SecretID"]
+        assert changed.json["ExpirationTime"] == created["ExpirationTime"]
+        clone = await call("PUT", f"token/{created['AccessorID']}/clone", {})
+        assert clone.json["ExpirationTime"] == created["ExpirationTime"]
+        assert clone.json["SecretID"] != created["SecretID"]
 
-    ask(scenario)
+    run_as_root(scenario)
 
 
-def test_tokens_are_listed_by_one_thing_that_they_have() -> None:
+def test_token_list_accepts_only_one_filter() -> None:
     async def scenario(call: Caller) -> None:
         listed = (await call("GET", f"tokens?policy={GLOBAL_MANAGEMENT}")).json
         assert [token["AccessorID"] for token in listed] == ["a1"]
         answer = await call("GET", f"tokens?policy={GLOBAL_MANAGEMENT}&authmethod=people")
         assert (answer.status, "only filter by one of" in answer.text) == (500, True)
 
-    ask(scenario)
+    run_as_root(scenario)
 
 
-def test_identities_of_one_service_are_one() -> None:
+def test_duplicate_service_identities_are_merged() -> None:
     async def scenario(call: Caller) -> None:
         services = [
             {"ServiceName": "web", "Datacenters": ["dc2"]},
@@ -265,11 +267,11 @@ def test_identities_of_one_service_are_one() -> None:
             {"ServiceName": "web", "Datacenters": ["dc1", "dc2"]},
         ]
 
-    ask(scenario)
+    run_as_root(scenario)
 
 
-async def test_another_first_token_takes_the_index_in_a_file(tmp_path: Path) -> None:
-    agent = guarded()
+async def test_second_bootstrap_requires_the_index_in_the_reset_file(tmp_path: Path) -> None:
+    agent = agent_with_acls()
     async with serving(agent) as client:
         agent.config = replace(agent.config, data_dir=tmp_path)
         call = Caller(client)
@@ -293,20 +295,20 @@ async def test_another_first_token_takes_the_index_in_a_file(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("method", "path"), [("PUT", "bootstrap"), ("GET", "denied"), ("GET", "replication")]
 )
-def test_what_concerns_one_data_center_is_not_answered_for_another(method: str, path: str) -> None:
+def test_local_acl_endpoints_reject_unknown_datacenter(method: str, path: str) -> None:
     async def scenario(call: Caller) -> None:
         answer = await call(method, f"{path}?dc=nowhere")
         assert (answer.status, answer.text) == (500, "No path to datacenter")
 
-    ask(scenario)
+    run_as_root(scenario)
 
 
-def test_the_answer_that_a_role_is_not_there_has_the_index_to_wait_with() -> None:
+def test_missing_role_response_has_a_blocking_index() -> None:
     async def scenario(call: Caller) -> None:
         answer = await call("GET", f"role/{SOME_ID}")
         assert (answer.status, answer.index) == (404, 1)
 
-    ask(scenario)
+    run_as_root(scenario)
 
 
 # -- logins ---------------------------------------------------------------------------------------
@@ -330,7 +332,7 @@ def signed(key: ec.EllipticCurvePrivateKey = KEY, **claims: object) -> str:
     return jwt.encode({"exp": time.time() + 600, "sub": "ann", **claims}, key, algorithm="ES256")
 
 
-async def with_people(call: Caller) -> None:
+async def add_auth_method(call: Caller) -> None:
     assert (await call("PUT", "auth-method", METHOD)).status == 200
     await call("PUT", "role", {"Name": "team-ops"})
     for selector, kind, name in (
@@ -344,7 +346,7 @@ async def with_people(call: Caller) -> None:
         assert (await call("PUT", "binding-rule", rule)).status == 200
 
 
-def test_auth_methods_are_known_in_any_letter_case() -> None:
+def test_auth_method_names_are_case_insensitive() -> None:
     async def scenario(call: Caller) -> None:
         config = {"jwtValidationPubKeys": PEM, "JWTSupportedAlgs": "ES256"}
         method = {"Name": "People", "Type": "jwt", "Config": config}
@@ -360,7 +362,7 @@ def test_auth_methods_are_known_in_any_letter_case() -> None:
         assert (await call("DELETE", "auth-method/people")).json is True
         assert (await call("GET", "binding-rules")).json == []
 
-    ask(scenario)
+    run_as_root(scenario)
 
 
 @pytest.mark.parametrize(
@@ -383,11 +385,11 @@ def test_auth_methods_are_known_in_any_letter_case() -> None:
         ({"org": {"team": ["ops"]}}, None),
     ],
 )
-def test_who_logs_in_gets_what_the_rules_say_or_no_token(
+def test_login_applies_binding_rules_or_is_denied(
     claims: dict[str, object], gets: dict[str, list[str]] | None
 ) -> None:
     async def scenario(call: Caller) -> None:
-        await with_people(call)
+        await add_auth_method(call)
         body = {"AuthMethod": "people", "BearerToken": signed(**claims)}
         answer = await call("POST", "login", body, token="")
         if gets is None:
@@ -396,7 +398,7 @@ def test_who_logs_in_gets_what_the_rules_say_or_no_token(
             return
         found = {
             key: [
-                name for one in answer.json[key] for field, name in one.items() if "Name" in field
+                name for link in answer.json[key] for field, name in link.items() if "Name" in field
             ]
             for key in gets
         }
@@ -406,7 +408,7 @@ def test_who_logs_in_gets_what_the_rules_say_or_no_token(
         assert (await call("POST", "logout", token=secret)).json is True
         assert (await call("POST", "logout", token=secret)).status == 403
 
-    ask(scenario)
+    run_as_root(scenario)
 
 
 @pytest.mark.parametrize(
@@ -421,16 +423,16 @@ def test_who_logs_in_gets_what_the_rules_say_or_no_token(
         jwt.encode({"sub": "ann", "exp": 4e9}, None, algorithm="none"),
     ],
 )
-def test_what_the_issuer_has_not_signed_proves_nothing(shown: str) -> None:
+def test_login_is_denied_for_jwt_not_signed_by_the_issuer(shown: str) -> None:
     async def scenario(call: Caller) -> None:
-        await with_people(call)
+        await add_auth_method(call)
         answer = await call("POST", "login", {"AuthMethod": "people", "BearerToken": shown})
         assert answer.status == 403
 
-    ask(scenario)
+    run_as_root(scenario)
 
 
-def test_claims_become_texts_as_in_consul() -> None:
+def test_claims_are_converted_to_strings_as_in_consul() -> None:
     config = read_config({
         "JWTValidationPubKeys": PEM,
         "ClaimMappings": {"n": "n", "/teams/1": "second", "/teams/x": "none"},
@@ -442,7 +444,7 @@ def test_claims_become_texts_as_in_consul() -> None:
     assert found.lists == {"empty": [], "mixed": ["1", "true", "x"]}
 
 
-def test_keys_of_an_issuer_are_fetched_once_for_all(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_logins_share_one_issuer_key_fetch(monkeypatch: pytest.MonkeyPatch) -> None:
     fetched: list[str] = []
 
     def fetch(url: str, _: str) -> dict[str, Any]:
@@ -456,7 +458,7 @@ def test_keys_of_an_issuer_are_fetched_once_for_all(monkeypatch: pytest.MonkeyPa
     async def main() -> None:
         issuers, config = IssuerKeys(), read_config({"OIDCDiscoveryURL": "https://issuer/"})
         found = await asyncio.gather(*(issuers.of(config) for _ in range(9)))
-        assert all(one is found[0] for one in (*found, await issuers.of(config, anew=True)))
+        assert all(keys is found[0] for keys in (*found, await issuers.of(config, anew=True)))
         for issuer, is_right in (("https://issuer/", True), ("https://other/", False)):
             with nullcontext() if is_right else pytest.raises(LoginError, match="invalid issuer"):
                 identify(signed(iss=issuer), config, found[0], now_utc=time.time())
@@ -471,10 +473,10 @@ def test_keys_of_an_issuer_are_fetched_once_for_all(monkeypatch: pytest.MonkeyPa
 # -- forwarding to the leader ---------------------------------------------------------------------
 
 
-async def test_other_agents_pass_requests_on_with_their_token() -> None:
-    agent = guarded()
+async def test_non_leader_forwards_requests_with_their_token() -> None:
+    agent = agent_with_acls()
     async with serving(agent) as client:
-        leader = guarded()
+        leader = agent_with_acls()
         await with_tokens(leader)
         await with_tokens(agent)
         api = HttpApi(leader)
@@ -485,13 +487,13 @@ async def test_other_agents_pass_requests_on_with_their_token() -> None:
 
         agent.store.is_here, agent.store.pass_on = False, pass_on
         call = Caller(client)
-        made = await call("PUT", f"policy?token={ROOT}", {"Name": "a"}, token="")
-        assert made.status == 200
-        assert (await call("GET", "policy/name/a")).json["ID"] == made.json["ID"]
+        created = await call("PUT", f"policy?token={ROOT}", {"Name": "a"}, token="")
+        assert created.status == 200
+        assert (await call("GET", "policy/name/a")).json["ID"] == created.json["ID"]
 
 
-async def test_without_a_leader_nothing_is_said_about_tokens() -> None:
-    agent = guarded()
+async def test_token_list_fails_without_a_leader() -> None:
+    agent = agent_with_acls()
     async with serving(agent) as client:
         await with_tokens(agent)
         agent.store.failure = NoLeaderError()
@@ -499,7 +501,7 @@ async def test_without_a_leader_nothing_is_said_about_tokens() -> None:
         assert (answer.status, answer.text) == (500, "No cluster leader")
 
 
-async def test_without_access_control_every_route_says_so(client: Client) -> None:
+async def test_acl_routes_return_401_when_acls_are_disabled(client: Client) -> None:
     for method, path in (("GET", "tokens"), ("PUT", "bootstrap"), ("POST", "login")):
         answer = await Caller(client)(method, path, {})
         assert (answer.status, answer.text) == (401, "ACL support disabled")

@@ -80,7 +80,7 @@ async def test_self_describes_config_member_and_statistics() -> None:
         await scenario(client, agent)
 
 
-async def test_the_gossip_key_is_not_shown() -> None:
+async def test_self_hides_the_gossip_key() -> None:
     key = "AAAAAAAAAAAAAAAAAAAAAA=="
     async with serving(FakeAgent(config=config(encrypt=key))) as client:
         answer = await client.get("/v1/agent/self")
@@ -88,7 +88,7 @@ async def test_the_gossip_key_is_not_shown() -> None:
         assert b"AAAAAAAA" not in answer.body
 
 
-async def test_durations_of_the_configuration_are_gos(client: Client) -> None:
+async def test_debug_config_uses_go_duration_format(client: Client) -> None:
     shown = (await client.get("/v1/agent/self")).json["DebugConfig"]
     assert shown["ReconnectTimeoutLAN"] == "72h0m0s"
     assert shown["RetryJoinIntervalLAN"] == "30s"
@@ -133,7 +133,7 @@ async def test_members_can_be_filtered() -> None:
         assert "Selector" in str(await found("Node == n1"))
 
 
-async def test_a_name_that_is_not_unicode_is_shown_with_replacement_marks() -> None:
+async def test_invalid_utf8_in_member_is_shown_with_replacement_characters() -> None:
     async with serving(FakeAgent(table=[member("a\udcff", k="\udcfe")])) as client:
         (row,) = (await client.get("/v1/agent/members")).json
         assert (row["Name"], row["Tags"]) == ("a\ufffd", {"k": "\ufffd"})
@@ -143,10 +143,10 @@ async def test_the_wan_pool_is_listed_by_name(client: Client, agent: FakeAgent) 
     assert (await client.get("/v1/agent/members?wan=1")).json == []
     agent.wan.table = [member("n2.dc2"), member("n1.dc1")]
     listed = (await client.get("/v1/agent/members?wan=1")).json
-    assert [each["Name"] for each in listed] == ["n1.dc1", "n2.dc2"]
+    assert [row["Name"] for row in listed] == ["n1.dc1", "n2.dc2"]
 
 
-async def test_the_wan_pool_has_statistics_of_its_own(client: Client, agent: FakeAgent) -> None:
+async def test_self_reports_separate_wan_pool_statistics(client: Client, agent: FakeAgent) -> None:
     assert "serf_wan" not in (await client.get("/v1/agent/self")).json["Stats"]
     agent.wan.pool = FakePool()
     agent.wan.table = [member("n1.dc1"), member("n2.dc2", MemberStatus.FAILED)]
@@ -170,7 +170,7 @@ async def test_joining_over_the_wan_needs_a_server(client: Client, agent: FakeAg
     assert (agent.wan.joined, agent.joined) == (["10.2.0.1"], [])
 
 
-async def test_segments_are_refused(client: Client) -> None:
+async def test_network_segments_are_rejected(client: Client) -> None:
     answer = await client.get("/v1/agent/members?segment=x")
     assert (answer.status, answer.text) == (500, "Network segments are not supported")
 
@@ -192,7 +192,7 @@ async def test_a_registered_service_is_echoed_with_its_defaults(client: Client) 
     }
 
 
-async def test_the_list_of_services_follows_every_change(client: Client) -> None:
+async def test_service_list_reflects_every_change(client: Client) -> None:
     for port in range(3):
         await client.put("/v1/agent/service/register", {"Name": "web", "Port": port})
         for path in ("/v1/agent/services", "/v1/agent/services?pretty"):
@@ -251,7 +251,7 @@ async def test_a_full_definition_is_echoed_with_addresses_by_family(
         (b'{"Name":"x","Check":{"Name":"y"}}', "Invalid check: TTL must be > 0 for TTL checks"),
     ],
 )
-async def test_a_wrong_definition_is_refused(
+async def test_invalid_service_definition_is_rejected(
     client: Client, agent: FakeAgent, body: bytes, text: str
 ) -> None:
     answer = await client.put("/v1/agent/service/register", data=body)
@@ -259,13 +259,13 @@ async def test_a_wrong_definition_is_refused(
     assert agent.local.running.services == {}
 
 
-async def test_a_body_that_is_no_json_is_refused(client: Client) -> None:
+async def test_non_json_body_is_rejected(client: Client) -> None:
     answer = await client.put("/v1/agent/service/register", data=b"nope")
     assert answer.status == 400
     assert answer.text.startswith("Request decode failed: ")
 
 
-async def test_a_large_body_is_refused(client: Client) -> None:
+async def test_oversized_body_is_rejected(client: Client) -> None:
     answer = await client.put("/v1/agent/service/register", data=b" " * (512 * 1024 + 1))
     assert (answer.status, answer.text) == (
         413,
@@ -280,7 +280,7 @@ async def test_a_large_body_is_refused(client: Client) -> None:
         (StorageError("disk full"), "disk full"),
     ],
 )
-async def test_a_registration_that_cannot_be_kept_is_a_server_error(
+async def test_failed_registration_is_a_server_error(
     client: Client, agent: FakeAgent, failure: Exception, text: str
 ) -> None:
     agent.failure = failure
@@ -317,15 +317,13 @@ async def test_services_can_be_filtered(client: Client) -> None:
     assert (await client.get("/v1/agent/services?filter=Nope==1")).status == 500
 
 
-async def test_joining_takes_an_address_with_or_without_port(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_join_accepts_address_with_or_without_port(client: Client, agent: FakeAgent) -> None:
     for address in ("10.0.0.1", "10.0.0.1:8301", "[::1]:8301"):
         assert (await client.put(f"/v1/agent/join/{address}")).status == 200
     assert agent.joined == ["10.0.0.1", "10.0.0.1:8301", "[::1]:8301"]
 
 
-async def test_a_join_that_reaches_nobody_says_why(client: Client) -> None:
+async def test_failed_join_reports_the_reason(client: Client) -> None:
     answer = await client.put("/v1/agent/join/down")
     assert (answer.status, answer.text) == (
         500,
@@ -334,7 +332,7 @@ async def test_a_join_that_reaches_nobody_says_why(client: Client) -> None:
     assert (await client.put("/v1/agent/join/")).status == 500
 
 
-async def test_leaving_is_answered_when_it_is_done(client: Client, agent: FakeAgent) -> None:
+async def test_leave_responds_after_leaving(client: Client, agent: FakeAgent) -> None:
     answer = await client.put("/v1/agent/leave")
     assert (answer.status, answer.body, agent.has_left) == (200, b"", True)
 
@@ -347,7 +345,9 @@ async def test_reloading_reports_a_broken_configuration(client: Client, agent: F
     assert (answer.status, answer.text, agent.reloading.reloads) == (500, "broken", 1)
 
 
-async def test_a_reload_says_what_it_did_when_asked(client: Client, agent: FakeAgent) -> None:
+async def test_reload_report_lists_applied_and_pending_changes(
+    client: Client, agent: FakeAgent
+) -> None:
     level, port = BY_PATH["log_level"], BY_PATH["ports.http"]
     agent.reloading.found = Reload(
         config(),
@@ -363,7 +363,7 @@ async def test_a_reload_says_what_it_did_when_asked(client: Client, agent: FakeA
     }
 
 
-async def test_info_says_who_still_calls_without_tls_and_until_when_the_certificate_is_good(
+async def test_stats_report_plaintext_rpc_clients_and_certificate_expiry(
     client: Client, agent: FakeAgent
 ) -> None:
     agent.calls.found = Callers(5, ("10.0.0.2", "10.0.0.3", "10.0.0.3"))

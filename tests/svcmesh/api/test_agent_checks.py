@@ -40,7 +40,7 @@ def own_check(check_id: str, **more: object) -> dict[str, object]:
 # -- registering --------------------------------------------------------------------------------
 
 
-async def test_a_ttl_check_is_registered_reported_on_and_removed(
+async def test_ttl_check_is_registered_updated_and_deregistered(
     client: Client, agent: FakeAgent
 ) -> None:
     body = {"ID": "disk", "Name": "disk space", "TTL": "90s", "Notes": "some notes"}
@@ -60,7 +60,7 @@ async def test_a_ttl_check_is_registered_reported_on_and_removed(
     assert (await client.put("/v1/agent/check/deregister/disk")).status == 200
 
 
-async def test_checks_come_with_their_service_and_are_in_the_catalog(
+async def test_embedded_checks_are_registered_in_the_catalog(
     client: Client, agent: FakeAgent
 ) -> None:
     body = {
@@ -102,14 +102,14 @@ async def test_checks_come_with_their_service_and_are_in_the_catalog(
         {"Name": "k", "Check": {"TTL": "0s", "Interval": "", "HTTP": ""} | {"Interval": "0s"}},
     ],
 )
-async def test_what_asks_for_nothing_is_as_good_as_absent(
+async def test_empty_service_fields_are_treated_as_absent(
     client: Client, agent: FakeAgent, body: dict[str, object]
 ) -> None:
     assert (await client.put(REGISTER, body)).status == 200
     assert (await client.get("/v1/agent/checks")).json == {}
 
 
-async def test_field_names_are_taken_in_any_case_and_in_snake_case(
+async def test_field_names_are_case_insensitive_and_accept_snake_case(
     client: Client, agent: FakeAgent
 ) -> None:
     probe = {
@@ -187,7 +187,7 @@ DECODE = "Request decode failed: "
          "OSService: checks of operating system services are not built yet"),
     ],
 )  # fmt: skip
-async def test_a_check_that_cannot_be_is_refused_alone_and_with_its_service(
+async def test_invalid_check_is_rejected_standalone_and_embedded(
     client: Client, agent: FakeAgent, check: dict[str, object], status: int, text: str
 ) -> None:
     for path, body in (
@@ -227,14 +227,14 @@ async def test_a_check_that_cannot_be_is_refused_alone_and_with_its_service(
          'No service registered with ID "no"'),
     ],
 )  # fmt: skip
-async def test_wrong_requests_are_answered_in_consuls_words(
+async def test_invalid_requests_fail_with_consul_errors(
     client: Client, agent: FakeAgent, path: str, body: object, status: int, text: str
 ) -> None:
     answer = await client.put(path, body)
     assert (answer.status, answer.text) == (status, text)
 
 
-async def test_registering_again_keeps_states_and_replaces_checks_only_when_asked(
+async def test_reregistration_keeps_status_and_replaces_checks_only_on_request(
     client: Client, agent: FakeAgent
 ) -> None:
     checks = [{"CheckID": "a", "TTL": "60s"}, {"CheckID": "b", "TTL": "60s"}]
@@ -261,7 +261,7 @@ async def test_registering_again_keeps_states_and_replaces_checks_only_when_aske
     assert await seen("?replace-existing-checks") == {"a": "passing"} | maintenance
 
 
-async def test_many_checks_are_answered_whole(client: Client, agent: FakeAgent) -> None:
+async def test_long_check_list_is_complete(client: Client, agent: FakeAgent) -> None:
     for number in range(450):
         await agent.local.register_check(
             CheckDefinition(f"c{number:03}", "c", TcpProbe("127.0.0.1:1"), interval_s=3600.0)
@@ -302,7 +302,9 @@ async def test_maintenance_is_a_critical_check_that_keeps_its_first_reason(
     assert len((await client.get("/v1/health/service/web?passing")).json) == 1
 
 
-async def test_maintenance_without_a_reason_says_so(client: Client, agent: FakeAgent) -> None:
+async def test_maintenance_without_a_reason_uses_the_default_note(
+    client: Client, agent: FakeAgent
+) -> None:
     await client.put("/v1/agent/maintenance?enable=true")
     found = (await client.get("/v1/agent/checks")).json["_node_maintenance"]
     assert found["Notes"] == (
@@ -323,7 +325,7 @@ async def test_maintenance_without_a_reason_says_so(client: Client, agent: FakeA
         (["warning", "critical", "passing"], 503, "critical"),
     ],
 )
-async def test_the_worst_check_decides_on_the_status_code(
+async def test_worst_check_determines_the_status_code(
     client: Client, agent: FakeAgent, statuses: list[str], code: int, word: str
 ) -> None:
     checks = [{"TTL": "60s", "Status": status} for status in statuses]
@@ -350,7 +352,7 @@ async def test_the_worst_check_decides_on_the_status_code(
     assert (answer.status, answer.text) == (503, "maintenance")
 
 
-async def test_health_of_what_is_not_there_is_404_as_consul_has_it(
+async def test_health_of_unknown_service_is_404_as_in_consul(
     client: Client, agent: FakeAgent
 ) -> None:
     nothing = {"AggregatedStatus": "critical", "Service": None, "Checks": None}
@@ -368,7 +370,7 @@ async def test_health_of_what_is_not_there_is_404_as_consul_has_it(
 # -- aliases ------------------------------------------------------------------------------------
 
 
-async def test_an_alias_of_another_node_keeps_its_state_until_that_may_be_known(
+async def test_remote_alias_keeps_its_status_until_the_catalog_is_synced(
     client: Client, agent: FakeAgent
 ) -> None:
     async def status() -> str:
@@ -410,7 +412,7 @@ async def test_an_alias_follows_its_service_and_the_node(client: Client, agent: 
     assert (await alias())[0] == "critical"
 
 
-async def test_aliases_that_follow_each_other_recover(client: Client, agent: FakeAgent) -> None:
+async def test_mutual_aliases_recover(client: Client, agent: FakeAgent) -> None:
     for name, other in (("a", "b"), ("b", "a")):
         checks = [
             {"CheckID": f"{name}-alias", "AliasService": other},
@@ -425,7 +427,7 @@ async def test_aliases_that_follow_each_other_recover(client: Client, agent: Fak
     assert {check["Status"] for check in found.values()} == {"passing"}
 
 
-async def test_an_alias_follows_a_node_elsewhere(client: Client, agent: FakeAgent) -> None:
+async def test_alias_tracks_a_service_on_another_node(client: Client, agent: FakeAgent) -> None:
     async def alias() -> tuple[str, str]:
         await asyncio.sleep(0)
         found = (await client.get("/v1/agent/checks")).json["follow"]
@@ -506,7 +508,7 @@ def test_hostile_bytes_get_4xx(bodies: list[bytes]) -> None:
     run(scenario)
 
 
-async def test_of_two_checks_of_a_service_with_one_id_the_later_counts(client: Client) -> None:
+async def test_last_of_two_embedded_checks_with_the_same_id_wins(client: Client) -> None:
     first = {"CheckID": "c", "TTL": "1h", "Notes": "first"}
     later = {"CheckID": "c", "TTL": "1h", "Notes": "later", "Status": "passing"}
     body = {"Name": "web", "Checks": [first, later]}

@@ -121,7 +121,7 @@ async def test_services_map_names_to_the_tags_of_all_instances() -> None:
         assert some.json == {"db": ["e2"]}
 
 
-async def test_a_node_comes_with_its_services_by_id_or_as_a_list() -> None:
+async def test_node_includes_its_services_as_map_or_list() -> None:
     async with serving(with_externals("e1")) as client:
         by_id = (await client.get("/v1/catalog/node/E1")).json
         as_list = (await client.get("/v1/catalog/node-services/E1")).json
@@ -145,7 +145,7 @@ async def test_a_node_comes_with_its_services_by_id_or_as_a_list() -> None:
         assert as_list == {"Node": by_id["Node"], "Services": [by_id["Services"]["db"]]}
 
 
-async def test_a_node_can_be_named_by_how_its_id_begins(client: Client) -> None:
+async def test_node_can_be_looked_up_by_id_prefix(client: Client) -> None:
     node = (await client.get("/v1/catalog/node/n1")).json
     id_ = node["Node"]["ID"]
     for name in (id_, id_[:8], id_[:8].upper()):
@@ -158,17 +158,13 @@ async def test_an_unknown_node_is_null(client: Client) -> None:
     assert (answer.status, answer.body) == (200, b"null")
 
 
-async def test_datacenters_are_listed_in_the_order_that_the_wan_gives(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_datacenters_are_listed_in_wan_order(client: Client, agent: FakeAgent) -> None:
     assert (await client.get("/v1/catalog/datacenters?dc=other")).json == ["dc1"]
     agent.wan.found = [DcPlace("dc1", ()), DcPlace("far", ()), DcPlace("dc2", ())]
     assert (await client.get("/v1/catalog/datacenters")).json == ["dc1", "far", "dc2"]
 
 
-async def test_services_of_all_data_centers_are_listed_with_where_they_are(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_global_services_list_counts_per_datacenter(client: Client, agent: FakeAgent) -> None:
     places = (DatacenterCount("dc1", 3, 2, 1000), DatacenterCount("dc2", 1, 1, 2000))
     agent.wan.all_services = [GlobalService("web", places)]
     answer = await client.get("/v1/catalog/services?global")
@@ -204,7 +200,7 @@ async def test_services_can_be_filtered_by_their_instances(
         assert answer.json == found
 
 
-async def test_whoever_waits_for_filtered_services_hears_of_changed_instances() -> None:
+async def test_filtered_services_query_wakes_on_instance_change() -> None:
     agent = with_web()
     async with serving(agent) as client:
         path = f"/v1/catalog/services?filter={quote('ServicePort == 81')}"
@@ -225,7 +221,7 @@ async def test_whoever_waits_for_filtered_services_hears_of_changed_instances() 
         ("", {"X-Consul-Partition": "east"}),
     ],
 )
-async def test_whoever_asks_for_the_services_of_others_is_not_given_ours(
+async def test_namespace_partition_and_peer_requests_are_rejected(
     query: str, headers: dict[str, str]
 ) -> None:
     agent = with_web()

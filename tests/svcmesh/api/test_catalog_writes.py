@@ -47,7 +47,7 @@ async def test_registering_an_external_node_with_service_and_check_shows_all_thr
     }
 
 
-async def test_an_external_node_that_comes_under_another_name_was_renamed(
+async def test_registering_a_known_node_id_under_a_new_name_renames_the_node(
     client: Client, agent: FakeAgent
 ) -> None:
     node_id = "aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee"
@@ -61,7 +61,7 @@ async def test_an_external_node_that_comes_under_another_name_was_renamed(
     assert agent.view.external_node("old") is None
 
 
-async def test_a_check_is_not_taken_from_another_service(client: Client) -> None:
+async def test_check_id_of_another_service_cannot_be_reused(client: Client) -> None:
     body = {"Node": "ext", "Address": "10.1.0.1"}
     for name, status in (("orders", 200), ("orders", 200), ("invoices", 500)):
         check = {"CheckID": "health", "Name": "health", "ServiceID": name}
@@ -71,7 +71,7 @@ async def test_a_check_is_not_taken_from_another_service(client: Client) -> None
     assert answer.text.endswith('is taken by a check of service "orders"')
 
 
-async def test_a_node_update_is_skipped_only_for_a_node_that_is_there(client: Client) -> None:
+async def test_skip_node_update_applies_only_to_existing_nodes(client: Client) -> None:
     for address in ("1.1.1.1", "2.2.2.2"):
         body = {"Node": "e", "Address": address, "SkipNodeUpdate": True}
         assert (await client.put("/v1/catalog/register", body)).json is True
@@ -79,7 +79,7 @@ async def test_a_node_update_is_skipped_only_for_a_node_that_is_there(client: Cl
         assert node["Address"] == "1.1.1.1"
 
 
-async def test_deregistering_a_service_takes_its_checks_along() -> None:
+async def test_deregistering_a_service_removes_its_checks() -> None:
     agent = with_externals("e1")
     async with serving(agent) as client:
         check = CheckRecord(id="c", name="c", status="critical", service_id="db")
@@ -107,7 +107,7 @@ async def test_deregistering_a_check_leaves_its_service() -> None:
         ({"CheckID": "c"}, (Kind.CHECK, "c")),
     ],
 )
-async def test_what_is_not_known_here_yet_can_be_deregistered(
+async def test_record_not_yet_replicated_locally_can_be_deregistered(
     client: Client,
     agent: FakeAgent,
     monkeypatch: pytest.MonkeyPatch,
@@ -115,12 +115,12 @@ async def test_what_is_not_known_here_yet_can_be_deregistered(
     key: tuple[Kind, str],
 ) -> None:
     gone: list[tuple[str, Kind, str]] = []
-    monkeypatch.setattr(agent.catalog, "delete_external", lambda *one: gone.append(one))
+    monkeypatch.setattr(agent.catalog, "delete_external", lambda *args: gone.append(args))
     answer = await client.put("/v1/catalog/deregister", {"Node": "e", **fields})
     assert (answer.json, gone) == (True, [("e", *key)])
 
 
-async def test_deregistering_a_node_leaves_nothing_of_it() -> None:
+async def test_deregistering_a_node_removes_all_its_records() -> None:
     agent = with_externals("e1")
     async with serving(agent) as client:
         assert (await client.put("/v1/catalog/deregister", {"Node": "E1"})).body == b"true"
@@ -198,7 +198,7 @@ async def test_deregistering_a_node_leaves_nothing_of_it() -> None:
         ),
     ],
 )
-async def test_a_wrong_registration_is_refused(
+async def test_invalid_registration_is_rejected(
     client: Client, agent: FakeAgent, path: str, body: object, status: int, text: str
 ) -> None:
     before = agent.view.index
@@ -211,7 +211,7 @@ async def test_a_wrong_registration_is_refused(
     ("given", "weights"),
     [({}, (1, 1)), ({"Passing": 0, "Warning": 5}, (1, 1)), ({"Passing": 3}, (3, 0))],
 )
-async def test_an_external_instance_that_passes_always_weighs_something(
+async def test_external_instance_has_a_positive_passing_weight(
     client: Client, given: dict[str, int], weights: tuple[int, int]
 ) -> None:
     service = {"Service": "db", "Weights": given}
@@ -230,7 +230,7 @@ async def test_an_external_instance_that_passes_always_weighs_something(
         {"Tags": ["t" * 100] * 700},
     ],
 )
-async def test_what_peers_could_not_take_over_is_refused(
+async def test_service_that_cannot_be_replicated_is_rejected(
     client: Client, service: dict[str, object]
 ) -> None:
     body = {"Node": "e1", "Address": "10.0.0.1", "Service": {"Service": "db", **service}}
@@ -239,9 +239,7 @@ async def test_what_peers_could_not_take_over_is_refused(
 
 
 @pytest.mark.parametrize("path", ["register", "deregister"])
-async def test_a_node_with_an_agent_is_written_by_that_agent_only(
-    client: Client, path: str
-) -> None:
+async def test_catalog_write_to_a_node_with_an_agent_is_rejected(client: Client, path: str) -> None:
     answer = await client.put(f"/v1/catalog/{path}", {"Node": "N1", "Address": "1.1.1.1"})
     assert (answer.status, answer.text) == (
         500,
@@ -262,7 +260,7 @@ async def test_a_node_whose_agent_has_failed_can_be_removed(
     assert agent.pool.left == [("n1", True)]
 
 
-async def test_checks_are_listed_by_id_whenever_they_were_registered(client: Client) -> None:
+async def test_checks_are_sorted_by_id_not_registration_order(client: Client) -> None:
     checks = [
         {"CheckID": name, "ServiceID": service, "Status": "passing"}
         for name, service in (("z", ""), ("a", ""), ("y", "s"), ("B", "s"))
@@ -270,7 +268,7 @@ async def test_checks_are_listed_by_id_whenever_they_were_registered(client: Cli
     body = {"Node": "e", "Address": "a", "Service": {"Service": "s"}, "Checks": checks}
     await client.put("/v1/catalog/register", body)
     (found,) = (await client.get("/v1/health/service/s")).json
-    assert [each["CheckID"] for each in found["Checks"]] == ["a", "z", "B", "y"]
+    assert [check["CheckID"] for check in found["Checks"]] == ["a", "z", "B", "y"]
 
 
 @pytest.mark.parametrize(
@@ -300,18 +298,20 @@ async def test_an_external_node_cannot_take_the_id_of_an_agent(client: Client) -
     assert (answer.status, "is reserved" in answer.text) == (500, True)
 
 
-async def test_a_contested_agent_says_who_holds_its_name(client: Client, agent: FakeAgent) -> None:
+async def test_registration_reports_the_agents_node_name_conflict(
+    client: Client, agent: FakeAgent
+) -> None:
     agent.failure = NameReservedError("n1", "other")
     answer = await client.put("/v1/catalog/register", {"Node": "e", "Address": "1.1.1.1"})
     assert (answer.status, answer.text) == (500, 'node name "n1" is reserved by node other')
 
 
-async def test_a_record_that_could_not_be_replicated_is_refused(client: Client) -> None:
+async def test_oversized_node_record_is_rejected(client: Client) -> None:
     body = {"Node": "e", "Address": "1.1.1.1", "NodeMeta": {"k": "v" * 70_000}}
     assert (await client.put("/v1/catalog/register", body)).status == 500
 
 
-async def test_of_checks_with_one_id_the_last_counts_and_the_single_one_is_the_last(
+async def test_last_duplicate_check_wins_and_check_field_is_applied_last(
     client: Client,
 ) -> None:
     body = {
@@ -326,14 +326,16 @@ async def test_of_checks_with_one_id_the_last_counts_and_the_single_one_is_the_l
     }  # fmt: skip
 
 
-async def test_a_check_names_its_node_to_the_letter(client: Client) -> None:
+async def test_check_node_name_must_match_case(client: Client) -> None:
     body = {"Node": "e", "Address": "10.0.0.1", "Check": {"CheckID": "c", "Node": "E"}}
     answer = await client.put("/v1/catalog/register", json=body)
     text = 'check node "E" does not match node "e"'
     assert (answer.status, answer.text) == (500, text)
 
 
-async def test_what_one_request_writes_has_one_index(client: Client, agent: FakeAgent) -> None:
+async def test_records_written_by_one_request_share_one_index(
+    client: Client, agent: FakeAgent
+) -> None:
     index = agent.view.index
     body = {
         "Node": "ext",

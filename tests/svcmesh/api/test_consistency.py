@@ -12,7 +12,7 @@ def seconds_ago(text: str) -> float:
     return (datetime.now(UTC) - datetime.fromisoformat(text)).total_seconds()
 
 
-async def test_a_report_has_instants_and_what_differs(client: Client, agent: FakeAgent) -> None:
+async def test_report_has_timestamps_and_differences(client: Client, agent: FakeAgent) -> None:
     difference = NamedDifference("n3", False, Version(1, 4), Version(1, 9), True, 5.0)
     agent.consistency.agrees, agent.consistency.lag_s = False, 5.0
     agent.consistency.peers = (
@@ -37,9 +37,7 @@ async def test_a_report_has_instants_and_what_differs(client: Client, agent: Fak
     assert (n4["Agrees"], n4["Since"], n4["Compared"]) == (None, None, None)
 
 
-async def test_statistics_say_whether_agents_agree_and_the_lag(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_stats_report_catalog_agreement_and_lag(client: Client, agent: FakeAgent) -> None:
     agent.consistency.agrees, agent.consistency.lag_s = None, 1.5
     catalog = (await client.get("/v1/agent/self")).json["Stats"]["catalog"]
     assert (catalog["agrees"], catalog["lag_ms"]) == ("unknown", "1500")
@@ -48,5 +46,5 @@ async def test_statistics_say_whether_agents_agree_and_the_lag(
 async def test_the_lag_is_a_metric(client: Client, agent: FakeAgent) -> None:
     agent.consistency.lag_s = 2.5
     gauges = (await client.get("/v1/agent/metrics")).json["Gauges"]
-    (lag,) = [one["Value"] for one in gauges if one["Name"].endswith("catalog.lag_s")]
+    (lag,) = [gauge["Value"] for gauge in gauges if gauge["Name"].endswith("catalog.lag_s")]
     assert lag == 2.5

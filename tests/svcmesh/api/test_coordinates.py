@@ -45,7 +45,7 @@ async def test_a_node_without_a_coordinate_is_not_found(client: Client, agent: F
     assert (await client.get("/v1/coordinate/nodes")).json == []
 
 
-async def test_an_update_is_kept_exactly(client: Client, agent: FakeAgent) -> None:
+async def test_updated_coordinate_is_stored_exactly(client: Client, agent: FakeAgent) -> None:
     external(agent, "ext")
     answer = await client.put("/v1/coordinate/update", {"Node": "ext", "Coord": COORD})
     assert (answer.status, answer.body) == (200, b"")
@@ -74,7 +74,7 @@ async def test_registering_the_node_again_keeps_its_coordinate(
         (b'{"Node": "nobody", "Coord": {"Vec": [0,0,0,0,0,0,0,0]}}', 200, ""),
     ],
 )
-async def test_updates_are_checked(
+async def test_updates_are_validated(
     client: Client, agent: FakeAgent, body: bytes, status: int, text: str
 ) -> None:
     external(agent, "ext")
@@ -83,7 +83,7 @@ async def test_updates_are_checked(
     assert text in answer.text
 
 
-async def test_a_blocking_query_waits_for_the_next_picture(
+async def test_blocking_query_waits_for_the_next_coordinate_refresh(
     client: Client, agent: FakeAgent
 ) -> None:
     first = await client.get("/v1/coordinate/nodes")
@@ -94,9 +94,7 @@ async def test_a_blocking_query_waits_for_the_next_picture(
     assert answer.index > first.index
 
 
-async def test_every_data_center_has_the_coordinates_of_its_servers(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_datacenters_list_their_server_coordinates(client: Client, agent: FakeAgent) -> None:
     agent.wan.found = [DcPlace("dc1", (("n1", PLACE),)), DcPlace("dc2", ())]
     answer = await client.get("/v1/coordinate/datacenters")
     entry = {"Node": "n1", "Segment": "", "Coord": COORD}
@@ -106,7 +104,7 @@ async def test_every_data_center_has_the_coordinates_of_its_servers(
     ]
 
 
-async def test_another_data_center_is_not_reached(client: Client) -> None:
+async def test_unknown_datacenter_is_an_error(client: Client) -> None:
     assert (await client.get("/v1/coordinate/nodes?dc=other")).status == 500
 
 
@@ -114,7 +112,7 @@ async def test_another_data_center_is_not_reached(client: Client) -> None:
     ("method", "path"),
     [("GET", "nodes"), ("GET", "node/n1"), ("GET", "datacenters"), ("PUT", "update")],
 )
-async def test_without_coordinates_every_endpoint_says_so(method: str, path: str) -> None:
+async def test_endpoints_return_401_when_coordinates_are_disabled(method: str, path: str) -> None:
     async with serving(FakeAgent(config=replace(config(), disable_coordinates=True))) as client:
         answer = await client.call(method, f"/v1/coordinate/{path}")
         assert (answer.status, answer.text) == (401, "Coordinate support disabled")

@@ -13,7 +13,7 @@ async def fire(client: Client, path: str, payload: bytes = b"") -> Answer:
     return await client.call("PUT", f"/v1/event/fire/{path}", data=payload)
 
 
-async def test_a_fired_event_is_answered_and_listed(client: Client) -> None:
+async def test_fired_event_is_returned_and_listed(client: Client) -> None:
     answer = await fire(client, "deploy?node=n1", b"payload")
     assert answer.status == 200
     event_id = answer.json["ID"]
@@ -37,11 +37,11 @@ async def test_an_event_for_other_nodes_is_not_listed_here(client: Client) -> No
     assert (await client.get("/v1/event/list")).json == []
 
 
-async def test_without_a_payload_there_is_none(client: Client) -> None:
+async def test_empty_payload_is_null(client: Client) -> None:
     assert (await fire(client, "x")).json["Payload"] is None
 
 
-async def test_the_list_is_by_name_in_order_of_arrival(client: Client) -> None:
+async def test_list_is_filtered_by_name_in_arrival_order(client: Client) -> None:
     for name in ("a", "b", "a"):
         await fire(client, name)
     listed = (await client.get("/v1/event/list?name=a")).json
@@ -63,13 +63,13 @@ async def test_a_blocking_query_waits_for_an_event_of_its_name(
     assert answer.index != index
 
 
-async def test_an_index_of_another_list_is_answered_at_once(client: Client) -> None:
+async def test_unknown_index_does_not_block(client: Client) -> None:
     await fire(client, "a")
     async with asyncio.timeout(30):
         assert len((await client.get("/v1/event/list?index=12345&wait=60s")).json) == 1
 
 
-async def test_a_blocking_query_ends_when_its_time_is_over(client: Client) -> None:
+async def test_blocking_query_returns_on_timeout(client: Client) -> None:
     answer = await client.get("/v1/event/list?index=1&wait=50ms")
     assert (answer.json, answer.index) == ([], 1)
 
@@ -85,7 +85,9 @@ async def test_a_blocking_query_ends_when_its_time_is_over(client: Client) -> No
         ("x", b"p" * 600_000, 413, "too large, max size"),
     ],
 )
-async def test_refusals(client: Client, path: str, payload: bytes, status: int, text: str) -> None:
+async def test_invalid_event_is_rejected(
+    client: Client, path: str, payload: bytes, status: int, text: str
+) -> None:
     answer = await fire(client, path, payload)
     assert answer.status == status
     assert text in answer.text

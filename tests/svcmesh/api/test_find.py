@@ -36,7 +36,7 @@ async def fill(agent: FakeAgent) -> None:
 
 async def found(client: Client, text: str, more: str = "") -> list[str]:
     answer = (await client.get(FIND + quote(text) + more)).json
-    return [f"{one['Kind']} {one['Name']}: {one['Why']}" for one in answer["Found"]]
+    return [f"{match['Kind']} {match['Name']}: {match['Why']}" for match in answer["Found"]]
 
 
 @pytest.mark.parametrize(
@@ -66,44 +66,42 @@ async def found(client: Client, text: str, more: str = "") -> list[str]:
         ("admins", "binding-rule admins: "),
     ],
 )
-async def test_a_thing_is_found_by_whatever_is_known_of_it(
+async def test_objects_are_found_by_any_attribute(
     client: Client, agent: FakeAgent, text: str, first: str
 ) -> None:
     await fill(agent)
     assert (await found(client, text))[0] == first
 
 
-async def test_nothing_is_found_by_a_part_of_a_number(client: Client, agent: FakeAgent) -> None:
+async def test_partial_port_or_address_does_not_match(client: Client, agent: FakeAgent) -> None:
     await fill(agent)
     assert await found(client, "804") == []
     assert await found(client, "27.0.0.9") == []
 
 
-async def test_values_of_keys_are_looked_into_when_that_is_asked_for(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_kv_values_are_searched_only_on_request(client: Client, agent: FakeAgent) -> None:
     await fill(agent)
     key = "key config/production/web/feature/dark-mode: has it in its value"
     assert await found(client, "enabled for") == []
     assert await found(client, "enabled for", "&in=values") == [key]
 
 
-async def test_without_servers_it_finds_the_rest_and_says_so(
+async def test_search_without_servers_reports_missing_results(
     client: Client, agent: FakeAgent
 ) -> None:
     await fill(agent)
     agent.store.failure = NoLeaderError()
     answer = (await client.get(f"{FIND}web")).json
-    assert [one["Kind"] for one in answer["Found"]] == ["service", "instance", "query"]
+    assert [match["Kind"] for match in answer["Found"]] == ["service", "instance", "query"]
     assert answer["Missing"] == "keys, sessions and ACLs: no server is reachable"
 
 
-async def test_of_many_the_best_are_shown_and_all_counted(client: Client, agent: FakeAgent) -> None:
+async def test_limit_truncates_matches_but_not_totals(client: Client, agent: FakeAgent) -> None:
     own = OwnNode(NodeId(agent.node_id))
     for number in range(30):
         agent.change(own, ServiceRecord(f"job-{number}", "batch"))
     answer = (await client.get(f"{FIND}job&limit=3")).json
-    assert [one["Name"] for one in answer["Found"]] == ["job-0", "job-1", "job-2"]
+    assert [match["Name"] for match in answer["Found"]] == ["job-0", "job-1", "job-2"]
     assert answer["Totals"] == {"instance": 30}
 
 
@@ -116,9 +114,7 @@ async def test_of_many_the_best_are_shown_and_all_counted(client: Client, agent:
         ("text=a&in=moon", 'Invalid in: "moon" is not one of catalog, store, values'),
     ],
 )
-async def test_what_cannot_be_looked_for_is_refused(
-    client: Client, query: str, problem: str
-) -> None:
+async def test_invalid_search_is_rejected(client: Client, query: str, problem: str) -> None:
     answer = await client.get(f"/v1/agent/find?{query}")
     assert (answer.status, answer.text) == (400, problem)
 
@@ -152,7 +148,7 @@ async def test_a_token_finds_and_counts_only_what_it_may_read() -> None:
         assert service["Address"] == "0 instances"
 
 
-async def test_with_a_policy_for_lists_keys_take_the_right_to_list_them() -> None:
+async def test_key_search_requires_list_permission_with_key_list_policy() -> None:
     agent = guarded(Tokens({"read": "key:r:*", "list": "key:l:*"}), "enable_key_list_policy = true")
     async with serving(agent) as client:
         await agent.store.write_key("web", b"")

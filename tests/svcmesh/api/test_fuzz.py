@@ -21,7 +21,7 @@ from svcmesh.config import AgentConfig
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
 
-OUR_FAULT = "Internal error"
+INTERNAL_ERROR = "Internal error"
 
 REGISTRATION = {
     "ID": "40e4a748-2192-161a-0510-9bf59fe950b5",
@@ -171,7 +171,7 @@ def filled(settings: AgentConfig | None = None) -> FakeAgent:
     return agent
 
 
-def all_at_once(cases: list[Any], send: Callable[[Client, FakeAgent, Any], Any]) -> None:
+def run_cases(cases: list[Any], send: Callable[[Client, FakeAgent, Any], Any]) -> None:
     """Send all cases to one server, because starting a server costs more than the requests."""
 
     async def main() -> None:
@@ -188,7 +188,7 @@ CASES = 40
 
 @settings(max_examples=25, deadline=None)
 @given(st.lists(changed_bodies(BODIES), min_size=CASES, max_size=CASES))
-def test_a_body_is_taken_or_refused_and_a_refusal_changes_nothing(
+def test_fuzzed_body_is_accepted_or_rejected_without_changes(
     bodies: list[tuple[str, bytes]],
 ) -> None:
     async def send(client: Client, agent: FakeAgent, case: tuple[str, bytes]) -> None:
@@ -196,16 +196,16 @@ def test_a_body_is_taken_or_refused_and_a_refusal_changes_nothing(
         before = agent.view.index
         answer = await client.put(path, data=body)
         assert answer.status in (200, 400, 404, 500), case
-        assert OUR_FAULT not in answer.text, case
+        assert INTERNAL_ERROR not in answer.text, case
         if answer.status != 200:
             assert agent.view.index == before, case
 
-    all_at_once(bodies, send)
+    run_cases(bodies, send)
 
 
 @settings(max_examples=25, deadline=None)
 @given(st.lists(changed_bodies(WITH_CHECKS), min_size=CASES, max_size=CASES))
-def test_a_check_is_taken_or_refused_and_a_refusal_changes_nothing(
+def test_fuzzed_check_is_accepted_or_rejected_without_changes(
     bodies: list[tuple[str, bytes]],
 ) -> None:
     async def send(client: Client, agent: FakeAgent, case: tuple[str, bytes]) -> None:
@@ -214,47 +214,47 @@ def test_a_check_is_taken_or_refused_and_a_refusal_changes_nothing(
         before = (dict(agent.local.running.services), set(agent.local.running.table))
         answer = await client.put(path, data=body)
         assert answer.status in (200, 400, 404, 500), case
-        assert OUR_FAULT not in answer.text, case
+        assert INTERNAL_ERROR not in answer.text, case
         if answer.status != 200:
             assert (dict(agent.local.running.services), set(agent.local.running.table)) == before, (
                 case
             )
 
-    all_at_once(bodies, send)
+    run_cases(bodies, send)
 
 
 @settings(max_examples=25, deadline=None)
 @given(st.lists(odd_queries(), min_size=CASES, max_size=CASES))
-def test_a_query_is_answered_or_refused(queries: list[str]) -> None:
+def test_fuzzed_query_causes_no_internal_error(queries: list[str]) -> None:
     async def send(client: Client, agent: FakeAgent, query: str) -> None:
         before = agent.view.index
         answer = await client.get(query)
         assert answer.status in (200, 400, 404, 500), query
-        assert OUR_FAULT not in answer.body.decode("utf-8", "replace"), query
+        assert INTERNAL_ERROR not in answer.body.decode("utf-8", "replace"), query
         if answer.headers.get("Content-Type") == "application/json":
             json.loads(answer.body)
         assert agent.view.index == before
 
-    all_at_once(queries, send)
+    run_cases(queries, send)
 
 
 @settings(max_examples=25, deadline=None)
 @given(st.lists(odd_requests(), min_size=CASES, max_size=CASES))
-def test_a_path_is_answered_or_refused(requests: list[tuple[str, str]]) -> None:
+def test_fuzzed_path_causes_no_internal_error(requests: list[tuple[str, str]]) -> None:
     async def send(client: Client, agent: FakeAgent, case: tuple[str, str]) -> None:
         before = agent.view.index
         answer = await client.call(*case)
         assert answer.status < 500 or answer.status in (500, 501), case
-        assert OUR_FAULT not in answer.body.decode("utf-8", "replace"), case
+        assert INTERNAL_ERROR not in answer.body.decode("utf-8", "replace"), case
         assert agent.view.index == before
 
-    all_at_once(requests, send)
+    run_cases(requests, send)
 
 
-def test_the_oracle_of_these_tests_notices_a_failure(caplog: pytest.LogCaptureFixture) -> None:
+def test_oracle_detects_an_internal_error(caplog: pytest.LogCaptureFixture) -> None:
     async def send(client: Client, agent: FakeAgent, _: None) -> None:
         agent.table = []
-        assert OUR_FAULT in (await client.get("/v1/agent/self")).text
+        assert INTERNAL_ERROR in (await client.get("/v1/agent/self")).text
 
     with caplog.at_level(logging.CRITICAL):
-        all_at_once([None], send)
+        run_cases([None], send)

@@ -106,7 +106,7 @@ ENDLESS = {"/v1/agent/monitor"}
 
 ROUTES = sorted(HttpApi(FakeAgent()).endpoints.said)
 TRIED = [(method, path) for method, path in ROUTES if path not in ENDLESS]
-BUILT = [each for each in TRIED if each[1] not in unsupported.UNBUILT]
+BUILT = [route for route in TRIED if route[1] not in unsupported.UNBUILT]
 """Implemented routes get most of the cases, because the others reject every request."""
 
 ARGUMENTS = st.one_of(
@@ -157,7 +157,7 @@ def cases(draw: st.DrawFn) -> Case:
     return Case(method, path, body)
 
 
-def kept(agent: FakeAgent) -> object:
+def state_of(agent: FakeAgent) -> object:
     """Return all state that requests can change, except for check results."""
     view, state = agent.view, agent.store.state
     return (
@@ -214,7 +214,7 @@ async def _make_state(client: Client) -> None:
 
 
 async def _try(client: Client, agent: FakeAgent, case: Case, errors: Errors) -> None:
-    before = kept(agent)
+    before = state_of(agent)
     answer = await client.call(case.method, case.path, data=case.body)
     # 503 reports a critical service, and 501 an unsupported feature.
     assert answer.status in {500, 501, 503} or answer.status < 500, case
@@ -223,19 +223,19 @@ async def _try(client: Client, agent: FakeAgent, case: Case, errors: Errors) -> 
     if answer.headers.get("Content-Type") == "application/json":
         json.loads(answer.body)
     if answer.status >= 400:
-        assert kept(agent) == before, case
+        assert state_of(agent) == before, case
 
 
 # Skip shrinking, which would take minutes. Forty requests are few enough to read.
 @settings(max_examples=25, phases=[Phase.generate])
 @given(st.lists(cases(), min_size=40, max_size=40))
-def test_every_route_takes_or_refuses_what_comes_and_a_refusal_changes_nothing(
+def test_every_route_survives_fuzzing_and_rejections_change_nothing(
     requests: list[Case],
 ) -> None:
     asyncio.run(try_all(requests))
 
 
-async def test_every_seed_is_a_body_that_its_route_takes() -> None:
+async def test_every_seed_is_accepted_by_its_route() -> None:
     """A seed that is rejected outright would exercise none of its handler."""
     for method, route in TRIED:
         if method not in {"PUT", "POST"}:
@@ -251,12 +251,12 @@ async def test_every_seed_is_a_body_that_its_route_takes() -> None:
                     assert answer.status == 200, (method, route, answer)
 
 
-async def test_the_oracle_notices_a_failure_and_a_change() -> None:
+async def test_oracle_detects_errors_and_state_changes() -> None:
     agent, errors = seeds.filled(), Errors()
     async with asyncio.timeout(30), serving(agent) as client:
-        before = kept(agent)
+        before = state_of(agent)
         await client.put("/v1/kv/k", data=b"v")
-        assert kept(agent) != before
+        assert state_of(agent) != before
         agent.table = []
         logging.getLogger().addHandler(errors)
         try:

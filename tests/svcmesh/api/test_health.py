@@ -36,7 +36,7 @@ async def nodes(client: Client, path: str) -> list[str]:
             for row in answer.json]  # fmt: skip
 
 
-async def test_an_instance_comes_with_node_and_checks(client: Client, agent: FakeAgent) -> None:
+async def test_instance_includes_its_node_and_checks(client: Client, agent: FakeAgent) -> None:
     agent.change(OWN, ServiceRecord(id="web-1", name="web", port=80))
     agent.change(
         OWN,
@@ -164,12 +164,12 @@ async def test_checks_are_listed_by_service_node_and_state() -> None:
         ("status/leader?dc=nowhere", 500, "No path to datacenter"),
     ],
 )
-async def test_a_wrong_query_is_refused(client: Client, path: str, status: int, text: str) -> None:
+async def test_invalid_query_is_rejected(client: Client, path: str, status: int, text: str) -> None:
     answer = await client.get(f"/v1/{path}")
     assert (answer.status, answer.text) == (status, text)
 
 
-async def test_the_leader_is_named_with_its_port(client: Client, agent: FakeAgent) -> None:
+async def test_leader_address_includes_the_port(client: Client, agent: FakeAgent) -> None:
     assert (await client.get("/v1/status/leader")).body == b'""'
     assert (await client.get("/v1/status/peers")).body == b"[]"
     agent.store.lead("10.0.0.1")
@@ -177,7 +177,7 @@ async def test_the_leader_is_named_with_its_port(client: Client, agent: FakeAgen
     assert (await client.get("/v1/status/peers")).body == b'["10.0.0.1:8300"]'
 
 
-async def test_an_agent_that_is_no_server_asks_a_server_who_leads(
+async def test_client_agent_queries_a_server_for_the_leader(
     client: Client, agent: FakeAgent
 ) -> None:
     agent.table += [member("s1", id="one"), member("s2", id="two", port="8399")]

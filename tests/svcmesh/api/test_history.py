@@ -41,7 +41,7 @@ def write(agent: FakeAgent, key: str, *, ago_s: float = 0.0, accessor: str = "ci
     state.apply(state.index + 1, command)
 
 
-async def test_it_tells_the_difference_and_all_changes(client: Client, agent: FakeAgent) -> None:
+async def test_history_reports_net_difference_and_changes(client: Client, agent: FakeAgent) -> None:
     fill(agent)
     for key in ("config/web", "config/db"):
         write(agent, key)
@@ -53,7 +53,7 @@ async def test_it_tells_the_difference_and_all_changes(client: Client, agent: Fa
     (keys,) = difference["Keys"]
     assert (keys["Folder"], keys["Count"], keys["ChangedBy"]) == ("config/", 2, "ci")
     assert difference["NewNodes"] == []
-    assert [(one["About"], one["What"]) for one in answer["Changes"]] == [
+    assert [(change["About"], change["What"]) for change in answer["Changes"]] == [
         ("keys", "created"), ("agent", "agent away"), ("health", "health"),
         ("versions", "redefined"),
     ]  # fmt: skip
@@ -64,7 +64,7 @@ async def test_it_tells_the_difference_and_all_changes(client: Client, agent: Fa
     assert (older["ChangeCount"], older["Away"]) == (1, [])
 
 
-async def test_an_outage_counts_from_when_the_agent_began_to_look(
+async def test_downtime_is_counted_from_the_start_of_the_change_log(
     client: Client, agent: FakeAgent
 ) -> None:
     now_utc = agent.changes.began_utc = time.time()
@@ -73,13 +73,13 @@ async def test_an_outage_counts_from_when_the_agent_began_to_look(
     assert (await client.get(f"{HISTORY}?since=1h")).json["Difference"]["Out"] == []
 
 
-async def test_it_can_be_asked_for_some_subjects_and_few_lines(
+async def test_history_can_be_filtered_by_subject_and_limited(
     client: Client, agent: FakeAgent
 ) -> None:
     fill(agent)
     since = instant_string(time.time() - 7200)
     answer = (await client.get(f"{HISTORY}?since={since}&about=health,agent&limit=1")).json
-    assert [one["About"] for one in answer["Changes"]] == ["agent"]
+    assert [change["About"] for change in answer["Changes"]] == ["agent"]
     assert answer["ChangeCount"] == 2
 
 
@@ -94,7 +94,7 @@ async def test_it_can_be_asked_for_some_subjects_and_few_lines(
                     "health, versions, registrations, nodes, agent, keys"),
     ],
 )  # fmt: skip
-async def test_what_cannot_be_answered_is_refused(client: Client, query: str, problem: str) -> None:
+async def test_invalid_parameters_are_rejected(client: Client, query: str, problem: str) -> None:
     answer = await client.get(f"{HISTORY}?{query}")
     assert (answer.status, answer.text) == (400, problem)
 
@@ -106,7 +106,7 @@ async def test_what_cannot_be_answered_is_refused(client: Client, query: str, pr
         (StoreError("unknown query 'kv.news'"), "keys: unknown query 'kv.news'"),
     ],
 )
-async def test_without_servers_there_is_all_but_keys(
+async def test_history_without_servers_omits_only_keys(
     client: Client, agent: FakeAgent, failure: Exception, missing: str
 ) -> None:
     fill(agent)
@@ -116,7 +116,7 @@ async def test_without_servers_there_is_all_but_keys(
     assert answer["ChangeCount"] == 4
 
 
-async def test_it_can_be_waited_for(client: Client, agent: FakeAgent) -> None:
+async def test_blocking_query_wakes_on_a_change(client: Client, agent: FakeAgent) -> None:
     fill(agent)
     index = (await client.get(HISTORY)).index
     task = asyncio.create_task(client.get(f"{HISTORY}?index={index}&wait=60s"))
@@ -128,7 +128,7 @@ async def test_it_can_be_waited_for(client: Client, agent: FakeAgent) -> None:
     assert answer.json["Changes"][0]["What"] == "node left"
 
 
-async def test_who_waits_hears_of_changed_keys_and_of_servers_that_are_back(
+async def test_blocking_query_wakes_on_key_change_and_server_recovery(
     client: Client, agent: FakeAgent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("svcmesh.api.history.LOOK_S", 0.01)
@@ -144,7 +144,7 @@ async def test_who_waits_hears_of_changed_keys_and_of_servers_that_are_back(
     assert (await task).json["Missing"] == ""
 
 
-async def test_nobody_is_told_of_what_he_may_not_read() -> None:
+async def test_history_is_filtered_by_acls() -> None:
     given = {"all": "node:r:* service:r:* key:r:*", "key": "key:r:a/*", "web": "service:r:web"}
     agent = guarded(Tokens(given))
     async with serving(agent) as client:
@@ -154,12 +154,12 @@ async def test_nobody_is_told_of_what_he_may_not_read() -> None:
         for secret, keys, services, lines in (("all", 2, 1, 6), ("key", 1, 0, 1), ("web", 0, 1, 0)):
             answer = (await by(client, secret, "GET", f"{HISTORY}?since=1d")).json
             difference = answer["Difference"]
-            found = sum(one["Count"] for one in difference["Keys"]), len(difference["Services"])
+            found = sum(group["Count"] for group in difference["Keys"]), len(difference["Services"])
             assert (*found, answer["ChangeCount"]) == (keys, services, lines), secret
             assert len(difference["NewNodes"]) == (secret == "all")
 
 
-async def test_who_waits_is_not_woken_by_what_he_may_not_read(
+async def test_blocking_query_ignores_unreadable_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("svcmesh.api.history.LOOK_S", 0.01)

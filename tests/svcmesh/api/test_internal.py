@@ -21,7 +21,7 @@ def with_web() -> FakeAgent:
     return agent
 
 
-async def test_services_are_summed_up_and_a_nodes_check_counts_for_each_instance() -> None:
+async def test_service_summary_counts_node_checks_once_per_instance() -> None:
     async with serving(with_web()) as client:
         answer = await client.get("/v1/internal/ui/services")
         assert answer.json == [
@@ -34,7 +34,7 @@ async def test_services_are_summed_up_and_a_nodes_check_counts_for_each_instance
         assert answer.index > 0
 
 
-async def test_a_summary_says_who_registers_a_service_and_whose_proxy_it_is() -> None:
+async def test_service_summary_lists_external_sources_and_proxied_services() -> None:
     agent, owner = with_web(), ExternalNode("fx")
     for id_, source in (("s1", "nomad"), ("s2", "kubernetes"), ("s3", "nomad")):
         agent.change(owner, ServiceRecord(id_, "web", meta={"external-source": source}))
@@ -48,7 +48,7 @@ async def test_a_summary_says_who_registers_a_service_and_whose_proxy_it_is() ->
         assert proxy["ExternalSources"] is None
 
 
-async def test_a_summary_follows_the_instances_and_the_checks_of_their_nodes() -> None:
+async def test_service_summary_updates_with_instances_and_node_checks() -> None:
     agent = with_web()
     async with serving(agent) as client:
         owner = ExternalNode("fx")
@@ -62,7 +62,7 @@ async def test_a_summary_follows_the_instances_and_the_checks_of_their_nodes() -
         assert (web["ChecksWarning"], web["Tags"]) == (2, ["new", "x", "y"])
 
 
-async def test_nodes_come_with_services_and_checks() -> None:
+async def test_nodes_include_services_and_checks() -> None:
     async with serving(with_web()) as client:
         first, second = (await client.get("/v1/internal/ui/nodes")).json
         assert (first["Node"], len(first["Services"]), len(first["Checks"])) == ("fx", 2, 2)
@@ -84,7 +84,7 @@ async def test_an_unknown_node_is_not_found(client: Client) -> None:
         ("Meta is not empty", ["n1"]),
     ],
 )
-async def test_nodes_are_chosen_by_their_services_and_checks(
+async def test_nodes_can_be_filtered_by_services_and_checks(
     expression: str, names: list[str]
 ) -> None:
     async with serving(with_web()) as client:
@@ -92,7 +92,7 @@ async def test_nodes_are_chosen_by_their_services_and_checks(
         assert [node["Node"] for node in answer.json] == names
 
 
-async def test_a_service_without_an_instance_that_is_chosen_is_not_shown() -> None:
+async def test_service_without_matching_instances_is_omitted() -> None:
     async with serving(with_web()) as client:
         path = "/v1/internal/ui/services?filter="
         (web,) = (await client.get(path + quote("Service.Tags contains z"))).json

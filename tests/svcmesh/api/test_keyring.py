@@ -43,7 +43,7 @@ async def test_keys_are_listed_with_the_number_of_members_that_have_them(
         ("DELETE", KeyOperation.REMOVE),
     ],
 )
-async def test_each_method_is_an_operation(
+async def test_http_method_selects_the_keyring_operation(
     client: Client, agent: FakeAgent, method: str, operation: KeyOperation
 ) -> None:
     answer = await client.call(method, "/v1/operator/keyring", json={"Key": KEY_TEXT})
@@ -51,7 +51,7 @@ async def test_each_method_is_an_operation(
     assert agent.pool.asked == [(operation, KEY, 0)]
 
 
-async def test_members_that_fail_are_named(client: Client, agent: FakeAgent) -> None:
+async def test_error_lists_failed_members(client: Client, agent: FakeAgent) -> None:
     agent.pool.report = KeyReport(3, answers=3, failures={N2: "no keyring"})
     answer = await client.call("POST", "/v1/operator/keyring", json={"Key": KEY_TEXT})
     assert answer.status == 500
@@ -76,7 +76,7 @@ async def test_members_of_both_pools_that_fail_are_listed_together(
     )
 
 
-async def test_members_that_are_silent_are_counted(client: Client, agent: FakeAgent) -> None:
+async def test_error_lists_unresponsive_members(client: Client, agent: FakeAgent) -> None:
     agent.pool.report = KeyReport(3, answers=2, unanswered=(N2,))
     answer = await client.get("/v1/operator/keyring")
     assert answer.status == 500
@@ -96,7 +96,7 @@ async def test_members_that_are_silent_are_counted(client: Client, agent: FakeAg
         ("PATCH", "", b"", 405, "not allowed"),
     ],
 )
-async def test_refusals(
+async def test_invalid_keyring_request_is_rejected(
     client: Client, agent: FakeAgent, method: str, query: str, body: bytes, status: int, text: str
 ) -> None:
     answer = await client.call(method, f"/v1/operator/keyring{query}", data=body)
@@ -105,9 +105,7 @@ async def test_refusals(
     assert agent.pool.asked == []
 
 
-async def test_a_key_that_no_query_carries_is_refused_in_words(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_key_too_large_for_a_query_returns_an_error(client: Client, agent: FakeAgent) -> None:
     agent.pool.failure = TooLargeError("query exceeds the limit of 1024 bytes")
     answer = await client.call("POST", "/v1/operator/keyring", json={"Key": KEY_TEXT})
     assert (answer.status, answer.text) == (500, "query exceeds the limit of 1024 bytes")
@@ -132,9 +130,7 @@ async def test_a_server_is_forced_to_leave_both_pools(client: Client, agent: Fak
     assert (await client.put("/v1/agent/force-leave/n2")).status == 500
 
 
-async def test_the_keys_of_both_pools_are_listed_the_wans_first(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_keyring_list_has_wan_pool_before_lan_pool(client: Client, agent: FakeAgent) -> None:
     agent.wan.pool = FakePool(report=KeyReport(3, answers=3, keys_of={N1: ("a",)}))
     rings = (await client.get("/v1/operator/keyring")).json
     assert [(ring["WAN"], ring["NumNodes"]) for ring in rings] == [(True, 3), (False, 1)]
@@ -150,17 +146,17 @@ async def test_the_keys_of_both_pools_are_listed_the_wans_first(
         (True, "?wan", {"wan"}),
     ],
 )
-async def test_a_key_is_changed_where_it_is_used(
+async def test_key_change_reaches_the_pools_that_use_the_key(
     client: Client, agent: FakeAgent, has_own_key: bool, query: str, changed: set[str]
 ) -> None:
     agent.wan.pool, agent.wan.has_own_key = FakePool(), has_own_key
     path = f"/v1/operator/keyring{query}"
     assert (await client.call("POST", path, json={"Key": KEY_TEXT})).status == 200
-    asked = {"lan": agent.pool.asked, "wan": agent.wan.pool.asked}
-    assert {name for name, one in asked.items() if one} == changed
+    calls = {"lan": agent.pool.asked, "wan": agent.wan.pool.asked}
+    assert {name for name, pool_calls in calls.items() if pool_calls} == changed
 
 
-async def test_the_log_is_streamed_until_the_client_hangs_up() -> None:
+async def test_log_is_streamed_until_the_client_disconnects() -> None:
     root = logging.getLogger()
     before = len(root.handlers)
     async with (
@@ -178,6 +174,6 @@ async def test_the_log_is_streamed_until_the_client_hangs_up() -> None:
         await until(lambda: len(root.handlers) == before)
 
 
-async def test_an_unknown_log_level_is_refused(client: Client) -> None:
+async def test_unknown_log_level_is_rejected(client: Client) -> None:
     answer = await client.get("/v1/agent/monitor?loglevel=bogus")
     assert (answer.status, answer.text) == (400, "Bad request: Unknown log level: bogus")

@@ -38,27 +38,27 @@ async def test_a_key_is_written_read_and_deleted(client: Client) -> None:
 @pytest.mark.parametrize(
     ("keys_count", "value_bytes", "made"), [(3, 10, 2), (3, SHARED_BYTES_MIN, 1), (60, 10, 1)]
 )
-async def test_of_a_long_answer_there_is_one_copy_for_all(
+async def test_large_response_is_encoded_once_for_all_clients(
     client: Client, monkeypatch: pytest.MonkeyPatch, keys_count: int, value_bytes: int, made: int
 ) -> None:
-    dressed: list[object] = []
+    encoded: list[object] = []
 
-    async def note_and_dress(call: Call, value: object, *more: Any) -> object:
-        dressed.append(value)
+    async def record_and_encode(call: Call, value: object, *more: Any) -> object:
+        encoded.append(value)
         return await dress(call, value, *more)
 
     for module in ("svcmesh.api.kv", "svcmesh.net.http.responses"):
-        monkeypatch.setattr(f"{module}.dress", note_and_dress)
+        monkeypatch.setattr(f"{module}.dress", record_and_encode)
     for number in range(keys_count):
         await client.put(f"/v1/kv/t/{number}", data=b"v" * value_bytes)
-    one, other = [await client.get("/v1/kv/t/?recurse") for _ in range(2)]
-    assert one.body == other.body
-    assert len(dressed) == made
+    first, second = [await client.get("/v1/kv/t/?recurse") for _ in range(2)]
+    assert first.body == second.body
+    assert len(encoded) == made
     await client.put("/v1/kv/t/0", data=b"new")
     assert (await client.get("/v1/kv/t/?recurse")).json[0]["Value"] == b64("new")
 
 
-async def test_names_of_keys_are_bytes_and_shown_as_go_shows_them(client: Client) -> None:
+async def test_non_utf8_key_names_are_rendered_as_in_go(client: Client) -> None:
     """The expected values are those of Consul 1.8.7."""
     for name in ("a%ff/x", "a%fe/x", "a%ef%bf%bd/x"):
         assert (await client.put(f"/v1/kv/{name}", data=name.encode())).json is True
@@ -76,10 +76,10 @@ async def test_names_of_keys_are_bytes_and_shown_as_go_shows_them(client: Client
     found = (await client.put("/v1/txn", json=get)).json["Results"]
     assert found[0]["KV"]["Value"] == b64("a%ef%bf%bd/x")
     await client.call("DELETE", "/v1/kv/a%ff?recurse")
-    assert [(await client.get(f"/v1/kv/a{one}/x")).status for one in ("%ff", "%fe")] == [404, 200]
+    assert [(await client.get(f"/v1/kv/a{byte}/x")).status for byte in ("%ff", "%fe")] == [404, 200]
 
 
-async def test_whoever_asks_for_exact_names_can_tell_them_apart(client: Client) -> None:
+async def test_exact_parameter_distinguishes_non_utf8_key_names(client: Client) -> None:
     for name in ("caf%e9", "caf%c3%a9", "caf%ef%bf%bd"):
         await client.put(f"/v1/kv/{name}", data=b"x")
     names = ["café", "caf\udce9", "caf\ufffd"]
@@ -89,7 +89,7 @@ async def test_whoever_asks_for_exact_names_can_tell_them_apart(client: Client) 
         assert [entry["Key"] for entry in tree] == names
 
 
-async def test_a_raw_value_is_text_that_no_browser_runs(client: Client) -> None:
+async def test_raw_value_has_headers_that_prevent_browser_execution(client: Client) -> None:
     await client.put("/v1/kv/a", data=b"<script>")
     answer = await client.get("/v1/kv/a?raw")
     assert answer.body == b"<script>"
@@ -124,7 +124,7 @@ async def test_changes_are_followed_without_a_gap(client: Client, agent: FakeAge
     assert (waited.json, waited.index) == ([], answer.index)
 
 
-async def test_a_past_that_is_forgotten_is_gone(
+async def test_compacted_history_returns_410(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keys, "HISTORY_CHANGES_MAX", 1)
@@ -144,8 +144,8 @@ async def test_an_earlier_revision_is_read(client: Client) -> None:
 
 
 async def test_sequence_numbers_the_keys_of_a_prefix(client: Client) -> None:
-    made = [(await client.put("/v1/kv/q/?sequence", data=b"x")).json for _ in range(2)]
-    assert made == ["q/0000000000", "q/0000000001"]
+    created = [(await client.put("/v1/kv/q/?sequence", data=b"x")).json for _ in range(2)]
+    assert created == ["q/0000000000", "q/0000000001"]
 
 
 @pytest.mark.parametrize(
@@ -164,14 +164,14 @@ async def test_sequence_numbers_the_keys_of_a_prefix(client: Client) -> None:
         ("GET", "/v1/kv/a?stale&consistent", 400),
     ],
 )
-async def test_what_makes_no_sense_is_refused(
+async def test_invalid_kv_request_is_rejected(
     client: Client, agent: FakeAgent, method: str, path: str, status: int
 ) -> None:
     assert (await client.call(method, path)).status == status
     assert len(agent.store.state.keys) == 0
 
 
-async def test_a_repeated_read_follows_the_key_and_needs_a_leader(
+async def test_repeated_read_reflects_changes_and_requires_a_leader(
     client: Client, agent: FakeAgent
 ) -> None:
     await client.put("/v1/kv/a", data=b"1")
@@ -196,7 +196,7 @@ async def test_a_repeated_read_follows_the_key_and_needs_a_leader(
         ("?consistent", ConsistencyMode.CONSISTENT),
     ],
 )
-async def test_a_read_is_as_fresh_as_it_asks(
+async def test_read_uses_the_requested_consistency_mode(
     client: Client, agent: FakeAgent, query: str, mode: ConsistencyMode
 ) -> None:
     await client.get(f"/v1/kv/a{query}")
@@ -210,7 +210,7 @@ async def test_a_read_is_as_fresh_as_it_asks(
         (OutcomeUnknownError("it may have happened"), "it may have happened"),
     ],
 )
-async def test_what_the_store_cannot_promise_is_an_error(
+async def test_store_failure_is_a_server_error(
     client: Client, agent: FakeAgent, failure: Exception, text: str
 ) -> None:
     agent.store.failure = failure
@@ -223,7 +223,7 @@ async def test_a_transaction_is_all_or_nothing(client: Client) -> None:
         return {"KV": {"Verb": "set", "Key": key, "Value": b64(value)}}
 
     good = await client.put("/v1/txn", json=[set_("a", "1"), set_("b", "2")])
-    assert [each["KV"]["Key"] for each in good.json["Results"]] == ["a", "b"]
+    assert [result["KV"]["Key"] for result in good.json["Results"]] == ["a", "b"]
     stale = {"KV": {"Verb": "cas", "Key": "a", "Value": b64("3"), "Index": 99}}
     bad = await client.put("/v1/txn", json=[set_("c", "1"), stale])
     assert bad.status == 409
@@ -246,7 +246,7 @@ async def test_get_or_empty_gives_an_entry_for_every_key(client: Client, agent: 
         ([operation("set", "app/b", "2"), *wanted, operation("delete", "x")], b64("2")),
     ):
         answer = await client.put("/v1/txn", json=operations)
-        found = {each["KV"]["Key"]: each["KV"] for each in answer.json["Results"]}
+        found = {result["KV"]["Key"]: result["KV"] for result in answer.json["Results"]}
         assert found["none"] == {
             "Key": "none", "Value": None, "Flags": 7,
             "LockIndex": 0, "CreateIndex": 0, "ModifyIndex": 0,
@@ -254,7 +254,7 @@ async def test_get_or_empty_gives_an_entry_for_every_key(client: Client, agent: 
         assert (found["app/a"]["Value"], found["app/b"]["Value"]) == (b64("1"), value)
 
 
-async def test_a_transaction_tells_all_that_is_wrong_and_does_nothing(
+async def test_failed_transaction_reports_all_errors_and_changes_nothing(
     client: Client, agent: FakeAgent
 ) -> None:
     answer = await client.put(
@@ -286,16 +286,14 @@ async def test_a_transaction_tells_all_that_is_wrong_and_does_nothing(
         ([{"KV": {"Verb": "set", "Key": "a", "Namespace": "team"}}], 400),
     ],
 )
-async def test_what_is_no_transaction_is_refused(
+async def test_invalid_transaction_is_rejected(
     client: Client, agent: FakeAgent, body: object, status: int
 ) -> None:
     assert (await client.put("/v1/txn", json=body)).status == status
     assert len(agent.store.state.keys) == 0
 
 
-async def test_bodies_are_as_large_as_the_configuration_says(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_body_size_limits_follow_the_configuration(client: Client, agent: FakeAgent) -> None:
     small = replace(agent.config.limits, kv_max_value_size=700, http_max_request_body_size=20)
     agent.config = replace(agent.config, limits=small)
     assert (await client.put("/v1/kv/a", data=b"x" * 700)).json is True
@@ -339,7 +337,7 @@ NO_UUID = "failed session lookup: index error: UUID must be 36 characters"
         ),
     ],
 )
-async def test_refusals_are_in_consuls_words(
+async def test_kv_and_session_errors_match_consul(
     client: Client, method: str, path: str, text: str
 ) -> None:
     assert (await client.call(method, path)).text == text
@@ -355,13 +353,11 @@ async def test_refusals_are_in_consuls_words(
         ({"LockDelay": "5"}, 'Request decode failed: time: missing unit in duration "5"'),
     ],
 )
-async def test_sessions_are_refused_in_consuls_words(
-    client: Client, body: object, text: str
-) -> None:
+async def test_session_create_errors_match_consul(client: Client, body: object, text: str) -> None:
     assert (await client.put("/v1/session/create", json=body)).text == text
 
 
-async def test_what_a_transaction_can_never_do_is_a_problem_of_that_operation(
+async def test_invalid_transaction_operation_is_reported_by_position(
     client: Client,
 ) -> None:
     body = [
@@ -380,7 +376,7 @@ async def test_what_a_transaction_can_never_do_is_a_problem_of_that_operation(
     assert (await client.put("/v1/txn", data=b"null")).json["Results"] == []
 
 
-async def test_a_missing_key_is_answered_alike_by_the_short_way_and_the_long_one(
+async def test_missing_key_response_is_the_same_on_fast_and_general_paths(
     client: Client,
 ) -> None:
     await client.put("/v1/kv/a", data=b"1")
@@ -398,7 +394,7 @@ async def test_the_root_is_never_missing_but_other_prefixes_are(client: Client) 
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 @pytest.mark.parametrize("query", ["index=x", "wait=x", "stale&consistent", "max_stale=x"])
-async def test_a_write_with_options_that_no_read_may_have_is_refused(
+async def test_write_with_invalid_read_options_is_rejected(
     client: Client, agent: FakeAgent, method: str, query: str
 ) -> None:
     await client.put("/v1/kv/a", data=b"1")
@@ -407,7 +403,7 @@ async def test_a_write_with_options_that_no_read_may_have_is_refused(
     assert agent.store.state.keys.get("a").value == b"1"
 
 
-async def test_a_value_is_kept_as_it_came_whatever_its_encoding_is_said_to_be(
+async def test_value_is_stored_verbatim_regardless_of_content_encoding(
     client: Client,
 ) -> None:
     for value in (gzip.compress(b"x" * 100), b"no gzip"):
@@ -425,7 +421,7 @@ async def test_a_value_is_kept_as_it_came_whatever_its_encoding_is_said_to_be(
         ("check-session", 'failed to check session, key "none" doesn\'t exist'),
     ],
 )
-async def test_a_transaction_says_what_it_missed_the_key_for(
+async def test_transaction_error_for_missing_key_depends_on_the_verb(
     client: Client, verb: str, what: str
 ) -> None:
     answer = await client.put("/v1/txn", json=[{"KV": {"Verb": verb, "Key": "none"}}])
@@ -454,7 +450,7 @@ async def test_a_transaction_says_what_it_missed_the_key_for(
         ),
     ],
 )
-async def test_a_transaction_that_cannot_be_read_is_400(
+async def test_unparsable_transaction_returns_400(
     client: Client, agent: FakeAgent, body: bytes, text: str
 ) -> None:
     answer = await client.put("/v1/txn", data=body)
@@ -469,7 +465,7 @@ async def test_locked_keys_are_listed_with_their_sessions_and_without_values(
     await client.put("/v1/kv/free", data=b"x")
     await client.put(f"/v1/kv/jobs/b?acquire={session}", data=b"x")
     answer = await client.get("/v1/kv/?locks")
-    assert [(one["Key"], one["Session"], one["Value"]) for one in answer.json] == [
+    assert [(entry["Key"], entry["Session"], entry["Value"]) for entry in answer.json] == [
         ("jobs/b", session, None)
     ]
     assert (await client.get("/v1/kv/other?locks")).json == []

@@ -18,7 +18,7 @@ def write(agent: FakeAgent, key: str, value: bytes) -> None:
     state.apply(index, command)
 
 
-async def test_a_folder_shows_keys_and_how_many_are_below(
+async def test_folder_lists_keys_and_subfolder_counts(
     client: Client, agent: FakeAgent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(folders, "COUNTED_MAX", 2)
@@ -34,7 +34,7 @@ async def test_a_folder_shows_keys_and_how_many_are_below(
     assert x["Key"] == "app/x"
 
 
-async def test_a_server_that_knows_no_folders_gives_names(
+async def test_folder_falls_back_to_key_names_on_older_servers(
     client: Client, agent: FakeAgent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write(agent, "app/db", b"x")
@@ -48,10 +48,10 @@ async def test_a_server_that_knows_no_folders_gives_names(
 
     monkeypatch.setattr(agent.store, "query", old)
     found = (await client.get("/v1/kv/app/?folder")).json
-    assert [one["Key"] for one in found] == ["app/db", "app/web/"]
+    assert [entry["Key"] for entry in found] == ["app/db", "app/web/"]
 
 
-async def test_the_history_of_a_key_ends_with_the_oldest_value_that_is_known(
+async def test_key_history_ends_with_the_oldest_retained_value(
     client: Client, agent: FakeAgent
 ) -> None:
     write(agent, "k", b"1")
@@ -59,9 +59,11 @@ async def test_the_history_of_a_key_ends_with_the_oldest_value_that_is_known(
     write(agent, "k", b"2")
     await client.call("DELETE", "/v1/kv/k")
     found = (await client.get("/v1/kv/k?history")).json
-    assert [(one["Index"], one["Deleted"], one.get("Value")) for one in found] == [
+    assert [
+        (revision["Index"], revision["Deleted"], revision.get("Value")) for revision in found
+    ] == [
         (3, True, None),
         (2, False, base64.b64encode(b"2").decode()),
         (1, False, base64.b64encode(b"1").decode()),
     ]
-    assert [one["ChangedBy"] for one in found] == ["", "ci", "ci"]
+    assert [revision["ChangedBy"] for revision in found] == ["", "ci", "ci"]

@@ -12,7 +12,7 @@ INTENTIONS = "/v1/connect/intentions"
 CONFIG = "/v1/connect/ca/configuration"
 
 
-async def test_a_service_gets_a_certificate_that_stays_the_same(client: Client) -> None:
+async def test_leaf_certificate_is_stable_across_requests(client: Client) -> None:
     roots = await client.get("/v1/connect/ca/roots")
     leaf = await client.get("/v1/agent/connect/ca/leaf/web")
     domain = roots.json["TrustDomain"]
@@ -22,26 +22,26 @@ async def test_a_service_gets_a_certificate_that_stays_the_same(client: Client) 
     assert waited.json["SerialNumber"] == leaf.json["SerialNumber"]
 
 
-async def test_roots_are_in_pem_only_if_that_is_wanted(client: Client) -> None:
+async def test_roots_are_pem_only_on_request(client: Client) -> None:
     roots = (await client.get("/v1/connect/ca/roots")).json
     assert (await client.get("/v1/connect/ca/roots?pem=False")).json == roots
     assert (await client.get("/v1/connect/ca/roots?pem=1")).text == roots["Roots"][0]["RootCert"]
     assert (await client.get("/v1/connect/ca/roots?pem=maybe")).status == 400
 
 
-async def test_another_key_makes_another_root_and_nobody_is_shown_it(client: Client) -> None:
+async def test_new_private_key_rotates_the_root_and_is_never_returned(client: Client) -> None:
     before = (await client.get("/v1/connect/ca/roots")).json["ActiveRootID"]
     key = (await client.get("/v1/agent/connect/ca/leaf/x")).json["PrivateKeyPEM"]
     body = {"Provider": "consul", "Config": {"PrivateKey": key, "LeafCertTTL": "2h"}}
     assert (await client.put(CONFIG, json=body)).status == 200
     roots = (await client.get("/v1/connect/ca/roots")).json
-    assert [one["ID"] == before for one in roots["Roots"]] == [False, True]
+    assert [root["ID"] == before for root in roots["Roots"]] == [False, True]
     shown = await client.get(CONFIG)
     assert shown.json["Config"]["LeafCertTTL"] == "2h"
     assert "PRIVATE" not in shown.text
 
 
-async def test_after_a_theft_no_former_root_is_trusted(client: Client) -> None:
+async def test_distrust_old_removes_previous_roots(client: Client) -> None:
     before = (await client.get("/v1/connect/ca/roots")).json["ActiveRootID"]
     assert (await client.put(CONFIG, json={"DistrustOld": True})).status == 200
     (root,) = (await client.get("/v1/connect/ca/roots")).json["Roots"]
@@ -57,7 +57,7 @@ async def test_after_a_theft_no_former_root_is_trusted(client: Client) -> None:
         ({"RootCert": "x"}, "its PrivateKey is missing"),
     ],
 )
-async def test_a_wrong_setting_of_the_authority_is_named(
+async def test_invalid_ca_setting_is_reported(
     client: Client, config: dict[str, str], why: str
 ) -> None:
     answer = await client.put(CONFIG, json={"Config": config})
@@ -65,23 +65,23 @@ async def test_a_wrong_setting_of_the_authority_is_named(
     assert why in answer.text
 
 
-async def test_an_intention_decides_and_the_refusal_names_it(client: Client) -> None:
+async def test_authorize_denial_names_the_deciding_intention(client: Client) -> None:
     roots = (await client.get("/v1/connect/ca/roots")).json
     uri = f"spiffe://{roots['TrustDomain']}/ns/default/dc/dc9/svc/web"
     body = {"Target": "db", "ClientCertURI": uri}
-    ask = "/v1/agent/connect/authorize"
-    assert (await client.call("POST", ask, json=body)).json["Authorized"] is True
-    made = {"SourceName": "*", "DestinationName": "db", "Action": "deny"}
-    id_ = (await client.call("POST", INTENTIONS, json=made)).json["ID"]
-    refused = (await client.call("POST", ask, json=body)).json
-    assert refused["Authorized"] is False
-    assert id_ in refused["Reason"]
+    path = "/v1/agent/connect/authorize"
+    assert (await client.call("POST", path, json=body)).json["Authorized"] is True
+    intention = {"SourceName": "*", "DestinationName": "db", "Action": "deny"}
+    id_ = (await client.call("POST", INTENTIONS, json=intention)).json["ID"]
+    denied = (await client.call("POST", path, json=body)).json
+    assert denied["Authorized"] is False
+    assert id_ in denied["Reason"]
     foreign = {"Target": "db", "ClientCertURI": "spiffe://other.consul/ns/default/dc/dc1/svc/web"}
-    answer = (await client.call("POST", ask, json=foreign)).json
+    answer = (await client.call("POST", path, json=foreign)).json
     assert "another trust domain" in answer["Reason"]
 
 
-async def test_intentions_of_a_destination_are_a_config_entry_too(client: Client) -> None:
+async def test_intentions_of_a_destination_are_also_a_config_entry(client: Client) -> None:
     entry = {
         "Kind": "service-intentions",
         "Name": "db",
@@ -89,7 +89,7 @@ async def test_intentions_of_a_destination_are_a_config_entry_too(client: Client
     }
     assert (await client.put("/v1/config", json=entry)).json is True
     found = (await client.get(INTENTIONS)).json
-    assert [(one["SourceName"], one["Action"]) for one in found] == [
+    assert [(intention["SourceName"], intention["Action"]) for intention in found] == [
         ("web", "allow"),
         ("*", "deny"),
     ]
@@ -113,7 +113,7 @@ async def test_intentions_of_a_destination_are_a_config_entry_too(client: Client
         ({"Kind": "service-defaults", "Name": "a", "Mode": "transparent"}, "transparent proxies"),
     ],
 )
-async def test_an_entry_that_is_not_built_is_refused_by_name(
+async def test_invalid_or_unsupported_config_entry_is_rejected(
     client: Client, agent: FakeAgent, entry: dict[str, str], why: str
 ) -> None:
     answer = await client.put("/v1/config", json=entry)
@@ -122,7 +122,7 @@ async def test_an_entry_that_is_not_built_is_refused_by_name(
     assert agent.mesh.known.table.every() == []
 
 
-async def test_a_sidecar_is_found_in_place_of_its_service_and_goes_with_it(client: Client) -> None:
+async def test_sidecar_is_registered_and_deregistered_with_its_service(client: Client) -> None:
     web = {"Name": "web", "Port": 80, "Connect": {"SidecarService": {"Checks": [{"TTL": "1m"}]}}}
     register = "/v1/agent/service/register"
     assert (await client.put(register, json=web)).status == 200
@@ -137,21 +137,21 @@ async def test_a_sidecar_is_found_in_place_of_its_service_and_goes_with_it(clien
     assert [*(await client.get("/v1/agent/services")).json] == ["web2"]
 
 
-async def test_a_new_intention_can_be_tried_on_the_calls_that_were_seen(
+async def test_proposed_intention_is_evaluated_against_observed_connections(
     client: Client, agent: FakeAgent
 ) -> None:
     agent.mesh.seen.own.note("web", "db", ConnectionStats(3, time.time()))
-    (one,) = (await client.get(f"{INTENTIONS}/seen")).json
-    assert (one["Source"], one["Destination"], one["Calls"]) == ("web", "db", 3)
+    (row,) = (await client.get(f"{INTENTIONS}/seen")).json
+    assert (row["Source"], row["Destination"], row["Calls"]) == ("web", "db", 3)
     tried = f"{INTENTIONS}/seen?source=*&destination=db&action="
-    assert [one["Source"] for one in (await client.get(tried + "deny")).json] == ["web"]
+    assert [row["Source"] for row in (await client.get(tried + "deny")).json] == ["web"]
     assert (await client.get(tried + "allow")).json == []
     assert (await client.get(INTENTIONS)).json == []
     why = (await client.get(f"{INTENTIONS}/why?source=web&destination=db")).json
     assert (why["Allowed"], why["Intention"]) == (True, None)
 
 
-async def test_the_names_in_the_address_count_before_those_in_the_body(client: Client) -> None:
+async def test_query_parameters_override_names_in_the_body(client: Client) -> None:
     body = {"SourceName": "other", "Action": "deny"}
     address = f"{INTENTIONS}/exact?source=web&destination=db"
     assert (await client.put(address, json=body)).status == 200
@@ -159,7 +159,7 @@ async def test_the_names_in_the_address_count_before_those_in_the_body(client: C
 
 
 @pytest.mark.parametrize("field", ["SourceNS", "SourcePartition", "SourcePeer"])
-async def test_an_intention_about_another_cluster_or_tenant_is_refused(
+async def test_intention_with_namespace_partition_or_peer_is_rejected(
     client: Client, field: str
 ) -> None:
     body = {"SourceName": "web", "DestinationName": "db", "Action": "allow", field: "team-a"}
@@ -168,10 +168,10 @@ async def test_an_intention_about_another_cluster_or_tenant_is_refused(
     assert field in answer.text
 
 
-async def test_a_caller_of_another_kind_is_not_judged_as_a_service(client: Client) -> None:
-    asked = f"{INTENTIONS}/check?source=a&destination=b&source-type="
-    assert (await client.get(f"{asked}consul")).json == {"Allowed": True}
-    refused = await client.get(f"{asked}vm")
+async def test_intention_check_rejects_unsupported_source_type(client: Client) -> None:
+    path = f"{INTENTIONS}/check?source=a&destination=b&source-type="
+    assert (await client.get(f"{path}consul")).json == {"Allowed": True}
+    refused = await client.get(f"{path}vm")
     assert (refused.status, refused.text) == (500, 'unsupported SourceType: "vm"')
 
 
@@ -197,7 +197,7 @@ async def test_second_spelling_of_an_intention_is_a_duplicate(client: Client) ->
     sources = [{"Name": "Web", "Action": "allow"}]
     entry = {"Kind": "service-intentions", "Name": "Orders", "Sources": sources}
     await client.put("/v1/config", json=entry)
-    assert [one["Action"] for one in (await client.get(INTENTIONS)).json] == ["allow"]
+    assert [intention["Action"] for intention in (await client.get(INTENTIONS)).json] == ["allow"]
 
 
 async def test_configuration_entry_replaces_another_spelling_of_its_name(client: Client) -> None:

@@ -31,7 +31,7 @@ def with_members() -> FakeAgent:
     return agent
 
 
-async def test_metrics_have_the_shape_of_consuls() -> None:
+async def test_metrics_have_consul_json_format() -> None:
     agent = with_members()
     agent.calls.found = Callers(3, ("10.0.0.3",))
     agent.facts = Facts(node="n1", agent=AgentFacts(late_minutes=9, clock_drift_s=5.0))
@@ -58,7 +58,7 @@ async def test_metrics_have_the_shape_of_consuls() -> None:
         assert samples["consul.http.GET.v1.catalog.service._",]["Count"] == 1
 
 
-async def test_nobody_is_alarmed_about_a_leader_while_the_store_is_consuls() -> None:
+async def test_raft_gauges_are_omitted_while_consul_is_authoritative() -> None:
     agent = FakeAgent()
     agent.store.gauges = lambda: {"server.isLeader": 0}
     for is_authoritative in (False, True):
@@ -77,7 +77,7 @@ async def test_requests_are_measured_by_their_route_and_errors_by_status(
     assert agent.metrics.counted[Series("http.errors", (("status", "404"),))] == 1
 
 
-async def test_every_query_that_waits_is_counted_and_nothing_else_that_watches() -> None:
+async def test_blocking_query_gauge_excludes_internal_watches() -> None:
     agent = with_members()
     agent.view.watch((NODES,), lambda: None)
     async with serving(agent) as client:
@@ -98,7 +98,7 @@ async def test_every_query_that_waits_is_counted_and_nothing_else_that_watches()
         await asyncio.wait(queries)
 
 
-async def test_prometheus_can_read_its_format() -> None:
+async def test_prometheus_output_is_parsable() -> None:
     async with serving(with_members()) as client:
         await client.get("/v1/catalog/nodes")
         answer = await client.get("/v1/agent/metrics?format=prometheus")
@@ -134,13 +134,15 @@ def test_a_stall_of_the_loop_is_measured() -> None:
         runner.run(main())
 
 
-async def test_the_host_is_described_by_consuls_names(client: Client) -> None:
+async def test_host_information_uses_consul_field_names(client: Client) -> None:
     answer = (await client.get("/v1/agent/host")).json
     assert set(answer) == {"Memory", "CPU", "Host", "Disk", "CollectionTime", "Errors"}
     assert answer["Disk"]["total"] >= answer["Disk"]["used"] > 0
 
 
-async def test_requests_beyond_a_limit_are_counted_by_it(client: Client, agent: FakeAgent) -> None:
+async def test_requests_over_a_limit_are_counted_by_reason(
+    client: Client, agent: FakeAgent
+) -> None:
     beyond = "+or+".join(["Port==1"] * 2000)
     answer = await client.get(f"/v1/catalog/service/web?filter={beyond}")
     assert (answer.status, b"exceeds the limit" in answer.body) == (500, True)

@@ -12,7 +12,7 @@ from tests.svcmesh.api.fakes import FakeAgent
 CONFIG = "/v1/operator/autopilot/configuration"
 
 
-async def test_the_configuration_is_asked_for_as_fresh_as_wanted(
+async def test_raft_configuration_uses_the_requested_consistency_mode(
     client: Client, agent: FakeAgent
 ) -> None:
     answer = await client.get("/v1/operator/raft/configuration")
@@ -42,7 +42,7 @@ async def test_the_configuration_is_asked_for_as_fresh_as_wanted(
         ("?id=x", 500, 'id "x" was not found in the Raft configuration'),
     ],
 )
-async def test_a_peer_that_is_not_removed(
+async def test_invalid_peer_removal_returns_an_error(
     client: Client, agent: FakeAgent, query: str, status: int, text: str
 ) -> None:
     agent.store.operator.failure = StoreError('id "x" was not found in the Raft configuration')
@@ -50,9 +50,7 @@ async def test_a_peer_that_is_not_removed(
     assert (answer.status, answer.text) == (status, text)
 
 
-async def test_a_peer_is_removed_and_leadership_handed_over(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_remove_peer_and_transfer_leadership(client: Client, agent: FakeAgent) -> None:
     path = "/v1/operator/raft/peer?address=127.0.0.9:8300"
     assert (await client.call("DELETE", path)).status == 200
     assert agent.store.operator.asked == [("remove", "address", "127.0.0.9:8300")]
@@ -62,18 +60,22 @@ async def test_a_peer_is_removed_and_leadership_handed_over(
     assert answer.json == {"Success": False}
 
 
-async def test_health_is_429_with_an_ill_server_and_state_is_not(client: Client) -> None:
+async def test_unhealthy_server_makes_health_429_but_state_200(client: Client) -> None:
     answer = await client.get("/v1/operator/autopilot/health")
     assert answer.status == 429
-    ill = answer.json["Servers"][1]
-    assert (ill["Healthy"], ill["LastContact"], ill["Leader"]) == (False, "1.5s", False)
+    unhealthy = answer.json["Servers"][1]
+    assert (unhealthy["Healthy"], unhealthy["LastContact"], unhealthy["Leader"]) == (
+        False,
+        "1.5s",
+        False,
+    )
     answer = await client.get("/v1/operator/autopilot/state")
     assert (answer.status, answer.json["Healthy"]) == (200, False)
     assert answer.json["Voters"] == ["a"]
     assert answer.json["Servers"]["b"]["Status"] == "non-voter"
 
 
-async def test_what_a_body_leaves_out_is_zero(client: Client) -> None:
+async def test_omitted_autopilot_settings_are_zero(client: Client) -> None:
     body = {"minquorum": 2, "LastContactThreshold": 5_000_000, "RedundancyZoneTag": "z"}
     assert (await client.put(CONFIG, body)).json is True
     settings = (await client.get(CONFIG)).json
@@ -94,12 +96,12 @@ async def test_what_a_body_leaves_out_is_zero(client: Client) -> None:
         {"LastContactThreshold": "x"}, {"LastContactThreshold": True}, [],
     ],
 )  # fmt: skip
-async def test_a_body_that_is_no_configuration_is_refused(client: Client, body: object) -> None:
+async def test_invalid_autopilot_configuration_is_rejected(client: Client, body: object) -> None:
     assert (await client.put(CONFIG, body)).status == 400
 
 
 @pytest.mark.parametrize("cas", ["x", "-1", "\u00b2", "18446744073709551616", "9" * 5000])
-async def test_an_index_that_is_none_is_refused(client: Client, cas: str) -> None:
+async def test_invalid_cas_index_is_rejected(client: Client, cas: str) -> None:
     answer = await client.put(f"{CONFIG}?cas={quote(cas)}", {})
     assert answer.status == 400
     assert "Error parsing cas value: strconv.ParseUint" in answer.text
@@ -115,7 +117,7 @@ async def test_settings_that_were_read_can_be_written_back(client: Client) -> No
 
 
 @pytest.mark.parametrize("duration", [1, -1, 1.5, 1_099_511_627_776, "1ns", "-1s"])
-async def test_every_duration_that_is_taken_can_be_shown(client: Client, duration: object) -> None:
+async def test_every_accepted_duration_can_be_read_back(client: Client, duration: object) -> None:
     assert (await client.put(CONFIG, json={"LastContactThreshold": duration})).json is True
     assert (await client.get(CONFIG)).status == 200
 
@@ -124,13 +126,11 @@ async def test_every_duration_that_is_taken_can_be_shown(client: Client, duratio
     "path", ["/v1/operator/autopilot/health", "/v1/status/leader", "/v1/status/peers"]
 )
 @pytest.mark.parametrize("query", ["index=x", "stale&consistent", "consistent&max_stale=1s"])
-async def test_options_that_make_no_sense_are_refused(
-    client: Client, path: str, query: str
-) -> None:
+async def test_invalid_read_options_are_rejected(client: Client, path: str, query: str) -> None:
     assert (await client.get(f"{path}?{query}")).status == 400
 
 
-async def test_a_group_of_another_data_center_is_recovered_there_only(
+async def test_raft_recovery_is_not_forwarded_to_another_datacenter(
     client: Client, agent: FakeAgent
 ) -> None:
     agent.wan.found = [DcPlace("dc1", ()), DcPlace("other", ())]

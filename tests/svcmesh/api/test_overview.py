@@ -36,7 +36,9 @@ def break_web(agent: FakeAgent) -> None:
     agent.change(owner, CheckRecord("c", "HTTP", "critical", "refused", service_id="web-1"))
 
 
-async def test_it_names_each_problem_with_cause_and_node(client: Client, agent: FakeAgent) -> None:
+async def test_overview_lists_each_problem_with_cause_and_node(
+    client: Client, agent: FakeAgent
+) -> None:
     break_web(agent)
     answer = (await client.get(OVERVIEW)).json
     assert (answer["Node"], answer["Nodes"], answer["Services"]) == ("n1", 1, 1)
@@ -48,7 +50,7 @@ async def test_it_names_each_problem_with_cause_and_node(client: Client, agent: 
     assert (cause["Node"], cause["ServiceID"], cause["Text"]) == ("n1", "web-1", "refused")
 
 
-async def test_of_many_problems_the_worst_are_told_and_all_counted(
+async def test_problem_list_is_truncated_but_counts_are_complete(
     client: Client, agent: FakeAgent
 ) -> None:
     owner = OwnNode(NodeId(agent.node_id))
@@ -70,21 +72,21 @@ async def test_servers_without_a_leader_are_a_problem(client: Client, agent: Fak
     assert answer["Store"]["HasLeader"] is False
 
 
-async def test_while_the_store_is_consuls_the_page_shows_no_servers_of_ours(
+async def test_overview_omits_local_servers_while_consul_is_authoritative(
     client: Client, agent: FakeAgent
 ) -> None:
     agent.store.servers = [KnownServer("a", "n1", ("127.0.0.9", 8300), 1, ServerLiveness.ALIVE)]
-    guest = SimpleNamespace(
+    coexistence = SimpleNamespace(
         asks_consul=True,
         is_stranded=False,
         lost_consul=AsyncMock(return_value=None),
     )
-    agent.guest = cast("Coexistence", guest)
+    agent.guest = cast("Coexistence", coexistence)
     answer = (await client.get(OVERVIEW)).json
     assert (answer["Store"], answer["Problems"][0]["Severity"]) == (None, "warning")
 
 
-async def test_agents_and_servers_that_are_not_at_one_are_problems(
+async def test_catalog_divergence_and_foreign_servers_are_problems(
     client: Client, agent: FakeAgent
 ) -> None:
     difference = NamedDifference("n3", False, Version(1, 4), Version(1, 9), True, 12.0)
@@ -94,12 +96,14 @@ async def test_agents_and_servers_that_are_not_at_one_are_problems(
     agent.store.leader = ServerId("a")
     agent.store.apart = ["n5: a server of another group is in this data center"]
     problems = (await client.get(OVERVIEW)).json["Problems"]
-    assert [(one["Severity"], one["Subject"], one["Name"]) for one in problems] == [
+    assert [(problem["Severity"], problem["Subject"], problem["Name"]) for problem in problems] == [
         ("degraded", "store", ""), ("warning", "agent", "n2"),
     ]  # fmt: skip
 
 
-async def test_changes_are_those_of_a_service_or_a_node(client: Client, agent: FakeAgent) -> None:
+async def test_changes_can_be_filtered_by_service_and_node(
+    client: Client, agent: FakeAgent
+) -> None:
     n1 = NodeId(agent.node_id)
     agent.change(OwnNode(n1), ServiceRecord("web", "web", port=80))
     changes = [
@@ -119,10 +123,10 @@ async def test_changes_are_those_of_a_service_or_a_node(client: Client, agent: F
         ("node=n3", []),
     ):
         found = (await client.get(f"/v1/agent/changes?{parameters}")).json
-        assert [f"{one['Node']} {one['Service']}" for one in found] == expected, parameters
+        assert [f"{change['Node']} {change['Service']}" for change in found] == expected, parameters
 
 
-async def test_a_query_waits_until_the_answer_is_another_one(
+async def test_blocking_query_waits_until_the_response_changes(
     client: Client, agent: FakeAgent
 ) -> None:
     index = (await client.get(OVERVIEW)).index
@@ -136,7 +140,7 @@ async def test_a_query_waits_until_the_answer_is_another_one(
 
 
 @pytest.mark.parametrize("path", ["/v1/agent/consistency", "/v1/agent/members"])
-async def test_what_no_topic_tells_of_can_be_waited_for_too(
+async def test_endpoints_without_a_catalog_index_support_blocking(
     client: Client, agent: FakeAgent, path: str
 ) -> None:
     index = (await client.get(path)).index
@@ -146,23 +150,23 @@ async def test_what_no_topic_tells_of_can_be_waited_for_too(
     assert (await task).index != index
 
 
-async def test_a_waiting_query_does_not_look_at_every_change_of_a_busy_catalog(
+async def test_blocking_query_polling_is_rate_limited_on_a_busy_catalog(
     client: Client, agent: FakeAgent
 ) -> None:
-    looks = []
+    polls = []
     report = agent.consistency.report
-    agent.consistency.report = lambda: looks.append("") or report()
+    agent.consistency.report = lambda: polls.append("") or report()
     loop = asyncio.get_running_loop()
     began_at = loop.time()
     task = await waiting(client, "/v1/agent/consistency")
     for number in range(20):
         agent.change(OwnNode(NodeId(agent.node_id)), ServiceRecord(f"s{number}", "s"))
         await asyncio.sleep(0.01)
-    assert len(looks) <= 2 + (loop.time() - began_at) / PACE_S
+    assert len(polls) <= 2 + (loop.time() - began_at) / PACE_S
     task.cancel()
 
 
-async def test_a_change_that_is_no_news_makes_no_query_wait_longer_than_it_asked_for(
+async def test_irrelevant_change_does_not_extend_the_wait_time(
     client: Client, agent: FakeAgent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("svcmesh.api.common.hash_blocking.PACE_S", 3600.0)
@@ -174,7 +178,7 @@ async def test_a_change_that_is_no_news_makes_no_query_wait_longer_than_it_asked
     assert (await asyncio.wait_for(task, 60)).index == index
 
 
-async def test_that_distances_change_is_no_news_for_who_waits(
+async def test_rtt_change_does_not_change_the_overview_index(
     client: Client, agent: FakeAgent
 ) -> None:
     def far(ms: float) -> list[DcHealth]:

@@ -40,8 +40,8 @@ ACCESS = {
 def rules(text: str) -> list[Rule]:
     """Parse shorthand ACL rules: `key:w:a/*` is a prefix rule, and `key:w:a` an exact one."""
     found = []
-    for one in text.split():
-        resource, access, name = f"{one}:".split(":")[:3]
+    for rule in text.split():
+        resource, access, name = f"{rule}:".split(":")[:3]
         is_prefix = name.endswith("*")
         found.append(Rule(Resource(resource), name.rstrip("*"), is_prefix, ACCESS[access]))
     return found
@@ -67,7 +67,7 @@ class Tokens:
         return self.bearers.get(secret)
 
     async def find_accessor(self, accessor: str) -> ResolvedToken | None:
-        return next((one for one in self.bearers.values() if one.accessor == accessor), None)
+        return next((token for token in self.bearers.values() if token.accessor == accessor), None)
 
     def secret_of(self, accessor: str) -> str | None:
         return accessor.removeprefix("of-")
@@ -116,9 +116,9 @@ QUERY = "?enable=true&text=x&by=source&name=x&source=x&destination=x"
 """The query parameters that various endpoints require."""
 
 
-async def test_every_endpoint_but_the_open_ones_asks_what_the_caller_may_do() -> None:
+async def test_every_protected_endpoint_checks_permissions() -> None:
     all_of = ["agent", "node", "service", "session", "query", "key", "event", "intention"]
-    tokens = Tokens({"root": " ".join(f"{one}:w:*" for one in all_of)})
+    tokens = Tokens({"root": " ".join(f"{resource}:w:*" for resource in all_of)})
     tokens.bearers["nobody"] = ResolvedToken("x", Watchful(()))
     agent = guarded(tokens)
     async with serving(agent) as client:
@@ -155,8 +155,8 @@ async def test_every_endpoint_but_the_open_ones_asks_what_the_caller_may_do() ->
                 before = Watchful.asked
                 target = (path + rest if path.endswith("/") else path) + QUERY
                 answer = await by(client, "nobody", method, target, seed)
-                is_asked = Watchful.asked > before or answer.status == 403
-                assert is_asked, (method, path, answer.status, answer.text)
+                was_checked = Watchful.asked > before or answer.status == 403
+                assert was_checked, (method, path, answer.status, answer.text)
                 assert "secret-value" not in answer.text
                 assert answer.status in (200, 403, 404, 409), (method, path, answer.text)
         assert not agent.joined
@@ -166,7 +166,7 @@ async def test_every_endpoint_but_the_open_ones_asks_what_the_caller_may_do() ->
 # -- individual cases -----------------------------------------------------------------------------
 
 
-async def test_a_token_is_found_where_consuls_clients_put_it() -> None:
+async def test_token_is_read_from_query_header_or_bearer() -> None:
     async with serving(guarded(Tokens({"a": "key:r:a", "b": "", "anonymous": ""}))) as client:
 
         async def status(path: str, **headers: str) -> int:
@@ -183,7 +183,7 @@ async def test_a_token_is_found_where_consuls_clients_put_it() -> None:
         assert await status("/v1/kv/a") == 403
 
 
-async def test_an_unknown_token_is_refused_and_one_that_nobody_knows_now_is_an_error() -> None:
+async def test_unknown_token_is_403_and_unresolvable_token_is_500() -> None:
     tokens = Tokens({"anonymous": "key:r:*", "late": "key:r:*"}, slow=("late",))
     async with serving(guarded(tokens)) as client:
         assert (await by(client, "late", "GET", "/v1/kv/a")).status == 404
@@ -194,7 +194,7 @@ async def test_an_unknown_token_is_refused_and_one_that_nobody_knows_now_is_an_e
         assert (await client.get("/v1/kv/a")).status == 404
 
 
-async def test_what_is_on_the_last_servers_disk_lets_in_to_look_around_and_to_recover() -> None:
+async def test_persisted_token_allows_diagnostics_and_recovery_during_an_outage() -> None:
     tokens = Tokens({})
     tokens.is_away = True
     root = ResolvedToken("r", Authorizer(rules("agent:w:* node:w:* key:w:* operator:w acl:w")))
@@ -213,8 +213,8 @@ async def test_what_is_on_the_last_servers_disk_lets_in_to_look_around_and_to_re
         ):
             answer = await by(client, "root", method, path, b"")
             assert answer.status == status, (path, answer.text)
-            is_let_in = "is reachable to resolve the ACL token" not in answer.text
-            assert is_let_in is (status == 200 or path.endswith("recover")), path
+            is_authorized = "is reachable to resolve the ACL token" not in answer.text
+            assert is_authorized is (status == 200 or path.endswith("recover")), path
             assert (await by(client, "other", method, path, b"")).status == 500
         assert not agent.has_left
 
@@ -225,12 +225,12 @@ async def test_transactions_read_services_and_checks_without_their_node() -> Non
     async with serving(agent) as client:
         external(agent, "x", "web", "db")
         operations = [
-            *({"Service": {"Verb": "get", "Node": "x", "Service": {"ID": one}}} for one in names),
+            *({"Service": {"Verb": "get", "Node": "x", "Service": {"ID": name}}} for name in names),
             {"Check": {"Verb": "get", "Check": {"Node": "x", "CheckID": "c-web"}}},
             {"Node": {"Verb": "get", "Node": {"Node": "x"}}},
         ]
         found = (await by(client, "web", "PUT", "/v1/txn", operations)).json["Results"]
-        assert [[*one] for one in found] == [["Service"], ["Check"]]
+        assert [[*result] for result in found] == [["Service"], ["Check"]]
 
 
 @pytest.mark.parametrize("secret", ["a", "unknown"])
@@ -243,7 +243,7 @@ async def test_denied_requests_of_the_snapshot_agent_are_recorded(secret: str) -
     assert agent.denied_backup_count == 1
 
 
-async def test_a_refusal_says_what_is_missing() -> None:
+async def test_denial_names_the_missing_permission() -> None:
     async with serving(guarded(Tokens({"a": "key:w:a"}))) as client:
         answer = await by(client, "a", "PUT", "/v1/kv/b", b"x")
         assert answer.status == 403
@@ -261,7 +261,7 @@ async def test_a_refusal_says_what_is_missing() -> None:
         ("key:r:foo/", []),
     ],
 )
-async def test_a_folder_is_seen_by_who_may_read_something_in_it(
+async def test_folder_is_listed_if_any_key_in_it_is_readable(
     rules: str, folders: list[str]
 ) -> None:
     async with serving(guarded(Tokens({"root": "key:w:*", "a": rules}))) as client:
@@ -269,10 +269,10 @@ async def test_a_folder_is_seen_by_who_may_read_something_in_it(
             await by(client, "root", "PUT", f"/v1/kv/{key}", b"1")
         assert (await by(client, "a", "GET", "/v1/kv/?keys&separator=/")).json == folders
         listed = (await by(client, "a", "GET", "/v1/kv/?folder")).json
-        assert [one["Key"] for one in listed] == folders
+        assert [entry["Key"] for entry in listed] == folders
 
 
-async def test_a_folder_counts_what_the_caller_may_read() -> None:
+async def test_folder_counts_only_readable_keys() -> None:
     async with serving(guarded(Tokens({"root": "key:w:*", "a": "key:r:foo/x*"}))) as client:
         for key in ("foo/x1", "foo/x2", "foo/y"):
             await by(client, "root", "PUT", f"/v1/kv/{key}", b"1")
@@ -280,16 +280,16 @@ async def test_a_folder_counts_what_the_caller_may_read() -> None:
         assert (folder["Key"], folder["Keys"]) == ("foo/", 2)
 
 
-async def test_nodes_are_filtered_by_what_is_seen_of_them() -> None:
+async def test_node_filter_ignores_unreadable_services() -> None:
     agent = guarded(Tokens({"a": "node:r:* service:r:web"}))
     async with serving(agent) as client:
         external(agent, "x", "web", "db")
         for name, nodes in (("web", ["x"]), ("db", [])):
             path = f"/v1/internal/ui/nodes?filter=Services.Service=={name}"
-            assert [one["Node"] for one in (await by(client, "a", "GET", path)).json] == nodes
+            assert [node["Node"] for node in (await by(client, "a", "GET", path)).json] == nodes
 
 
-async def test_each_refusal_leaves_a_trace(caplog: pytest.LogCaptureFixture) -> None:
+async def test_each_denial_is_recorded_and_logged(caplog: pytest.LogCaptureFixture) -> None:
     tokens = Tokens({"a": "key:r:a node:r:*", "b": "node:r:*", "anonymous": ""})
     agent = guarded(tokens)
     set_b = {"KV": {"Verb": "set", "Key": "b", "Value": "eA=="}}
@@ -320,7 +320,7 @@ async def test_each_refusal_leaves_a_trace(caplog: pytest.LogCaptureFixture) -> 
         assert len(caplog.messages) == before + 1
 
 
-async def test_kept_answers_are_for_those_only_who_may_see_the_same() -> None:
+async def test_cached_responses_are_shared_only_by_tokens_with_equal_access() -> None:
     tokens = Tokens({
         "all": "node:r:* service:r:*", "web": "node:r:* service:r:web", "anonymous": "",
         "same": "node:r:* service:r:* key:r:a",
@@ -342,14 +342,14 @@ async def test_kept_answers_are_for_those_only_who_may_see_the_same() -> None:
             assert FILTERED_HEADER not in answer.headers
 
 
-async def test_a_waiting_query_is_judged_when_it_answers() -> None:
+async def test_blocking_query_is_reauthorized_when_it_wakes() -> None:
     tokens = Tokens({"a": "node:r:*", "b": "node:r:*", "c": "node:r:*"})
     agent = guarded(tokens)
     async with serving(agent) as client:
         external(agent, "x")
         index = (await by(client, "a", "GET", "/v1/catalog/nodes")).index
         target = f"/v1/catalog/nodes?index={index}&wait=30s"
-        waiting = [asyncio.create_task(by(client, one, "GET", target)) for one in "abc"]
+        waiting = [asyncio.create_task(by(client, secret, "GET", target)) for secret in "abc"]
         await until(lambda: agent.view.watch_count >= 1)
         await asyncio.sleep(0.05)
         tokens.bearers["b"] = ResolvedToken("of-b", Authorizer(()))
@@ -361,7 +361,7 @@ async def test_a_waiting_query_is_judged_when_it_answers() -> None:
         assert c.status == 403
 
 
-async def test_the_overview_tells_of_what_the_caller_may_see() -> None:
+async def test_overview_is_filtered_by_acls() -> None:
     tokens = Tokens({"web": "node:r:* service:r:web", "all": "node:r:* service:r:*", "none": ""})
     agent = guarded(tokens)
     async with serving(agent) as client:
@@ -375,8 +375,8 @@ async def test_the_overview_tells_of_what_the_caller_may_see() -> None:
             agent.changes.note(change, is_synced=True, now_utc=0.0)
         for secret, seen in (("web", ["web"]), ("all", ["db", "web"]), ("none", [])):
             found = (await by(client, secret, "GET", "/v1/agent/overview")).json
-            assert sorted(one["Name"] for one in found["Problems"]) == seen
-            assert sorted(one["Service"] for one in found["Changes"]) == seen
+            assert sorted(problem["Name"] for problem in found["Problems"]) == seen
+            assert sorted(change["Service"] for change in found["Changes"]) == seen
             assert (found["Services"], found["SeesAll"]) == (len(seen), secret == "all")
         # Node changes must not reveal where an unreadable service runs.
         change = RecordChanged(
@@ -400,7 +400,7 @@ async def test_services_are_not_found_by_metadata_of_nodes_that_are_hidden() -> 
             assert answer.json == found
 
 
-async def test_names_in_another_letter_case_open_no_door() -> None:
+async def test_node_name_case_does_not_bypass_acls() -> None:
     tokens = Tokens({"a": "node:-:db service:w:*"})
     allowing = guarded(tokens)
     tokens.bearers["a"] = ResolvedToken(
@@ -435,7 +435,7 @@ async def test_a_check_of_another_service_cannot_be_taken_over() -> None:
         assert (await by(client, "db", "PUT", "/v1/agent/check/pass/c")).status == 200
 
 
-async def test_an_alias_tells_only_what_its_owner_may_read() -> None:
+async def test_alias_check_requires_read_access_to_its_target() -> None:
     given = {"db": "service:w:db", "web": "service:w:web", "both": "service:w:web service:r:db"}
     async with serving(guarded(Tokens(given))) as client:
         db = {"Name": "db", "Check": {"CheckID": "c", "TTL": "9m"}}
@@ -450,14 +450,14 @@ async def test_an_alias_tells_only_what_its_owner_may_read() -> None:
             assert answer.status == status, answer.text
 
 
-async def test_the_agents_own_secret_opens_this_agent_and_nothing_else() -> None:
+async def test_agent_master_token_is_valid_only_for_agent_endpoints() -> None:
     async with serving(guarded(Tokens({}), 'tokens { agent_master = "own" }')) as client:
         assert (await by(client, "own", "GET", "/v1/agent/self")).status == 200
         assert (await by(client, "own", "GET", "/v1/event/list")).status == 200
         assert (await by(client, "own", "GET", "/v1/catalog/nodes")).status == 403
 
 
-async def test_a_secret_that_is_also_a_tokens_has_the_rights_of_both() -> None:
+async def test_secret_shared_by_agent_master_and_a_token_has_both_permissions() -> None:
     tokens = Tokens({"one": "service:w:*"}, slow=("one",))
     own = 'tokens { agent_master = "one" agent = "one" }'
     async with serving(guarded(tokens, own)) as client:
@@ -472,18 +472,16 @@ async def test_a_secret_that_is_also_a_tokens_has_the_rights_of_both() -> None:
 
 
 @pytest.mark.parametrize(("setting", "allowed"), [("false", True), ("true", False)])
-async def test_a_check_of_listing_keys_says_what_listing_them_would(
-    setting: str, allowed: bool
-) -> None:
+async def test_authorize_endpoint_agrees_with_key_listing(setting: str, allowed: bool) -> None:
     agent = guarded(Tokens({"a": "key:r:app/*"}), f"enable_key_list_policy = {setting}")
     async with serving(agent) as client:
-        asked = [{"Resource": "key", "Access": "list", "Segment": "app/"}]
-        (answer,) = (await by(client, "a", "POST", "/v1/internal/acl/authorize", asked)).json
+        queries = [{"Resource": "key", "Access": "list", "Segment": "app/"}]
+        (answer,) = (await by(client, "a", "POST", "/v1/internal/acl/authorize", queries)).json
         listed = await by(client, "a", "GET", "/v1/kv/app/?keys")
         assert (answer["Allow"], listed.status != 403) == (allowed, allowed)
 
 
-async def test_an_agents_own_tokens_are_guarded_before_access_control_is_enforced() -> None:
+async def test_setting_agent_tokens_requires_permission_even_without_enforcement() -> None:
     tokens = Tokens({"root": "agent:w:*", "anonymous": ""})
     agent = guarded(tokens)
     own = agent.judge.tokens
@@ -496,7 +494,7 @@ async def test_an_agents_own_tokens_are_guarded_before_access_control_is_enforce
         assert (await by(client, "root", "PUT", path, body)).status == 200
 
 
-async def test_a_query_names_its_token_by_accessor_and_runs_with_it() -> None:
+async def test_prepared_query_stores_its_token_by_accessor_and_executes_with_it() -> None:
     tokens = Tokens({
         "see": "node:r:* service:r:*", "own": "query:w:*", "root": "acl:w",
         "anonymous": "",
@@ -510,13 +508,15 @@ async def test_a_query_names_its_token_by_accessor_and_runs_with_it() -> None:
         assert row.record.token == "accessor:of-see"
         assert len((await client.get("/v1/query/q/execute")).json["Nodes"]) == 1
         # A token with `acl:write` can read every prepared query.
-        shown = [await by(client, one, "GET", f"/v1/query/{query_id}") for one in ("own", "root")]
-        assert [one.json[0]["Token"] for one in shown] == ["<hidden>", "see"]
+        shown = [
+            await by(client, secret, "GET", f"/v1/query/{query_id}") for secret in ("own", "root")
+        ]
+        assert [response.json[0]["Token"] for response in shown] == ["<hidden>", "see"]
         taken = {**body, "Token": "accessor:of-root"}
         assert (await by(client, "own", "PUT", f"/v1/query/{query_id}", taken)).status == 403
 
 
-async def test_while_no_server_can_judge_doctor_tells_of_the_agent_and_others_name_a_way() -> None:
+async def test_without_servers_doctor_works_and_errors_suggest_agent_master() -> None:
     tokens = Tokens({"root": "agent:r:* node:r:*"}, slow=("root",))
     agent = guarded(tokens, 'tokens { agent_master = "own" }')
     agent.facts = Facts(node="n1", agent=AgentFacts(clock_drift_s=9.0))
@@ -525,16 +525,16 @@ async def test_while_no_server_can_judge_doctor_tells_of_the_agent_and_others_na
         for secret in ("root", "who knows"):
             answer = await by(client, secret, "GET", "/v1/agent/doctor")
             assert (answer.status, answer.json["Members"]) == (200, [])
-            about_itself, way_out = answer.json["Problems"]
+            about_itself, hint = answer.json["Problems"]
             assert "its clock" in about_itself
-            assert "agent_master" in way_out
+            assert "agent_master" in hint
             refused = await by(client, secret, "GET", "/v1/agent/members")
             assert refused.status == 500
             assert "agent_master" in refused.text
         assert (await by(client, "own", "GET", "/v1/agent/members")).status == 200
 
 
-async def test_who_declared_a_node_failed_is_not_named_to_who_may_not_see_that_one() -> None:
+async def test_why_hides_the_unreadable_node_that_declared_a_failure() -> None:
     agent = guarded(Tokens({"some": "node:r:x", "all": "node:r:*"}))
     step = StateChange(5.0, Step.FAILED, MemberName("payroll"), Reason.TIMEOUT, Incarnation(1))
     agent.insight.standings["x"] = MemberStatusReport(None, ((0.0, step),))
@@ -545,17 +545,17 @@ async def test_who_declared_a_node_failed_is_not_named_to_who_may_not_see_that_o
             assert ("payroll" in answer.text) is sees
 
 
-async def test_peers_are_compared_before_the_eyes_of_who_may_see_them() -> None:
+async def test_consistency_report_omits_unreadable_peers() -> None:
     tokens = Tokens({"some": "agent:r:* node:r:x", "all": "agent:r:* node:r:*"})
     agent = guarded(tokens)
     agent.consistency.peers = tuple(PeerReport(name, True, 1, 1, 0, ()) for name in ("x", "y"))
     async with serving(agent) as client:
         for secret, names in (("some", ["x"]), ("all", ["x", "y"])):
             found = (await by(client, secret, "GET", "/v1/agent/consistency")).json
-            assert [one["Node"] for one in found["Peers"]] == names
+            assert [peer["Node"] for peer in found["Peers"]] == names
 
 
-async def test_an_overview_tells_each_token_of_what_it_may_see_and_no_other() -> None:
+async def test_cached_overview_is_not_shared_between_tokens_with_different_access() -> None:
     agent = guarded(Tokens({"a": "service:r:web node:r:*", "b": "service:r:pay* node:r:*"}))
     external(agent, "n2", "web", "pay", "payroll")
     owner = ExternalNode("n2")

@@ -42,14 +42,14 @@ async def create(client: Client, **definition: object) -> str:
 async def nodes(client: Client, path: str) -> list[str]:
     answer = await client.get(path)
     assert answer.status == 200, answer.text
-    return [one["Node"]["Node"] for one in answer.json["Nodes"]]
+    return [instance["Node"]["Node"] for instance in answer.json["Nodes"]]
 
 
 async def test_a_query_is_stored_listed_replaced_and_removed(client: Client) -> None:
     assert (await client.get("/v1/query")).json == []
     query_id = await create(client, Name="Web")
-    (one,) = (await client.get(f"/v1/query/{query_id}")).json
-    assert one == {
+    (original,) = (await client.get(f"/v1/query/{query_id}")).json
+    assert original == {
         "ID": query_id, "Name": "Web", "Session": "", "Token": "",
         "Template": {"Type": "", "Regexp": "", "RemoveEmptyTags": False},
         "Service": {
@@ -58,16 +58,20 @@ async def test_a_query_is_stored_listed_replaced_and_removed(client: Client) -> 
             "NodeMeta": None, "ServiceMeta": None, "Connect": False,
         },
         "DNS": {"TTL": ""},
-        "CreateIndex": one["CreateIndex"], "ModifyIndex": one["CreateIndex"],
+        "CreateIndex": original["CreateIndex"], "ModifyIndex": original["CreateIndex"],
     }  # fmt: skip
-    assert (await client.get("/v1/query")).json == [one]
+    assert (await client.get("/v1/query")).json == [original]
     body = {"ID": "other", "Name": "web", "Service": {"Service": "db", "Tags": []}}
     replaced = await client.put(f"/v1/query/{query_id}", json=body)
     assert (replaced.status, replaced.body) == (200, b"")
-    (two,) = (await client.get("/v1/query")).json
-    assert (two["ID"], two["Name"], two["Service"]["Service"]) == (query_id, "web", "db")
-    assert two["Service"]["Tags"] == []
-    assert two["CreateIndex"] == one["CreateIndex"] < two["ModifyIndex"]
+    (updated,) = (await client.get("/v1/query")).json
+    assert (updated["ID"], updated["Name"], updated["Service"]["Service"]) == (
+        query_id,
+        "web",
+        "db",
+    )
+    assert updated["Service"]["Tags"] == []
+    assert updated["CreateIndex"] == original["CreateIndex"] < updated["ModifyIndex"]
     assert (await client.call("DELETE", f"/v1/query/{query_id}")).body == b""
     gone = await client.get(f"/v1/query/{query_id}")
     assert (gone.status, gone.text) == (404, "Query not found")
@@ -122,7 +126,7 @@ async def test_a_query_is_stored_listed_replaced_and_removed(client: Client) -> 
          "65536 bytes"),
     ],
 )  # fmt: skip
-async def test_what_makes_no_sense_is_refused(
+async def test_invalid_query_definition_is_rejected(
     client: Client, agent: FakeAgent, definition: dict[str, object], status: int, text: str
 ) -> None:
     body = {"Name": "q", "Service": WEB} | definition
@@ -131,7 +135,7 @@ async def test_what_makes_no_sense_is_refused(
     assert len(agent.view.queries) == 0
 
 
-async def test_a_name_is_given_away_once_in_any_letter_case(client: Client) -> None:
+async def test_query_names_are_unique_ignoring_case(client: Client) -> None:
     query_id = await create(client, Name="Web")
     for name, what in (("wEB", "name"), (query_id, "ID")):
         answer = await client.call("POST", "/v1/query", json={"Name": name, "Service": WEB})
@@ -142,7 +146,7 @@ async def test_a_name_is_given_away_once_in_any_letter_case(client: Client) -> N
     assert answer.text == "a query template with an empty name already exists"
 
 
-async def test_a_query_without_its_name_says_who_has_it_and_is_executed_by_its_id(
+async def test_query_that_lost_its_name_reports_the_holder_and_executes_by_id(
     client: Client, agent: FakeAgent
 ) -> None:
     add_instance(agent, 1)
@@ -151,14 +155,14 @@ async def test_a_query_without_its_name_says_who_has_it_and_is_executed_by_its_i
     assert row is not None
     # Simulate the same name being assigned on the other side of a network partition.
     agent.change(ExternalNode(""), replace(row.record, name="web"))
-    held = {one["ID"]: one.get("NameHeldBy") for one in (await client.get("/v1/query")).json}
+    held = {query["ID"]: query.get("NameHeldBy") for query in (await client.get("/v1/query")).json}
     assert held == {first: None, other: first}
     assert await nodes(client, f"/v1/query/{other}/execute") == ["node1"]
     explained = (await client.get("/v1/query/web/explain")).json
     assert explained["Query"]["ID"] == first
 
 
-async def test_executing_leaves_out_critical_instances_and_says_where_they_are(
+async def test_execute_omits_critical_instances_and_reports_the_datacenter(
     client: Client, agent: FakeAgent
 ) -> None:
     for number, status in ((1, "passing"), (2, "warning"), (3, "critical")):
@@ -170,11 +174,13 @@ async def test_executing_leaves_out_critical_instances_and_says_where_they_are(
         "Service": "web", "DNS": {"TTL": "9s"}, "Datacenter": "dc1", "Failovers": 0,
         "Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLevel": "leader",
     }  # fmt: skip
-    assert sorted(one["Node"]["Node"] for one in found) == ["node1", "node2"]
-    assert {check["CheckID"] for one in found for check in one["Checks"]} == {"c1", "c2"}
+    assert sorted(instance["Node"]["Node"] for instance in found) == ["node1", "node2"]
+    assert {check["CheckID"] for instance in found for check in instance["Checks"]} == {"c1", "c2"}
     # As in Consul, where only the health endpoints return an empty list here.
-    assert [one["Service"]["Tags"] for one in found] == [None, None]
-    assert {str(check["ServiceTags"]) for one in found for check in one["Checks"]} == {"None"}
+    assert [instance["Service"]["Tags"] for instance in found] == [None, None]
+    assert {str(check["ServiceTags"]) for instance in found for check in instance["Checks"]} == {
+        "None"
+    }
     assert sorted(await nodes(client, f"/v1/query/{query_id}/execute")) == ["node1", "node2"]
     assert len(await nodes(client, "/v1/query/web/execute?limit=1")) == 1
     assert await nodes(client, "/v1/query/web/execute?connect=1") == []
@@ -183,7 +189,7 @@ async def test_executing_leaves_out_critical_instances_and_says_where_they_are(
     await client.put("/v1/agent/service/register", json=sidecar)
     answer = await client.get("/v1/query/web/execute?connect=1")
     assert answer.json["Service"] == "web"
-    assert [one["Service"]["Service"] for one in answer.json["Nodes"]] == ["web-proxy"]
+    assert [instance["Service"]["Service"] for instance in answer.json["Nodes"]] == ["web-proxy"]
 
 
 @pytest.mark.parametrize(
@@ -210,7 +216,7 @@ async def test_a_query_selects_by_health_tags_and_metadata(
     assert sorted(await nodes(client, "/v1/query/q/execute")) == expected
 
 
-async def test_near_puts_a_node_first_and_the_client_may_choose_another(
+async def test_near_sorts_a_node_first_and_can_be_overridden(
     client: Client, agent: FakeAgent
 ) -> None:
     for number in range(1, 6):
@@ -231,7 +237,7 @@ async def test_near_puts_a_node_first_and_the_client_may_choose_another(
     assert forwarded.json["Nodes"][0]["Node"]["Node"] == "node4"
 
 
-async def test_the_order_is_random_without_nearness(client: Client, agent: FakeAgent) -> None:
+async def test_order_is_random_without_near(client: Client, agent: FakeAgent) -> None:
     for number in range(1, 4):
         add_instance(agent, number)
     await create(client)
@@ -281,21 +287,21 @@ async def test_a_template_is_executed_by_names_and_not_by_its_id(
         ("PUT", "/v1/query", 405, "method PUT not allowed"),
     ],
 )  # fmt: skip
-async def test_what_is_not_there_or_not_allowed(
+async def test_invalid_query_requests_fail_with_consul_errors(
     client: Client, method: str, path: str, status: int, text: str
 ) -> None:
     answer = await client.call(method, path)
     assert (answer.status, answer.text) == (status, text)
 
 
-async def test_a_query_bound_to_a_session_needs_no_name_and_a_store_that_answers(
+async def test_session_bound_query_needs_a_leader_but_no_name(
     client: Client, agent: FakeAgent
 ) -> None:
-    made = await client.put("/v1/session/create", json={"NodeChecks": []})
-    session = made.json["ID"]
+    created = await client.put("/v1/session/create", json={"NodeChecks": []})
+    session = created.json["ID"]
     query_id = await create(client, Name="", Session=session)
-    (one,) = (await client.get(f"/v1/query/{query_id}")).json
-    assert (one["Session"], one["Name"]) == (session, "")
+    (query,) = (await client.get(f"/v1/query/{query_id}")).json
+    assert (query["Session"], query["Name"]) == (session, "")
     agent.store.failure = NoLeaderError()
     body = {"Name": "b", "Service": WEB, "Session": session}
     answer = await client.call("POST", "/v1/query", json=body)
@@ -304,7 +310,7 @@ async def test_a_query_bound_to_a_session_needs_no_name_and_a_store_that_answers
     await create(client, Name="c")
 
 
-async def test_nothing_is_stored_while_our_name_is_not_ours(
+async def test_query_is_not_stored_during_a_node_name_conflict(
     client: Client, agent: FakeAgent
 ) -> None:
     agent.failure = NameReservedError("n1", "other")
@@ -313,7 +319,7 @@ async def test_nothing_is_stored_while_our_name_is_not_ours(
     assert len(agent.view.queries) == 0
 
 
-async def test_a_preview_answers_and_stores_nothing(client: Client, agent: FakeAgent) -> None:
+async def test_preview_executes_without_storing(client: Client, agent: FakeAgent) -> None:
     add_instance(agent, 1)
     add_instance(agent, 2, tags=("v2",))
 
@@ -323,7 +329,7 @@ async def test_a_preview_answers_and_stores_nothing(client: Client, agent: FakeA
         return answer.json
 
     found = await preview("", Service=WEB | {"Tags": ["v2"]})
-    assert [one["Node"]["Node"] for one in found["Nodes"]] == ["node2"]
+    assert [instance["Node"]["Node"] for instance in found["Nodes"]] == ["node2"]
     template = {"Type": "name_prefix_match", "Regexp": "^x-(.*)$"}
     found = await preview("x-web", Name="x-", Template=template, Service={"Service": "${match(1)}"})
     assert len(found["Nodes"]) == 2
@@ -337,14 +343,14 @@ async def test_a_preview_answers_and_stores_nothing(client: Client, agent: FakeA
 async def test_targets_are_shown_as_they_were_given(client: Client) -> None:
     failover = {"Targets": [{"Datacenter": "dc2", "Peer": ""}, {"Datacenter": "dc3"}]}
     query_id = await create(client, Service={"Service": "web", "Failover": failover})
-    (one,) = (await client.get(f"/v1/query/{query_id}")).json
-    assert one["Service"]["Failover"] == {
+    (query,) = (await client.get(f"/v1/query/{query_id}")).json
+    assert query["Service"]["Failover"] == {
         "NearestN": 0, "Datacenters": None,
         "Targets": [{"Datacenter": "dc2"}, {"Datacenter": "dc3"}],
     }  # fmt: skip
 
 
-async def test_what_the_disk_refuses_is_an_error_and_in_force(
+async def test_disk_failure_returns_an_error_but_the_write_stays_in_effect(
     client: Client, agent: FakeAgent
 ) -> None:
     agent.disk_failure = StorageError("cannot write: disk full")
@@ -359,25 +365,25 @@ async def test_what_the_disk_refuses_is_an_error_and_in_force(
     assert (answer.status, answer.text) == (500, "cannot write: disk full")
 
 
-async def test_instances_of_another_data_center_are_shown_with_it(
+async def test_failover_result_reports_the_remote_datacenter(
     client: Client, agent: FakeAgent
 ) -> None:
-    there = FakeAgent()
-    add_instance(there, 7, tagged_addresses={"wan": TaggedAddress("198.51.100.7", 80)})
+    remote = FakeAgent()
+    add_instance(remote, 7, tagged_addresses={"wan": TaggedAddress("198.51.100.7", 80)})
 
-    class Elsewhere:
+    class FakeFailover:
         async def execute(self, query: QueryRecord, *, limit: int, token: str) -> QueryResult:
             assert (limit, token) == (3, "")
-            return QueryResult(query, "dc2", there.view.service("web"), 2)
+            return QueryResult(query, "dc2", remote.view.service("web"), 2)
 
         async def execute_named(self, *_: object, **__: object) -> QueryResult:
             raise AssertionError("not by name")
 
-    agent.queries.failover = Elsewhere()
+    agent.queries.failover = FakeFailover()
     await create(client, Service={"Service": "web", "Failover": {"NearestN": 2}})
     answer = (await client.get("/v1/query/q/execute?limit=3")).json
     assert (answer["Datacenter"], answer["Failovers"]) == ("dc2", 2)
-    assert [one["Node"]["Node"] for one in answer["Nodes"]] == ["node7"]
+    assert [instance["Node"]["Node"] for instance in answer["Nodes"]] == ["node7"]
     assert answer["Nodes"][0]["Service"]["Address"] == ""
     agent.config = config(hcl="translate_wan_addrs = true")
     answer = (await client.get("/v1/query/q/execute?limit=3")).json
@@ -395,9 +401,7 @@ async def test_instances_of_another_data_center_are_shown_with_it(
         ("/v1/query/x/explain", "GET"),
     ],
 )
-async def test_methods_of_a_query_are_told_as_consul_tells_them(
-    client: Client, path: str, allowed: str
-) -> None:
+async def test_allow_header_matches_consul(client: Client, path: str, allowed: str) -> None:
     answer = await client.call("POST", path)
     assert (answer.status, answer.headers["Allow"]) == (405, allowed)
     answer = await client.call("OPTIONS", path)
@@ -405,7 +409,7 @@ async def test_methods_of_a_query_are_told_as_consul_tells_them(
     assert answer.json == {}
 
 
-async def test_an_instance_without_checks_has_null_in_their_place(client: Client) -> None:
+async def test_instance_without_checks_has_null_checks(client: Client) -> None:
     body = {"Node": "plain", "Address": "10.1.0.1", "Service": {"Service": "bare"}}
     assert (await client.put("/v1/catalog/register", json=body)).status == 200
     query = {"Service": {"Service": "bare"}}

@@ -18,7 +18,7 @@ from tests.svcmesh.api.client import all_endpoints, http_api, serving
 from tests.svcmesh.api.fakes import FakeAgent
 
 # Consul's own routes under /v1/, which the svcmesh manual does not have to list.
-CONSULS = """
+CONSUL_ROUTES = """
     acl/auth-method acl/auth-methods acl/binding-rule acl/binding-rules acl/bootstrap acl/clone
     acl/create acl/destroy acl/info acl/list acl/login acl/logout acl/policies acl/policy
     acl/policy/name acl/replication acl/role acl/role/name acl/roles acl/rules/translate acl/token
@@ -39,7 +39,7 @@ CONSULS = """
 """
 
 
-async def test_an_endpoint_is_found_by_the_first_request_of_all() -> None:
+async def test_every_endpoint_is_found_on_the_first_request() -> None:
     agent = FakeAgent()
     for method, path in all_endpoints():
         router = http_api(agent).endpoints.router
@@ -50,24 +50,25 @@ async def test_an_endpoint_is_found_by_the_first_request_of_all() -> None:
         assert route.path == path
 
 
-def test_every_area_is_in_a_list() -> None:
+def test_every_endpoint_module_is_registered() -> None:
     modules = [
-        import_module(f"{api.__name__}.{one.name}") for one in pkgutil.iter_modules(api.__path__)
+        import_module(f"{api.__name__}.{module.name}")
+        for module in pkgutil.iter_modules(api.__path__)
     ]
     areas = {module for module in modules if hasattr(module, "add_routes")}
     listed = {*AREAS, kv, *(import_module(f"{api.__name__}.{name}") for name in SELDOM)}
     assert areas - listed == set(), "add it to AREAS or LAZY_AREAS in svcmesh/api/routes.py"
 
 
-def test_the_manual_has_what_consul_does_not_have() -> None:
+def test_manual_documents_every_route_that_consul_lacks() -> None:
     manual = (Path(__file__).parents[3] / "docs/api.md").read_text()
-    ours = {path.rstrip("/") for _, path in all_endpoints()}
-    ours -= {f"/v1/{path}" for path in CONSULS.split()}
-    missing = {path for path in ours if not re.search(rf"{path}(?![\w-])", manual)}
+    routes = {path.rstrip("/") for _, path in all_endpoints()}
+    routes -= {f"/v1/{path}" for path in CONSUL_ROUTES.split()}
+    missing = {path for path in routes if not re.search(rf"{path}(?![\w-])", manual)}
     assert missing == set(), "add it to docs/api.md"
 
 
-async def test_what_is_seldom_asked_for_is_loaded_beside_the_event_loop(
+async def test_lazy_endpoint_module_is_imported_in_a_worker_thread(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     name, threads = "svcmesh.api.txn", list[threading.Thread]()
@@ -82,12 +83,12 @@ async def test_what_is_seldom_asked_for_is_loaded_beside_the_event_loop(
     monkeypatch.setattr(sys, "meta_path", [Finder, *sys.meta_path])
     async with serving(FakeAgent()) as client:
         answers = await asyncio.gather(*(client.put("/v1/txn", []) for _ in range(3)))
-    assert [one.status for one in answers] == [200] * 3
+    assert [response.status for response in answers] == [200] * 3
     assert threads
     assert threading.main_thread() not in threads
 
 
-async def test_an_agent_whose_files_were_replaced_says_so_until_it_is_restarted(
+async def test_failed_lazy_import_asks_for_a_restart(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # Simulate an upgrade that removed the module.

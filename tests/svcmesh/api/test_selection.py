@@ -49,20 +49,20 @@ async def listed(client: Client, path: str) -> str:
 
 
 @pytest.mark.parametrize("path", LISTS)
-async def test_near_a_node_the_nearest_comes_first(path: str) -> None:
+async def test_near_sorts_by_distance(path: str) -> None:
     async with serving(with_nodes()) as client:
         assert await listed(client, f"{path}?near=b") == "bcad"
         assert await listed(client, f"{path}?near=A") == "acbd"
 
 
 @pytest.mark.parametrize("near", ["d", "nobody", "_agent"])
-async def test_near_where_nobody_knows_nothing_moves(near: str) -> None:
+async def test_near_a_node_without_a_coordinate_keeps_the_order(near: str) -> None:
     async with serving(with_nodes()) as client:
         for path in LISTS:
             assert await listed(client, f"{path}?near={near}") == "abcd"
 
 
-async def test_near_follows_the_agents_own_place_without_waking_a_query() -> None:
+async def test_near_agent_tracks_its_coordinate_without_waking_queries() -> None:
     agent = with_nodes()
     async with serving(agent) as client:
         for x, order in ((0.0, "bcad"), (0.4, "acbd")):
@@ -77,7 +77,7 @@ async def test_near_follows_the_agents_own_place_without_waking_a_query() -> Non
 
 
 @pytest.mark.parametrize("path", LISTS)
-async def test_node_meta_chooses_nodes(path: str) -> None:
+async def test_node_meta_selects_nodes(path: str) -> None:
     async with serving(with_nodes()) as client:
         assert await listed(client, f"{path}?node-meta=even:yes") == "bd"
         assert await listed(client, f"{path}?node-meta=even:yes&node-meta=x:y") == ""
@@ -97,7 +97,7 @@ async def test_node_meta_chooses_nodes(path: str) -> None:
         ("health/node/c", "Status+==+passing", ""),
     ],
 )  # fmt: skip
-async def test_a_filter_chooses_rows(path: str, expression: str, nodes: str) -> None:
+async def test_filter_selects_rows(path: str, expression: str, nodes: str) -> None:
     async with serving(with_nodes()) as client:
         assert await listed(client, f"{path}?filter={expression}") == nodes
 
@@ -125,7 +125,7 @@ PROXY = {
         ("native", "{}Connect.Native == true"),
     ],
 )
-async def test_a_filter_chooses_members_of_the_service_mesh(found: str, expression: str) -> None:
+async def test_filter_selects_service_mesh_fields(found: str, expression: str) -> None:
     async with serving(FakeAgent()) as client:
         for body in ({"Name": "plain"}, {"Name": "native", "Connect": {"Native": True}}, PROXY):
             assert (await client.put("/v1/agent/service/register", json=body)).status == 200
@@ -138,7 +138,7 @@ async def test_a_filter_chooses_members_of_the_service_mesh(found: str, expressi
             assert len(answer.json) == 1, path
 
 
-async def test_a_filter_of_one_node_chooses_its_services() -> None:
+async def test_filter_on_a_node_selects_its_services() -> None:
     async with serving(with_nodes()) as client:
         for path, none in (("node", {}), ("node-services", [])):
             answer = await client.get(f"/v1/catalog/{path}/a?filter=Service+==+db")
@@ -149,7 +149,7 @@ async def test_a_filter_of_one_node_chooses_its_services() -> None:
 
 @pytest.mark.parametrize("path", [*LISTS, "catalog/node/a", "catalog/connect/web",
                                   "health/connect/web", "health/node/none"])  # fmt: skip
-async def test_a_wrong_filter_is_a_server_error_as_in_consul(path: str) -> None:
+async def test_invalid_filter_is_a_server_error_as_in_consul(path: str) -> None:
     async with serving(with_nodes()) as client:
         answer = await client.get(f"/v1/{path}?filter=Nope+==+1")
         assert (answer.status, answer.text) == (500, f'{CANNOT}Selector "Nope" is not valid')
@@ -157,7 +157,7 @@ async def test_a_wrong_filter_is_a_server_error_as_in_consul(path: str) -> None:
         assert answer.text.startswith(f"{CANNOT}1:5 (4): no match found")
 
 
-async def test_filter_and_passing_and_tag_hold_together() -> None:
+async def test_filter_passing_and_tag_are_combined() -> None:
     async with serving(with_nodes()) as client:
         path = "health/service/web?passing&filter=Node.Meta.even+==+yes"
         assert await listed(client, path) == "b"

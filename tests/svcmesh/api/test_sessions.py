@@ -12,9 +12,9 @@ from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent, config
 
 
-async def test_a_session_is_made_renewed_and_ended(client: Client, agent: FakeAgent) -> None:
-    made = await client.put("/v1/session/create", json={"Name": "s", "TTL": "30s"})
-    session_id = made.json["ID"]
+async def test_session_is_created_renewed_and_destroyed(client: Client, agent: FakeAgent) -> None:
+    created = await client.put("/v1/session/create", json={"Name": "s", "TTL": "30s"})
+    session_id = created.json["ID"]
     (shown,) = (await client.get(f"/v1/session/info/{session_id}")).json
     assert (shown["Node"], shown["NodeChecks"], shown["LockDelay"]) == (
         "n1", ["serfHealth"], 15_000_000_000,
@@ -50,7 +50,7 @@ async def test_a_session_is_made_renewed_and_ended(client: Client, agent: FakeAg
         ({"LockDelay": 2**70}, 400),
     ],
 )
-async def test_a_session_that_consul_refuses_is_refused(
+async def test_invalid_session_is_rejected_as_in_consul(
     client: Client, agent: FakeAgent, body: object, status: int
 ) -> None:
     assert (await client.put("/v1/session/create", json=body)).status == status
@@ -75,14 +75,14 @@ async def test_a_session_that_consul_refuses_is_refused(
         ({"NodeChecks": [], "Checks": ["mem"]}, [], None),
     ],
 )
-async def test_checks_that_end_a_session_are_read_and_shown_in_the_two_fields_of_consul(
+async def test_node_checks_and_legacy_checks_fields_match_consul(
     client: Client, agent: FakeAgent, body: object, bound: list[str], older: list[str] | None
 ) -> None:
     for name in ("mem", "disk"):
         check = CheckRecord(id=name, name=name, status="passing")
         agent.change(OwnNode(NodeId(NODE_ID)), check)
-    made = await client.put("/v1/session/create", json=body)
-    (shown,) = (await client.get(f"/v1/session/info/{made.json['ID']}")).json
+    created = await client.put("/v1/session/create", json=body)
+    (shown,) = (await client.get(f"/v1/session/info/{created.json['ID']}")).json
     assert (shown["NodeChecks"], shown.get("Checks")) == (bound, older)
 
 
@@ -90,21 +90,21 @@ async def test_checks_that_end_a_session_are_read_and_shown_in_the_two_fields_of
     ("given", "delay_ns"),
     [("1m", 60 * 10**9), (5, 5 * 10**9), (1.9, 10**9), (999, 999 * 10**9), (1000, 1000), ([], 0)],
 )
-async def test_a_lock_delay_is_text_or_seconds_or_nanoseconds(
+async def test_lock_delay_is_a_duration_string_seconds_or_nanoseconds(
     client: Client, given: object, delay_ns: int
 ) -> None:
-    made = await client.put("/v1/session/create", json={"LockDelay": given})
-    (shown,) = (await client.get(f"/v1/session/info/{made.json['ID']}")).json
+    created = await client.put("/v1/session/create", json={"LockDelay": given})
+    (shown,) = (await client.get(f"/v1/session/info/{created.json['ID']}")).json
     assert shown["LockDelay"] == delay_ns
 
 
-async def test_a_session_needs_no_body_but_blanks_are_none(client: Client) -> None:
+async def test_session_body_is_optional_but_whitespace_is_invalid(client: Client) -> None:
     assert (await client.put("/v1/session/create")).status == 200
     answer = await client.put("/v1/session/create", data=b" ")
     assert (answer.status, answer.text) == (400, "Request decode failed: EOF")
 
 
-async def test_the_shortest_ttl_is_a_setting() -> None:
+async def test_minimum_ttl_is_configurable() -> None:
     async with serving(FakeAgent(config=replace(config(), session_ttl_min_s=20.0))) as client:
         assert (await client.put("/v1/session/create", json={"TTL": "20s"})).status == 200
         answer = await client.put("/v1/session/create", json={"TTL": "19s"})
@@ -113,7 +113,7 @@ async def test_the_shortest_ttl_is_a_setting() -> None:
 
 
 @pytest.mark.parametrize("query", ["index=x", "wait=x", "ns=team"])
-async def test_a_renewal_with_options_that_make_no_sense_is_refused(
+async def test_renew_with_invalid_options_is_rejected(
     client: Client, agent: FakeAgent, query: str
 ) -> None:
     session_id = (await client.put("/v1/session/create")).json["ID"]
@@ -121,10 +121,10 @@ async def test_a_renewal_with_options_that_make_no_sense_is_refused(
     assert agent.store.renewed == []
 
 
-async def test_the_id_of_a_session_says_when_it_began(client: Client) -> None:
+async def test_session_id_encodes_its_creation_time(client: Client) -> None:
     before_ms = time.time_ns() // 1_000_000
     ids = [(await client.put("/v1/session/create")).json["ID"] for _ in range(2)]
-    one, other = map(UUID, ids)
-    assert (one.version, one.variant) == (7, RFC_4122)
-    assert before_ms <= one.int >> 80 <= other.int >> 80 <= time.time_ns() // 1_000_000
-    assert one != other
+    first, second = map(UUID, ids)
+    assert (first.version, first.variant) == (7, RFC_4122)
+    assert before_ms <= first.int >> 80 <= second.int >> 80 <= time.time_ns() // 1_000_000
+    assert first != second

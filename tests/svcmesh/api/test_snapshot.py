@@ -10,7 +10,7 @@ from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 
 
-async def test_a_snapshot_is_sent_as_it_comes(client: Client, agent: FakeAgent) -> None:
+async def test_snapshot_is_streamed(client: Client, agent: FakeAgent) -> None:
     answer = await client.get("/v1/snapshot?stale")
     assert (answer.status, answer.body, answer.index) == (200, b"onetwo", 7)
     assert answer.headers["Content-Type"] == "application/x-gzip"
@@ -21,9 +21,7 @@ async def test_a_snapshot_is_sent_as_it_comes(client: Client, agent: FakeAgent) 
     assert (answer.status, answer.text) == (500, "No cluster leader")
 
 
-async def test_what_is_restored_is_the_body_whatever_its_size(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_restore_accepts_a_large_body(client: Client, agent: FakeAgent) -> None:
     content = b"x" * 1_000_000
     assert (await client.put("/v1/snapshot", data=content)).status == 200
     assert agent.store.snapshots.restored == [content]
@@ -32,7 +30,9 @@ async def test_what_is_restored_is_the_body_whatever_its_size(
     assert (answer.status, answer.text) == (500, "failed to decompress snapshot: EOF")
 
 
-async def test_another_data_center_is_not_asked(client: Client, agent: FakeAgent) -> None:
+async def test_snapshot_requests_are_not_forwarded_to_other_datacenters(
+    client: Client, agent: FakeAgent
+) -> None:
     agent.wan.found = [DcPlace("dc1", ()), DcPlace("Other", ())]
     assert (await client.get("/v1/snapshot?dc=other")).status == 501
     assert (await client.put("/v1/snapshot?dc=other", data=b"")).status == 501
@@ -40,7 +40,7 @@ async def test_another_data_center_is_not_asked(client: Client, agent: FakeAgent
     assert (unknown.status, unknown.text) == (500, "No path to datacenter")
 
 
-async def test_a_disk_that_has_no_room_for_a_snapshot_is_said(
+async def test_full_disk_during_restore_is_reported(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot.tempfile, "TemporaryFile", lambda: open("/dev/full", "r+b"))  # noqa: SIM115 -- closed by the handler

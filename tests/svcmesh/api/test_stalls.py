@@ -47,7 +47,7 @@ def fill(agent: FakeAgent, in_web: int = 3, on_first: int = SERVICES) -> None:
             for number in range(on_first if node == "n0" else SERVICES)
         ]
         body = NodeRecord(node, "10.0.0.1", "dc1", meta={"rack": "1"})
-        agent.view.apply(added(node, body), *(added(node, one) for one in instances))
+        agent.view.apply(added(node, body), *(added(node, instance) for instance in instances))
     for number in range(CHANGES):
         agent.mesh.seen.own.note("web", f"s{number}", ConnectionStats(1, time.time()))
         agent.changes.add(
@@ -72,19 +72,23 @@ def fill(agent: FakeAgent, in_web: int = 3, on_first: int = SERVICES) -> None:
         "/v1/connect/intentions/seen",
     ],
 )
-def test_the_loop_is_never_away_for_long(target: str) -> None:
-    assert longest_turn(partial(ask, target, 3)) < LINES_MAX
+def test_large_read_does_not_stall_the_loop(target: str) -> None:
+    assert longest_turn(partial(fill_and_get, target, 3)) < LINES_MAX
 
 
-def test_nor_for_the_summary_of_one_large_service() -> None:
-    assert longest_turn(partial(ask, "/v1/internal/ui/services", SERVICES // 2)) < LINES_MAX
+def test_large_service_summary_does_not_stall_the_loop() -> None:
+    assert (
+        longest_turn(partial(fill_and_get, "/v1/internal/ui/services", SERVICES // 2)) < LINES_MAX
+    )
 
 
-def test_nor_for_a_node_with_many_services() -> None:
-    assert longest_turn(partial(ask, "/v1/internal/ui/node/n0", 3, on_first=4000)) < LINES_MAX
+def test_node_with_many_services_does_not_stall_the_loop() -> None:
+    assert (
+        longest_turn(partial(fill_and_get, "/v1/internal/ui/node/n0", 3, on_first=4000)) < LINES_MAX
+    )
 
 
-def test_nor_for_what_hundreds_of_agents_have_refused() -> None:
+def test_denial_reports_of_many_agents_do_not_stall_the_loop() -> None:
     denials = Denials(lambda: 1.0)
     for number in range(SERVICES):
         denials.note(
@@ -104,7 +108,7 @@ def test_nor_for_what_hundreds_of_agents_have_refused() -> None:
 
 
 @pytest.mark.parametrize("target", ["/v1/connect/intentions", "/v1/config/service-intentions"])
-def test_nor_for_thousands_of_intentions(target: str) -> None:
+def test_thousands_of_intentions_do_not_stall_the_loop(target: str) -> None:
     every = [Intention(f"{number}", "web", f"s{number}", "allow") for number in range(2000)]
 
     async def work(watch: Callable[[], None]) -> None:
@@ -117,7 +121,7 @@ def test_nor_for_thousands_of_intentions(target: str) -> None:
     assert longest_turn(work) < LINES_MAX
 
 
-async def ask(
+async def fill_and_get(
     target: str, in_web: int, watch: Callable[[], None], on_first: int = SERVICES
 ) -> None:
     agent = FakeAgent()

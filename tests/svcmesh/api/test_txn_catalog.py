@@ -29,64 +29,66 @@ def key(verb: str, name: str, **more: object) -> Operation:
     return {"KV": {"Verb": verb, "Key": name, "Value": value, **more}}
 
 
-WHOLE = [
+SET_ALL = [
     node("set", Address="10.0.0.1"),
     service("set", ID="w-1", Service="w", Tags=["a"], Port=5),
     check("set", CheckID="c", Name="c", Status="passing", ServiceID="w-1"),
 ]
 
 
-async def done(client: Client, *operations: Operation) -> list[dict[str, Any]]:
+async def commit(client: Client, *operations: Operation) -> list[dict[str, Any]]:
     answer = await client.put("/v1/txn", json=list(operations))
     assert answer.status == 200, answer.body
     results: list[dict[str, Any]] = answer.json["Results"]
     return results
 
 
-async def refused(client: Client, *operations: Operation) -> list[int]:
+async def failed_positions(client: Client, *operations: Operation) -> list[int]:
     answer = await client.put("/v1/txn", json=list(operations))
     assert answer.status == 409, answer.body
     assert answer.json["Results"] is None
     return [error["OpIndex"] for error in answer.json["Errors"]]
 
 
-async def test_a_node_its_service_and_check_are_made_and_read_in_the_order_asked(
+async def test_node_service_and_check_are_created_and_read_in_order(
     client: Client,
 ) -> None:
-    made = await done(client, *WHOLE)
-    assert [next(iter(each)) for each in made] == ["Node", "Service", "Check"]
+    created = await commit(client, *SET_ALL)
+    assert [next(iter(result)) for result in created] == ["Node", "Service", "Check"]
     (entry,) = (await client.get("/v1/health/service/w?passing")).json
     assert entry["Checks"][0]["ServiceTags"] == ["a"]
     read = await client.put(
         "/v1/txn", json=[check("get", CheckID="c"), node("get"), service("get", ID="w-1")]
     )
-    assert read.json["Results"] == [made[2], made[0], made[1]]
+    assert read.json["Results"] == [created[2], created[0], created[1]]
     assert read.headers["X-Consul-KnownLeader"] == "true"
 
 
-async def test_a_check_is_of_the_type_that_was_given_or_of_none(client: Client) -> None:
+async def test_check_type_is_empty_unless_given(client: Client) -> None:
     definition = {"HTTP": "http://a", "Interval": "5s"}
     put = check("set", CheckID="d", Name="d", Definition=definition)
-    *_, made = await done(client, *WHOLE, put)
-    assert made["Check"]["Type"] == ""
+    *_, created = await commit(client, *SET_ALL, put)
+    assert created["Check"]["Type"] == ""
     put["Check"]["Check"]["Type"] = "http"
-    (made,) = await done(client, put)
-    assert made["Check"]["Type"] == "http"
+    (created,) = await commit(client, put)
+    assert created["Check"]["Type"] == "http"
 
 
-async def test_operations_see_what_those_before_them_leave(client: Client) -> None:
-    await done(client, *WHOLE)
-    assert await refused(client, node("delete"), service("set", Service="x")) == [1]
-    assert await refused(client, service("delete", Service="w", ID="w-1"), WHOLE[2]) == [1]
+async def test_operations_see_the_effects_of_earlier_operations(client: Client) -> None:
+    await commit(client, *SET_ALL)
+    assert await failed_positions(client, node("delete"), service("set", Service="x")) == [1]
+    assert await failed_positions(client, service("delete", Service="w", ID="w-1"), SET_ALL[2]) == [
+        1
+    ]
     assert len((await client.get("/v1/health/service/w")).json) == 1
 
 
-async def test_deleting_a_node_takes_services_and_checks_along(client: Client) -> None:
-    await done(client, *WHOLE)
-    assert await done(client, node("delete")) == []
+async def test_deleting_a_node_removes_its_services_and_checks(client: Client) -> None:
+    await commit(client, *SET_ALL)
+    assert await commit(client, node("delete")) == []
     assert (await client.get("/v1/catalog/service/w")).json == []
     assert (await client.get("/v1/catalog/node/out")).json is None
-    assert await done(client, node("delete"), check("delete", CheckID="c")) == []
+    assert await commit(client, node("delete"), check("delete", CheckID="c")) == []
 
 
 @pytest.mark.parametrize(
@@ -100,25 +102,25 @@ async def test_deleting_a_node_takes_services_and_checks_along(client: Client) -
         (check("delete-cas", CheckID="c"), "Check"),
     ],
 )
-async def test_a_compared_write_needs_the_index_that_is_there(
+async def test_check_and_set_requires_the_current_index(
     client: Client, operation: Operation, kind: str
 ) -> None:
-    made = {next(iter(each)): each for each in await done(client, *WHOLE)}
-    right = made[kind][kind]["ModifyIndex"]
+    created = {next(iter(result)): result for result in await commit(client, *SET_ALL)}
+    right = created[kind][kind]["ModifyIndex"]
     body = operation[kind][kind]
     for wrong in (0, right - 1, right + 1):
         stale = {kind: {**operation[kind], kind: {**body, "ModifyIndex": wrong}}}
-        assert await refused(client, stale) == [0]
+        assert await failed_positions(client, stale) == [0]
     fresh = {kind: {**operation[kind], kind: {**body, "ModifyIndex": right}}}
-    await done(client, fresh)
+    await commit(client, fresh)
     # A repeat fails, because the record has now been modified or deleted.
-    assert await refused(client, fresh) == [0]
+    assert await failed_positions(client, fresh) == [0]
 
 
-async def test_index_zero_means_not_there_yet(client: Client) -> None:
+async def test_cas_index_zero_requires_a_missing_record(client: Client) -> None:
     new = node("cas", Address="10.0.0.1", ModifyIndex=0)
-    await done(client, new)
-    assert await refused(client, new) == [0]
+    await commit(client, new)
+    assert await failed_positions(client, new) == [0]
 
 
 @pytest.mark.parametrize(
@@ -138,39 +140,39 @@ async def test_index_zero_means_not_there_yet(client: Client) -> None:
         check("get", CheckID="none"),
     ],
 )
-async def test_one_that_fails_is_named_and_neither_keys_nor_catalog_change(
+async def test_failed_operation_is_reported_and_nothing_changes(
     client: Client, agent: FakeAgent, operation: Operation
 ) -> None:
-    await done(client, node("set", Address="10.0.0.1"))
+    await commit(client, node("set", Address="10.0.0.1"))
     before = (await client.get("/v1/catalog/nodes")).json
-    assert await refused(client, key("set", "a"), node("set", "more"), operation) == [2]
+    assert await failed_positions(client, key("set", "a"), node("set", "more"), operation) == [2]
     assert len(agent.store.state.keys) == 0
     assert (await client.get("/v1/catalog/nodes")).json == before
 
 
-async def test_keys_that_are_refused_leave_the_catalog_alone(client: Client) -> None:
+async def test_failed_kv_operation_leaves_the_catalog_unchanged(client: Client) -> None:
     stale = key("cas", "a", Index=99)
-    assert await refused(client, WHOLE[0], key("set", "b"), stale) == [2]
+    assert await failed_positions(client, SET_ALL[0], key("set", "b"), stale) == [2]
     assert (await client.get("/v1/catalog/node/out")).json is None
 
 
-async def test_keys_and_catalog_show_their_results_in_the_order_asked(client: Client) -> None:
-    await done(client, key("set", "t/1"), key("set", "t/2"))
-    results = await done(
-        client, key("set", "a"), WHOLE[0], key("get-tree", "t/"), WHOLE[1], key("delete", "a")
+async def test_kv_and_catalog_results_are_in_operation_order(client: Client) -> None:
+    await commit(client, key("set", "t/1"), key("set", "t/2"))
+    results = await commit(
+        client, key("set", "a"), SET_ALL[0], key("get-tree", "t/"), SET_ALL[1], key("delete", "a")
     )
-    names = [(kind, each.get("Key")) for one in results for kind, each in one.items()]
+    names = [(kind, record.get("Key")) for result in results for kind, record in result.items()]
     assert names == [
         ("KV", "a"), ("Node", None), ("KV", "t/1"), ("KV", "t/2"), ("Service", None),
     ]  # fmt: skip
-    two = [key("get-tree", "t/"), key("get-tree", "a"), WHOLE[0]]
+    two = [key("get-tree", "t/"), key("get-tree", "a"), SET_ALL[0]]
     assert (await client.put("/v1/txn", json=two)).status == 400
 
 
-async def test_the_catalog_alone_needs_no_leader(client: Client, agent: FakeAgent) -> None:
+async def test_catalog_only_transaction_needs_no_leader(client: Client, agent: FakeAgent) -> None:
     agent.store.failure = NoLeaderError()
-    await done(client, *WHOLE)
-    assert (await client.put("/v1/txn", json=[*WHOLE, key("set", "a")])).status == 500
+    await commit(client, *SET_ALL)
+    assert (await client.put("/v1/txn", json=[*SET_ALL, key("set", "a")])).status == 500
 
 
 @pytest.mark.parametrize(
@@ -184,14 +186,12 @@ async def test_the_catalog_alone_needs_no_leader(client: Client, agent: FakeAgen
         {"Session": {"Verb": "delete"}},
     ],
 )
-async def test_what_cannot_be_decoded_is_the_callers_fault(
-    client: Client, operation: Operation
-) -> None:
+async def test_undecodable_operation_returns_400(client: Client, operation: Operation) -> None:
     assert (await client.put("/v1/txn", json=[operation])).status == 400
 
 
 async def test_a_check_may_be_deleted_by_its_name_but_not_read(client: Client) -> None:
-    await done(client, *WHOLE)
-    assert await refused(client, check("get", Name="c")) == [0]
-    await done(client, check("delete", Name="c"))
+    await commit(client, *SET_ALL)
+    assert await failed_positions(client, check("get", Name="c")) == [0]
+    await commit(client, check("delete", Name="c"))
     assert (await client.get("/v1/health/node/out")).json == []

@@ -15,16 +15,19 @@ from tests.svcmesh.api.fakes import FakeAgent, member
 AT_UTC = 1_700_000_000.25
 
 
-def told(step: Step, by: str, reason: Reason | None = None) -> tuple[float, StateChange]:
+def timeline_entry(step: Step, by: str, reason: Reason | None = None) -> tuple[float, StateChange]:
     return AT_UTC, StateChange(5.0, step, MemberName(by), reason, Incarnation(7))
 
 
-async def test_why_tells_the_status_and_each_step_with_its_author_and_reason(
+async def test_why_reports_status_and_each_step_with_source_and_reason(
     client: Client, agent: FakeAgent
 ) -> None:
     agent.insight.standings["n 7"] = MemberStatusReport(
         member("n 7", MemberStatus.FAILED),
-        (told(Step.SUSPECTED, "n3", Reason.REFUSED), told(Step.FAILED, "n4", Reason.TIMEOUT)),
+        (
+            timeline_entry(Step.SUSPECTED, "n3", Reason.REFUSED),
+            timeline_entry(Step.FAILED, "n4", Reason.TIMEOUT),
+        ),
     )
     answer = (await client.get("/v1/agent/why/n%207")).json
     assert answer["Node"] == "n 7"
@@ -41,11 +44,9 @@ async def test_why_tells_the_status_and_each_step_with_its_author_and_reason(
     assert answer["Timeline"][1]["Text"] == "declared failed by n4: no answer"
 
 
-async def test_a_member_that_was_forgotten_still_has_its_timeline(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_reaped_member_still_has_its_timeline(client: Client, agent: FakeAgent) -> None:
     agent.insight.standings["gone"] = MemberStatusReport(
-        None, (told(Step.LEFT, "gone", Reason.LEAVE),)
+        None, (timeline_entry(Step.LEFT, "gone", Reason.LEAVE),)
     )
     answer = (await client.get("/v1/agent/why/gone")).json
     assert (answer["Status"], answer["Address"]) == ("forgotten", "")
@@ -96,7 +97,9 @@ async def test_the_doctor_reports_each_member_in_milliseconds(
     }
 
 
-async def test_a_service_that_is_out_makes_no_cluster_ill(client: Client, agent: FakeAgent) -> None:
+async def test_failing_service_does_not_make_the_cluster_unhealthy(
+    client: Client, agent: FakeAgent
+) -> None:
     owner = OwnNode(NodeId(agent.node_id))
     agent.change(owner, ServiceRecord("web", "web", port=80))
     agent.change(owner, CheckRecord("c", "HTTP", "critical", "refused", service_id="web"))

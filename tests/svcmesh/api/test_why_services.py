@@ -55,15 +55,13 @@ async def test_an_instance_is_explained_check_by_check_with_its_member(
     }
 
 
-async def test_what_nobody_has_is_not_found_and_a_node_of_that_name_is_another_question(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_why_service_does_not_match_node_names(client: Client, agent: FakeAgent) -> None:
     agent.insight.standings["n1"] = MemberStatusReport(member("n1"), ())
     assert (await client.get("/v1/agent/why/service/n1")).status == 404
     assert (await client.get("/v1/agent/why/n1")).json["Status"] == "alive"
 
 
-async def test_an_instance_names_the_prepared_queries_for_it_even_while_it_is_out(
+async def test_unhealthy_instance_lists_its_prepared_queries(
     client: Client, agent: FakeAgent
 ) -> None:
     agent.change(OWNER, ServiceRecord("web-1", "Web", tags=("v1",)))
@@ -87,7 +85,7 @@ async def test_an_instance_names_the_prepared_queries_for_it_even_while_it_is_ou
     ]
 
 
-async def test_of_hundreds_of_prepared_queries_an_instance_names_the_first(
+async def test_prepared_query_list_of_an_instance_is_truncated(
     client: Client, agent: FakeAgent
 ) -> None:
     agent.change(OWNER, ServiceRecord("web-1", "web"))

@@ -21,7 +21,7 @@ def with_services() -> FakeAgent:
     return agent
 
 
-async def test_a_query_is_woken_by_a_change_of_what_it_asked_for() -> None:
+async def test_query_wakes_on_a_relevant_change() -> None:
     agent = with_services()
     async with serving(agent) as client:
         task = await waiting(client, "/v1/health/service/web?passing")
@@ -72,7 +72,7 @@ async def test_a_query_for_an_unknown_service_waits_for_it(
     assert len((await task).json) == 1
 
 
-async def test_a_query_returns_the_same_index_when_the_time_is_over() -> None:
+async def test_query_returns_the_same_index_on_timeout() -> None:
     async with serving(with_services()) as client:
         index = (await client.get("/v1/catalog/service/web")).index
         answer = await client.get(f"/v1/catalog/service/web?index={index}&wait=20ms")
@@ -82,7 +82,7 @@ async def test_a_query_returns_the_same_index_when_the_time_is_over() -> None:
 @pytest.mark.parametrize(
     ("flag", "query"), [("default-query-time", ""), ("max-query-time", "&wait=1h")]
 )
-async def test_how_long_a_query_waits_is_a_setting(flag: str, query: str) -> None:
+async def test_wait_time_is_configurable(flag: str, query: str) -> None:
     async with serving(FakeAgent(config=config(**{flag: "20ms"}))) as client:
         path = "/v1/catalog/service/web"
         index = (await client.get(path)).index
@@ -90,19 +90,19 @@ async def test_how_long_a_query_waits_is_a_setting(flag: str, query: str) -> Non
         assert (answer.status, answer.index) == (200, index)
 
 
-async def test_an_index_above_ours_returns_at_once() -> None:
+async def test_future_index_returns_immediately() -> None:
     agent = with_services()
     async with serving(agent) as client:
         answer = await client.get(f"/v1/catalog/nodes?index={agent.view.index + 1}")
         assert answer.status == 200
 
 
-async def test_an_older_index_returns_at_once() -> None:
+async def test_older_index_returns_immediately() -> None:
     async with serving(with_services()) as client:
         assert (await client.get("/v1/catalog/service/web?index=1")).status == 200
 
 
-async def test_closing_the_server_answers_waiting_queries() -> None:
+async def test_closing_the_server_completes_blocking_queries() -> None:
     agent = with_services()
     async with serving(agent) as client:
         server = HttpApi(agent)
@@ -113,7 +113,7 @@ async def test_closing_the_server_answers_waiting_queries() -> None:
         assert (await task).status == 200
 
 
-async def test_a_client_that_hangs_up_leaves_no_watch_behind() -> None:
+async def test_client_disconnect_removes_the_watch() -> None:
     agent = with_services()
     async with serving(agent) as client:
         task = await waiting(client, "/v1/catalog/service/web")
@@ -150,7 +150,7 @@ async def test_a_client_that_hangs_up_leaves_no_watch_behind() -> None:
         ("dc=elsewhere", 500, "No path to datacenter"),
     ],
 )
-async def test_a_wrong_parameter_is_refused(
+async def test_invalid_parameter_is_rejected(
     client: Client, query: str, status: int, text: str
 ) -> None:
     answer = await client.get(f"/v1/catalog/nodes?{query}")
@@ -179,7 +179,7 @@ async def test_cached_is_always_a_hit(client: Client) -> None:
     assert (headers["X-Cache"], headers["Age"]) == ("HIT", "0")
 
 
-async def test_our_own_data_center_may_be_named_in_any_case(client: Client) -> None:
+async def test_local_datacenter_name_is_case_insensitive(client: Client) -> None:
     assert (await client.get("/v1/catalog/nodes?dc=DC1")).status == 200
 
 
@@ -194,9 +194,7 @@ async def test_a_repeated_read_sees_every_change_in_between(
             assert answer.index == agent.view.index
 
 
-async def test_a_kept_answer_follows_whether_the_client_takes_gzip(
-    client: Client, agent: FakeAgent
-) -> None:
+async def test_cached_response_depends_on_accept_encoding(client: Client, agent: FakeAgent) -> None:
     for number in range(50):
         agent.change(OWN, ServiceRecord(id=str(number), name="many"))
     for _ in range(2):
@@ -207,7 +205,7 @@ async def test_a_kept_answer_follows_whether_the_client_takes_gzip(
         assert len(packed.body) < len(plain.body) / 5
 
 
-async def test_an_agent_service_waits_for_another_content_hash(client: Client) -> None:
+async def test_agent_service_blocks_until_its_content_hash_changes(client: Client) -> None:
     await client.put("/v1/agent/service/register", {"Name": "web"})
     first = await client.get("/v1/agent/service/web")
     old_hash = first.headers["X-Consul-ContentHash"]
@@ -220,7 +218,7 @@ async def test_an_agent_service_waits_for_another_content_hash(client: Client) -
     assert (answer.json["Port"], answer.json["ContentHash"] != old_hash) == (2, True)
 
 
-async def test_queries_that_wait_for_one_change_share_one_answer() -> None:
+async def test_queries_woken_by_one_change_share_one_response() -> None:
     agent = with_services()
     async with serving(agent) as client:
         path = "/v1/health/service/web"
@@ -231,7 +229,7 @@ async def test_queries_that_wait_for_one_change_share_one_answer() -> None:
         assert {answer.index for answer in answers} == {agent.view.index}
 
 
-async def test_a_long_list_that_is_being_made_is_not_given_to_who_asks_after_a_change() -> None:
+async def test_request_after_a_change_does_not_get_an_in_flight_response() -> None:
     agent = with_services()
     async with serving(agent) as client:
         for number in range(3000):
@@ -246,7 +244,7 @@ async def test_a_long_list_that_is_being_made_is_not_given_to_who_asks_after_a_c
         assert len((await client.get("/v1/catalog/service/many")).json) == 3001
 
 
-async def test_a_node_that_goes_while_its_list_is_made_is_left_out(
+async def test_node_removal_while_building_a_list_causes_no_error(
     client: Client, agent: FakeAgent
 ) -> None:
     for number in range(2000):
@@ -264,11 +262,11 @@ async def test_a_node_that_goes_while_its_list_is_made_is_left_out(
 
 
 @pytest.mark.parametrize("path", ["/v1/catalog/nodes", "/v1/status/leader", "/v1/kv/never/written"])
-async def test_what_a_client_says_of_caches_is_seconds(client: Client, path: str) -> None:
+async def test_cache_control_durations_must_be_integer_seconds(client: Client, path: str) -> None:
     usual = (await client.get(path)).status
-    for said in ("max-age=3", "max-age=+3", "max-age", "no-cache, Stale-If-Error=-1", "x=y"):
-        answer = await client.get(path, **{"Cache-Control": said})
-        assert answer.status == usual, said
-    for said in ("max-age=", "Max-Age=1.5", "x, stale-if-error=1m", "max-age=" + "9" * 20):
-        answer = await client.get(path, **{"Cache-Control": said})
-        assert (answer.status, answer.text) == (400, "Invalid Cache-Control header."), said
+    for header in ("max-age=3", "max-age=+3", "max-age", "no-cache, Stale-If-Error=-1", "x=y"):
+        answer = await client.get(path, **{"Cache-Control": header})
+        assert answer.status == usual, header
+    for header in ("max-age=", "Max-Age=1.5", "x, stale-if-error=1m", "max-age=" + "9" * 20):
+        answer = await client.get(path, **{"Cache-Control": header})
+        assert (answer.status, answer.text) == (400, "Invalid Cache-Control header."), header

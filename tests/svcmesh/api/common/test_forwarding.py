@@ -26,24 +26,24 @@ def run_two(scenario: Scenario, *, is_server: bool = True) -> None:
     """Run a scenario with an API client for an agent in dc1, that agent, and a dc2 server."""
 
     async def main(client: Client, asked: FakeAgent) -> None:
-        there = FakeAgent(config(datacenter="dc2", node="m1"))
-        http = HttpApi(there)
+        remote = FakeAgent(config(datacenter="dc2", node="m1"))
+        http = HttpApi(remote)
         asked.remote.others["dc2"] = http.serve_datacenter
         try:
-            await scenario(client, asked, there)
+            await scenario(client, asked, remote)
         finally:
             await http.close()
-            await there.close()
+            await remote.close()
 
     run(main, FakeAgent(config(node="asked", server=is_server)))
 
 
 @pytest.mark.parametrize("name", ["dc2", "DC2"])
-def test_a_read_is_answered_by_the_other_data_center(name: str) -> None:
-    async def scenario(client: Client, _: FakeAgent, there: FakeAgent) -> None:
+def test_read_is_served_by_the_remote_datacenter(name: str) -> None:
+    async def scenario(client: Client, _: FakeAgent, remote: FakeAgent) -> None:
         answer = await client.get(f"/v1/catalog/nodes?dc={name}&pretty")
         assert (answer.status, answer.json[0]["Datacenter"]) == (200, "dc2")
-        assert answer.index == there.view.index
+        assert answer.index == remote.view.index
         assert answer.headers["X-Consul-KnownLeader"] == "true"
         assert answer.headers["X-Consul-LastContact"] == "0"
         assert answer.headers["X-Consul-Effective-Consistency"] == "leader"
@@ -52,7 +52,7 @@ def test_a_read_is_answered_by_the_other_data_center(name: str) -> None:
     run_two(scenario)
 
 
-def test_our_own_data_center_is_answered_here() -> None:
+def test_local_datacenter_is_not_forwarded() -> None:
     async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
         assert (await client.get("/v1/catalog/nodes?dc=DC1")).status == 200
         assert asked.remote.asked == []
@@ -60,8 +60,8 @@ def test_our_own_data_center_is_answered_here() -> None:
     run_two(scenario)
 
 
-def test_keys_are_written_and_read_there_and_nowhere_else() -> None:
-    async def scenario(client: Client, asked: FakeAgent, there: FakeAgent) -> None:
+def test_kv_requests_affect_only_the_remote_datacenter() -> None:
+    async def scenario(client: Client, asked: FakeAgent, remote: FakeAgent) -> None:
         assert (await client.put("/v1/kv/a/b?dc=dc2", data=b"\x00x")).json is True
         raw = await client.get("/v1/kv/a/b?dc=dc2&raw")
         assert (raw.body, raw.headers["Content-Type"]) == (b"\x00x", "text/plain")
@@ -74,25 +74,25 @@ def test_keys_are_written_and_read_there_and_nowhere_else() -> None:
     run_two(scenario)
 
 
-def test_consistency_travels() -> None:
-    async def scenario(client: Client, _: FakeAgent, there: FakeAgent) -> None:
+def test_consistency_mode_is_forwarded() -> None:
+    async def scenario(client: Client, _: FakeAgent, remote: FakeAgent) -> None:
         for mode in ("stale", "consistent"):
             answer = await client.get(f"/v1/kv/a?dc=dc2&{mode}")
             assert answer.headers["X-Consul-Effective-Consistency"] == mode
-        assert [str(mode) for mode in there.store.modes] == ["stale", "consistent"]
+        assert [str(mode) for mode in remote.store.modes] == ["stale", "consistent"]
 
     run_two(scenario)
 
 
-def test_a_blocking_query_waits_there_and_is_given_the_time() -> None:
-    async def scenario(client: Client, asked: FakeAgent, there: FakeAgent) -> None:
+def test_blocking_query_blocks_remotely_with_an_extended_timeout() -> None:
+    async def scenario(client: Client, asked: FakeAgent, remote: FakeAgent) -> None:
         index = (await client.get("/v1/catalog/nodes?dc=dc2")).index
         waiting = asyncio.create_task(
             client.get(f"/v1/catalog/nodes?dc=dc2&index={index}&wait=160s")
         )
         await asyncio.sleep(0.05)
         assert not waiting.done()
-        there.catalog.put_external("new", _node("new"))
+        remote.catalog.put_external("new", _node("new"))
         assert (await waiting).index > index
         _, _, timeout_s, waits_s = asked.remote.asked[-1]
         assert (waits_s, timeout_s) == (170.0, 180.0)
@@ -104,7 +104,7 @@ def _node(name: str) -> NodeRecord:
     return NodeRecord(name=name, address="10.9.9.9", datacenter="dc2")
 
 
-def test_a_session_without_a_node_is_for_the_agent_that_was_asked() -> None:
+def test_session_node_defaults_to_the_originating_agent() -> None:
     async def scenario(client: Client, _: FakeAgent, __: FakeAgent) -> None:
         answer = await client.put("/v1/session/create?dc=dc2", json={"Name": "mine"})
         # As in Consul, this fails because that node is not in the remote catalog.
@@ -115,16 +115,16 @@ def test_a_session_without_a_node_is_for_the_agent_that_was_asked() -> None:
 
 @pytest.mark.parametrize("path", ["register", "deregister"])
 @pytest.mark.parametrize("by", ["body", "parameter"])
-def test_registrations_go_where_their_body_says_or_else_the_parameter(path: str, by: str) -> None:
-    async def scenario(client: Client, asked: FakeAgent, there: FakeAgent) -> None:
-        there.catalog.put_external("ext", _node("ext"))
+def test_registration_is_forwarded_by_body_or_parameter(path: str, by: str) -> None:
+    async def scenario(client: Client, asked: FakeAgent, remote: FakeAgent) -> None:
+        remote.catalog.put_external("ext", _node("ext"))
         body, target = {"Node": "ext", "Address": "1.2.3.4"}, f"/v1/catalog/{path}"
         if by == "body":
             body["Datacenter"] = "dc2"
         else:
             target += "?dc=dc2"
         assert (await client.put(target, json=body)).json is True
-        row = there.view.node("ext")
+        row = remote.view.node("ext")
         assert (None if row is None else row.body.address) == (
             "1.2.3.4" if path == "register" else None
         )
@@ -133,11 +133,11 @@ def test_registrations_go_where_their_body_says_or_else_the_parameter(path: str,
     run_two(scenario)
 
 
-def test_events_are_fired_there() -> None:
-    async def scenario(client: Client, asked: FakeAgent, there: FakeAgent) -> None:
+def test_events_are_fired_in_the_remote_datacenter() -> None:
+    async def scenario(client: Client, asked: FakeAgent, remote: FakeAgent) -> None:
         fired = await client.put("/v1/event/fire/deploy?dc=dc2", data=b"1")
         assert fired.json["Name"] == "deploy"
-        assert ([e.name for e in there.events.recent()], asked.events.recent()) == (["deploy"], [])
+        assert ([e.name for e in remote.events.recent()], asked.events.recent()) == (["deploy"], [])
 
     run_two(scenario)
 
@@ -158,7 +158,7 @@ def test_events_are_fired_there() -> None:
         ("GET", "/v1/operator/raft/configuration"),
     ],
 )
-def test_an_unknown_data_center_is_refused_in_consuls_words(
+def test_unknown_datacenter_fails_with_consul_error(
     method: str, path: str, is_server: bool
 ) -> None:
     async def scenario(client: Client, _: FakeAgent, __: FakeAgent) -> None:
@@ -172,7 +172,7 @@ def test_an_unknown_data_center_is_refused_in_consuls_words(
     run_two(scenario, is_server=is_server)
 
 
-def test_an_unreachable_one_and_an_unknown_outcome_are_said() -> None:
+def test_unreachable_datacenter_and_unknown_outcome_are_reported() -> None:
     async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
         asked.remote.failure = UnreachableError()
         answer = await client.get("/v1/catalog/nodes?dc=dc2")
@@ -187,7 +187,7 @@ def test_an_unreachable_one_and_an_unknown_outcome_are_said() -> None:
     run_two(scenario)
 
 
-def test_what_is_an_agents_own_takes_no_data_center() -> None:
+def test_agent_local_endpoints_ignore_the_dc_parameter() -> None:
     async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
         for path in ("/v1/agent/self", "/v1/agent/services", "/v1/agent/members", "/v1/event/list"):
             assert (await client.get(f"{path}?dc=dc2")).status == 200
@@ -212,8 +212,8 @@ def request(method: str, target: str, content: bytes = b"") -> list[object]:
         "/v1/catalog/datacenters",
     ],
 )
-def test_nothing_of_an_agents_own_is_reached_from_another_data_center(target: str) -> None:
-    async def scenario(_: Client, asked: FakeAgent, there: FakeAgent) -> None:
+def test_agent_local_endpoints_are_unreachable_from_other_datacenters(target: str) -> None:
+    async def scenario(_: Client, asked: FakeAgent, remote: FakeAgent) -> None:
         for method in ("GET", "PUT"):
             try:
                 answer = await asked.remote.others["dc2"](request(method, target), 1.0)
@@ -222,23 +222,23 @@ def test_nothing_of_an_agents_own_is_reached_from_another_data_center(target: st
             else:
                 assert isinstance(answer, list)
                 assert answer[0] == 405
-        assert not there.has_left
+        assert not remote.has_left
 
     run_two(scenario)
 
 
-def test_a_request_from_another_data_center_goes_to_no_third_one() -> None:
-    async def scenario(_: Client, asked: FakeAgent, there: FakeAgent) -> None:
-        there.remote.others["dc3"] = asked.remote.others["dc2"]
+def test_forwarded_request_is_not_forwarded_again() -> None:
+    async def scenario(_: Client, asked: FakeAgent, remote: FakeAgent) -> None:
+        remote.remote.others["dc3"] = asked.remote.others["dc2"]
         body = b'{"Node": "x", "Address": "1.1.1.1", "Datacenter": "dc3"}'
-        for asks in (
+        for packed in (
             request("GET", "/v1/catalog/nodes?dc=dc3"),
             request("PUT", "/v1/catalog/register", body),
         ):
-            answer = await asked.remote.others["dc2"](asks, 5.0)
+            answer = await asked.remote.others["dc2"](packed, 5.0)
             assert isinstance(answer, list)
             assert (answer[0], answer[2]) == (500, b"No path to datacenter")
-        assert there.remote.asked == []
+        assert remote.remote.asked == []
 
     run_two(scenario)
 
@@ -254,7 +254,7 @@ def test_a_request_from_another_data_center_goes_to_no_third_one() -> None:
         ["GET", "/v1/kv/a", {}, "text", "n1", ""],
     ],
 )
-def test_what_is_no_request_or_too_large_is_refused(body: object) -> None:
+def test_malformed_or_oversized_request_is_rejected(body: object) -> None:
     async def scenario(_: Client, asked: FakeAgent, __: FakeAgent) -> None:
         with pytest.raises(RpcError) as refused:
             await asked.remote.others["dc2"](body, 1.0)
@@ -267,18 +267,18 @@ def test_what_is_no_request_or_too_large_is_refused(body: object) -> None:
     "answer",
     [None, [200], [200, {}, "text", ""], [99, {}, b"", ""], [200, {"A\r\nB": "c"}, b"", ""]],
 )
-def test_an_answer_of_no_form_is_an_error(answer: object) -> None:
+def test_malformed_response_is_an_error(answer: object) -> None:
     async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
-        async def say(_: object, __: float) -> object:
+        async def respond(_: object, __: float) -> object:
             return answer
 
-        asked.remote.others["dc2"] = say
+        asked.remote.others["dc2"] = respond
         assert (await client.get("/v1/catalog/nodes?dc=dc2")).status == 500
 
     run_two(scenario)
 
 
-def test_an_answer_that_is_too_large_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_response_reports_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forwarding, "ANSWER_BYTES_MAX", 10)
 
     async def scenario(client: Client, _: FakeAgent, __: FakeAgent) -> None:
@@ -289,22 +289,22 @@ def test_an_answer_that_is_too_large_says_so(monkeypatch: pytest.MonkeyPatch) ->
     run_two(scenario)
 
 
-def test_an_election_there_is_waited_for() -> None:
-    async def scenario(client: Client, _: FakeAgent, there: FakeAgent) -> None:
-        there.store.failure = NoLeaderError()
+def test_forwarded_write_waits_for_a_leader_election() -> None:
+    async def scenario(client: Client, _: FakeAgent, remote: FakeAgent) -> None:
+        remote.store.failure = NoLeaderError()
         writing = asyncio.create_task(client.put("/v1/kv/a?dc=dc2", data=b"1"))
         await asyncio.sleep(0.15)
         assert not writing.done()
-        there.store.failure = None
+        remote.store.failure = None
         assert (await writing).json is True
 
     run_two(scenario)
 
 
-def test_answers_come_compressed_if_the_client_takes_that() -> None:
-    async def scenario(client: Client, _: FakeAgent, there: FakeAgent) -> None:
+def test_response_is_compressed_if_the_client_accepts_gzip() -> None:
+    async def scenario(client: Client, _: FakeAgent, remote: FakeAgent) -> None:
         for number in range(40):
-            there.catalog.put_external(f"ext{number}", _node(f"ext{number}"))
+            remote.catalog.put_external(f"ext{number}", _node(f"ext{number}"))
         answer = await client.get("/v1/catalog/nodes?dc=dc2", **{"Accept-Encoding": "gzip"})
         assert answer.headers["Content-Encoding"] == "gzip"
         assert (await client.get("/v1/catalog/nodes?dc=dc2")).json
@@ -312,10 +312,10 @@ def test_answers_come_compressed_if_the_client_takes_that() -> None:
     run_two(scenario)
 
 
-def test_an_index_of_another_server_of_the_data_center_does_not_wait() -> None:
-    async def scenario(client: Client, asked: FakeAgent, there: FakeAgent) -> None:
+def test_index_from_a_different_remote_server_does_not_block() -> None:
+    async def scenario(client: Client, asked: FakeAgent, remote: FakeAgent) -> None:
         index = (await client.get("/v1/catalog/nodes?dc=dc2")).index
-        other = HttpApi(there)
+        other = HttpApi(remote)
         asked.remote.others["dc2"] = other.serve_datacenter
         answer = await client.get(f"/v1/catalog/nodes?dc=dc2&index={index}&wait=5m")
         assert (answer.status, answer.index) == (200, index)
@@ -328,7 +328,7 @@ def test_an_index_of_another_server_of_the_data_center_does_not_wait() -> None:
     run_two(scenario)
 
 
-def test_a_cached_answer_is_taken_while_it_is_fresh_and_says_its_age() -> None:
+def test_fresh_cached_response_is_served_with_its_age() -> None:
     async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
         first = await client.get("/v1/catalog/nodes?dc=dc2&cached")
         assert (first.headers["X-Cache"], "Age" in first.headers) == ("MISS", False)
@@ -336,15 +336,15 @@ def test_a_cached_answer_is_taken_while_it_is_fresh_and_says_its_age() -> None:
         assert (again.headers["X-Cache"], again.headers["Age"]) == ("HIT", "0")
         assert (again.json, len(asked.remote.asked)) == (first.json, 1)
         for headers in ({"Cache-Control": "max-age=0"}, {"Cache-Control": "must-revalidate"}):
-            anew = await client.get("/v1/catalog/nodes?dc=dc2&cached", **headers)
-            assert anew.headers["X-Cache"] == "MISS"
+            refetched = await client.get("/v1/catalog/nodes?dc=dc2&cached", **headers)
+            assert refetched.headers["X-Cache"] == "MISS"
         assert "X-Cache" not in (await client.get("/v1/catalog/nodes?dc=dc2")).headers
         assert len(asked.remote.asked) == 4
 
     run_two(scenario)
 
 
-def test_a_cached_answer_is_not_taken_when_it_is_old(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expired_cached_response_is_not_served(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [1000.0]
     monkeypatch.setattr("svcmesh.api.common.remote_cache.monotonic", lambda: now[0])
 
@@ -359,14 +359,14 @@ def test_a_cached_answer_is_not_taken_when_it_is_old(monkeypatch: pytest.MonkeyP
     run_two(scenario)
 
 
-async def test_a_revoked_token_gets_nothing_that_was_kept() -> None:
+async def test_revoked_token_gets_no_cached_response() -> None:
     tokens = Tokens({"a": "node:r:*", "anonymous": ""})
-    asked = guarded(tokens)
-    there = guarded(tokens)
-    there.view.datacenter = "dc2"
-    async with serving(asked) as client:
-        http = HttpApi(there)
-        asked.remote.others["dc2"] = http.serve_datacenter
+    local = guarded(tokens)
+    remote = guarded(tokens)
+    remote.view.datacenter = "dc2"
+    async with serving(local) as client:
+        http = HttpApi(remote)
+        local.remote.others["dc2"] = http.serve_datacenter
         path, headers = "/v1/catalog/nodes?dc=dc2&cached", {"X-Consul-Token": "a"}
         assert [(await client.get(path, **headers)).headers["X-Cache"] for _ in range(2)] == [
             "MISS",
@@ -379,22 +379,22 @@ async def test_a_revoked_token_gets_nothing_that_was_kept() -> None:
         await http.close()
 
 
-async def test_who_gives_no_token_is_not_told_that_something_was_left_out() -> None:
+async def test_filtered_header_is_omitted_without_a_token() -> None:
     tokens = Tokens({"a": "node:r:x", "anonymous": ""})
-    there = guarded(tokens)
-    there.view.datacenter = "dc2"
-    asked = guarded(tokens, 'tokens { default = "a" }')
-    async with serving(asked) as client:
-        http = HttpApi(there)
-        asked.remote.others["dc2"] = http.serve_datacenter
+    remote = guarded(tokens)
+    remote.view.datacenter = "dc2"
+    local = guarded(tokens, 'tokens { default = "a" }')
+    async with serving(local) as client:
+        http = HttpApi(remote)
+        local.remote.others["dc2"] = http.serve_datacenter
         path = "/v1/catalog/nodes?dc=dc2"
-        for headers, is_told in (({"X-Consul-Token": "a"}, True), ({}, False)):
+        for headers, has_header in (({"X-Consul-Token": "a"}, True), ({}, False)):
             answer = await client.get(path, **headers)
-            assert (answer.json, FILTERED_HEADER in answer.headers) == ([], is_told)
+            assert (answer.json, FILTERED_HEADER in answer.headers) == ([], has_header)
         await http.close()
 
 
-def test_keys_are_never_answered_from_what_was_kept() -> None:
+def test_kv_reads_are_never_cached() -> None:
     async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
         for _ in range(2):
             answer = await client.get("/v1/kv/a?dc=dc2&cached")
@@ -406,7 +406,7 @@ def test_keys_are_never_answered_from_what_was_kept() -> None:
 
 
 @pytest.mark.parametrize("by", ["setting", "header"])
-def test_an_unreachable_data_center_is_answered_as_it_was_if_that_is_allowed(
+def test_stale_response_is_served_during_an_outage_if_allowed(
     by: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = [1000.0]
@@ -437,7 +437,7 @@ def test_an_unreachable_data_center_is_answered_as_it_was_if_that_is_allowed(
     run_two(scenario)
 
 
-def test_without_permission_nothing_stale_is_given() -> None:
+def test_stale_response_is_not_served_by_default() -> None:
     async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
         await client.get("/v1/catalog/nodes?dc=dc2")
         asked.remote.failure = UnreachableError()
@@ -446,9 +446,9 @@ def test_without_permission_nothing_stale_is_given() -> None:
     run_two(scenario)
 
 
-def test_what_a_server_does_not_know_before_its_first_sync_is_left_to_others() -> None:
-    async def scenario(client: Client, _: FakeAgent, there: FakeAgent) -> None:
-        there.is_ready = False
+def test_unsynced_remote_server_counts_as_unreachable() -> None:
+    async def scenario(client: Client, _: FakeAgent, remote: FakeAgent) -> None:
+        remote.is_ready = False
         for path in ("/v1/health/service/none", "/v1/query/none/execute", "/v1/catalog/nodes"):
             answer = await client.get(f"{path}?dc=dc2")
             assert (answer.status, answer.text) == (500, str(UnreachableError()))

@@ -13,13 +13,13 @@ from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
 
 OWN = OwnNode(NodeId(NODE_ID))
-OF_CATALOG = (
+CATALOG_PATHS = (
     "catalog/nodes", "catalog/services", "catalog/service/web", "catalog/node/n1",
     "catalog/node-services/n1", "health/service/web?passing", "health/node/n1",
     "health/checks/web", "health/state/any", "coordinate/nodes", "internal/ui/services",
     "internal/ui/nodes", "query", "query/web/execute", "query/web/explain",
 )  # fmt: skip
-OF_AGENT = ("agent/self", "agent/services", "agent/members", "agent/checks", "agent/overview")
+AGENT_PATHS = ("agent/self", "agent/services", "agent/members", "agent/checks", "agent/overview")
 
 
 def with_web(*, is_ready: bool) -> FakeAgent:
@@ -29,12 +29,12 @@ def with_web(*, is_ready: bool) -> FakeAgent:
     return agent
 
 
-async def test_before_the_catalog_is_whole_there_is_an_error_and_no_part_of_it(
+async def test_catalog_requests_fail_before_the_catalog_is_synced(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(readiness, "WAIT_S", 0.0)
     async with serving(with_web(is_ready=False)) as client:
-        for path in OF_CATALOG:
+        for path in CATALOG_PATHS:
             answer = await client.get(f"/v1/{path}")
             assert (path, answer.status, answer.text) == (
                 path,
@@ -47,26 +47,26 @@ async def test_before_the_catalog_is_whole_there_is_an_error_and_no_part_of_it(
         assert (await client.put("/v1/txn", json=body)).status == 500
 
 
-async def test_a_read_waits_until_the_catalog_is_whole() -> None:
+async def test_read_waits_until_the_catalog_is_synced() -> None:
     agent = with_web(is_ready=False)
     async with serving(agent) as client:
-        asked = [asyncio.create_task(client.get(f"/v1/{path}")) for path in OF_CATALOG[:-2]]
-        done, _ = await asyncio.wait(asked, timeout=0.05)
+        tasks = [asyncio.create_task(client.get(f"/v1/{path}")) for path in CATALOG_PATHS[:-2]]
+        done, _ = await asyncio.wait(tasks, timeout=0.05)
         assert not done
         agent.change(OWN, ServiceRecord(id="web2", name="web"))
         agent.is_ready = True
-        answers = await asyncio.gather(*asked)
+        answers = await asyncio.gather(*tasks)
         assert {answer.status for answer in answers} == {200}
         assert len(answers[2].json) == 2
 
 
-async def test_what_is_about_the_agent_itself_is_answered_at_once() -> None:
+async def test_agent_endpoints_do_not_wait_for_the_catalog() -> None:
     async with serving(with_web(is_ready=False)) as client:
-        for path in OF_AGENT:
+        for path in AGENT_PATHS:
             assert (await client.get(f"/v1/{path}")).status == 200
 
 
-async def test_an_agent_that_is_alone_answers_and_says_so() -> None:
+async def test_isolated_agent_responds_and_reports_it_in_headers() -> None:
     agent = with_web(is_ready=True)
     silent_since_at = asyncio.get_running_loop().time() - 60.0
     async with serving(agent) as client:
@@ -84,7 +84,7 @@ async def test_an_agent_that_is_alone_answers_and_says_so() -> None:
         assert await contact(client) == ("true", 0, None)
 
 
-async def test_our_client_takes_what_an_agent_that_is_alone_answers() -> None:
+async def test_python_client_accepts_responses_of_an_isolated_agent() -> None:
     agent = with_web(is_ready=True)
     agent.readiness.change(is_ready=True, is_alone=True)
     async with serving(agent) as client:

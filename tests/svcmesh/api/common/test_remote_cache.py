@@ -7,11 +7,11 @@ CACHED = CachePolicy(is_cached=True, age_s_max=60.0, stale_s_max=0.0)
 KEY = ("dc2", "/v1/catalog/nodes", False, None)
 
 
-def test_an_answer_that_was_asked_for_earlier_does_not_replace_a_later_one() -> None:
-    answers = RemoteResponseCache()
-    earlier, later = answers.clock() - 1.0, answers.clock()
-    answers.keep(KEY, Response(b"new", {}), CACHED, asked_at=later)
-    assert answers.keep(KEY, Response(b"old", {}), CACHED, asked_at=earlier).body == b"old"
-    kept = answers.fresh(KEY, CACHED)
-    assert kept is not None
-    assert kept.body == b"new"
+def test_response_requested_earlier_does_not_replace_a_later_one() -> None:
+    cache = RemoteResponseCache()
+    earlier, later = cache.clock() - 1.0, cache.clock()
+    cache.keep(KEY, Response(b"new", {}), CACHED, asked_at=later)
+    assert cache.keep(KEY, Response(b"old", {}), CACHED, asked_at=earlier).body == b"old"
+    cached = cache.fresh(KEY, CACHED)
+    assert cached is not None
+    assert cached.body == b"new"

@@ -7,7 +7,7 @@ NODE_ADDRESSES = {"lan": "10.0.0.1", "wan": "198.51.100.1"}
 SERVICE_ADDRESSES = {"wan": {"Address": "198.51.100.7", "Port": 8080}}
 
 
-def test_nodes_and_services_get_the_address_that_is_tagged_so() -> None:
+def test_nodes_and_services_get_their_wan_tagged_address() -> None:
     row = {
         "Address": "10.0.0.1", "TaggedAddresses": NODE_ADDRESSES, "ServiceAddress": "10.0.0.2",
         "ServicePort": 80, "ServiceTaggedAddresses": SERVICE_ADDRESSES,
@@ -24,12 +24,12 @@ def test_nodes_and_services_get_the_address_that_is_tagged_so() -> None:
     assert (found["Service"]["Address"], found["Service"]["Port"]) == ("198.51.100.7", 8080)
 
 
-def test_what_has_no_such_address_stays() -> None:
+def test_values_without_a_wan_address_are_unchanged() -> None:
     for value in ({"Address": "10.0.0.1", "TaggedAddresses": None}, {"web": ["v1"]}, None, "x"):
         assert prefer_wan(value) == value
 
 
-def test_a_packed_answer_is_unpacked_for_it() -> None:
+def test_gzipped_response_is_decompressed_for_translation() -> None:
     body = json.dumps({"Address": "a", "TaggedAddresses": {"wan": "b"}}).encode()
     headers = {"Content-Encoding": "gzip", "X-Consul-Index": "7"}
     answer = translated_answer([200, headers, gzip.compress(body), "run"])
