@@ -70,7 +70,10 @@ class ArchiveMeta(Struct, frozen=True):
     is_ours: bool
     """Whether svcmesh wrote the archive. Consul's state has a different format."""
     cluster_id: str = ""
-    """Of the Raft cluster that made the snapshot. Empty if the file does not record it."""
+    """The ID of the Raft cluster that created the snapshot.
+
+    Empty if the file does not record it.
+    """
 
 
 class SnapshotArchive:
