@@ -186,7 +186,9 @@ def _digest(secret: str) -> str:
 
 def _parse(raw: bytes) -> dict[str, str]:
     found = json.loads(raw)
-    if not isinstance(found, Mapping) or not all(isinstance(one, str) for one in found.values()):
+    if not isinstance(found, Mapping) or not all(
+        isinstance(value, str) for value in found.values()
+    ):
         # The error omits the content, which contains secrets.
         raise ValueError("expected a JSON object with string values")
     return dict(found)

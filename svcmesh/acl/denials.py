@@ -95,10 +95,10 @@ class Denial(Struct):
             self._merge_under_prefix(os.path.commonprefix(names))  # noqa: RUF071  # not paths
 
     def _merge_under_prefix(self, prefix: str, stats: DenialStats | None = None) -> None:
-        covered = [self.names.pop(one) for one in [*self.names] if one.startswith(prefix)]
+        covered = [self.names.pop(name) for name in [*self.names] if name.startswith(prefix)]
         merged = stats or DenialStats(True, covered[0].since_utc, covered[0].last_utc)
-        for one in covered:
-            merged.add(one)
+        for entry in covered:
+            merged.add(entry)
         self.names[prefix] = merged
 
 
@@ -180,9 +180,9 @@ def missing_rules(
         merged.add(stats)
         wanted[key] = max(access, highest), merged
     return [
-        (rule_text(Rule(resource, name, is_prefix, access)), lack)
-        for (resource, name, is_prefix), (access, lack) in sorted(
-            wanted.items(), key=lambda one: (one[0][0].value, *one[0][1:])
+        (rule_text(Rule(resource, name, is_prefix, access)), stats)
+        for (resource, name, is_prefix), (access, stats) in sorted(
+            wanted.items(), key=lambda item: (item[0][0].value, *item[0][1:])
         )
     ]
 

@@ -213,7 +213,7 @@ def _texts(holder: Role | Token) -> tuple[str, ...]:
     services = (
         text for identity in holder.services for text in (identity.service, *identity.datacenters)
     )
-    nodes = (text for one in holder.nodes for text in (one.node, one.datacenter))
+    nodes = (text for identity in holder.nodes for text in (identity.node, identity.datacenter))
     return (*services, *nodes)
 
 

@@ -101,7 +101,7 @@ class AgentReports:
         self._reports = {
             node: report for node, report in self._reports.items() if report.at >= oldest
         }
-        self._size_bytes = sum(one.size_bytes for one in self._reports.values())
+        self._size_bytes = sum(report.size_bytes for report in self._reports.values())
 
     async def _handle(self, body: Body, _: float) -> Body:
         node, *fields = read_call_untrusted(body, self._form, self._method)

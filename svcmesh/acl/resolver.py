@@ -246,12 +246,12 @@ class AclResolver:
         known = self._lenient.get(bearer.accessor)
         if known is not None and strict(known.rights) is bearer.rights:
             return known
-        rights = PermissiveAuthorizer(
+        authorizer = PermissiveAuthorizer(
             bearer.rights, bearer.accessor, self.denials, edition=self._edition
         )
         if len(self._lenient) >= LENIENT_MAX:
             self._lenient.clear()
-        found = self._lenient[bearer.accessor] = ResolvedToken(bearer.accessor, rights)
+        found = self._lenient[bearer.accessor] = ResolvedToken(bearer.accessor, authorizer)
         return found
 
     async def find_accessor(self, accessor: str) -> ResolvedToken:

@@ -24,7 +24,7 @@ class ResultFilter:
     """
 
     def __init__(self, rights: Authorizer) -> None:
-        self._rights = rights
+        self._authorizer = rights
         self._sees_nodes = rights.reads_all(Resource.NODE)
         self._sees_services = rights.reads_all(Resource.SERVICE)
         self.has_hidden = False
@@ -54,7 +54,7 @@ class ResultFilter:
 
         Unnamed queries require `acl:write`, because their IDs are secrets.
         """
-        if self._rights.allows(Resource.ACL, AccessLevel.WRITE):
+        if self._authorizer.allows(Resource.ACL, AccessLevel.WRITE):
             return None
         return lambda row: (
             row.name_key is not None and self.may_read(Resource.QUERY, row.record.name)
@@ -64,7 +64,7 @@ class ResultFilter:
         self, resource: Resource, name_of: Callable[[Any], str]
     ) -> Callable[[Any], bool] | None:
         """Return a predicate for items whose `name_of` is readable, or None if all are readable."""
-        if self._rights.reads_all(resource):
+        if self._authorizer.reads_all(resource):
             return None
         return lambda item: self.may_read(resource, name_of(item))
 
@@ -108,7 +108,7 @@ class ResultFilter:
 
     def may_read(self, resource: Resource, name: str = "") -> bool:
         """Return whether the token can read the named resource. If not, set `has_hidden`."""
-        if self._rights.allows(resource, AccessLevel.READ, name):
+        if self._authorizer.allows(resource, AccessLevel.READ, name):
             return True
         self.has_hidden = True
         return False

@@ -82,7 +82,7 @@ Offers = Mapping[str, RpcMethod | RpcNotification]
 def takes(resource: Resource, access: AccessLevel) -> Missing:
     """Return a permission check that requires `access` on `resource`."""
     need = RequiredAccess(resource, access)
-    return lambda rights, _: rights.missing(need)
+    return lambda authorizer, _: authorizer.missing(need)
 
 
 def takes_named(resource: Resource) -> Missing:

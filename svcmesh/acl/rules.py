@@ -25,12 +25,18 @@ _HEADS: Final[Mapping[str, tuple[Resource, bool]]] = {
         for resource in Resource
         if resource is not Resource.INTENTION
     },
-    **{f"{one.value}_prefix": (one, True) for one in Resource if one not in _WITHOUT_PREFIX},
+    **{
+        f"{resource.value}_prefix": (resource, True)
+        for resource in Resource
+        if resource not in _WITHOUT_PREFIX
+    },
 }
 """Maps each rule keyword to its resource and whether it matches by prefix."""
 
 _PREFIXED: Final = {
-    one.value: f"{one.value}_prefix" for one in Resource if one not in _WITHOUT_PREFIX
+    resource.value: f"{resource.value}_prefix"
+    for resource in Resource
+    if resource not in _WITHOUT_PREFIX
 }
 
 _TEXT_OR_LAST_COMMA: Final = re.compile(r'"(?:[^"\\]|\\.)*+"?|,(?=\s*[}\]])', re.DOTALL)

@@ -129,7 +129,9 @@ class TokenCache:
                 )
                 if isinstance(answer, list):
                     pairs = zip(requested, answer, strict=False)
-                    return {one: secret for one, secret in pairs if isinstance(secret, str)}
+                    return {
+                        accessor: secret for accessor, secret in pairs if isinstance(secret, str)
+                    }
         return {}
 
     def left_s(self, secret: str) -> float | None:
@@ -172,8 +174,8 @@ class TokenCache:
                     accessor,
                     rules,
                 ):
-                    rights = Authorizer(unpack_rules_untrusted(rules), default=self._default)
-                    entry.bearer, entry.rules = ResolvedToken(accessor, rights), rules
+                    authorizer = Authorizer(unpack_rules_untrusted(rules), default=self._default)
+                    entry.bearer, entry.rules = ResolvedToken(accessor, authorizer), rules
                 entry.ends_at = boot_time() + left_ms / 1000 if left_ms else inf
             case _:
                 raise DecodeError("acl-bearer", "expected [accessor, rules, milliseconds left]")

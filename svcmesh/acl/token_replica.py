@@ -133,7 +133,7 @@ class TokenReplica:
             self._clock = ReplicaClock(saved.latest)
             self.edition = saved.news.edition
             self._entries = dict(self._read(saved.news, now=saved.latest))
-            self._accessors = {one.accessor: digest for digest, one in self._entries.items()}
+            self._accessors = {entry.accessor: digest for digest, entry in self._entries.items()}
 
     # -- looking up -----------------------------------------------------------------------------
 
@@ -221,7 +221,7 @@ class TokenReplica:
             found[digest] = entry
             if slices.is_over:
                 await slices.pause()
-        changed = {*update.gone, *(one.accessor for one in found.values())}
+        changed = {*update.gone, *(entry.accessor for entry in found.values())}
         if update.is_whole:
             if self.edition != NOTHING:
                 logger.info("replacing the token replica: the servers sent a full set of tokens")
@@ -230,7 +230,7 @@ class TokenReplica:
             if (known := self._accessors.pop(accessor, None)) is not None:
                 del self._entries[known]
         self._entries |= found
-        self._accessors |= {one.accessor: digest for digest, one in found.items()}
+        self._accessors |= {entry.accessor: digest for digest, entry in found.items()}
         self._cache.forget(changed)
         self._found.clear()
         self.edition, self._is_refused = update.edition, False

@@ -40,9 +40,9 @@ async def _query(handler: Handler, caller: Caller, body: Body, timeout_s: float)
             return await handler(body, timeout_s)
     index, value, *more = await handler(body, timeout_s)
     # Authorize again, because the query may have blocked for a long time.
-    rights = await caller.rights()
-    caller.check(_first_missing(rights, name, arguments))
-    return [index, await seen(rights, name, value), *more]
+    authorizer = await caller.rights()
+    caller.check(_first_missing(authorizer, name, arguments))
+    return [index, await seen(authorizer, name, value), *more]
 
 
 def _first_missing(rights: Authorizer, name: str, arguments: list[Body]) -> RequiredAccess | None:
@@ -55,7 +55,7 @@ def _first_missing(rights: Authorizer, name: str, arguments: list[Body]) -> Requ
 async def _write(
     handler: Handler, state: StoreState, caller: Caller, body: Body, timeout_s: float
 ) -> Body:
-    rights = await caller.rights()
+    authorizer = await caller.rights()
     match body:
         case [[_, *_] as writes, int() as hops]:
             denied, allowed, kinds = dict[int, Body](), list[Body](), list[CommandKind]()
@@ -64,7 +64,7 @@ async def _write(
     for number, packed in enumerate(writes):
         try:
             kind, command = unpack_write_untrusted(packed)
-            need = missing_for_write(rights, kind, command, state.sessions)
+            need = missing_for_write(authorizer, kind, command, state.sessions)
         except (DecodeError, LookupError, TypeError, ValueError) as error:
             raise RpcError(REFUSED, f"{WRITES}: {error!r:.100}") from error
         if need is not None:
@@ -73,7 +73,9 @@ async def _write(
             allowed.append(packed)
             kinds.append(kind)
     verdicts = await handler([allowed, hops], timeout_s) if allowed else ()
-    filtered = [await _filter_verdict(rights, *each) for each in zip(kinds, verdicts, strict=False)]
+    filtered = [
+        await _filter_verdict(authorizer, *each) for each in zip(kinds, verdicts, strict=False)
+    ]
     rest = iter(filtered)
     return [denied.get(number) or next(rest) for number in range(len(writes))]
 
@@ -89,12 +91,12 @@ async def _filter_verdict(rights: Authorizer, kind: CommandKind, verdict: Body) 
 async def _renew(
     handler: Handler, state: StoreState, caller: Caller, body: Body, timeout_s: float
 ) -> Body:
-    rights = await caller.rights()
+    authorizer = await caller.rights()
     session = None
     if isinstance(body, list) and body and isinstance(body[0], str):
         session = state.sessions.get(body[0])
     if session is not None:
         caller.check(
-            rights.missing(RequiredAccess(Resource.SESSION, AccessLevel.WRITE, session.node))
+            authorizer.missing(RequiredAccess(Resource.SESSION, AccessLevel.WRITE, session.node))
         )
     return await handler(body, timeout_s)

@@ -87,10 +87,10 @@ class StoredTokens:
             return bearer
         wall_ms = wall_ns // 1_000_000
         token = self._part.token(secret, wall_ms=wall_ms)
-        rights = self._part.rights_of(secret, wall_ms=wall_ms)
-        if token is None or rights is None:
+        authorizer = self._part.rights_of(secret, wall_ms=wall_ms)
+        if token is None or authorizer is None:
             return None
-        bearer = ResolvedToken(token.id, rights)
+        bearer = ResolvedToken(token.id, authorizer)
         self._known[secret] = bearer, token.expires_ns_utc
         return bearer
 
@@ -117,8 +117,8 @@ class StoredTokens:
             return None
         wall_ms = time.time_ns() // 1_000_000
         token = self._recalled.token(secret, wall_ms=wall_ms)
-        rights = self._recalled.rights_of(secret, wall_ms=wall_ms)
-        return None if token is None or rights is None else ResolvedToken(token.id, rights)
+        authorizer = self._recalled.rights_of(secret, wall_ms=wall_ms)
+        return None if token is None or authorizer is None else ResolvedToken(token.id, authorizer)
 
     def author(self) -> str:
         """Return the accessor ID of the current request's token, or "" if none or unknown."""

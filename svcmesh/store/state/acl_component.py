@@ -166,11 +166,11 @@ class AclComponent:
         if access is None:
             access = LoadedAccess(Frozen(0, 0, []), Records(_BUILT_IN))
         self.version += 1
-        about = access.about
-        self.edition: Edition = (about.index, about.changed_ms)
-        self.global_index = about.global_index
+        metadata = access.about
+        self.edition: Edition = (metadata.index, metadata.changed_ms)
+        self.global_index = metadata.global_index
         """The index of the last change to records that other datacenters replicate."""
-        self.bootstrap_index = about.bootstrap_index
+        self.bootstrap_index = metadata.bootstrap_index
         """The index of the last ACL bootstrap, or 0 if there has been none."""
         self._changes: BoundedDict[Edition, list[Changed]] = BoundedDict(CHANGES_MAX)
         """The changed records, by the version that resulted.
@@ -178,7 +178,7 @@ class AclComponent:
         The first entry is the initial version.
         """
         self._changes[self.edition] = []
-        self._urgent_index = about.index
+        self._urgent_index = metadata.index
         """The index of the last change that may have revoked a permission."""
         self._all = access.records
         self._records, self._by_secret = self._all.tables, self._all.by_secret
@@ -216,12 +216,12 @@ class AclComponent:
         token = self.token(secret, wall_ms=wall_ms)
         if token is None:
             return None
-        rights = self._authorizers.get(token.id)
-        if rights is None:
-            rights = self._authorizers[token.id] = Authorizer(
+        authorizer = self._authorizers.get(token.id)
+        if authorizer is None:
+            authorizer = self._authorizers[token.id] = Authorizer(
                 self.rules_of(token), default=self._default
             )
-        return rights
+        return authorizer
 
     def token(self, secret: str, *, wall_ms: int) -> Token | None:
         """Return the token with this secret ID, or None if it is unknown or expired."""
@@ -294,7 +294,7 @@ class AclComponent:
         if edition not in self._changes:
             return None
         later = takewhile(lambda version: version != edition, reversed(self._changes))
-        return {changed for made in later for changed in self._changes[made]}
+        return {changed for version in later for changed in self._changes[version]}
 
     def _rules_in(self, policy: Policy) -> tuple[Rule, ...] | None:
         if policy.id not in self._rules:
@@ -328,8 +328,8 @@ class AclComponent:
         if not self.index:
             return {}
         index, changed_ms = self.edition
-        about = self.bootstrap_index, self.every(), self.global_index, changed_ms
-        return {ACCESS_KEY: Frozen(index, *about)}
+        fields = self.bootstrap_index, self.every(), self.global_index, changed_ms
+        return {ACCESS_KEY: Frozen(index, *fields)}
 
     @staticmethod
     def check_untrusted(head: Head) -> None:

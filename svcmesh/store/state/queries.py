@@ -53,7 +53,7 @@ class StoreQuery(Struct, frozen=True):
     def takes_untrusted(self, arguments: Sequence[object]) -> bool:
         """Return whether the arguments, including transaction operations, have the right types."""
         return tuple(map(type, arguments)) == self.arguments and all(
-            is_transaction(one) for one in arguments if isinstance(one, list)
+            is_transaction(argument) for argument in arguments if isinstance(argument, list)
         )
 
 

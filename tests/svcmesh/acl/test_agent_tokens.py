@@ -19,8 +19,8 @@ from tests.virtual import run
 
 
 def configured(agent: str = "", *, is_kept: bool = True) -> AclConfig:
-    kept = str(is_kept).lower()
-    text = f'acl {{ enable_token_persistence = {kept} tokens {{ agent = "{agent}" }} }}'
+    persistence = str(is_kept).lower()
+    text = f'acl {{ enable_token_persistence = {persistence} tokens {{ agent = "{agent}" }} }}'
     return load_config({"dev": True, "hcl": [text]}, []).acl
 
 
@@ -55,9 +55,9 @@ async def test_token_rotated_in_the_configuration_applies_after_restart(
     await AgentTokenStore(configured("old"), disk).put(TokenKind.AGENT, "set")
     own = AgentTokenStore(configured("rotated"), disk)
     assert own.agent == "rotated"
-    keeping = asyncio.create_task(own.keep())
+    saver = asyncio.create_task(own.keep())
     await until(lambda: disk.data_dir.load(FILE, json.loads) == {})
-    keeping.cancel()
+    saver.cancel()
     # The override stays cleared even if the original token is configured again.
     assert AgentTokenStore(configured("old"), disk).agent == "old"
 
@@ -66,13 +66,13 @@ def test_token_set_on_a_full_disk_is_saved_once_space_is_available() -> None:
     async def main() -> None:
         disk = FullDisk(DataDir(None))
         own = AgentTokenStore(configured("old"), disk)
-        keeping = asyncio.create_task(own.keep())
+        saver = asyncio.create_task(own.keep())
         with pytest.raises(StorageError):
             await own.put(TokenKind.AGENT, "set")
         disk.is_full = False
         await asyncio.sleep(10)
         assert AgentTokenStore(configured("old"), disk).agent == "set"
-        keeping.cancel()
+        saver.cancel()
 
     run(main())
 

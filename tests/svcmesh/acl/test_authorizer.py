@@ -35,15 +35,17 @@ def allowed(rules: list[Rule], default: AccessLevel, name: str) -> AccessLevel:
 
 @given(rules=RULES, default=DEFAULTS, name=NAMES, access=st.sampled_from(list(AccessLevel)[1:]))
 def test_most_specific_rule_wins_and_ties_follow_precedence(rules, default, name, access):
-    rights = Authorizer(rules, default=default)
-    assert rights.allows(Resource.KEY, access, name) == (allowed(rules, default, name) >= access)
+    authorizer = Authorizer(rules, default=default)
+    assert authorizer.allows(Resource.KEY, access, name) == (
+        allowed(rules, default, name) >= access
+    )
 
 
 @given(rules=RULES, default=DEFAULTS, prefix=NAMES, rest=NAMES)
 def test_access_to_a_prefix_implies_access_to_every_name_under_it(rules, default, prefix, rest):
-    rights = Authorizer(rules, default=default)
-    if rights.allows_tree(Resource.KEY, AccessLevel.WRITE, prefix):
-        assert rights.allows(Resource.KEY, AccessLevel.WRITE, prefix + rest)
+    authorizer = Authorizer(rules, default=default)
+    if authorizer.allows_tree(Resource.KEY, AccessLevel.WRITE, prefix):
+        assert authorizer.allows(Resource.KEY, AccessLevel.WRITE, prefix + rest)
 
 
 @given(one=RULES, other=RULES, default=DEFAULTS)
@@ -60,9 +62,9 @@ def test_readable_sets_are_equal_exactly_when_tokens_can_read_the_same_names(one
 
 
 def test_default_allow_does_not_grant_acl_access():
-    rights = Authorizer((), default=AccessLevel.WRITE)
-    assert rights.allows(Resource.SERVICE, AccessLevel.WRITE, "web")
-    assert not rights.allows(Resource.ACL, AccessLevel.READ)
+    authorizer = Authorizer((), default=AccessLevel.WRITE)
+    assert authorizer.allows(Resource.SERVICE, AccessLevel.WRITE, "web")
+    assert not authorizer.allows(Resource.ACL, AccessLevel.READ)
 
 
 @pytest.mark.parametrize("resource", Resource)

@@ -44,8 +44,8 @@ def test_missing_rules_are_minimal_and_valid_in_a_policy() -> None:
         'operator = "read"',
         'service "web" { policy = "write" }',
     ]
-    rights = Authorizer(parse_policy("\n".join(rules(found)), policy="p").rules)
-    assert rights.allows(Resource.KEY, AccessLevel.READ, 'a "b"')
+    authorizer = Authorizer(parse_policy("\n".join(rules(found)), policy="p").rules)
+    assert authorizer.allows(Resource.KEY, AccessLevel.READ, 'a "b"')
 
 
 def test_many_names_are_merged_into_their_common_prefix() -> None:
@@ -83,14 +83,14 @@ def test_packed_denials_from_two_agents_are_merged() -> None:
     for denied in (denials(WEB), denials(WEB, WEB._replace(name="db"))):
         together.merge_untrusted(denied.pack())
     found = missing_rules(together.by_token()["a"])
-    assert [(lack.count, lack.since_utc) for _, lack in found] == [(1, 7.0), (2, 7.0)]
+    assert [(stats.count, stats.since_utc) for _, stats in found] == [(1, 7.0), (2, 7.0)]
 
 
 def test_report_from_an_earlier_release_is_accepted() -> None:
     found = Denials(lambda: 0.0)
     found.merge_untrusted([["a", "key", "READ", 1, 5, 3, [["x", False], ["y/", True]]]])
     assert rules(found) == ['key "x" { policy = "read" }', 'key_prefix "y/" { policy = "read" }']
-    assert sum(lack.count for _, lack in missing_rules(found.by_token()["a"])) == 3
+    assert sum(stats.count for _, stats in missing_rules(found.by_token()["a"])) == 3
 
 
 def test_permissions_granted_since_are_not_reported_as_missing() -> None:
@@ -111,7 +111,7 @@ def test_each_missing_rule_has_its_last_denial_time() -> None:
     found.note("a", WEB._replace(name="db"))
     now = 9.0
     found.note("a", WEB)
-    assert [lack.last_utc for _, lack in missing_rules(found.by_token()["a"])] == [1.0, 9.0]
+    assert [stats.last_utc for _, stats in missing_rules(found.by_token()["a"])] == [1.0, 9.0]
 
 
 def test_memory_is_bounded_under_a_flood_of_names_and_tokens(
@@ -166,41 +166,41 @@ def test_malformed_report_is_rejected(packed: object) -> None:
 async def test_permissive_mode_allows_everything_except_acl_access() -> None:
     own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
     is_lenient = True
-    judge = AclResolver(
+    resolver = AclResolver(
         own, Tokens({"a": "service:r:web"}), node_name="n1", is_lenient=lambda: is_lenient
     )
     for secret in ("a", "unknown"):
-        rights = (await judge.find(secret)).rights
-        assert rights.allows(Resource.SERVICE, AccessLevel.READ, "web")
-        assert rights.allows(Resource.KEY, AccessLevel.WRITE, "k")
+        authorizer = (await resolver.find(secret)).rights
+        assert authorizer.allows(Resource.SERVICE, AccessLevel.READ, "web")
+        assert authorizer.allows(Resource.KEY, AccessLevel.WRITE, "k")
         # Otherwise a client could create a management token that outlasts permissive mode.
-        assert not rights.allows(Resource.ACL, AccessLevel.READ)
-    assert judge.denials.by_token().keys() == {"of-a", "unknown token"}
-    for find, known in ((judge.find, "a"), (judge.find_accessor, "of-a")):
+        assert not authorizer.allows(Resource.ACL, AccessLevel.READ)
+    assert resolver.denials.by_token().keys() == {"of-a", "unknown token"}
+    for find, known in ((resolver.find, "a"), (resolver.find_accessor, "of-a")):
         assert (await find(known)).rights.allows(Resource.KEY, AccessLevel.WRITE, "k")
         for name in (known, "unknown"):
             assert (await find(name)).rights is (await find(name)).rights
     is_lenient = False
-    assert not (await judge.find("a")).rights.allows(Resource.KEY, AccessLevel.WRITE, "k")
+    assert not (await resolver.find("a")).rights.allows(Resource.KEY, AccessLevel.WRITE, "k")
 
 
 async def test_cached_responses_are_invalidated_so_denials_are_recorded_again() -> None:
     own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
     is_lenient, notifications = True, list[int]()
-    judge = AclResolver(
+    resolver = AclResolver(
         own, Tokens({"anonymous": ""}), node_name="n1", is_lenient=lambda: is_lenient
     )
-    judge.listen(lambda: notifications.append(1))
-    await judge.look()
+    resolver.listen(lambda: notifications.append(1))
+    await resolver.look()
     # This is the cache key for responses.
-    before = (await judge.find("")).rights.readable(Resource.SERVICE)
-    judge.note_again()
-    assert (await judge.find("")).rights.readable(Resource.SERVICE) != before
+    before = (await resolver.find("")).rights.readable(Resource.SERVICE)
+    resolver.note_again()
+    assert (await resolver.find("")).rights.readable(Resource.SERVICE) != before
     is_lenient = False
-    await judge.look()
+    await resolver.look()
     notifications.clear()
-    judge.note_again()
+    resolver.note_again()
     assert not notifications
-    judge.hide_by_default(WEB, "a DNS query")
-    judge.note_again()
+    resolver.hide_by_default(WEB, "a DNS query")
+    resolver.note_again()
     assert notifications

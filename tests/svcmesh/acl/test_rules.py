@@ -131,7 +131,7 @@ def test_translation_is_case_insensitive() -> None:
 # A policy rule: resource, name, whether it is a prefix, and access level.
 PlainRule = tuple[str, str, bool, str]
 
-resources = st.sampled_from([one.value for one in Resource])
+resources = st.sampled_from([resource.value for resource in Resource])
 plain_rules: st.SearchStrategy[PlainRule] = st.builds(
     lambda resource, name, is_prefix, word: (
         resource,
@@ -157,10 +157,10 @@ def plainly_allowed(
     policies: list[list[PlainRule]], default: str, resource: str, name: str, access: str
 ) -> bool:
     """Apply the documented order: exact match, then longest prefix, then precedence."""
-    about = [rule for policy in policies for rule in policy if rule[0] == resource]
+    relevant = [rule for policy in policies for rule in policy if rule[0] == resource]
     fitting = [
         (not is_prefix, len(rule_name), ACCESS_WORDS[word], word)
-        for _, rule_name, is_prefix, word in about
+        for _, rule_name, is_prefix, word in relevant
         if (name.startswith(rule_name) if is_prefix else name == rule_name)
     ]
     word = max(fitting)[-1] if fitting else "deny" if resource == "acl" else default
@@ -185,6 +185,6 @@ def test_parsed_rules_agree_with_the_documented_semantics(
     compiled: list[Rule] = []
     for policy in policies:
         compiled += parse_policy("\n".join(map(as_text, policy))).rules
-    rights = Authorizer(compiled, default=AccessLevel[default.upper()])
-    allowed = rights.allows(Resource(resource), AccessLevel[access.upper()], name)
+    authorizer = Authorizer(compiled, default=AccessLevel[default.upper()])
+    allowed = authorizer.allows(Resource(resource), AccessLevel[access.upper()], name)
     assert allowed is plainly_allowed(policies, default, resource, name, access)

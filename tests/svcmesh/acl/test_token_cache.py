@@ -66,9 +66,9 @@ async def test_lookup_waits_for_a_new_agent_to_find_servers() -> None:
 def test_rules_support_names_that_are_not_utf_8() -> None:
     rules = parse_policy('key_prefix "caf\\xe9" { policy = "read" }').rules
     assert unpack_rules_untrusted(pack_rules(rules)) == [*rules]
-    rights = Authorizer(rules)
+    authorizer = Authorizer(rules)
     names = "caf\udce9/a", "caf\udce8/a", "caf\ufffd/a"
-    assert [rights.allows(Resource.KEY, AccessLevel.READ, name) for name in names] == [
+    assert [authorizer.allows(Resource.KEY, AccessLevel.READ, name) for name in names] == [
         True,
         False,
         False,

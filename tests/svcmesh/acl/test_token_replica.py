@@ -109,14 +109,14 @@ def test_replica_receives_only_incremental_changes() -> None:
         assert (await server.tell(known)).is_whole
         assert may_read(known, SECRET)
         server.write(Token("b", OTHER, policies=("p",)))
-        news = await server.tell(known)
-        assert (news.is_whole, len(news.tokens), news.gone) == (False, 1, [])
+        update = await server.tell(known)
+        assert (update.is_whole, len(update.tokens), update.gone) == (False, 1, [])
         server.write(Policy("p", "p", text=""), expected=1)
         await server.tell(known)
         assert not may_read(known, SECRET)
         server.delete("a")
-        news = await server.tell(known)
-        assert (news.tokens, news.gone) == ([], ["a"])
+        update = await server.tell(known)
+        assert (update.tokens, update.gone) == ([], ["a"])
         assert known.known(SECRET) is None
         assert known.known(OTHER) is not None
 
@@ -209,9 +209,9 @@ def test_replica_converges_when_syncing_from_random_lagging_servers(
             part = server.state.part(AclComponent)
             assert before <= known.edition == part.edition
             for secret in (SECRET, OTHER):
-                rights = part.rights_of(secret, wall_ms=1)
-                assert (known.known(secret) is None) == (rights is None)
-                is_allowed = rights is not None and rights.allows(
+                authorizer = part.rights_of(secret, wall_ms=1)
+                assert (known.known(secret) is None) == (authorizer is None)
+                is_allowed = authorizer is not None and authorizer.allows(
                     Resource.KEY, AccessLevel.READ, "k"
                 )
                 assert may_read(known, secret) == is_allowed
@@ -323,9 +323,9 @@ def test_denied_agent_clears_its_replica_and_reports_why(caplog: pytest.LogCaptu
         server.write(Token("a", SECRET, policies=("p",)))
         await server.tell(known)
         assert known.problems == []
-        asking = asyncio.create_task(known.run())
+        syncing = asyncio.create_task(known.run())
         await until(lambda: known.known(SECRET) is None)
-        asking.cancel()
+        syncing.cancel()
         (problem,) = known.problems
         assert "svcmesh acl set-agent-token agent" in problem
         assert problem in caplog.text
@@ -358,12 +358,12 @@ def test_denial_of_the_old_agent_token_does_not_affect_the_new_one(
         known = new_replica(GroupCommitter(DataDir(None)), calls=calls, servers=servers, tokens=own)
         server.write(Token("a", SECRET, policies=("p",)))
         await server.tell(known)
-        asking = asyncio.create_task(known.run())
+        syncing = asyncio.create_task(known.run())
         await until(lambda: calls.asked == ["old"])
         await own.put(TokenKind.AGENT, "new")
         calls.is_deleted.set()
         await until(lambda: calls.asked == ["old", "new"])
-        asking.cancel()
+        syncing.cancel()
         assert may_read(known, SECRET)
         assert known.problems == []
         assert "this agent" not in caplog.text
@@ -394,8 +394,8 @@ def test_guessable_secret_is_not_replicated() -> None:
     async def scenario() -> None:
         server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
         server.write(Token("a", CHOSEN, policies=("p",)))
-        news = await server.tell(known)
-        assert [accessor for _, accessor, _, _ in news.tokens] == [ANONYMOUS]
+        update = await server.tell(known)
+        assert [accessor for _, accessor, _, _ in update.tokens] == [ANONYMOUS]
         with pytest.raises(AclUnavailableError):
             await known.find(CHOSEN)
 
@@ -474,13 +474,13 @@ def test_cleared_replica_is_deleted_from_disk_after_a_full_disk_recovers() -> No
         await server.tell(known)
         await known.save()
         assert disk.data_dir.load(FILE, bytes) is not None
-        keeping = asyncio.create_task(known.keep())
+        saver = asyncio.create_task(known.keep())
         disk.is_full = True
         known.miss(RpcError("refused", "Permission denied"), is_refused=True)
         await asyncio.sleep(10)
         disk.is_full = False
         await asyncio.sleep(2 * SAVE_TIME_S)
         assert disk.data_dir.load(FILE, bytes) is None
-        keeping.cancel()
+        saver.cancel()
 
     virtual.run(main())

@@ -84,9 +84,9 @@ def test_blocking_query_on_an_empty_store_waits_for_the_first_write(
         store = server_store()
         assert store.server is not None
         await store.server.consensus.found()
-        ask = partial(store.service.query, *question, mode=ConsistencyMode.STALE)
-        first = await ask()
-        watching = asyncio.ensure_future(ask(index=first.index, wait_s=60.0))
+        query = partial(store.service.query, *question, mode=ConsistencyMode.STALE)
+        first = await query()
+        watching = asyncio.ensure_future(query(index=first.index, wait_s=60.0))
         await asyncio.sleep(0.01)
         assert not watching.done()
         command = encode_command(CommandKind.SET, ["app/color", b"red", 0], wall_ms=1)

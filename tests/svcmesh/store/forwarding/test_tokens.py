@@ -105,12 +105,12 @@ def test_lookup_of_the_configured_token_waits_until_a_new_cluster_creates_it() -
         settling = SimpleNamespace(settle=nothing)
         server = SimpleNamespace(state=state, consensus=leader, keeper=settling, tokens=keeper)
         tokens = StoredTokens(cast("StoreServer", server), lambda _: False)
-        asking = asyncio.create_task(tokens.find("root"))
+        lookup = asyncio.create_task(tokens.find("root"))
         assert await tokens.find("guessed") is None
-        assert not asking.done()
-        making = asyncio.create_task(keeper.run())
-        bearer = await asking
-        making.cancel()
+        assert not lookup.done()
+        creating = asyncio.create_task(keeper.run())
+        bearer = await lookup
+        creating.cancel()
         assert bearer is not None
         assert bearer.rights.allows(Resource.ACL, AccessLevel.WRITE)
 

@@ -47,8 +47,8 @@ class World:
     def may(
         self, secret: str, resource: Resource, access: AccessLevel, name: str = ""
     ) -> bool | None:
-        rights = self.part.rights_of(secret, wall_ms=NOW_MS)
-        return None if rights is None else rights.allows(resource, access, name)
+        authorizer = self.part.rights_of(secret, wall_ms=NOW_MS)
+        return None if authorizer is None else authorizer.allows(resource, access, name)
 
 
 @pytest.fixture
