@@ -1,4 +1,4 @@
-"""`python -m svcmesh`: the command line, which stands above this package and is not imported."""
+"""Entry point for `python -m svcmesh`. Runs `cli` by name, as this package cannot import it."""
 
 from runpy import run_module
 

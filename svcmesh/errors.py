@@ -1,35 +1,35 @@
-"""What can go wrong in the product, by whose fault it is."""
+"""Exception classes shared by the `svcmesh` packages."""
 
 from collections.abc import Sequence
 from typing import TypeVar
 
 
 class SvcmeshError(Exception):
-    """Root of every error of the product; the libraries have roots of their own."""
+    """Base class of svcmesh errors. The `gossip` and `dnsserver` libraries have their own."""
 
     bound = ""
-    """The limit that something was beyond, if that is why: refusals are counted by it."""
+    """Name of the limit that was exceeded, or empty. Rejected requests are counted under it."""
     http_status = 0
-    """What a request that ends by it is answered with, and its text; 0: it is a fault of ours."""
+    """HTTP status to return with the message. 0 means an internal error."""
 
 
 E = TypeVar("E", bound=SvcmeshError)
 
 
 def beyond(bound: str, error: E) -> E:
-    """The same error, counted as one for a limit."""
+    """Mark `error` as caused by exceeding the limit named `bound`, and return it."""
     error.bound = bound
     return error
 
 
 class ConfigError(SvcmeshError, ValueError):
-    """A setting or definition is wrong. The text names the field and what was expected."""
+    """A setting or definition is invalid. The message names the field and what was expected."""
 
     http_status = 400
 
 
 class DecodeError(SvcmeshError, ValueError):
-    """Bytes from a peer or from disk are not what they should be. `reason` names the metric."""
+    """Data from a peer or from disk is malformed. `reason` identifies the error in metrics."""
 
     def __init__(self, reason: str, detail: str = "") -> None:
         super().__init__(f"{reason}: {detail}" if detail else reason)
@@ -37,13 +37,13 @@ class DecodeError(SvcmeshError, ValueError):
 
 
 class StorageError(SvcmeshError):
-    """The data directory cannot be read or written; the `OSError` is its cause."""
+    """The data directory cannot be read or written. `__cause__` is the underlying `OSError`."""
 
     http_status = 500
 
 
 class UnknownServiceError(SvcmeshError):
-    """This agent has no service with this id. Nothing has changed."""
+    """No service with this ID is registered on this agent. The state is unchanged."""
 
     def __init__(self, service_id: str) -> None:
         super().__init__(f'Unknown service "{service_id}"')
@@ -51,25 +51,25 @@ class UnknownServiceError(SvcmeshError):
 
 
 class UnknownCheckError(SvcmeshError):
-    """This agent has no check with this id that can be reported on; the text says so."""
+    """The check does not exist on this agent, or does not accept status updates."""
 
     http_status = 500
 
 
 class ScriptsDisabledError(SvcmeshError):
-    """A check would run a command, which the configuration does not allow."""
+    """A script check was registered although the configuration disables script checks."""
 
     http_status = 500
 
 
 class IntentionError(SvcmeshError):
-    """What is to say who may call whom makes no sense."""
+    """An intention is invalid."""
 
     http_status = 500
 
 
 class UnknownMemberError(SvcmeshError):
-    """The gossip pool has no member of this name. Nothing has changed."""
+    """The gossip pool has no member with this name. The state is unchanged."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"agent: No node found with name '{name}'")
@@ -77,13 +77,13 @@ class UnknownMemberError(SvcmeshError):
 
 
 class JoinError(SvcmeshError):
-    """Nobody was joined; the text says why, on one line."""
+    """Joining the cluster failed. The message gives the reason on one line."""
 
     http_status = 500
 
 
 class NobodyAnsweredError(JoinError):
-    """No member answered at any address; `failures` has each, and why."""
+    """No join address responded. `failures` lists each address with its error."""
 
     def __init__(self, failures: Sequence[tuple[str, str]]) -> None:
         super().__init__("; ".join(f"{target}: {why}" for target, why in failures))
@@ -91,7 +91,7 @@ class NobodyAnsweredError(JoinError):
 
 
 class NameReservedError(SvcmeshError):
-    """A node name or id is held by another node, so this agent may not publish."""
+    """Another node holds this node's name or ID, so this agent cannot publish to the catalog."""
 
     http_status = 500
 

@@ -1,6 +1,6 @@
-"""Which source this program was made from: versions have many builds, and hosts differ by these.
+"""The git commit that this build came from, which distinguishes builds of the same version.
 
-Every wheel and source archive has it in a file of its own; in a checkout git is asked.
+Wheels and source archives record it in the `REVISION` file. In a checkout it is read from git.
 """
 
 import subprocess
@@ -17,7 +17,7 @@ _GIT: Final = ("git", "describe", "--always", "--dirty", "--exclude=*")
 
 @cache
 def revision() -> str:
-    """The commit, with `-dirty` if there were changes besides; empty if nobody knows."""
+    """Return the commit hash, with `-dirty` for uncommitted changes, or "" if unknown."""
     with suppress(OSError):
         return _WRITTEN.read_text("ascii").strip()
     if not _ARCHIVED.startswith("$"):
@@ -25,7 +25,7 @@ def revision() -> str:
     root = _WRITTEN.parents[1]
     if (root / ".git").exists():
         with suppress(OSError):
-            # Where it refuses (the checkout is somebody else's), it prints nothing.
+            # If git rejects the checkout because another user owns it, stdout is empty.
             asked = subprocess.run(_GIT, cwd=root, capture_output=True, text=True, check=False)  # noqa: S603 -- git
             return asked.stdout.strip()
     return ""

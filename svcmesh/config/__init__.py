@@ -1,8 +1,8 @@
-"""The agent's settings: every one in one table, read from files and flags as Consul reads them.
+"""Agent configuration, read from files and flags in Consul's format.
 
-`settings` declares them, `sources` reads files and flags, `loading` merges them, `resolving`
-validates and works out what depends on others. `foreign` knows Consul's keys
-of features that are not built.
+`settings` declares the settings, `sources` parses files and flags, `loading` merges them, and
+`resolving` validates them and computes derived values. `unsupported` lists the Consul settings that
+svcmesh does not implement.
 """
 
 from svcmesh.config.loading import load_config

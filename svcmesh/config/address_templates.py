@@ -1,7 +1,8 @@
-"""Address templates: the part of go-sockaddr's language that configuration files use.
+"""Address templates: the subset of go-sockaddr's language that configuration files use.
 
-`{{ GetInterfaceIP "eth0" }}`, `{{ GetAllInterfaces | include "name" "^eth" | attr "address" }}`:
-a source of interface addresses, then stages that filter, order and finally write them.
+Examples are `{{ GetInterfaceIP "eth0" }}` and `{{ GetAllInterfaces | include "name" "^eth" | attr
+"address" }}`. A template is a pipeline: a source of interface addresses, then stages that filter,
+sort and format them.
 """
 
 import ipaddress
@@ -14,7 +15,7 @@ from svcmesh.errors import ConfigError
 
 Addresses = list[InterfaceAddress]
 HostAddresses = Callable[[], Addresses]
-"""Asks the host; only called when there is a template."""
+"""Returns the host's addresses. Called only if the text contains a template."""
 
 _TEMPLATE: Final = re.compile(r"\{\{-?(.*?)-?\}\}", re.DOTALL)
 _WORD: Final = re.compile(r'\s*(?:"((?:\\.|[^"\\])*)"|`([^`]*)`|(\|)|([^\s|"`]+))')
@@ -24,18 +25,18 @@ _PRIVATE: Final = {
     "4193": ("fc00::/7",),
     "6598": ("100.64.0.0/10",),
 }
-"""Networks by the RFC that sets them aside; 6890 is all that is not public."""
+"""Private networks by RFC number. RFC 6890 is handled separately, as all non-public addresses."""
 
 
 class _TemplateError(Exception):
-    """Something in a template is not known or not right; the text says what."""
+    """An address template is invalid or uses an unsupported function."""
 
 
 def expand(text: str, host_addresses: HostAddresses, *, at: str) -> str:
-    """Put the host's addresses where `text` has templates.
+    """Replace the go-sockaddr templates in `text` with this host's addresses.
 
     Raises:
-        ConfigError: A template is wrong, or uses what is not known here. The text names `at`.
+        ConfigError: A template is invalid or unsupported. The message names the setting `at`.
     """
     if "{{" not in text:
         return text
@@ -58,10 +59,10 @@ def _evaluate(expression: str, addresses: Addresses) -> str:
     value = _source(first, addresses)
     for stage in stages:
         if isinstance(value, str):
-            raise _TemplateError(f"nothing can follow {first[0]}")
+            raise _TemplateError("no stage can follow a stage that returns a string")
         value = _stage(stage, value)
     if not isinstance(value, str):
-        raise _TemplateError('it ends without `attr "address"` or `join "address" " "`')
+        raise _TemplateError('must end with `attr "address"` or `join "address" " "`')
     return value
 
 
@@ -71,7 +72,7 @@ def _pipeline(expression: str) -> list[list[str]]:
     while pos < len(text):
         word = _WORD.match(text, pos)
         if word is None:
-            raise _TemplateError(f"cannot read {text[pos:]!r}")
+            raise _TemplateError(f"cannot parse {text[pos:]!r}")
         pos = word.end()
         quoted, raw, bar, plain = word.groups()
         if bar:
@@ -80,7 +81,7 @@ def _pipeline(expression: str) -> list[list[str]]:
             given = quoted if quoted is not None else raw if raw is not None else plain
             stages[-1].append(re.sub(r"\\(.)", r"\1", given) if quoted is not None else given)
     if not all(stages):
-        raise _TemplateError("a stage is empty")
+        raise _TemplateError("empty pipeline stage")
     return stages
 
 
@@ -104,7 +105,7 @@ def _source(words: Sequence[str], addresses: Addresses) -> Addresses | str:
         case "GetInterfaceIP" | "GetInterfaceIPs", [interface]:
             found = _ordered(_of_interface(addresses, interface))
         case _:
-            raise _TemplateError(f"not known here: {' '.join(words)}")
+            raise _TemplateError(f"unsupported function or arguments: {' '.join(words)}")
     return " ".join(str(one.ip) for one in (found if name.endswith("s") else found[:1]))
 
 
@@ -132,7 +133,7 @@ def _stage(words: Sequence[str], addresses: Addresses) -> Addresses | str:
         case ["join", selector, separator]:
             return separator.join(_attribute(one, selector) for one in addresses)
         case _:
-            raise _TemplateError(f"not known here: {' '.join(words)}")
+            raise _TemplateError(f"unsupported function or arguments: {' '.join(words)}")
 
 
 def _matches(one: InterfaceAddress, selector: str, wanted: str) -> bool:
@@ -154,7 +155,7 @@ def _matches(one: InterfaceAddress, selector: str, wanted: str) -> bool:
             case "type":
                 return wanted.lower() in ("ip", f"ipv{one.ip.version}")
             case _:
-                raise _TemplateError(f"no address is chosen by {selector!r}")
+                raise _TemplateError(f"unsupported selector {selector!r}")
     except (ValueError, re.error) as error:
         raise _TemplateError(f"{selector} {wanted!r}: {error}") from None
 
@@ -177,7 +178,7 @@ def _is_of_rfc(one: InterfaceAddress, number: str) -> bool:
     if number == "6890":
         return not one.ip.is_global
     if number not in _PRIVATE:
-        raise _TemplateError(f"networks of RFC {number} are not known here")
+        raise _TemplateError(f"unsupported RFC number {number}")
     networks = [ipaddress.ip_network(text) for text in _PRIVATE[number]]
     return any(one.ip in network for network in networks if network.version == one.ip.version)
 
@@ -195,7 +196,7 @@ def _sorted_by(addresses: Addresses, key: str) -> Addresses:
         "type": lambda one: one.ip.version,
     }
     if name not in keys:
-        raise _TemplateError(f"nothing is sorted by {name!r}")
+        raise _TemplateError(f"unsupported sort key {name!r}")
     return sorted(addresses, key=keys[name], reverse=descending)  # type: ignore[arg-type]  # comparable with its like
 
 
@@ -212,7 +213,7 @@ def _attribute(one: InterfaceAddress, selector: str) -> str:
         case "type":
             return f"IPv{one.ip.version}"
         case _:
-            raise _TemplateError(f"an address has no attribute {selector!r}")
+            raise _TemplateError(f"unsupported address attribute {selector!r}")
 
 
 def _of_interface(addresses: Addresses, name: str) -> Addresses:
@@ -224,7 +225,7 @@ def _is_up(one: InterfaceAddress) -> bool:
 
 
 def _ordered(addresses: Addresses) -> Addresses:
-    """The default route's interface first, IPv4 before IPv6, small networks before large ones."""
+    """Sort addresses: default route first, then IPv4 before IPv6, then smaller networks first."""
     return sorted(
         addresses,
         key=lambda one: (not one.is_default, one.ip.version, one.network.num_addresses),

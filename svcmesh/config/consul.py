@@ -1,4 +1,4 @@
-"""Settles where Consul's servers are asked, for an agent that lives in their cluster."""
+"""Parses the `consul` block, which lists the Consul servers to use in coexistence mode."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,17 +11,19 @@ from svcmesh.errors import ConfigError
 from svcmesh.lib.redaction import redact_url
 
 PORT: Final = 8500
-"""Where Consul answers by HTTP, unless it is told otherwise."""
+"""Consul's default HTTP port."""
 SCHEMES: Final = {"http": 80, "https": 443}
 
 
 def resolve_consul(
     values: TypedValues, *, datacenter: str, data_dir: Path | None
 ) -> dict[str, object]:
-    """Read the `consul` block; `datacenter` and `data_dir` are the agent's own.
+    """Validate the `consul` block and return its resolved values by setting path.
+
+    `datacenter` and `data_dir` are this agent's own settings.
 
     Raises:
-        ConfigError: The text names the setting.
+        ConfigError: A value is invalid. The message names the setting.
     """
     servers = _addresses(values.texts("consul.servers"), at="consul.servers")
     others = {}
@@ -29,18 +31,18 @@ def resolve_consul(
         name = given.lower()
         at = f"consul.datacenters.{given}"
         if name == datacenter:
-            raise ConfigError(f"{at}: is this data center: its servers belong into consul.servers")
+            raise ConfigError(f"{at}: is the local datacenter: list its servers in consul.servers")
         others[name] = _addresses(texts, at=at)
         if not others[name]:
-            raise ConfigError(f"{at}: expected the address of a server, got none")
+            raise ConfigError(f"{at}: expected at least one server address, got none")
     folder = values.text("consul.data_dir")
     for path in ("consul.data_dir", "consul.token"):
         if values.text(path) and not servers:
             raise ConfigError(f"{path} has no effect without consul.servers")
     if folder and data_dir is None:
-        raise ConfigError("consul.data_dir: -dev keeps nothing of what would be taken over")
+        raise ConfigError("consul.data_dir: cannot be used with -dev, which persists no state")
     if folder and data_dir is not None and Path(folder).resolve() == data_dir.resolve():
-        raise ConfigError("consul.data_dir: is data_dir, which has to be a folder of its own")
+        raise ConfigError("consul.data_dir: must be a different directory from data_dir")
     return {
         "consul.servers": servers,
         "consul.data_dir": Path(folder) if folder else None,
@@ -55,10 +57,10 @@ def _addresses(texts: Sequence[str], *, at: str) -> tuple[ConsulAddress, ...]:
 
 
 def _address(text: str, *, at: str) -> ConsulAddress:
-    """Read `HOST:PORT`, or a URL that leads to all of an API.
+    """Parse `HOST[:PORT]`, or an HTTP(S) URL without a path, query or credentials.
 
     Raises:
-        ConfigError: It is neither; the text names the setting `at`.
+        ConfigError: `text` has neither form. The message names the setting `at`.
     """
     has_scheme = "://" in text
     try:

@@ -1,6 +1,6 @@
-"""Configuration files: which are read, in which order, and how their text becomes values.
+"""Finds configuration files and decodes them, in load order.
 
-JSON and HCL both end as decoded JSON values. What the keys mean is `sources.py`'s business.
+JSON and HCL both decode to plain JSON values. `sources.py` interprets the keys.
 """
 
 import os
@@ -22,7 +22,7 @@ from svcmesh.lib.text_decoding import decode_strictly, with_line_feeds
 
 
 class Format(StrEnum):
-    """Languages of configuration files, by extension and by `-config-format`."""
+    """Configuration file format, selected by the file extension or by `-config-format`."""
 
     JSON = "json"
     HCL = "hcl"
@@ -37,26 +37,32 @@ _OF_SERVICE: Final = (
 LISTS: Final = frozenset(
     {"services", "checks", "watches", "segments", _ENTRIES, f"{_ENTRIES}.sources"}
 ).union(f"{service}.{one}" for service in ("service", "services") for one in _OF_SERVICE)
-"""Paths of lists of objects, in lower case and without underscores. An object in a list of one
-anywhere else stands for itself."""
+"""Paths that hold lists of objects, in lowercase and without underscores.
+
+At any other path, a list of one object is unwrapped to that object.
+"""
 
 
 class Document(Struct, frozen=True):
-    """The decoded content of one file or fragment; None when the file is to be passed over."""
+    """A decoded configuration file or `-hcl` fragment. `content` is None for a skipped file."""
 
     name: str
     content: dict[str, object] | None
     repeated: tuple[str, ...] = ()
-    """Keys that JSON objects have more than once: all but the last are lost, as in Consul."""
+    """Keys that appear more than once in a JSON object.
+
+    As in Consul, only the last value is used.
+    """
 
 
 def read_documents(paths: Sequence[Path], forced: Format | None) -> Iterator[Document]:
-    """Read files, and folders' files sorted by name but not their folders, in the order given.
+    """Read and decode configuration files and directories in the given order.
 
-    `forced`: what the operator says they all are, whatever their extensions.
+    A directory's files are read in name order, without recursion. If `forced` is set, it overrides
+    the format implied by each file's extension.
 
     Raises:
-        ConfigError: One cannot be read or decoded; the text names it.
+        ConfigError: A file cannot be read or decoded. The message names the file.
     """
     for path in paths:
         if os.path.isdir(path):
@@ -71,15 +77,15 @@ def read_documents(paths: Sequence[Path], forced: Format | None) -> Iterator[Doc
             _content(path)
             raise ConfigError(
                 f"failed to parse {path}: the extension must be .hcl or .json, or -config-format "
-                "must say which it is"
+                "must be set"
             )
 
 
 def decode_hcl(text: str, *, name: str) -> Document:
-    """Decode HCL, or JSON, which HCL includes.
+    """Decode HCL text. JSON is accepted too, because HCL is a superset of it.
 
     Raises:
-        ConfigError: It is neither; the text begins with `name`.
+        ConfigError: The text is neither HCL nor JSON. The message includes `name`.
     """
     # Imported here: most configurations are JSON.
     from svcmesh.lib.golang.hcl import HclError, parse_hcl
@@ -93,10 +99,10 @@ def decode_hcl(text: str, *, name: str) -> Document:
 
 
 def decode_entry(text: str) -> dict[str, object]:
-    """Decode a config entry that stands alone in a file, in HCL or JSON.
+    """Decode an HCL or JSON file that contains a single configuration entry.
 
     Raises:
-        ConfigError: It is none.
+        ConfigError: The text is neither HCL nor JSON.
     """
     from svcmesh.lib.golang.hcl import parse_hcl
 
@@ -134,7 +140,7 @@ def _content(path: Path) -> bytes:
 def _read(path: Path, language: Format) -> Document:
     name, content = str(path), _content(path)
     if not content:
-        # As in Consul: an empty file says nothing.
+        # As in Consul, an empty file is valid.
         return Document(name, {})
     try:
         text = decode_strictly(content)
@@ -165,10 +171,10 @@ def _decode_json(text: str, *, name: str) -> Document:
 
 
 def _unwrapped(value: dict[str, object], at: str = "") -> dict[str, object]:
-    """Take objects out of lists of one, except where lists belong.
+    """Recursively replace each list of one object with that object, except at paths in `LISTS`.
 
-    HCL cannot tell `check { }` from a list of one check, so that Consul reads them as one; it does
-    the same with JSON.
+    HCL cannot distinguish `check { }` from a list of one check, so Consul treats the two as equal.
+    It does the same for JSON.
     """
     found: dict[str, object] = {}
     for key, inner in value.items():

@@ -1,4 +1,4 @@
-"""The host's own addresses, for the address to advertise and for address templates."""
+"""Lists the host's IP addresses, for the advertise address and for address templates."""
 
 import ipaddress
 from collections.abc import Iterator
@@ -17,31 +17,31 @@ _IPV6_ROUTES: Final = Path("/proc/net/ipv6_route")
 
 
 class InterfaceAddress(Struct, frozen=True):
-    """One address of one interface."""
+    """An IP address assigned to a network interface."""
 
     name: str
     ip: IpAddress
     network: IpNetwork
     flags: frozenset[str]
-    """Of the interface, as the kernel names them in lower case: `up`, `broadcast`, ..."""
+    """The interface's flags in lowercase, such as `up` and `broadcast`."""
     is_default: bool
     """Whether the interface has a default route."""
 
     @property
     def is_forwardable(self) -> bool:
-        """Whether other hosts can reach it by way of a router (RFC 6890)."""
+        """Whether routers can forward packets to this address (RFC 6890)."""
         ip = self.ip
         return not (ip.is_loopback or ip.is_link_local or ip.is_unspecified or ip.is_multicast)
 
     @property
     def is_private(self) -> bool:
-        """Whether it is forwardable, but not on the Internet."""
+        """Whether the address is forwardable but not publicly routable."""
         return self.is_forwardable and not self.ip.is_global
 
 
 def host_addresses() -> list[InterfaceAddress]:
-    """Every IP address of this host, interface by interface in the kernel's order."""
-    # Imported here: most agents are told their address.
+    """Return all IP addresses of this host, grouped by interface in the kernel's order."""
+    # Imported lazily: most agents have a configured address.
     import psutil
 
     defaults = set(_default_interfaces())
@@ -51,12 +51,12 @@ def host_addresses() -> list[InterfaceAddress]:
         flags = frozenset(stats[name].flags.split(",")) if name in stats else frozenset()
         for one in addresses:
             try:
-                # An IPv6 address comes with its zone.
+                # Strip the zone suffix from IPv6 addresses.
                 interface = ipaddress.ip_interface(
                     f"{one.address.partition('%')[0]}/{_prefix(one.netmask)}"
                 )
             except ValueError:
-                continue  # A link's hardware address.
+                continue  # A MAC address.
             found.append(
                 InterfaceAddress(name, interface.ip, interface.network, flags, name in defaults)
             )
@@ -64,7 +64,7 @@ def host_addresses() -> list[InterfaceAddress]:
 
 
 def _prefix(netmask: str | None) -> str:
-    """The length of a netmask; psutil gives IPv6 ones as addresses too."""
+    """Convert a netmask, which psutil gives as an address even for IPv6, to a prefix length."""
     if netmask is None:
         return "128"
     mask = ipaddress.ip_address(netmask)
@@ -72,12 +72,12 @@ def _prefix(netmask: str | None) -> str:
 
 
 def _default_interfaces() -> Iterator[str]:
-    """Names of interfaces with a default route (Linux)."""
+    """Yield the names of the interfaces that have a default route (Linux only)."""
     for path, destination, name in ((_IPV4_ROUTES, 1, 0), (_IPV6_ROUTES, 0, 9)):
         try:
             lines = read_limited(path, SYSTEM_FILE).decode().splitlines()
         except OSError:
-            continue  # No such protocol here.
+            continue  # This IP version is not available on the host.
         for line in lines:
             words = line.split()
             if len(words) > name and set(words[destination]) == {"0"} and words[name] != "lo":

@@ -1,6 +1,6 @@
-"""What `retry_join` and its like may have in place of an address: a program, or a cloud.
+"""Parses the `exec=` and `provider=` values that `retry_join` and similar settings accept.
 
-Only what they mean is known here; `cluster/lan/auto_join.py` asks them.
+`cluster/lan/auto_join.py` performs the discovery.
 """
 
 import shlex
@@ -26,38 +26,40 @@ COMMANDS: Final = {
     "os": 'sh -c "openstack server list --format value --column Networks '
     "| grep -oE '([0-9]+[.]){{3}}[0-9]+'\"",
 }
-"""Each cloud's own tool, asked for the addresses of servers; the names are those of Consul's
-settings for the same."""
+"""Suggested commands that list server addresses with each cloud's CLI.
+
+The placeholders have the names of Consul's cloud auto-join options.
+"""
 
 
 class Program(Struct, frozen=True):
-    """A command that prints addresses, with spaces or line ends between them."""
+    """A command that prints join addresses separated by whitespace."""
 
     command: tuple[str, ...]
 
 
 class Pods(Struct, frozen=True):
-    """The running pods of the Kubernetes cluster that the agent itself is in."""
+    """Selects running pods in the agent's own Kubernetes cluster as join targets."""
 
     namespace: str = "default"
     label_selector: str = ""
     field_selector: str = ""
     host_network: bool = False
-    """Whether they are reached at the addresses of their hosts."""
+    """Whether to use the address of each pod's host instead of the pod's IP."""
 
 
 class Arguments(dict[str, str]):
-    """What is not given stands there in capitals, to be filled in."""
+    """A mapping for `format_map` that renders missing keys as uppercase placeholders."""
 
     def __missing__(self, key: str) -> str:
         return key.upper()
 
 
 def parse_join_source(text: str, *, at: str) -> Program | Pods | None:
-    """Read what is no address; None for one.
+    """Parse an `exec=` or `provider=` join value. Return None for a plain address.
 
     Raises:
-        ConfigError: It cannot be asked. The text names the setting `at`, and what to write instead.
+        ConfigError: The value is malformed or unsupported. The message names the setting `at`.
     """
     if not text.startswith(EXEC) and PROVIDER not in text:
         return None
@@ -79,8 +81,8 @@ def parse_join_source(text: str, *, at: str) -> Program | Pods | None:
         )
     if unknown := given.keys() - {"namespace", "label_selector", "field_selector", "host_network"}:
         raise ConfigError(
-            f"{at}: provider=k8s has no {min(unknown)}: it asks with the pod's service account for "
-            "namespace, label_selector, field_selector and host_network"
+            f"{at}: provider=k8s does not support {min(unknown)}: it uses the pod's service "
+            "account, and accepts namespace, label_selector, field_selector and host_network"
         )
     return Pods(
         namespace=given.get("namespace") or "default",

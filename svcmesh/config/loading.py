@@ -1,7 +1,7 @@
-"""From sources to one valid `AgentConfig`.
+"""Merges files and flags into a validated `AgentConfig`.
 
-Order, later ones winning: defaults, what `-dev` changes, files in the order given, flags, `-hcl`
-fragments. Lists are joined instead, those of flags first (as in Consul).
+From lowest to highest precedence: defaults, `-dev` overrides, files in the given order, flags,
+`-hcl` fragments. Lists are concatenated instead, with values from flags first (as in Consul).
 """
 
 import platform
@@ -35,13 +35,13 @@ def load_config(
     addresses_of_host: Callable[[], list[InterfaceAddress]] = host_addresses,
     host_name: Callable[[], str] = platform.node,
 ) -> AgentConfig:
-    """Resolve the agent's configuration.
+    """Load and validate the agent's configuration.
 
-    `flags` are by name without the dash: text, booleans, or for repeatable ones sequences of text.
-    `files` are files and folders in the order given.
+    `flags` maps flag names, without the dash, to strings or booleans, or to sequences of strings
+    for repeatable flags. `files` lists files and directories in load order.
 
     Raises:
-        ConfigError: Something is wrong, in a source or between settings. The text names it.
+        ConfigError: A source is invalid, or settings conflict. The message names the setting.
     """
     given = read_flags(flags)
     dev = bool(value_from_flag(Kind.BOOLEAN, flags.get("dev") or False, flag="dev", at="dev"))
@@ -65,7 +65,7 @@ def load_config(
         raise ConfigError(f"{error}; there is no .hcl or .json file in {empty}") from None
     if not (config.enable_script_checks or config.enable_local_script_checks):
         _refuse_scripts(config)
-    # Only now are the TLS files known. The agent reads them later.
+    # The TLS paths are not known until now. The agent reads those files later.
     stamps |= take_stamps(tls_paths(config.tls))
     return config
 
@@ -73,10 +73,12 @@ def load_config(
 def resolve(
     resolver: Resolver, sources: Sequence[ConfigSource], origin: Origin, warnings: list[str]
 ) -> AgentConfig:
-    """The configuration of a resolver's values and of what sources define.
+    """Build the `AgentConfig` from the resolver's settings and the definitions in `sources`.
+
+    Warnings about duplicate definitions are appended to `warnings`, even if an error is raised.
 
     Raises:
-        ConfigError: The text names the setting; `warnings` has those of the definitions by then.
+        ConfigError: A setting is invalid. The message names it.
     """
     services, checks = _definitions(sources, warnings)
     return resolver.resolve(
@@ -97,10 +99,10 @@ def _refuse_scripts(config: AgentConfig) -> None:
 
 
 def load_services(files: Sequence[str | PathLike[str]]) -> tuple[ServiceDefinition, ...]:
-    """Read nothing but the service definitions of configuration files, in their order.
+    """Return the service definitions in the configuration files, in order, ignoring settings.
 
     Raises:
-        ConfigError: A file cannot be read or is wrong.
+        ConfigError: A file cannot be read or is invalid.
     """
     sources = read_files([Path(path) for path in files], None)
     return tuple(service for source in sources for service in source.services)
@@ -113,7 +115,7 @@ def merge(
     *,
     dev: bool,
 ) -> dict[str, Value]:
-    """Put values of all sources on top of each other, and lists behind each other."""
+    """Merge all sources over the defaults. Later values win, and lists are concatenated."""
     values: dict[str, Value] = {s.path: s.default for s in SETTINGS if s.default is not None}
     lists = {path: value for path, value in flags.values.items() if BY_PATH[path].is_list}
     scalars = {path: value for path, value in flags.values.items() if path not in lists}
@@ -140,7 +142,11 @@ def merge(
 def _definitions(
     sources: Sequence[ConfigSource], warnings: list[str]
 ) -> tuple[tuple[ServiceDefinition, ...], tuple[CheckDefinition, ...]]:
-    """The last definition of every id, and both where an id was copied to another service."""
+    """Collect service and check definitions, keeping the last definition of each ID.
+
+    If different services share an ID, both are kept and the later one gets a new ID. The same
+    applies to checks of different services.
+    """
     services: dict[str, ServiceDefinition] = {}
     for source in sources:
         for service in source.services:
@@ -160,7 +166,7 @@ def _definitions(
         found = ids.own(check)
         if found.id != check.id:
             warnings.append(
-                f'check id "{check.id}" is defined for different services; that of '
+                f'check id "{check.id}" is defined for different services; the check of '
                 f'"{check.service_id or "the node"}" is registered as "{found.id}"'
             )
         return found
@@ -176,4 +182,4 @@ def _definitions(
 
 
 def _defined_again(what: str, name: str) -> str:
-    return f'{what} id "{name}" is defined more than once; the last counts'
+    return f'{what} id "{name}" is defined more than once; the last definition is used'

@@ -1,4 +1,4 @@
-"""Addresses and ports: which to bind, which to tell the others, and that they do not collide."""
+"""Parses and validates bind addresses, advertise addresses and ports."""
 
 import ipaddress
 from collections.abc import Callable, Mapping, Sequence
@@ -10,7 +10,7 @@ from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import PORT_MAX, error_list, join_host_port
 
 UNIX: Final = "unix://"
-"""What the path of a Unix socket begins with among addresses."""
+"""Prefix that marks an address as a Unix socket path."""
 DNS_PORT: Final = 53
 
 _ANY: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 -- compared with, not bound
@@ -18,12 +18,12 @@ _ALWAYS_ON: Final = frozenset({"serf_lan", "server"})
 
 
 def parse_listen_addresses(text: str, *, at: str, allows_unix: bool) -> tuple[str, ...]:
-    """Read IP addresses with spaces between them, in brackets or not.
+    """Parse space-separated IP addresses, with or without square brackets.
 
-    Unless `allows_unix`, paths of Unix sockets are refused.
+    `unix://` paths are accepted only if `allows_unix` is true.
 
     Raises:
-        ConfigError: One is none; the text names the setting `at`.
+        ConfigError: An address is invalid. The message names the setting `at`.
     """
     addresses = []
     for word in text.split():
@@ -31,7 +31,7 @@ def parse_listen_addresses(text: str, *, at: str, allows_unix: bool) -> tuple[st
             if not allows_unix:
                 raise ConfigError(f"{at}: cannot be a Unix socket: {word}")
             if not word.removeprefix(UNIX).startswith("/"):
-                raise ConfigError(f"{at}: the path of a Unix socket begins with /: {word}")
+                raise ConfigError(f"{at}: Unix socket path must be absolute: {word}")
             addresses.append(word)
             continue
         try:
@@ -43,10 +43,10 @@ def parse_listen_addresses(text: str, *, at: str, allows_unix: bool) -> tuple[st
 
 
 def parse_networks(texts: Sequence[str], *, at: str) -> tuple[IpNetwork, ...]:
-    """Read networks such as `10.0.0.0/8`.
+    """Parse CIDR networks such as `10.0.0.0/8`.
 
     Raises:
-        ConfigError: One is none; the text names the setting `at`.
+        ConfigError: A network is invalid. The message names the setting `at`.
     """
     networks = []
     for text in texts:
@@ -60,10 +60,10 @@ def parse_networks(texts: Sequence[str], *, at: str) -> tuple[IpNetwork, ...]:
 
 
 def parse_recursor(text: str, *, at: str) -> tuple[str, int]:
-    """Read `IP`, `IP:port`, `[IPv6]` or `[IPv6]:port`; the port is 53 by default.
+    """Parse a DNS recursor as `IP`, `IP:port`, `[IPv6]` or `[IPv6]:port` (default port 53).
 
     Raises:
-        ConfigError: It is none of these, or an address that nobody has.
+        ConfigError: The address is malformed, or is `0.0.0.0` or `::`.
     """
     host, colon, port = text.strip().rpartition(":")
     if not colon or "]" in port or (":" in host and not host.endswith("]")):
@@ -82,10 +82,13 @@ def parse_recursor(text: str, *, at: str) -> tuple[str, int]:
 def choose_advertise_address(
     given: str, bind_addr: str, host_addresses: Callable[[], list[InterfaceAddress]]
 ) -> str:
-    """Find the address that others are told: the given one, the bound one, or the host's only one.
+    """Return the advertise address: `given`, else `bind_addr`, else one detected on the host.
+
+    Detection applies to a wildcard `bind_addr`. It looks for the only private IPv4 address, or for
+    `::` the only public IPv6 address.
 
     Raises:
-        ConfigError: It is not clear which; the text says what to set.
+        ConfigError: `given` is a wildcard, or detection finds no address or several.
     """
     if given in _ANY:
         raise ConfigError("Advertise address cannot be 0.0.0.0, :: or [::]")
@@ -102,7 +105,7 @@ def choose_advertise_address(
         addresses = [one for one in host_addresses() if one.ip.version == 4]
         found = [str(one.ip) for one in addresses if one.is_private]
         if all(one.ip.is_loopback for one in addresses):
-            # As in Consul: a host without network is a cluster of its own.
+            # As in Consul, a host with only loopback runs as a single-node cluster.
             found = [str(one.ip) for one in addresses]
         kind, what = "private", "IPv4"
     if len(found) == 1:
@@ -113,17 +116,17 @@ def choose_advertise_address(
 
 
 def tagged_addresses(tag: str, address: str) -> dict[str, str]:
-    """An address as the catalog shows it: by its tag, and by that with its family."""
+    """Return `address` under both `tag` and `<tag>_ipv4` or `<tag>_ipv6`, for the catalog."""
     return {tag: address, f"{tag}_{'ipv6' if ':' in address else 'ipv4'}": address}
 
 
 def choose_wan_addresses(
     bind: str, advertise: str, *, bind_addr: str, advertise_addr: str
 ) -> tuple[str, str]:
-    """Where WAN gossip listens, and where other data centers reach it: as in the LAN by default.
+    """Return the bind and advertise addresses for WAN gossip, defaulting to the LAN ones.
 
     Raises:
-        ConfigError: The one to advertise is one that nobody has.
+        ConfigError: `advertise` is `0.0.0.0` or `::`.
     """
     if advertise in _ANY:
         raise ConfigError("Advertise WAN address cannot be 0.0.0.0, :: or [::]")
@@ -134,10 +137,10 @@ def choose_wan_addresses(
 
 
 def resolve_ports(given: Mapping[str, int]) -> Ports:
-    """Check ports by name; what is not above zero is off, where it may be.
+    """Validate port numbers. An optional port that is 0 or negative becomes -1 (disabled).
 
     Raises:
-        ConfigError: One is no port, or there are none for sidecars.
+        ConfigError: A port is out of range, or the sidecar port range is reversed.
     """
     problems = [
         f"ports.{name}: invalid port: {port}"
@@ -148,17 +151,19 @@ def resolve_ports(given: Mapping[str, int]) -> Ports:
         raise ConfigError(error_list(problems))
     ports = Ports(**{name: port if port > 0 else -1 for name, port in given.items()})
     if ports.sidecar_max_port < ports.sidecar_min_port:
-        # Consul's words.
+        # Consul's error text.
         text = "sidecar_min_port must be less than sidecar_max_port. To disable, set both to zero."
         raise ConfigError(text)
     return ports
 
 
 def check_listeners(*listeners: tuple[str, Sequence[str], int]) -> None:
-    """Refuse two listeners, each with name, addresses and port, on one address and port of TCP.
+    """Check that no two listeners use the same TCP address and port, or Unix socket.
+
+    Each listener is given as `(name, addresses, port)`.
 
     Raises:
-        ConfigError: The text names both.
+        ConfigError: Two listeners collide. The message names both.
     """
     taken: dict[tuple[str, int], str] = {}
     for name, addresses, port in listeners:

@@ -1,4 +1,4 @@
-"""Reading the configuration again: what has changed, and what of it a running agent takes up."""
+"""Rereads the configuration and works out which changes a running agent can apply."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -12,46 +12,45 @@ from svcmesh.config.settings.agent import SETTINGS, AgentConfig
 
 
 class SettingChange(Struct, frozen=True):
-    """A setting that differs from what the agent runs with; secrets are not shown."""
+    """A setting whose new value differs from the running one. Secret values are masked."""
 
     setting: Setting
     before: str
     after: str
 
     def __str__(self) -> str:
-        """Write it for logs and reports."""
         return f"{self.setting.path}: {self.before} -> {self.after}"
 
 
 class DefinitionChanges(Struct, frozen=True):
-    """Ids of definitions of one kind, in their order."""
+    """IDs of the services or checks that a reload adds, changes and removes, in order."""
 
     added: tuple[str, ...] = ()
     changed: tuple[str, ...] = ()
     removed: tuple[str, ...] = ()
 
     def lines(self, kind: str) -> list[str]:
-        """Write them for logs and reports: `service web: added`."""
+        """Return one log line per change, such as `service web: added`."""
         groups = (("added", self.added), ("changed", self.changed), ("removed", self.removed))
         return [f"{kind} {one}: {what}" for what, ids in groups for one in ids]
 
 
 @dataclass(frozen=True, slots=True)
 class Reload:
-    """A configuration read again, and how it differs from the one that is in force."""
+    """The result of rereading the configuration: the new one, and what changed."""
 
     config: AgentConfig = field(repr=False)
-    """What is in force after the reload: settings that need a restart are as before."""
+    """The configuration after the reload. Settings that need a restart keep their old values."""
     applied: tuple[SettingChange, ...]
     needs_restart: tuple[SettingChange, ...]
     services: DefinitionChanges = DefinitionChanges()
     checks: DefinitionChanges = DefinitionChanges()
     has_other_watches: bool = False
     files: tuple[str, ...] = ()
-    """What files that settings name have brought, such as another certificate."""
+    """Descriptions of changes in files that settings refer to, such as a new certificate."""
 
     def applied_lines(self) -> list[str]:
-        """Everything that is different from now on, a line each."""
+        """Return one line for each change that the reload applies."""
         return [
             *map(str, self.applied),
             *self.services.lines("service"),
@@ -61,7 +60,7 @@ class Reload:
         ]
 
     def restart_lines(self) -> list[str]:
-        """Everything that only a restart changes, a line each."""
+        """Return one line for each change that requires a restart."""
         return [str(change) for change in self.needs_restart]
 
 
@@ -70,10 +69,10 @@ def reload_config(
     *,
     addresses_of_host: Callable[[], list[InterfaceAddress]] = host_addresses,
 ) -> Reload:
-    """Read the sources of a configuration again. Nothing is applied here.
+    """Reread the files and flags of `running` and return the differences, without applying them.
 
     Raises:
-        ConfigError: A source is wrong, or what it says contradicts what stays.
+        ConfigError: The new configuration is invalid.
     """
     origin = running.origin
     fresh = load_config(

@@ -1,4 +1,4 @@
-"""Validates merged settings, settles what depends on others, and builds the `AgentConfig`."""
+"""Validates the merged settings, computes derived values and builds the `AgentConfig`."""
 
 import os
 import re
@@ -41,17 +41,17 @@ from svcmesh.services.definitions.watches import ScriptHandler, WatchDefinition
 
 _KEY_BYTES: Final = (16, 24, 32)
 CONSUL_DOMAIN: Final = "consul."
-"""What a Consul without `domain` answers for, and we by default as well."""
+"""Consul's default DNS domain, which svcmesh also serves by default."""
 _PUBLISHED: Final = ("node_name", "node_meta", "tagged_addresses")
-"""What all agents read of this node."""
+"""Settings whose values are published to all agents through the catalog."""
 _DATACENTER: Final = re.compile(r"[a-z0-9_-]+")
 _DOMAIN_LABEL: Final = re.compile(r"[a-z0-9_-]{1,63}")
 
 
 class Resolver:
-    """Turns merged values into a configuration. One use.
+    """Validates merged setting values and builds an `AgentConfig`. Use each instance once.
 
-    `host_addresses` and `host_name` are asked only when a setting needs them.
+    `host_addresses` and `host_name` are called only if a setting needs them.
     """
 
     def __init__(
@@ -76,12 +76,12 @@ class Resolver:
         origin: Origin,
         warnings: Sequence[str],
     ) -> AgentConfig:
-        """Validate and build.
+        """Validate the settings and return the complete configuration.
 
         Raises:
-            ConfigError: The text names the setting.
+            ConfigError: A setting is invalid. The message names it.
         """
-        # First what a newcomer who forgets everything should be told.
+        # Check data_dir first, so that it is the error reported for an empty configuration.
         data_dir = self._data_dir()
         server = self._values.boolean("server")
         bootstrap, bootstrap_expect = self._bootstrap(server=server)
@@ -124,8 +124,8 @@ class Resolver:
             raise ConfigError("domain cannot be empty")
         if domain == BY_PATH["domain"].default and alt_domain not in ("", CONSUL_DOMAIN):
             self._warnings.append(
-                f"names below {CONSUL_DOMAIN} are not answered: alt_domain is another one; set "
-                'domain = "consul" if clients ask for them'
+                f"DNS names under {CONSUL_DOMAIN} are not served because alt_domain is overridden; "
+                'set domain = "consul" if clients still query them'
             )
         known: dict[str, object] = {
             "node_name": self._node_name(),
@@ -199,7 +199,7 @@ class Resolver:
         if gaps := tuple(server_tls_gaps(config)):
             config = replace(config, warnings=(*config.warnings, *gaps))
         self._check_copying(config)
-        # The libraries know best what their own settings may be.
+        # The gossip and DNS libraries validate their own settings.
         config.swim_config()
         config.swim_config_wan()
         config.dns_server_config()
@@ -214,11 +214,11 @@ class Resolver:
         for path in _PUBLISHED:
             text = value_text(self._values.all.get(path, ""))
             if valid_utf8(text) != text:
-                problems.append(f"{path}: expected text in UTF-8")
+                problems.append(f"{path}: expected valid UTF-8")
         if problems:
             raise ConfigError(problems[0] if len(problems) == 1 else error_list(problems))
 
-    # -- what the agent is ------------------------------------------------------------------
+    # -- identity and role ------------------------------------------------------------------
 
     def _data_dir(self) -> Path | None:
         text = self._values.text("data_dir")
@@ -292,7 +292,7 @@ class Resolver:
             )
         if expect and expect % 2 == 0:
             self._warnings.append(
-                f"bootstrap_expect: {expect} servers survive no more failures than {expect - 1}"
+                f"bootstrap_expect: {expect} servers tolerate no more failures than {expect - 1}"
             )
         return (True, 0) if expect == 1 else (bootstrap, expect)
 
@@ -303,7 +303,7 @@ class Resolver:
         try:
             key = decode_base64(text)
         except ValueError as error:
-            text = f"{path} has invalid key: {error}: `svcmesh keygen` makes one"
+            text = f"{path} has invalid key: {error}: generate one with `svcmesh keygen`"
             raise ConfigError(text) from None
         if len(key) not in _KEY_BYTES:
             raise ConfigError(
@@ -316,8 +316,8 @@ class Resolver:
         is_ours = self._values.boolean("acl.enabled") and not self._values.texts("consul.servers")
         if policy == "allow" and is_ours:
             self._warnings.append(
-                'acl.down_policy = "allow" lets nobody in: while no server can be asked, known '
-                "tokens keep their rights and unknown ones are refused"
+                'acl.down_policy = "allow" has no effect: while no server is reachable, known '
+                "tokens keep their permissions and unknown tokens are denied"
             )
         return policy
 
@@ -328,26 +328,26 @@ class Resolver:
             alike = [one for one in names if secrets[one] == secrets[name]]
             if secrets[name] and len(alike) > 1:
                 self._warnings.append(
-                    f"acl.tokens: {', '.join(alike)} have the same secret, so whoever needs one of "
-                    "them has all of their rights. Give each its own"
+                    f"acl.tokens: {', '.join(alike)} have the same secret, so each grants the "
+                    "permissions of the others. Use a different secret for each"
                 )
                 return
 
     @staticmethod
     def _check_copying(config: AgentConfig) -> None:
-        """Refuse a server that could not copy the tokens which count in its data center."""
+        """Reject a server in a secondary datacenter that is unable to replicate ACL tokens."""
         if not (config.server and config.copies_access):
             return
-        why = f"since primary_datacenter is {config.primary_datacenter}"
+        why = f"because primary_datacenter is {config.primary_datacenter}"
         if not config.acl.enable_token_replication:
             raise ConfigError(
-                f"acl.enable_token_replication has to be true, {why}: servers that only ask there "
-                "about each token are not built"
+                f"acl.enable_token_replication must be true {why}: resolving each token in the "
+                "primary datacenter is not supported"
             )
         if not config.tls.verifies_outgoing:
             raise ConfigError(
-                f"verify_outgoing has to be true, {why}: tokens travel between data centers with "
-                "TLS or not at all"
+                f"verify_outgoing must be true {why}: ACL tokens are replicated between "
+                "datacenters only over TLS"
             )
 
     def _log_level(self) -> str:
@@ -359,10 +359,10 @@ class Resolver:
             )
         return level
 
-    # -- where it is ------------------------------------------------------------------------
+    # -- addresses --------------------------------------------------------------------------
 
     def _ip_address(self, path: str, advice: str = "") -> str:
-        """The address of a setting that has no more than one; empty: none."""
+        """Return the single IP address in the setting `path`, or "" if it is not set."""
         given = self._ip_addresses(path)
         if len(given) > 1:
             raise ConfigError(f"{path} cannot contain multiple addresses{advice}")
@@ -383,7 +383,7 @@ class Resolver:
             at = f"tagged_addresses.{tag}"
             addresses = parse_listen_addresses(str(text), at=at, allows_unix=False)
             if not addresses:
-                raise ConfigError(f"{at}: expected an IP address, got nothing")
+                raise ConfigError(f"{at}: expected an IP address, got an empty value")
             found[tag] = addresses[0]
         return found
 
@@ -402,21 +402,22 @@ class Resolver:
         ports = resolve_ports({name: self._values.integer(f"ports.{name}") for name in names})
         for name, purpose in (("https", "https"), ("grpc_tls", "grpc")):
             if getattr(ports, name) > 0 and not tls[f"tls.{purpose}.cert_file"]:
-                # In Consul the port is open and refuses every handshake.
+                # Consul opens the port and fails every handshake.
                 self._warnings.append(f"ports.{name} has no effect without cert_file and key_file")
                 ports = replace(ports, **{name: -1})
         if self._values.texts("consul.servers") and ports.eureka > 0:
             self._warnings.append(
-                "ports.eureka has no effect with consul.servers: only hosts of svcmesh are known "
-                "there. Remove the consul block when the store has moved"
+                "ports.eureka has no effect with consul.servers, because only migrated hosts would "
+                "be visible. Remove the consul block after the store cutover"
             )
             ports = replace(ports, eureka=-1)
         return ports
 
     def _check_wan(self, *, server: bool) -> None:
-        """Refuse or warn of what asks for the WAN pool on an agent that is not in it.
+        """Validate the WAN join settings on an agent that may not be in the WAN pool.
 
-        Clients may share a file with servers, so what would be tried for ever is passed over.
+        `start_join_wan` is then an error. `retry_join_wan` is only a warning, because client agents
+        may share a configuration file with servers.
         """
         why = "only a server with ports.serf_wan joins the WAN pool"
         if self._values.texts("start_join_wan") and not server:
@@ -427,7 +428,7 @@ class Resolver:
     def _recursors(
         self, own_addrs: tuple[str, ...], advertise_addr: str, own_port: int
     ) -> tuple[tuple[str, int], ...]:
-        """All but this agent itself, which would ask itself again and again."""
+        """Return the DNS recursors, excluding this agent's own address to avoid a query loop."""
         if not {"0.0.0.0", "::"}.isdisjoint(own_addrs):  # noqa: S104 -- compared with, not bound
             own_addrs = ("127.0.0.1", "::1", advertise_addr)
         words = self._values.texts("recursors")
@@ -435,14 +436,14 @@ class Resolver:
         for own in [one for one in found if one[0] in own_addrs and one[1] == own_port]:
             del found[own]
             self._warnings.append(
-                f"recursors: {join_host_port(*own)} is this agent itself, and is not asked"
+                f"recursors: {join_host_port(*own)} is this agent itself, and is ignored"
             )
         return tuple(found)
 
     def _docker_socket(self) -> str:
         path = self._values.text("docker.socket").removeprefix(UNIX)
         if path and not path.startswith("/"):
-            raise ConfigError(f"docker.socket: the path of a Unix socket begins with /: {path}")
+            raise ConfigError(f"docker.socket: Unix socket path must be absolute: {path}")
         return path
 
     # -- the HTTP API -----------------------------------------------------------------------
@@ -462,18 +463,18 @@ class Resolver:
         return mode
 
     def _watches(self, watches: Sequence[WatchDefinition]) -> tuple[WatchDefinition, ...]:
-        """Pass over those whose commands may not run."""
+        """Return the watches, dropping those with script handlers if scripts are disabled."""
         if any(map(self._values.boolean, ("enable_script_checks", "enable_local_script_checks"))):
             return tuple(watches)
         kept = tuple(one for one in watches if not isinstance(one.handler, ScriptHandler))
         if len(kept) < len(watches):
             self._warnings.append(
-                "watches: those that run a command have no effect without "
+                "watches: watches that run a command have no effect without "
                 "enable_local_script_checks"
             )
         return kept
 
-    # -- the parts --------------------------------------------------------------------------
+    # -- DNS --------------------------------------------------------------------------------
 
     def _domain(self, path: str) -> str:
         text = self._values.text(path).strip().lower().rstrip(".")
@@ -488,5 +489,5 @@ class Resolver:
         for service, ttl_s in ttls.items():
             if problem := TTL.problem(float(ttl_s)):
                 raise ConfigError(f"dns_config.service_ttl.{service} {problem}")
-        # Whole seconds, as DNS carries them.
+        # DNS TTLs are whole seconds.
         return {service: int(ttl_s) for service, ttl_s in ttls.items()}

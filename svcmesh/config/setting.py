@@ -1,11 +1,11 @@
-"""How a setting is declared: key, type, default, range, flag, meaning, all in one place.
+"""Declares a setting's key, type, default, range, flag and description in one place.
 
 `settings/` declares every setting as a field of a frozen dataclass:
 
-    udp_answer_limit: int = setting("dns_config.udp_answer_limit", INT, 3, doc="Most records ...")
+    udp_answer_limit: int = setting("dns_config.udp_answer_limit", INT, 3, doc="Maximum ...")
 
-That line alone makes it a key in files, a flag when it names one, a checked attribute of the
-configuration, a row of `docs/configuration.md` and, with `reloadable`, subject to a reload.
+That one line defines the key in configuration files, the optional flag, a validated attribute of
+the configuration, an entry in `docs/configuration.md`, and whether a reload applies the setting.
 """
 
 from collections.abc import Iterator, Mapping
@@ -27,15 +27,15 @@ _PLACE: Final = "place"
 
 
 class Range(Struct, frozen=True, kw_only=True):
-    """Which numbers, or seconds, a setting may have. An end that is None is open."""
+    """Allowed range of a number, or of a duration in seconds. A bound of None is unlimited."""
 
     least: float | None = None
     above: float | None = None
-    """Like `least`, but excluded itself."""
+    """Exclusive lower bound. `least` and `most` are inclusive."""
     most: float | None = None
 
     def problem(self, value: float) -> str | None:
-        """Say what is wrong with a value, in Consul's words where it has them; None: nothing."""
+        """Return an error message if `value` is out of range (in Consul's wording), or None."""
         if self.above is not None and value <= self.above:
             return f"must be greater than {'zero' if self.above == 0 else self.above}"
         if self.least is not None and value < self.least:
@@ -46,7 +46,7 @@ class Range(Struct, frozen=True, kw_only=True):
         return None
 
     def text(self, kind: Kind) -> str:
-        """Write it for the reference."""
+        """Describe the range for the configuration reference, such as `at least 0`."""
         ends = {"above": self.above, "at least": self.least, "at most": self.most}
         return ", ".join(
             f"{word} {value_text(float(end) if kind is Kind.DURATION else int(end))}"
@@ -56,62 +56,62 @@ class Range(Struct, frozen=True, kw_only=True):
 
 
 ANY: Final = Range()
-"""Every number has a meaning."""
+"""No restriction: every number is valid."""
 NOT_NEGATIVE: Final = Range(least=0)
 POSITIVE: Final = Range(above=0)
 
-# Short names, for tables of settings.
+# Short aliases for use in setting declarations.
 S, INT, BOOL, DUR, STRINGS = (
     Kind.STRING, Kind.INTEGER, Kind.BOOLEAN, Kind.DURATION, Kind.STRINGS,
 )  # fmt: skip
 
 
 class Setting(Struct, frozen=True):
-    """One setting.
+    """The declaration of one configuration setting.
 
-    `default` None means that it is worked out from other settings or from the host; `doc` says
-    how.
+    A `default` of None means that the value is derived from other settings or from the host, as
+    described in `doc`.
     """
 
     path: str
-    """Key in a file; a dot leads into an object."""
+    """Key in a configuration file, with dots for nested objects."""
     kind: Kind
     default: Value | None
     doc: str
     flag: str = ""
     reloadable: bool = False
-    """Whether a reload applies it; the others keep their value until a restart."""
+    """Whether a reload applies a new value. Otherwise a restart is required."""
     within: Range | None = None
     choices: tuple[str, ...] = ()
-    """What a text may be, in any letter case; empty: anything."""
+    """Allowed values, compared case-insensitively. Empty allows any value."""
     is_secret: bool = False
-    """Never shown: not in logs, not in reports of a reload."""
+    """Whether to mask the value in logs and reload reports."""
     aliases: tuple[str, ...] = ()
-    """Other keys that older or newer releases of Consul have for it."""
+    """Alternative keys for this setting from older or newer Consul versions."""
 
     @property
     def is_list(self) -> bool:
-        """Values of several sources are joined, those of flags first."""
+        """Whether this is a list or map, whose values from several sources are combined."""
         return self.kind in (Kind.STRINGS, Kind.STRING_MAP, Kind.DURATION_MAP, Kind.STRINGS_MAP)
 
     @property
     def default_text(self) -> str:
-        """The default as one would write it; empty when there is none."""
+        """The default in configuration file syntax, or "" if there is none."""
         return "" if self.default in (None, "", (), {}) else value_text(self.default)
 
     def problem(self, value: Value) -> str | None:
-        """Say what is wrong with a value of the right type; None: nothing."""
+        """Return an error message if `value` is outside the range or choices, or None."""
         if self.within is not None:
             assert isinstance(value, (int, float)), self.path
             if problem := self.within.problem(value):
-                # As Consul words them: `retry_max cannot be -1`, but `retry_interval: must be`.
+                # Match Consul's wording: `retry_max cannot be -1`, but `retry_interval: must be`.
                 return f"{self.path}{' ' if problem.startswith('cannot') else ': '}{problem}"
         if self.choices and str(value).lower() not in [one.lower() for one in self.choices]:
             return f'{self.path}: must be one of {", ".join(self.choices)}, got "{value}"'
         return None
 
     def show(self, value: Value | None) -> str:
-        """Write a value for people; a secret stays one."""
+        """Format a value for display, masking secrets."""
         if value is None:
             return "not set"
         return "(hidden)" if self.is_secret else value_text(value) or "none"
@@ -129,7 +129,7 @@ def setting(
     choices: tuple[str, ...] = (),
     is_secret: bool = False,
     aliases: tuple[str, ...] = (),
-) -> Any:  # noqa: ANN401 -- likewise
+) -> Any:  # noqa: ANN401 -- stands in for a field of any type
     """Declare a field of a configuration class as a setting."""
     declared = Setting(
         path, kind, default, doc, flag, reloadable, within, choices, is_secret, aliases
@@ -138,16 +138,16 @@ def setting(
 
 
 def group(cls: type, *, place: str = "") -> Any:  # noqa: ANN401 -- like `setting`
-    """Declare a field that holds a group of settings, an instance of `cls`.
+    """Declare a field that holds a nested group of settings, an instance of `cls`.
 
-    With a `place` it holds them once more, for one purpose: below that path they can be given
-    apart, and whoever builds the configuration says what they are when they are not.
+    With `place`, the group's settings are declared again under that path prefix, as overrides for
+    one purpose (such as `tls.https`). The caller of `build` must supply their values.
     """
     return field(metadata={_GROUP: cls, _PLACE: place})
 
 
 def settings_of(cls: type) -> Iterator[Setting]:
-    """Every setting of a configuration class, those of its groups included, in order."""
+    """Yield all settings of a configuration class in order, including nested groups."""
     for one in fields(cls):
         if _SETTING in one.metadata:
             yield one.metadata[_SETTING]
@@ -158,15 +158,15 @@ def settings_of(cls: type) -> Iterator[Setting]:
 
 
 def _placed(one: Setting, place: str) -> Setting:
-    doc = f"Like {one.path}, for this alone. Default: {one.path}."
+    doc = f"Overrides `{one.path}` for `{place}` only."
     return structs.replace(one, path=f"{place}.{one.path}", default=None, doc=doc, aliases=())
 
 
 def build(cls: type, values: Mapping[str, Value], known: Mapping[str, object]) -> Any:  # noqa: ANN401 -- an instance of `cls`
-    """Make an instance of a configuration class and of its groups.
+    """Instantiate a configuration class and its nested groups from validated values.
 
-    A field is what `known` says under its setting's path, or under its own name if it is no
-    setting; otherwise it is its setting's value. Values have been checked before.
+    A field takes its value from `known` if present there, and otherwise from `values`. Both are
+    keyed by setting path. Fields that are not settings are looked up in `known` by name.
     """
     arguments: dict[str, object] = {}
     for one in fields(cls):
@@ -190,14 +190,14 @@ def build(cls: type, values: Mapping[str, Value], known: Mapping[str, object]) -
 
 
 def of_same_names(kind: type, held: object) -> dict[str, Any]:
-    """What the fields of a library's settings get from ours that are called alike."""
+    """Return the attributes of `source` whose names match fields of the dataclass `cls`."""
     return {one.name: getattr(held, one.name) for one in fields(kind) if hasattr(held, one.name)}
 
 
 def merged(running: C, fresh: C) -> C:
-    """Make the configuration that a reload leads to: what can be reloaded is as in `fresh`.
+    """Return `fresh` with every non-reloadable setting reset to its value in `running`.
 
-    Settings that cannot are as in `running`; what is no setting is fresh.
+    Fields that are not settings, such as service definitions, come from `fresh`.
     """
     kept: dict[str, object] = {}
     for one in fields(running):

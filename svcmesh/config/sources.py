@@ -1,6 +1,6 @@
-"""Where settings come from: files, fragments and flags; what their keys mean.
+"""Parses configuration files, `-hcl` fragments and flags into `ConfigSource` objects.
 
-A source gives parsed values by the paths of `settings`; how sources add up is in `loading.py`.
+Each source holds parsed values by setting path. `loading.py` merges the sources.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -35,19 +35,19 @@ from svcmesh.services.definitions.services import (
 from svcmesh.services.definitions.watches import WatchDefinition, parse_watch_definition
 
 PROCESS_FLAGS: Final = frozenset({"dev", "config-format", "hcl"})
-"""Flags that are no settings: they choose how the others are read."""
+"""Flags that control how the configuration is loaded, and are not settings themselves."""
 
 
 ENTRIES: Final = "config_entries"
 GROUPS: Final = OWN_GROUPS | FOREIGN_GROUPS | {ENTRIES}
-"""Paths of the objects that hold others."""
+"""Paths of the objects that contain other keys."""
 
 DEFINITIONS: Final = ("service", "services", "check", "checks", "watches", ENTRIES)
-"""Keys of what is no setting: what runs on this node, and what servers begin with."""
+"""Top-level keys that hold definitions rather than settings."""
 
 
 class ConfigSource(Struct):
-    """What one file, or the command line, says."""
+    """The settings and definitions from one file, one `-hcl` fragment or the command line."""
 
     values: dict[str, Value] = field(default_factory=dict)
     services: list[ServiceDefinition] = field(default_factory=list)
@@ -56,26 +56,26 @@ class ConfigSource(Struct):
     entries: list[EntryDefinition] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     unused_tokens: list[str] = field(default_factory=list)
-    """Warnings of tokens in definitions, which only Consul's catalog asks for."""
+    """Warnings about tokens in definitions, which are used only in coexistence mode."""
 
 
 def read_files(paths: Sequence[Path], forced: Format | None) -> Iterator[ConfigSource]:
-    """Read files, and folders' files sorted by name, in the order given.
+    """Parse configuration files and directories in the given order, yielding one source per file.
 
-    `forced`: the language that the operator says they all are in.
+    If `forced` is set, it overrides the format implied by each file's extension.
 
     Raises:
-        ConfigError: One cannot be read or is wrong; the text names file and key.
+        ConfigError: A file is unreadable or invalid. The message names the file and key.
     """
     for document in read_documents(paths, forced):
         yield _source(document)
 
 
 def read_fragments(flags: Mapping[str, object]) -> Iterator[ConfigSource]:
-    """Read the fragments of configuration that `-hcl` flags give.
+    """Parse the configuration fragments given with `-hcl` flags.
 
     Raises:
-        ConfigError: One is wrong; the text numbers it.
+        ConfigError: A fragment is invalid. The message gives its index.
     """
     fragments = flags.get("hcl") or ()
     assert isinstance(fragments, Sequence)
@@ -84,10 +84,10 @@ def read_fragments(flags: Mapping[str, object]) -> Iterator[ConfigSource]:
 
 
 def forced_format(flags: Mapping[str, object]) -> Format | None:
-    """The language that `-config-format` forces on every file.
+    """Return the file format that `-config-format` selects, or None if the flag is not set.
 
     Raises:
-        ConfigError: There is no such language.
+        ConfigError: The format is neither `hcl` nor `json`.
     """
     given = str(flags.get("config-format") or "")
     if given and given not in tuple(Format):
@@ -96,10 +96,10 @@ def forced_format(flags: Mapping[str, object]) -> Format | None:
 
 
 def read_flags(flags: Mapping[str, object]) -> ConfigSource:
-    """Take flags by their names without the dash; None stands for a flag that was not given.
+    """Parse command-line flags, keyed by name without the dash. None means not given.
 
     Raises:
-        ConfigError: A flag is unknown, refused or has a value that cannot be read.
+        ConfigError: A flag is unknown or unsupported, or its value is invalid.
     """
     source = ConfigSource()
     for flag, raw in flags.items():
@@ -138,7 +138,7 @@ def _source(document: Document) -> ConfigSource:
     if problems:
         raise ConfigError(f"failed to parse {document.name}: {error_list(problems)}")
     source.warnings += [
-        f'"{key}" is there more than once in one object, and only the last one counts'
+        f'"{key}" appears more than once in one object; only the last value is used'
         for key in document.repeated
     ]
     source.warnings = [f"{document.name}: {one}" for one in source.warnings]
@@ -147,14 +147,14 @@ def _source(document: Document) -> ConfigSource:
 
 
 def read_leniently(content: Mapping[str, object]) -> tuple[ConfigSource, list[str]]:
-    """Read what can be taken of a file, and say what cannot."""
+    """Parse a decoded file without raising. Return its valid parts and a list of errors."""
     reader = _FileReader()
     reader.walk(content, prefix="")
     return reader.source, reader.problems
 
 
 class _FileReader:
-    """Collects the values of one file, and everything that is wrong with it."""
+    """Collects the values of one configuration file, and all errors in it."""
 
     def __init__(self) -> None:
         self.source = ConfigSource()
@@ -195,7 +195,7 @@ class _FileReader:
 
     def _setting(self, setting: Setting, raw: object, *, at: str) -> None:
         if at != setting.path and setting.kind is Kind.STRINGS and isinstance(raw, str):
-            # The older name of a list, from when there could be one.
+            # The legacy key of a list setting took a single string.
             raw = [raw]
         try:
             value = value_from_json(setting.kind, raw, at=at)
@@ -203,7 +203,7 @@ class _FileReader:
             self.problems.append(str(error))
             return
         if at == "acl_datacenter":
-            # As in Consul it turns access control on, too, unless newer names say otherwise.
+            # As in Consul, this legacy key also enables ACLs unless the newer keys override it.
             self.source.values = {"acl.enabled": True, setting.path: value} | self.source.values
             return
         before = self.source.values.get(setting.path)
@@ -214,7 +214,7 @@ class _FileReader:
     def _unknown(self, prefix: str, key: str, path: str) -> None:
         if path in DEFINITIONS:
             return
-        from difflib import get_close_matches  # few configurations need it
+        from difflib import get_close_matches  # rarely needed
 
         known = [*BY_KEY, *GROUPS, *FOREIGN_BY_PATH, *DEFINITIONS]
         close = get_close_matches(path, known, n=1, cutoff=0.8)
@@ -222,7 +222,7 @@ class _FileReader:
         self.problems.append(f"invalid config key {prefix}{key}{hint}")
 
     def _one(self, raw: object, read: Callable[..., None], *, where: str) -> None:
-        # Differs from Consul, which refuses `service { }` blocks beside each other.
+        # Differs from Consul, which rejects repeated `service { }` blocks.
         for one in raw if isinstance(raw, list) else [raw]:
             self._read(one, read, where=where)
 
@@ -261,11 +261,11 @@ class _FileReader:
         try:
             self.source.entries.append(parse_entry(JsonFields(raw, form)))
         except (FieldError, IntentionError) as error:
-            # One that is there for gateways, say, must not keep an agent from starting.
+            # An unsupported entry, such as one for gateways, must not prevent startup.
             self.source.warnings.append(f"{where} is ignored: {error}")
 
     def _warn_of_token(self, raw: object, *, where: str) -> None:
-        """Say of tokens in a definition that it needs none: whoever writes our files is trusted."""
+        """Warn that a definition's token is ignored, because configuration files are trusted."""
         assert isinstance(raw, dict)
         for name, value in raw.items():
             key = name.lower()
@@ -280,5 +280,5 @@ class _FileReader:
 
 def _given(raw: object) -> str:
     if isinstance(raw, list) and raw and all(isinstance(one, dict) for one in raw):
-        return f"{len(raw)} of them"
+        return f"{len(raw)} objects"
     return json_kind(raw)

@@ -1,4 +1,4 @@
-"""Settles which certificates, versions and ciphers count for agents' calls, HTTPS and xDS."""
+"""Resolves the certificates, TLS versions and cipher suites for RPC, HTTPS and xDS."""
 
 from typing import Final
 
@@ -28,15 +28,17 @@ OPENSSL_NAMES: Final = {
     "TLS_RSA_WITH_AES_128_CBC_SHA": "AES128-SHA",
     "TLS_RSA_WITH_AES_256_CBC_SHA": "AES256-SHA",
 }
-"""Cipher suites by their names in the RFCs, as files have them: all that Consul takes and OpenSSL
-still speaks. What has RC4 or triple DES is refused."""
+"""Maps RFC cipher suite names, as used in configuration files, to OpenSSL names.
+
+Covers every suite that Consul accepts and OpenSSL still supports. RC4 and 3DES suites are rejected.
+"""
 
 
 def resolve_tls(values: TypedValues) -> dict[str, object]:
-    """What applies to each purpose, by path: its own settings, or the general.
+    """Return the TLS settings for RPC, HTTPS and xDS by path, with the general ones as fallback.
 
     Raises:
-        ConfigError: Certificates are to be checked, or shown, that are not there.
+        ConfigError: A required CA, certificate or key is not set, or a cipher is unknown.
     """
     known = _tls_files(values, "tls.internal_rpc", "verify_incoming_rpc", verifies_servers=True)
     known |= _tls_files(values, "tls.https", "verify_incoming_https", verifies_servers=False)
@@ -47,9 +49,9 @@ def resolve_tls(values: TypedValues) -> dict[str, object]:
 def _tls_files(
     values: TypedValues, place: str, incoming: str, *, verifies_servers: bool
 ) -> dict[str, object]:
-    """Refuse to check certificates without anything to check them with.
+    """Resolve the TLS settings under `place`, and check that the required files are configured.
 
-    `incoming` is the older name for the `verify_incoming` of this purpose alone, if it has one.
+    `incoming` is the legacy name of this block's `verify_incoming`, or "" if there is none.
     """
     paths = [one.path for one in settings_of(TlsFiles)]
     found: dict[str, object] = {
@@ -69,13 +71,13 @@ def _tls_files(
     if asked and not (found["cert_file"] and found["key_file"]):
         raise ConfigError(f"{asked[0]} set, and no Cert/Key pair provided (cert_file, key_file)")
     if bool(found["cert_file"]) != bool(found["key_file"]):
-        raise ConfigError("cert_file and key_file: one needs the other")
+        raise ConfigError("cert_file and key_file must be set together")
     known = {f"{place}.{path}": value for path, value in found.items()}
     return known | _tls_formats(values, f"{place}.")
 
 
 def _tls_formats(values: TypedValues, place: str) -> dict[str, object]:
-    """Versions and ciphers, as newer and as older files spell them."""
+    """Normalize the minimum TLS version, in either spelling, and the cipher suites."""
     version = values.text(f"{place}tls_min_version") or values.text("tls_min_version")
     ciphers = values.text(f"{place}tls_cipher_suites") or values.text("tls_cipher_suites")
     return {
@@ -85,10 +87,10 @@ def _tls_formats(values: TypedValues, place: str) -> dict[str, object]:
 
 
 def openssl_names(text: str) -> tuple[str, ...]:
-    """Read `tls_cipher_suites`: names of the RFCs, separated by commas.
+    """Convert the comma-separated RFC names in `tls_cipher_suites` to OpenSSL names.
 
     Raises:
-        ConfigError: One is unknown.
+        ConfigError: A cipher suite is unknown.
     """
     names = [name.strip() for name in text.split(",") if name.strip()]
     for name in names:

@@ -1,4 +1,4 @@
-"""What an agent would take of configuration files, and what not: all of it, not the first error."""
+"""Validates configuration files and reports as many errors as possible, not just the first."""
 
 import platform
 from collections.abc import Callable, Sequence
@@ -16,15 +16,15 @@ from svcmesh.errors import ConfigError
 
 
 class ValidationReport(Struct, frozen=True):
-    """The outcome; texts begin with the setting that they are about."""
+    """The result of validating configuration files."""
 
     given: frozenset[str]
-    """Settings that are there and that are taken, by their paths."""
+    """Paths of the settings that are present in the files and were not dropped as invalid."""
     warnings: tuple[str, ...]
     problems: tuple[str, ...]
-    """Why an agent would not start."""
+    """Errors that would prevent an agent from starting."""
     config: AgentConfig | None
-    """What is left without the problems; None: too little."""
+    """The configuration without the invalid settings, or None if it still cannot be built."""
 
 
 def examine_files(
@@ -34,12 +34,12 @@ def examine_files(
     addresses_of_host: Callable[[], list[InterfaceAddress]] = host_addresses,
     host_name: Callable[[], str] = platform.node,
 ) -> ValidationReport:
-    """Examine files and folders, as `load_config` takes them.
+    """Validate configuration files and directories, collecting errors instead of raising.
 
-    `before` is HCL that counts where the files say nothing.
+    `before` is HCL that provides defaults for settings that the files omit.
 
     Raises:
-        ConfigError: One cannot be read, or is neither JSON nor HCL.
+        ConfigError: A file cannot be read, or is neither JSON nor HCL.
     """
     sources, problems = [], []
     for document in (decode_hcl(before, name="before"), *read_documents(paths, None)):
@@ -63,7 +63,7 @@ def examine_files(
             named = [path for path in given if str(error).startswith(path)]
             if not named:
                 return ValidationReport(given, tuple(warnings), tuple(problems), None)
-            # Without that setting the next problem is seen.
+            # Drop the invalid setting and retry, to find the next error.
             for source in sources:
                 source.values.pop(max(named, key=len), None)
         else:

@@ -1,6 +1,6 @@
-"""Values of settings, and the two ways in which they are written.
+"""Parses and formats setting values.
 
-Files are strictly typed; flags are text. Both end as the same Python values.
+Values in files are strictly typed, whereas flags are strings. Both parse to the same Python values.
 """
 
 from collections.abc import Mapping, Sequence
@@ -14,14 +14,14 @@ from svcmesh.lib.golang.json_fields import json_kind
 Value: TypeAlias = (
     str | int | float | bool | tuple[str, ...] | dict[str, str | float | tuple[str, ...]]
 )
-"""A parsed value; durations are seconds."""
+"""A parsed setting value. Durations are in seconds."""
 
 
 T = TypeVar("T")
 
 
 class Kind(StrEnum):
-    """Types of settings, by the names that help and errors call them."""
+    """The type of a setting. The enum values appear in help and error messages."""
 
     STRING = "string"
     INTEGER = "int"
@@ -34,41 +34,40 @@ class Kind(StrEnum):
 
 
 class TypedValues:
-    """Merged values by path, each as its setting's kind has it."""
+    """Typed accessors for the merged setting values, keyed by setting path."""
 
     def __init__(self, values: Mapping[str, Value]) -> None:
         self.all = values
 
     def text(self, path: str) -> str:
-        """A text; empty when it is not set."""
+        """Return a string setting, or "" if it is not set."""
         value = self.all.get(path, "")
         assert isinstance(value, str), path
         return value
 
     def boolean(self, path: str, default: bool | None = None) -> bool:
-        """A boolean; one that has no default of its own needs one here."""
+        """Return a boolean setting. `default` is required if the setting declares none."""
         value = self.all.get(path, default)
         assert isinstance(value, bool), path
         return value
 
     def integer(self, path: str) -> int:
-        """A whole number."""
         return self._typed(path, int)
 
     def seconds(self, path: str) -> float:
-        """A duration."""
+        """Return a duration setting in seconds."""
         return self._typed(path, float)
 
     def texts(self, path: str) -> tuple[str, ...]:
-        """A list."""
+        """Return a setting that is a list of strings."""
         return self._typed(path, tuple)
 
     def mapping(self, path: str) -> dict[str, str | float]:
-        """An object of texts or durations."""
+        """Return a setting that maps names to strings or durations."""
         return self._typed(path, dict)
 
     def lists(self, path: str) -> dict[str, tuple[str, ...]]:
-        """An object of lists."""
+        """Return a setting that maps names to lists of strings."""
         return self._typed(path, dict)
 
     def _typed(self, path: str, kind: type[T]) -> T:
@@ -78,10 +77,10 @@ class TypedValues:
 
 
 def value_from_json(kind: Kind, raw: object, *, at: str) -> Value:
-    """Take a decoded JSON value for a setting of this kind; `at` is its path.
+    """Convert a decoded JSON value to the type `kind`, for the setting at path `at`.
 
     Raises:
-        ConfigError: Of the wrong type, or no duration; the text names the path.
+        ConfigError: The value has the wrong type or is an invalid duration.
     """
     match kind, raw:
         case Kind.STRING, str():
@@ -113,10 +112,12 @@ def value_from_json(kind: Kind, raw: object, *, at: str) -> Value:
 
 
 def value_from_flag(kind: Kind, raw: object, *, flag: str, at: str) -> Value:
-    """Take a flag's value: text, a boolean, or for a repeatable flag a sequence of texts.
+    """Convert a flag's value to the type `kind`.
+
+    `raw` is a string, a boolean, or a sequence of strings for a repeatable flag.
 
     Raises:
-        ConfigError: It cannot be read; the text names the flag, or for a duration the setting.
+        ConfigError: The value is invalid. The message names the flag, or `at` for a duration.
     """
     if kind in (Kind.STRINGS, Kind.STRING_MAP):
         assert isinstance(raw, Sequence)
@@ -149,7 +150,7 @@ def value_from_flag(kind: Kind, raw: object, *, flag: str, at: str) -> Value:
 
 
 def value_text(value: Value) -> str:
-    """Write a value as one would in a file, without quotes."""
+    """Format a setting value for display, without quotes."""
     match value:
         case bool():
             return str(value).lower()

@@ -1,4 +1,4 @@
-"""Two builds of one version can be told apart."""
+"""Identifying the git commit of a build."""
 
 from pathlib import Path
 

@@ -1,9 +1,9 @@
-"""Every setting of the agent: key, type, default, range, flag, meaning, and who holds it.
+"""Declarations of all agent settings, with key, type, default, range, flag and description.
 
-A field declared with `setting` is all it takes (see `config/setting.py`): the parsers of files and
-flags, `svcmesh agent -help` and `docs/configuration.md` come from here. Keys, types and, unless a
-text says otherwise, defaults are Consul's. What must be worked out, or depends on other settings,
-is in `config/resolving.py`.
+To add a setting, declare a field with `setting` (see `config/setting.py`). The file and flag
+parsers, `svcmesh agent -help` and `docs/configuration.md` are derived from the declarations. Keys,
+types and defaults match Consul's unless the description says otherwise. Derived values are computed
+in `config/resolving.py`.
 
-`agent` has the whole, and the settings that stand alone; groups of them have a module by subject.
+`agent` defines the top-level `AgentConfig`. The other modules define its nested groups.
 """

@@ -1,4 +1,4 @@
-"""All that an agent is told: the groups of settings, and the settings that are in none."""
+"""The top-level `AgentConfig`, and lookup tables of all settings."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -56,66 +56,69 @@ SYSLOG_FACILITIES: Final = (
 )  # fmt: skip
 SESSION_TTL: Final = Range(above=0, most=86400)
 QUERY_TIME: Final = Range(above=0, most=3000)
-"""With its sixteenth, and the time to answer, less than the hour that a call between agents has."""
+"""Limits blocking queries so that, with 1/16 jitter and response time, they fit the one-hour
+maximum of an RPC.
+"""
 
-# Tables: what belongs to one setting stays together.
+# Formatted by hand to keep each setting compact.
 # fmt: off
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class AgentConfig:
-    """Everything an agent is told."""
+    """The agent's complete, validated configuration."""
 
-    # -- what it is -------------------------------------------------------------------------
+    # -- identity and role------------------------------------------------------------------
     node_name: str = setting("node_name", S, None, flag="node",
         doc="Name of this node, unique in the cluster. Default: host name.")
     node_id: str = setting("node_id", S, "", flag="node-id",
-        doc="UUID of this node. Default: drawn at the first start and kept in data_dir.")
+        doc="UUID of this node. Default: generated on first start and stored in data_dir.")
     node_meta: dict[str, str] = setting("node_meta", Kind.STRING_MAP, {},
         flag="node-meta", reloadable=True,
-        doc="Metadata of this node, as `key:value` in a flag; at most 64 pairs.")
+        doc="Node metadata, at most 64 pairs. The flag takes `key:value`.")
     datacenter: str = setting("datacenter", S, "dc1", flag="datacenter",
-        doc="Data center of this agent, in lower case.")
+        doc="Datacenter of this agent. The name is converted to lowercase.")
     primary_datacenter: str = setting("primary_datacenter", S, "", aliases=("acl_datacenter",),
-        doc="With access control: the data center whose policies, roles and global tokens count "
-            "here too. Its servers are asked for them all the time. Default: this one.")
+        doc="The datacenter that is authoritative for ACL policies, roles and global tokens. Other "
+            "datacenters replicate them continuously. Default: this datacenter.")
     server: bool = setting("server", BOOL, False, flag="server",
-        doc="Run as a server. It carries the consistent store.")
+        doc="Run as a server. Servers hold the Raft state, including the KV store.")
     bootstrap: bool = setting("bootstrap", BOOL, False, flag="bootstrap",
-        doc="A server that may elect itself leader.")
+        doc="Allow this server to elect itself leader.")
     bootstrap_expect: int = setting("bootstrap_expect", INT, 0,
         flag="bootstrap-expect", within=NOT_NEGATIVE,
-        doc="Number of servers to wait for before the first election; 1 is bootstrap.")
+        doc="Number of servers to wait for before the first election. 1 is equivalent to "
+            "bootstrap.")
     dev: bool
     data_dir: Path | None = setting("data_dir", S, "", flag="data-dir",
-        doc="Folder for the agent's state: identity, services, keyring, peers. Required without "
-            "-dev, which keeps everything in memory.")
+        doc="Directory for the agent's state: identity, services, keyring and peers. Required "
+            "unless -dev is set, which keeps all state in memory.")
 
-    # -- where it is ------------------------------------------------------------------------
+    # -- addresses -- ------------------------------------------------------------------------
     bind_addr: str = setting("bind_addr", S, "0.0.0.0", flag="bind",  # noqa: S104 -- Consul's default
         doc="IP address for gossip and agent-to-agent traffic.")
     advertise_addr: str = setting("advertise_addr", S, None, flag="advertise",
-        doc="IP address that others reach this agent at. Default: bind_addr, or the only private "
-            "IPv4 address of the host.")
+        doc="IP address advertised to other agents. Default: bind_addr, or the host's only private "
+            "IPv4 address.")
     serf_lan_addr: str = setting("serf_lan", S, None, flag="serf-lan-bind",
         doc="IP address to listen on for LAN gossip. Default: bind_addr.")
     serf_wan_addr: str = setting("serf_wan", S, None, flag="serf-wan-bind",
         doc="IP address to listen on for WAN gossip. Default: bind_addr.")
     advertise_addr_wan: str = setting("advertise_addr_wan", S, None, flag="advertise-wan",
-        doc="IP address that servers of other data centers reach this server at. Default: "
-            "serf_wan, or advertise_addr.")
+        doc="IP address advertised to servers in other datacenters. Default: serf_wan, or "
+            "advertise_addr.")
     tagged_addresses: dict[str, str] = setting("tagged_addresses", Kind.STRING_MAP, {},
-        doc="Further addresses of this node, by names such as `lan`, `wan` and `wan_ipv6`, as the "
-            "catalog shows them. Default: those that are advertised.")
+        doc="Additional addresses of this node in the catalog, under tags such as `lan`, `wan` and "
+            "`wan_ipv6`. Default: the advertise addresses.")
     translate_wan_addrs: bool = setting("translate_wan_addrs", BOOL, False,
-        doc="Give nodes and services of other data centers the address that is tagged `wan`, over "
-            "HTTP and DNS.")
+        doc="Return the address tagged `wan` for nodes and services in other datacenters, in HTTP "
+            "and DNS responses.")
     client_addrs: tuple[str, ...] = setting("client_addr", S, "127.0.0.1", flag="client",
         doc="IP addresses for HTTP and DNS, separated by spaces; `unix://PATH` for HTTP.")
     http_addrs: tuple[str, ...] = setting("addresses.http", S, None,
         doc="IP addresses for HTTP, and `unix://PATH` for Unix sockets. Default: client_addr.")
     https_addrs: tuple[str, ...] = setting("addresses.https", S, None,
-        doc="Likewise for HTTPS. Default: client_addr.")
+        doc="IP addresses for HTTPS. Default: client_addr.")
     dns_addrs: tuple[str, ...] = setting("addresses.dns", S, None,
         doc="IP addresses for DNS. Default: client_addr.")
     grpc_addrs: tuple[str, ...] = setting("addresses.grpc", S, None,
@@ -134,75 +137,76 @@ class AgentConfig:
     connect: ConnectConfig = group(ConnectConfig)
     consul: ConsulConfig = group(ConsulConfig)
 
-    # -- whom it joins, and how it leaves ---------------------------------------------------
+    # -- joining and leaving ------------ ---------------------------------------------------
     start_join: tuple[str, ...] = setting("start_join", STRINGS, (), flag="join",
-        doc="Address of an agent to join at the start; the agent ends when none answers. Can be "
-            "repeated.")
+        doc="Address of an agent to join at startup. The agent exits if no address responds. Can "
+            "be repeated.")
     retry_join: tuple[str, ...] = setting("retry_join", STRINGS, (),
         flag="retry-join", reloadable=True,
-        doc="Address of an agent to join, with retries; again when all others or all servers are "
-            "lost. Can be repeated.")
+        doc="Address of an agent to join, with retries. Also used to rejoin after losing all other "
+            "members or all servers. Can be repeated.")
     retry_interval_s: float = setting("retry_interval", DUR, 30.0,
         flag="retry-interval", reloadable=True, within=POSITIVE,
-        doc="Time between attempts to join; within the first, more are made.")
+        doc="Time between join attempts. Additional attempts are made during the first interval.")
     retry_max: int = setting("retry_max", INT, 0,
         flag="retry-max", reloadable=True, within=NOT_NEGATIVE,
-        doc="Attempts to join before the agent ends; 0 is no limit.")
+        doc="Maximum number of join attempts before the agent exits. 0 means unlimited.")
     start_join_wan: tuple[str, ...] = setting("start_join_wan", STRINGS, (), flag="join-wan",
-        doc="Address of a server of another data center to join at the start; the agent ends when "
-            "none answers. Can be repeated.")
+        doc="Address of a server in another datacenter to join at startup. The agent exits if no "
+            "address responds. Can be repeated.")
     retry_join_wan: tuple[str, ...] = setting("retry_join_wan", STRINGS, (),
         flag="retry-join-wan", reloadable=True,
-        doc="Address of a server of another data center to join, with retries; again while a "
-            "listed address or all servers of a datacenter are unreachable. Can be repeated.")
+        doc="Address of a server in another datacenter to join, with retries. Also used to rejoin "
+            "while a listed address or all servers of a datacenter are unreachable. Can be "
+            "repeated.")
     retry_interval_wan_s: float = setting("retry_interval_wan", DUR, 30.0,
         flag="retry-interval-wan", reloadable=True, within=POSITIVE,
-        doc="Time between attempts to join over the WAN; within the first, more are made.")
+        doc="Time between WAN join attempts. Additional attempts are made during the first "
+            "interval.")
     retry_max_wan: int = setting("retry_max_wan", INT, 0,
         flag="retry-max-wan", reloadable=True, within=NOT_NEGATIVE,
-        doc="Attempts to join over the WAN before the agent ends; 0 is no limit.")
+        doc="Maximum number of WAN join attempts before the agent exits. 0 means unlimited.")
     rejoin_after_leave: bool = setting("rejoin_after_leave", BOOL, False, flag="rejoin",
-        doc="Join the members of the last run although that run had left.")
+        doc="Rejoin the previously known members at startup, even after a graceful leave.")
     leave_on_terminate: bool = setting("leave_on_terminate", BOOL, None, reloadable=True,
         doc="Leave the cluster on SIGTERM. Default: false on a server, true otherwise.")
     skip_leave_on_interrupt: bool = setting("skip_leave_on_interrupt", BOOL, None, reloadable=True,
         doc="Do not leave the cluster on SIGINT. Default: true on a server, false otherwise.")
     restart_wait_s: float | None = setting("restart_wait", DUR, None, reloadable=True,
         within=Range(least=0, most=AWAY_S_MAX),
-        doc="How long the others wait for this agent when it ends without leaving: its services "
-            "stay in DNS, and its locks are kept. Default: 30s under systemd, where the host goes "
-            "on, 10s otherwise. Consul has no such setting.")
+        doc="Grace period after this agent stops without leaving, during which its services stay "
+            "in DNS and its locks are held. Default: 30s under systemd unless the host is shutting "
+            "down, otherwise 10s. Not available in Consul.")
     reconnect_timeout_s: float = setting("reconnect_timeout", DUR, 72 * 3600.0, within=POSITIVE,
-        doc="A failed member is forgotten after this long.")
+        doc="Time after which a failed member is removed from the member list.")
     reconnect_timeout_wan_s: float = setting("reconnect_timeout_wan", DUR, 72 * 3600.0,
         within=POSITIVE,
-        doc="A failed server of the WAN pool is forgotten after this long.")
+        doc="Time after which a failed server is removed from the WAN pool.")
 
-    # -- encryption of gossip ---------------------------------------------------------------
+    # -- gossip encryption --- ---------------------------------------------------------------
     encrypt: bytes | None = setting("encrypt", S, "", flag="encrypt", is_secret=True,
-        doc="Gossip encryption key: 16, 24 or 32 bytes in base64 (`svcmesh keygen`). Starts the "
-            "keyring; a kept keyring wins.")
+        doc="Gossip encryption key: 16, 24 or 32 bytes in base64 (`svcmesh keygen`). It "
+            "initializes the keyring. An existing keyring in data_dir takes precedence.")
     encrypt_wan: bytes | None = setting("encrypt_wan", S, "", is_secret=True,
-        doc="Encryption key of WAN gossip, if it is to be another one than encrypt. The keyring "
-            "commands then change that of the LAN, and with -wan this one. Consul has no such "
-            "setting.")
+        doc="Separate encryption key for WAN gossip. If set, the keyring commands manage the LAN "
+            "keyring by default and the WAN keyring with -wan. Not available in Consul.")
     disable_keyring_file: bool = setting("disable_keyring_file", BOOL, False,
         flag="disable-keyring-file",
-        doc="Keep keys of gossip in memory only: those of `encrypt` count at every start.")
+        doc="Do not persist the gossip keyring. The agent uses the `encrypt` key at every start.")
     encrypt_verify_incoming: bool = setting("encrypt_verify_incoming", BOOL, True,
-        doc="Refuse gossip that is not encrypted, when there is a key.")
+        doc="Reject unencrypted gossip if a gossip key is configured.")
     encrypt_verify_outgoing: bool = setting("encrypt_verify_outgoing", BOOL, True,
-        doc="Send encrypted gossip only, when there is a key.")
+        doc="Encrypt all outgoing gossip if a gossip key is configured.")
 
     # -- DNS and gossip ---------------------------------------------------------------------
     domain: str = setting("domain", S, "svcmesh.", flag="domain",
-        doc="Domain that DNS answers for. Consul's default is `consul.`.")
+        doc="DNS domain to serve. Consul's default is `consul.`.")
     alt_domain: str = setting("alt_domain", S, "consul.", flag="alt-domain",
-        doc="Second domain that DNS answers for; empty: none. Consul has none by default.")
+        doc="Additional DNS domain to serve, or empty for none. Consul has none by default.")
     recursors: tuple[tuple[str, int], ...] = setting("recursors", STRINGS, (),
         flag="recursor", reloadable=True, aliases=("recursor",),
-        doc="DNS server to ask for names outside of the domains, `IP` or `IP:port`; the next one "
-            "is asked when it fails. Can be repeated.")
+        doc="Upstream DNS server (`IP` or `IP:port`) for names outside the served domains. If it "
+            "fails, the next one is tried. Can be repeated.")
     dns: DnsConfig = group(DnsConfig)
     gossip_lan: GossipLanConfig = group(GossipLanConfig)
     gossip_wan: GossipWanConfig = group(GossipWanConfig)
@@ -210,117 +214,120 @@ class AgentConfig:
     # -- health checks ----------------------------------------------------------------------
     enable_script_checks: bool = setting("enable_script_checks", BOOL, False,
         flag="enable-script-checks",
-        doc="Let checks run commands, also those that are registered over HTTP: whoever reaches "
-            "the API can run anything as the agent's user.")
+        doc="Allow script checks, including those registered over HTTP. Anyone with access to the "
+            "API can then run commands as the agent's user.")
     enable_local_script_checks: bool = setting("enable_local_script_checks", BOOL, False,
         flag="enable-local-script-checks",
-        doc="Let checks of configuration files run commands.")
+        doc="Allow script checks that are defined in configuration files.")
     check_update_interval_s: float = setting("check_update_interval", DUR, 300.0,
         within=NOT_NEGATIVE,
-        doc="How often new output of a check is published while its status stays; 0: at once, as "
-            "with -dev. A new status always is.")
+        doc="How often to publish new check output while the status is unchanged. 0, the default "
+            "with -dev, publishes immediately. Status changes are always published immediately.")
     check_output_max_size: int = setting("check_output_max_size", INT, OUTPUT_BYTES_MAX,
         flag="check_output_max_size", within=POSITIVE,
-        doc="Bytes of a check's output that are kept; a check can ask for less.")
+        doc="Maximum bytes of check output to store. A check can set a lower limit.")
     discard_check_output: bool = setting("discard_check_output", BOOL, False,
-        doc="Keep no output of checks.")
+        doc="Do not store the output of checks.")
     default_query_time_s: float = setting("default_query_time", DUR, 300.0,
         flag="default-query-time", within=QUERY_TIME, reloadable=True,
-        doc="How long a blocking query waits that does not say how long.")
+        doc="Timeout of a blocking query that has no `wait` parameter.")
     max_query_time_s: float = setting("max_query_time", DUR, 600.0,
         flag="max-query-time", within=QUERY_TIME, reloadable=True,
-        doc="How long a blocking query waits at most, whatever it says.")
+        doc="Maximum timeout of a blocking query.")
     session_ttl_min_s: float = setting("session_ttl_min", DUR, 10.0,
         within=SESSION_TTL, reloadable=True,
-        doc="The shortest TTL that a session may have.")
+        doc="Minimum allowed session TTL.")
     disable_coordinates: bool = setting("disable_coordinates", BOOL, False,
-        doc="Neither say where this node is in the network nor learn it of others: `near` then "
-            "sorts nothing.")
+        doc="Disable network coordinates. Sorting with `near` then has no effect.")
     discovery_max_stale_s: float = setting("discovery_max_stale", DUR, 0.0,
         reloadable=True, within=NOT_NEGATIVE,
-        doc="How old an answer of HTTP about another data center's catalog may be that is given "
-            "while that cannot be reached; 0: none is. Our own catalog is answered from memory.")
+        doc="Maximum age of cached catalog data served over HTTP for an unreachable remote "
+            "datacenter. 0 disables stale responses. The local catalog is always served from "
+            "memory.")
 
-    # -- the process ------------------------------------------------------------------------
+    # -- logging, process ------------------------------------------------------------------------
     log_level: str = setting("log_level", S, "INFO", flag="log-level", reloadable=True,
         doc="TRACE, DEBUG, INFO, WARN or ERR.")
     log_json: bool = setting("log_json", BOOL, False, flag="log-json",
-        doc="Log JSON objects, one a line.")
+        doc="Write logs as JSON, one object per line.")
     log_file: str = setting("log_file", S, "", flag="log-file",
-        doc="File to log to, besides standard output. The time is put into its name; a path that "
-            "ends in `/` is a folder.")
+        doc="File to log to, in addition to standard output. A timestamp is added to the name. A "
+            "path that ends in `/` is a directory.")
     log_rotate_duration_s: float = setting("log_rotate_duration", DUR, 86400.0,
         flag="log-rotate-duration", within=NOT_NEGATIVE,
-        doc="A log file is followed by a new one after this long; 0 is the default.")
+        doc="Rotate the log file after this long. 0 selects the default.")
     log_rotate_bytes: int = setting("log_rotate_bytes", INT, 0,
         flag="log-rotate-bytes", within=NOT_NEGATIVE,
-        doc="Size at which a log file is followed by a new one, bytes; 0 is no limit.")
+        doc="Rotate the log file at this size in bytes. 0 means unlimited.")
     log_rotate_max_files: int = setting("log_rotate_max_files", INT, 0,
         flag="log-rotate-max-files", within=ANY,
-        doc="Older log files to keep; 0 keeps all, -1 none.")
+        doc="Number of rotated log files to keep. 0 keeps all, and -1 keeps none.")
     enable_syslog: bool = setting("enable_syslog", BOOL, False, flag="syslog",
-        doc="Log to syslog, besides standard output.")
+        doc="Log to syslog in addition to standard output.")
     syslog_facility: str = setting("syslog_facility", S, "LOCAL0", choices=SYSLOG_FACILITIES,
-        doc="Facility of lines in syslog.")
+        doc="Syslog facility to log to.")
     auto_reload_config: bool = setting("auto_reload_config", BOOL, False,
         flag="auto-reload-config",
-        doc="Read the configuration again by itself, when its files or certificates have changed. "
-        "What was defined in files that are only deleted stays for a minute: they may be written "
-        "anew. `svcmesh reload` does not wait.")
+        doc="Reload automatically when configuration files or certificates change. If files were "
+            "only deleted, their definitions remain for a minute in case they are being rewritten. "
+            "`svcmesh reload` does not wait.")
     pid_file: Path | None = setting("pid_file", S, "", flag="pid-file",
-        doc="File to write the process id to.")
+        doc="File to write the process ID to.")
 
-    # -- no settings ------------------------------------------------------------------------
+    # -- fields that are not settings--------------------------------------------------------
     services: tuple[ServiceDefinition, ...] = field(repr=False)
-    """With their tokens, like checks."""
+    """Service definitions from files.
+
+    Omitted from `repr`, like `checks`, as they contain tokens.
+    """
     checks: tuple[CheckDefinition, ...] = field(repr=False)
-    """Of the node, and of services that are defined elsewhere."""
+    """Standalone check definitions, for the node or for services that are defined elsewhere."""
     watches: tuple[WatchDefinition, ...]
     entries: tuple[EntryDefinition, ...]
-    """Config entries that the mesh begins with."""
+    """Configuration entries from `config_entries.bootstrap`."""
     warnings: tuple[str, ...]
-    """What an operator should know, for the log."""
+    """Configuration warnings to log."""
     origin: "Origin" = field(repr=False)
-    """Where all this came from, to read it again."""
+    """The flags and files that were loaded, for use by a reload."""
     values: Mapping[str, Value] = field(repr=False)
-    """Every setting that has a value, by path, as it was written; secrets among them."""
+    """The merged, unresolved value of each setting by path. Includes secrets."""
 
     # fmt: on
 
     @property
     def followed_datacenter(self) -> str:
-        """The primary data center, if ours is another one; else empty."""
+        """The primary datacenter's name, or "" if this agent is in the primary datacenter."""
         primary = self.primary_datacenter
         return "" if primary.lower() == self.datacenter.lower() else primary
 
     @property
     def copies_access(self) -> bool:
-        """Whether policies, roles and global tokens are those of another data center."""
+        """Whether ACL policies, roles and global tokens are replicated from another datacenter."""
         return self.acl.enabled and self.primary_datacenter != self.datacenter
 
     def swim_config(self) -> "SwimConfig":
-        """Give the gossip library's settings for the LAN pool.
+        """Return the gossip library's configuration for the LAN pool.
 
         Raises:
-            ConfigError: `gossip_lan` contradicts itself; never after `load_config`.
+            ConfigError: `gossip_lan` is inconsistent. `load_config` has already checked this.
         """
-        # Imported here: the command line reads service definitions without the gossip library.
+        # Imported lazily, so that the CLI can read service definitions without the library.
         from gossip.config import lan
 
         return tuned(lan(), self.gossip_lan, "gossip_lan")
 
     def swim_config_wan(self) -> "SwimConfig":
-        """Give the gossip library's settings for the WAN pool.
+        """Return the gossip library's configuration for the WAN pool.
 
         Raises:
-            ConfigError: `gossip_wan` contradicts itself; never after `load_config`.
+            ConfigError: `gossip_wan` is inconsistent. `load_config` has already checked this.
         """
         from gossip.config import wan
 
         return tuned(wan(), self.gossip_wan, "gossip_wan")
 
     def dns_server_limits(self) -> "ServerLimits":
-        """Give the bounds of the DNS library's listening side that can be set."""
+        """Return the DNS server's response rate limits."""
         # Imported here, like the gossip library above.
         from dnsserver.config import ServerLimits
 
@@ -329,10 +336,10 @@ class AgentConfig:
         )
 
     def dns_server_config(self) -> "DnsServerConfig":
-        """Give the DNS library's settings.
+        """Return the DNS library's configuration.
 
         Raises:
-            ConfigError: A domain or `dns_config` is wrong; never after `load_config`.
+            ConfigError: A domain or `dns_config` is invalid. `load_config` already checks this.
         """
         # Imported here, like the gossip library above.
         from dnsserver.config import DnsConfig as DnsServerConfig
@@ -356,11 +363,11 @@ class AgentConfig:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Origin:
-    """The sources of a configuration, as they were given."""
+    """The flags and files from which a configuration was loaded."""
 
     flags: Mapping[str, object] = field(repr=False)
     files: tuple[Path, ...]
-    """Files and folders in order."""
+    """Files and directories in load order."""
     stamps: Stamps = field(default_factory=dict, compare=False, repr=False)
     """The state of `files` and of the TLS files before they were read."""
 
@@ -373,11 +380,11 @@ DEV_VALUES: Final[dict[str, Value]] = {
     "server": True,
     "ui_config.enabled": True,
 }
-"""What `-dev` changes, besides keeping everything in memory."""
+"""Settings that `-dev` overrides."""
 
 BY_PATH: Final = {one.path: one for one in SETTINGS}
 BY_KEY: Final = {key: one for one in SETTINGS for key in (one.path, *one.aliases)}
-"""By every key that a file may have for it."""
+"""Settings by path and by alias."""
 BY_FLAG: Final = {one.flag: one for one in SETTINGS if one.flag}
 GROUPS: Final = frozenset(
     path.rsplit(".", depth)[0] for path in BY_KEY for depth in range(1, path.count(".") + 1)

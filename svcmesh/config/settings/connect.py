@@ -1,20 +1,21 @@
-"""The service mesh."""
+"""Service mesh settings."""
 
 from dataclasses import dataclass
 
 from svcmesh.config.setting import BOOL, S, setting
 
-# Tables: what belongs to one setting stays together.
+# Formatted by hand to keep each setting compact.
 # fmt: off
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ConnectConfig:
-    """Certificates for services, and who may call whom."""
+    """Settings for the service mesh CA and the default intention policy."""
 
     enabled: bool = setting("connect.enabled", BOOL, False,
-        doc="Servers make an authority that signs certificates for services; one that came along "
-            "from Consul does so anyway. Intentions and sidecars are there without it, too.")
+        doc="Create a certificate authority (CA) on the servers to sign service certificates. A CA "
+            "migrated from Consul is active regardless. Intentions and sidecars do not require "
+            "this setting.")
     default_policy: str = setting("default_intention_policy", S, "", choices=("", "allow", "deny"),
-        doc="Whether a service may call another one if no intention is about the two. Default: "
-            "`acl.default_policy` with access control, else `allow`.")
+        doc="Whether to allow or deny a connection between services that no intention matches. "
+            "Default: `acl.default_policy` if ACLs are enabled, otherwise `allow`.")

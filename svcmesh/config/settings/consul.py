@@ -1,4 +1,4 @@
-"""The cluster of Consul's that this agent lives in, until all of it is svcmesh's."""
+"""Settings for coexistence mode, in which the agent runs in a cluster of Consul servers."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -13,47 +13,47 @@ from svcmesh.lib.golang.formats import join_host_port
 
 
 class ConsulAddress(Struct, frozen=True):
-    """Where an agent of Consul's answers by HTTP."""
+    """The HTTP(S) address of a Consul agent."""
 
     host: str
     port: int
     has_tls: bool = False
 
     def __str__(self) -> str:
-        """Its URL, without a path."""
+        """Return the base URL."""
         return f"http{'s' if self.has_tls else ''}://{join_host_port(self.host, self.port)}"
 
 
-# Tables: what belongs to one setting stays together.
+# Formatted by hand to keep each setting compact.
 # fmt: off
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ConsulConfig:
-    """Whom a guest in Consul's cluster asks. Consul has no such settings."""
+    """The `consul` block, which enables coexistence mode. It is specific to svcmesh."""
 
     servers: tuple[ConsulAddress, ...] = setting("consul.servers", STRINGS, (),
-        doc="This agent lives in the cluster of these servers of Consul's, as one of its own "
-            "clients would. `HOST:PORT`, or a URL with http:// or https://; the latter takes "
-            "ca_file, cert_file and key_file.")
+        doc="Consul servers whose cluster this agent joins like a Consul client agent (coexistence "
+            "mode). Each is `HOST:PORT` or an http:// or https:// URL. HTTPS uses ca_file, "
+            "cert_file and key_file.")
     data_dir: Path | None = setting("consul.data_dir", S, "",
-        doc="Folder of the Consul agent whose place this one takes, with its node id, services, "
-            "checks and tokens. It is only read.")
+        doc="Data directory of the Consul agent that this agent replaces. Its node ID, services, "
+            "checks and tokens are imported. The directory is not modified.")
     token: str = setting("consul.token", S, "", is_secret=True,
-        doc="Token of what this agent asks of Consul by itself. Default: acl.tokens.agent.")
+        doc="Token for this agent's own requests to Consul. Default: acl.tokens.agent.")
     datacenters: Mapping[str, tuple[ConsulAddress, ...]] = setting(
         "consul.datacenters", Kind.STRINGS_MAP, {},
-        doc="Other data centers that are still Consul's, each with a list of its servers as in "
+        doc="Other datacenters that still run Consul, each with a list of servers in the format of "
             "consul.servers.")
 
     # fmt: on
 
     @property
     def uses_tls(self) -> bool:
-        """Whether anybody is asked by HTTPS."""
+        """Whether any Consul server is contacted over HTTPS."""
         return any(one.has_tls for one in chain(self.servers, *self.datacenters.values()))
 
     @property
     def is_guest(self) -> bool:
-        """Whether this agent lives in a cluster of Consul's, or did before its store moved."""
+        """Whether coexistence mode is configured. Remains true after the store cutover."""
         return bool(self.servers)

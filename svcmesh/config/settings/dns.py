@@ -1,4 +1,4 @@
-"""How DNS answers."""
+"""DNS server settings."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -7,67 +7,68 @@ from svcmesh.config.setting import BOOL, DUR, INT, NOT_NEGATIVE, POSITIVE, Range
 from svcmesh.config.values import Kind
 
 TTL_S_MAX: Final = 2**31 - 1
-"""RFC 2181, 8."""
+"""The maximum TTL (RFC 2181, section 8)."""
 TTL: Final = Range(least=0, most=TTL_S_MAX)
 
-# Tables: what belongs to one setting stays together.
+# Formatted by hand to keep each setting compact.
 # fmt: off
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class SoaConfig:
-    """Fields of the SOA record, seconds."""
+    """Timers of the SOA record, in seconds."""
 
     refresh_s: int = setting("dns_config.soa.refresh", INT, 3600, reloadable=True, within=TTL,
-        doc="SOA refresh, seconds.")
+        doc="SOA refresh interval in seconds.")
     retry_s: int = setting("dns_config.soa.retry", INT, 600, reloadable=True, within=TTL,
-        doc="SOA retry, seconds.")
+        doc="SOA retry interval in seconds.")
     expire_s: int = setting("dns_config.soa.expire", INT, 86400, reloadable=True, within=TTL,
-        doc="SOA expire, seconds.")
+        doc="SOA expiry time in seconds.")
     min_ttl_s: int = setting("dns_config.soa.min_ttl", INT, 0, reloadable=True, within=TTL,
-        doc="SOA minimum: how long a negative answer is cached, seconds.")
+        doc="SOA minimum TTL in seconds, which controls caching of negative responses.")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class DnsConfig:
-    """How DNS answers."""
+    """The `dns_config` block."""
 
     node_ttl_s: int = setting("dns_config.node_ttl", DUR, 0.0, reloadable=True, within=TTL,
-        doc="TTL of answers about nodes; whole seconds.")
+        doc="TTL of node records, rounded down to whole seconds.")
     service_ttl_s: dict[str, int] = setting("dns_config.service_ttl", Kind.DURATION_MAP, {},
         reloadable=True,
-        doc="TTL of answers by service name; `*` and `prefix*` are patterns; whole seconds.")
+        doc="TTL of service records by service name, rounded down to whole seconds. `*` and "
+            "`prefix*` are wildcards.")
     udp_answer_limit: int = setting("dns_config.udp_answer_limit", INT, 3,
         reloadable=True, within=NOT_NEGATIVE,
-        doc="Most records of a UDP answer without EDNS0.")
+        doc="Maximum number of records in a UDP response without EDNS0.")
     a_record_limit: int = setting("dns_config.a_record_limit", INT, 0,
         reloadable=True, within=NOT_NEGATIVE,
-        doc="Most A or AAAA records of an answer; 0 is no limit.")
+        doc="Maximum number of A or AAAA records in a response. 0 means unlimited.")
     enable_truncate: bool = setting("dns_config.enable_truncate", BOOL, False, reloadable=True,
-        doc="Set the TC flag when records were left out of a UDP answer.")
+        doc="Set the TC flag when records are omitted from a UDP response.")
     only_passing: bool = setting("dns_config.only_passing", BOOL, False, reloadable=True,
-        doc="Leave out instances whose checks warn.")
+        doc="Also exclude instances that have a check in the warning state.")
     enable_additional_node_meta_txt: bool = setting(
         "dns_config.enable_additional_node_meta_txt", BOOL, True, reloadable=True,
         doc="Add TXT records with node metadata to the additional section.")
     recursor_timeout_s: float = setting("dns_config.recursor_timeout", DUR, 2.0,
         reloadable=True, within=POSITIVE,
-        doc="How long a recursor may take before the next one is asked.")
+        doc="How long to wait for a recursor before trying the next one.")
     recursor_strategy: str = setting("dns_config.recursor_strategy", S, "sequential",
         reloadable=True, choices=("sequential", "random"),
-        doc="Order in which recursors are asked: as given, or another one for each query.")
+        doc="Order in which recursors are tried: as listed, or random for each query.")
     response_rate_limit: int = setting("dns_config.response_rate_limit", INT, 0,
         reloadable=True, within=NOT_NEGATIVE,
-        doc="UDP responses a second to one client network (IPv4 /24, IPv6 /56), against use of "
-            "this agent to flood others; 0 is no limit. Consul has no such setting.")
+        doc="Maximum UDP responses per second to one client network (IPv4 /24, IPv6 /56), to limit "
+            "DNS amplification attacks. 0 means unlimited. Not available in Consul.")
     response_rate_slip: int = setting("dns_config.response_rate_slip", INT, 2,
         reloadable=True, within=NOT_NEGATIVE,
-        doc="One in so many responses above response_rate_limit is a TC that sends real clients to "
-            "TCP, the others are dropped; 0 drops all.")
+        doc="Of the responses that exceed response_rate_limit, send one in this many with the TC "
+            "flag, so that real clients retry over TCP, and drop the rest. 0 drops all.")
     allow_stale: bool = setting("dns_config.allow_stale", BOOL, True, reloadable=True,
-        doc="Answer for another data center as it was last known while it cannot be reached. Names "
-            "of our own are always answered from memory.")
+        doc="Serve the last known records of a remote datacenter while it is unreachable. Names in "
+            "the local datacenter are always served from memory.")
     max_stale_s: float = setting("dns_config.max_stale", DUR, 600.0,
         reloadable=True, within=NOT_NEGATIVE,
-        doc="With allow_stale: for how long. Consul's default is ten years.")
+        doc="Maximum age of the records that allow_stale serves. Consul's default is ten years.")
     soa: SoaConfig = group(SoaConfig)

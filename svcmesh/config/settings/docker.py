@@ -1,24 +1,24 @@
-"""Containers that register themselves."""
+"""Settings for registering containers as services."""
 
 from dataclasses import dataclass
 
 from svcmesh.config.setting import BOOL, S, setting
 
-# Tables: what belongs to one setting stays together.
+# Formatted by hand to keep each setting compact.
 # fmt: off
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class DockerConfig:
-    """Containers of this host that register themselves. Consul has no such settings."""
+    """The `docker` block, which registers local containers as services. Specific to svcmesh."""
 
     socket: str = setting("docker.socket", S, "",
-        doc="Path of Docker's or Podman's socket, such as `/var/run/docker.sock`: the containers "
-            "that run are registered as services. The agent needs the right to use it.")
+        doc="Path of the Docker or Podman socket, such as `/var/run/docker.sock`. If set, running "
+            "containers are registered as services. The agent needs permission to use the socket.")
     address: str = setting("docker.address", S, None,
-        doc="IP address at which published ports are reached. Default: advertise_addr.")
+        doc="IP address to register for published ports. Default: advertise_addr.")
     internal: bool = setting("docker.internal", BOOL, False,
-        doc="Register the containers' own addresses, with all ports that they expose, instead of "
-            "those that are published on the host.")
+        doc="Register each container's own address and exposed ports instead of the ports "
+            "published on the host.")
     explicit: bool = setting("docker.explicit", BOOL, False,
-        doc="Register only containers that name a service (`SERVICE_NAME`).")
+        doc="Register only containers that set `SERVICE_NAME`.")

@@ -1,4 +1,4 @@
-"""Timing of gossip, inside a data center and between them."""
+"""Timing settings for LAN and WAN gossip."""
 
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
@@ -9,44 +9,44 @@ from svcmesh.errors import ConfigError
 if TYPE_CHECKING:
     from gossip.config import SwimConfig
 
-# Tables: what belongs to one setting stays together.
+# Formatted by hand to keep each setting compact.
 # fmt: off
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class GossipLanConfig:
-    """Gossip inside the data center. Every agent should have the same."""
+    """Timing of LAN gossip. All agents in a datacenter should use the same values."""
 
     gossip_nodes: int = setting("gossip_lan.gossip_nodes", INT, 3, within=POSITIVE,
-        doc="Members that each round of gossip goes to.")
+        doc="Number of members to gossip to in each round.")
     gossip_interval_s: float = setting("gossip_lan.gossip_interval", DUR, 0.2, within=POSITIVE,
         doc="Time between rounds of gossip.")
     probe_interval_s: float = setting("gossip_lan.probe_interval", DUR, 1.0, within=POSITIVE,
         doc="Time between probes of other members.")
     probe_timeout_s: float = setting("gossip_lan.probe_timeout", DUR, 0.5, within=POSITIVE,
-        doc="Wait for a direct answer to a probe; below probe_interval.")
+        doc="How long to wait for an ack to a direct probe. Must be less than probe_interval.")
     suspicion_mult: int = setting("gossip_lan.suspicion_mult", INT, 4, within=POSITIVE,
-        doc="Multiplier of the time that a suspected member has to refute.")
+        doc="Multiplier for the time that a suspected member has to refute the suspicion.")
     retransmit_mult: int = setting("gossip_lan.retransmit_mult", INT, 4, within=POSITIVE,
-        doc="Multiplier of the number of times a rumor is sent.")
+        doc="Multiplier for the number of times that a gossip message is sent.")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class GossipWanConfig:
-    """Gossip between data centers. Every server should have the same."""
+    """Timing of WAN gossip. All servers should use the same values."""
 
     gossip_nodes: int = setting("gossip_wan.gossip_nodes", INT, 4, within=POSITIVE,
-        doc="Servers that each round of WAN gossip goes to.")
+        doc="Number of servers to gossip to in each WAN round.")
     gossip_interval_s: float = setting("gossip_wan.gossip_interval", DUR, 0.5, within=POSITIVE,
         doc="Time between rounds of WAN gossip.")
     probe_interval_s: float = setting("gossip_wan.probe_interval", DUR, 5.0, within=POSITIVE,
         doc="Time between probes of other servers.")
     probe_timeout_s: float = setting("gossip_wan.probe_timeout", DUR, 3.0, within=POSITIVE,
-        doc="Wait for a direct answer to a probe; below probe_interval.")
+        doc="How long to wait for an ack to a direct probe. Must be less than probe_interval.")
     suspicion_mult: int = setting("gossip_wan.suspicion_mult", INT, 6, within=POSITIVE,
-        doc="Multiplier of the time that a suspected server has to refute.")
+        doc="Multiplier for the time that a suspected server has to refute the suspicion.")
     retransmit_mult: int = setting("gossip_wan.retransmit_mult", INT, 4, within=POSITIVE,
-        doc="Multiplier of the number of times a rumor is sent.")
+        doc="Multiplier for the number of times that a gossip message is sent.")
 
 
 # fmt: on
@@ -55,12 +55,12 @@ class GossipWanConfig:
 def tuned(
     profile: "SwimConfig", gossip: GossipLanConfig | GossipWanConfig, key: str
 ) -> "SwimConfig":
-    """Give a profile of the gossip library with these settings; `key` is where they stand.
+    """Return `profile` with the settings in `gossip` applied. `key` names the block in errors.
 
     Raises:
-        ConfigError: They contradict each other.
+        ConfigError: The settings are inconsistent.
     """
-    # Imported here: the command line reads service definitions without the gossip library.
+    # Imported lazily, so that the CLI can read service definitions without the library.
     from gossip.errors import ConfigError as GossipConfigError
 
     try:

@@ -1,71 +1,74 @@
-"""Certificates, and whom they are asked of."""
+"""TLS settings."""
 
 from dataclasses import dataclass
 
 from svcmesh.config.setting import BOOL, S, group, setting
 
-# Tables: what belongs to one setting stays together.
+# Formatted by hand to keep each setting compact.
 # fmt: off
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TlsFiles:
-    """Certificates, and what is asked of the other side."""
+    """Certificate files, verification options and protocol options for TLS."""
 
     cert_file: str = setting("cert_file", S, "", reloadable=True,
         aliases=("tls.defaults.cert_file",),
-        doc="Certificate of this agent in PEM, with those between it and its CA.")
+        doc="This agent's certificate in PEM format, followed by any intermediate certificates.")
     key_file: str = setting("key_file", S, "", reloadable=True,
         aliases=("tls.defaults.key_file",),
-        doc="Private key of the certificate in PEM.")
+        doc="Private key for cert_file, in PEM format.")
     ca_file: str = setting("ca_file", S, "", reloadable=True,
         aliases=("tls.defaults.ca_file",),
-        doc="Certificates in PEM that others' certificates are checked with.")
+        doc="CA certificates in PEM format, used to verify peers.")
     ca_path: str = setting("ca_path", S, "", reloadable=True,
         aliases=("tls.defaults.ca_path",),
-        doc="Folder of such files, all of which are read; ca_file wins.")
+        doc="Directory of CA certificate files, all of which are loaded. ca_file takes precedence.")
     verify_incoming: bool = setting("verify_incoming", BOOL, False, reloadable=True,
         aliases=("tls.defaults.verify_incoming",),
-        doc="Both verify_incoming_rpc and verify_incoming_https. Needs ca_file and cert_file.")
+        doc="Enable both verify_incoming_rpc and verify_incoming_https. Requires ca_file and "
+            "cert_file.")
     verify_outgoing: bool = setting("verify_outgoing", BOOL, False, reloadable=True,
         aliases=("tls.defaults.verify_outgoing",),
-        doc="Call servers with TLS only, and check their certificates. Needs ca_file.")
+        doc="Use TLS for all connections to servers, and verify their certificates. Requires "
+            "ca_file.")
     tls_min_version: str = setting("tls_min_version", S, "tls12", reloadable=True,
         aliases=("tls.defaults.tls_min_version",),
         choices=("tls10", "tls11", "tls12", "tls13", "TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3"),
-        doc="Oldest TLS that is spoken.")
+        doc="Minimum TLS version.")
     tls_cipher_suites: tuple[str, ...] = setting("tls_cipher_suites", S, "", reloadable=True,
         aliases=("tls.defaults.tls_cipher_suites",),
-        doc="Cipher suites for TLS 1.2 and older, separated by commas, by their names in the RFCs, "
-            "such as `TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256`. Default: OpenSSL's.")
+        doc="Comma-separated cipher suites for TLS 1.2 and earlier, by RFC name, such as "
+            "`TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256`. Default: OpenSSL's defaults.")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TlsConfig:
-    """TLS of calls between agents (port 8300), HTTPS and xDS. Gossip is protected by `encrypt`.
+    """TLS settings for RPC (port 8300), HTTPS and xDS. Gossip uses `encrypt` instead.
 
-    All of it can be reloaded, and the files are read again by every reload.
+    All of these settings are reloadable, and every reload rereads the files.
     """
 
     defaults: TlsFiles = group(TlsFiles)
     internal_rpc: TlsFiles = group(TlsFiles, place="tls.internal_rpc")
-    """Of calls between agents, complete."""
+    """Effective settings for RPC between agents, with defaults filled in."""
     https: TlsFiles = group(TlsFiles, place="tls.https")
-    """Likewise."""
+    """Effective settings for HTTPS."""
     grpc: TlsFiles = group(TlsFiles, place="tls.grpc")
-    """Of xDS, likewise."""
+    """Effective settings for xDS."""
     verify_incoming_https: bool = setting("verify_incoming_https", BOOL, False, reloadable=True,
-        doc="Clients of HTTPS must have a certificate.")
+        doc="Require a client certificate for HTTPS.")
     verify_incoming_rpc: bool = setting("verify_incoming_rpc", BOOL, False, reloadable=True,
-        doc="Agents that call this server must do so with TLS and a certificate. Without it both "
-            "are served, once there is a certificate: so a cluster can change over.")
+        doc="Require TLS and a client certificate for RPCs to this server. Otherwise a server with "
+            "a certificate accepts both TLS and plaintext, which allows enabling TLS on a running "
+            "cluster.")
     verify_server_hostname: bool = setting("verify_server_hostname", BOOL, False, reloadable=True,
         aliases=("tls.internal_rpc.verify_server_hostname", "tls.defaults.verify_server_hostname"),
-        doc="Like verify_outgoing, and servers' certificates must be for "
-            "`server.DATACENTER.DOMAIN` (domain or alt_domain). With verify_incoming_rpc only "
-            "agents with such a certificate may act as servers.")
+        doc="Enable verify_outgoing, and require server certificates to be valid for "
+            "`server.DATACENTER.DOMAIN` (domain or alt_domain). With verify_incoming_rpc, only "
+            "agents with such a certificate can act as servers.")
 
     @property
     def verifies_outgoing(self) -> bool:
-        """Whether servers are called with TLS: a name that is checked says so too, as in Consul."""
+        """Whether RPCs to servers use TLS. As in Consul, `verify_server_hostname` implies it."""
         return self.internal_rpc.verify_outgoing or self.verify_server_hostname

@@ -1,4 +1,4 @@
-"""Configurations out of files that a test writes."""
+"""Helpers that write configuration files and load them."""
 
 import json
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from svcmesh.errors import ConfigError
 from tests.svcmesh.config.hosts import on_interface
 
 Write = Callable[[str, object], Path]
-"""Writes a file of this name with a JSON value, or with text as it is."""
+"""Writes a file with the given name. Strings are written as is, and other values as JSON."""
 
 
 @pytest.fixture
@@ -26,7 +26,7 @@ def write(tmp_path: Path) -> Write:
 
 
 def load(*files: Path, private: tuple[str, ...] = ("10.0.0.5",), **flags: object) -> AgentConfig:
-    """Load with a data folder, on a host of our own invention."""
+    """Load a configuration with a data directory, on a fake host."""
     return load_config(
         {"data-dir": "/var/lib/svcmesh"} | {k.replace("_", "-"): v for k, v in flags.items()},
         files,

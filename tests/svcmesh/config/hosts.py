@@ -1,4 +1,4 @@
-"""Interfaces of hosts of our own invention."""
+"""Fake network interfaces."""
 
 import ipaddress
 
@@ -8,7 +8,7 @@ from svcmesh.config.interfaces import InterfaceAddress
 def on_interface(
     name: str, address: str, *flags: str, is_default: bool = False
 ) -> InterfaceAddress:
-    """An address with its prefix length on an interface that is up."""
+    """Return an `InterfaceAddress` for a CIDR address on an interface that is up."""
     interface = ipaddress.ip_interface(address)
     return InterfaceAddress(
         name, interface.ip, interface.network, frozenset({"up", *flags}), is_default

@@ -1,4 +1,4 @@
-"""Address templates, on a host of our own invention; their forms are those of Consul's guides."""
+"""Address templates on a fake host. The template forms are those used in Consul's guides."""
 
 import pytest
 
@@ -30,7 +30,7 @@ HOST = [
         ("{{ GetInterfaceIP `eth1` }}", "10.9.0.7"),
         ('{{ GetInterfaceIPs "eth1" }}', "10.9.0.7 fd00::7"),
         ('{{ GetInterfaceIP "eth9" }}', ""),
-        ('{{ GetInterfaceIP "lo" }}', ""),  # as in Consul: nobody else reaches it
+        ('{{ GetInterfaceIP "lo" }}', ""),  # as in Consul: not forwardable
         ('127.0.0.1 {{ GetInterfaceIP "eth0" }}', "127.0.0.1 10.1.2.3"),
         ('{{ GetAllInterfaces | include "name" "^eth" | include "type" "IPv4" '
          '| join "address" " " }}', "10.1.2.3 10.9.0.7"),
@@ -55,17 +55,17 @@ def test_templates_find_the_hosts_addresses(template: str, text: str) -> None:
 @pytest.mark.parametrize(
     ("template", "problem"),
     [
-        ("{{ GetEverything }}", "not known here: GetEverything"),
-        ("{{ GetAllInterfaces }}", 'it ends without `attr "address"`'),
-        ('{{ GetPrivateIP | attr "address" }}', "nothing can follow GetPrivateIP"),
+        ("{{ GetEverything }}", "unsupported function or arguments: GetEverything"),
+        ("{{ GetAllInterfaces }}", 'must end with `attr "address"`'),
+        ('{{ GetPrivateIP | attr "address" }}', "no stage can follow a stage that"),
         ('{{ GetAllInterfaces | include "name" "(" | attr "address" }}', "name '('"),
         ('{{ GetAllInterfaces | include "network" "x" | attr "address" }}', "network 'x'"),
-        ('{{ GetAllInterfaces | include "colour" "x" | attr "address" }}', "chosen by 'colour'"),
-        ('{{ GetAllInterfaces | sort "colour" | attr "address" }}', "sorted by 'colour'"),
-        ('{{ GetAllInterfaces | attr "colour" }}', "no attribute 'colour'"),
-        ('{{ GetAllInterfaces | include "rfc" "1" | attr "address" }}', "RFC 1"),
-        ('{{ GetAllInterfaces || attr "address" }}', "a stage is empty"),
-        ('{{ "GetAllInterfaces }}', "cannot read"),
+        ('{{ GetAllInterfaces | include "color" "x" | attr "address" }}', "selector 'color'"),
+        ('{{ GetAllInterfaces | sort "color" | attr "address" }}', "sort key 'color'"),
+        ('{{ GetAllInterfaces | attr "color" }}', "unsupported address attribute 'color'"),
+        ('{{ GetAllInterfaces | include "rfc" "1" | attr "address" }}', "RFC number 1"),
+        ('{{ GetAllInterfaces || attr "address" }}', "empty pipeline stage"),
+        ('{{ "GetAllInterfaces }}', "cannot parse"),
     ],
 )
 def test_what_a_template_asks_for_in_vain_is_named_with_the_setting(

@@ -1,4 +1,4 @@
-"""Where an agent listens, what it advertises, and whom it joins."""
+"""Bind, advertise and join addresses."""
 
 from pathlib import Path
 
@@ -21,7 +21,7 @@ def test_a_program_or_kubernetes_may_stand_for_addresses_to_join() -> None:
          "'exec=aws ec2 describe-instances --region REGION --output text "
          "--filters Name=tag:consul,Values=server "),
         ("provider=vsphere", "such as 'exec=PROGRAM'"),
-        ("provider=k8s kubeconfig=/x", "provider=k8s has no kubeconfig: it asks with the pod's"),
+        ("provider=k8s kubeconfig=/x", "provider=k8s does not support kubeconfig: it uses the"),
         ("exec=", "exec= needs a program"),
     ],
 )  # fmt: skip

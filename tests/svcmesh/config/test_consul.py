@@ -1,4 +1,4 @@
-"""The `consul` block: whom a guest in Consul's cluster asks."""
+"""The `consul` block, which configures coexistence mode."""
 
 import re
 from pathlib import Path
@@ -65,10 +65,10 @@ def test_the_token_is_a_secret() -> None:
         ('servers = ["http://a/consul"]', "consul.servers[0]: expected HOST:PORT"),
         ('data_dir = "/opt/consul"', "consul.data_dir has no effect without consul.servers"),
         ('token = "t"', "consul.token has no effect without consul.servers"),
-        ('servers = ["a"], data_dir = "/var/lib/svcmesh/"', "consul.data_dir: is data_dir"),
-        ("datacenters { dc2 = [] }", "consul.datacenters.dc2: expected the address of a server"),
+        ('servers = ["a"], data_dir = "/var/lib/svcmesh/"', "consul.data_dir: must be a different"),
+        ("datacenters { dc2 = [] }", "consul.datacenters.dc2: expected at least one server"),
         ('datacenters { dc2 = "a" }', "consul.datacenters.dc2: expected array of strings"),
-        ('datacenters { dc1 = ["a"] }', "consul.datacenters.dc1: is this data center"),
+        ('datacenters { dc1 = ["a"] }', "consul.datacenters.dc1: is the local datacenter"),
         ('server = ["a"]', "invalid config key consul.server (did you mean consul.servers?)"),
     ],
 )
@@ -79,5 +79,5 @@ def test_what_is_wrong_is_named(block: str, problem: str) -> None:
 
 def test_who_keeps_nothing_takes_over_from_nobody() -> None:
     given = {"hcl": ['consul { servers = ["a"] data_dir = "/opt/consul" }'], "dev": True}
-    with pytest.raises(ConfigError, match=r"consul\.data_dir: -dev keeps nothing"):
+    with pytest.raises(ConfigError, match=r"consul\.data_dir: cannot be used with -dev"):
         load_config(given, [])

@@ -80,7 +80,9 @@ def test_services_of_all_files_are_read_and_the_last_of_an_id_counts(write: Writ
     second = write("2.json", {"services": [{"name": "db"}, {"id": "web", "name": "web2"}]})
     config = load(first, second)
     assert [(s.id, s.name) for s in config.services] == [("web", "web2"), ("db", "db")]
-    assert config.warnings == ('service id "web" is defined more than once; the last counts',)
+    assert config.warnings == (
+        'service id "web" is defined more than once; the last definition is used',
+    )
 
 
 def test_a_copied_definition_takes_neither_id_nor_check_from_the_first(write: Write) -> None:
@@ -138,7 +140,7 @@ def test_checks_in_hcl_blocks_are_the_same(write: Write) -> None:
         }
     """
     file = write("1.hcl", text)
-    # Consul's words.
+    # Consul's error text.
     assert refusal(file).startswith(
         'Failed to register check "service:web": Scripts are disabled on this agent; to enable'
     )

@@ -1,6 +1,6 @@
-"""Which files are read, in which forms, and what is said of a wrong one.
+"""File discovery, formats and parse errors.
 
-Texts marked so are a recorded Consul 1.8.7's.
+Messages marked "Consul's" were recorded from Consul 1.8.7.
 """
 
 from pathlib import Path
@@ -110,7 +110,7 @@ def test_an_empty_file_says_nothing(write: Write) -> None:
 
 def test_a_group_that_is_given_twice_is_refused(write: Write) -> None:
     path = write("a.hcl", "ports { http = 1 }\nports { dns = 2 }")
-    assert "ports: expected one object, got 2 of them" in refusal(path)
+    assert "ports: expected one object, got 2 objects" in refusal(path)
 
 
 def test_a_service_that_another_one_displaces_in_json_is_warned_of(write: Write) -> None:
@@ -118,7 +118,7 @@ def test_a_service_that_another_one_displaces_in_json_is_warned_of(write: Write)
     config = load(path)
     assert [one.name for one in config.services] == ["db"]  # as in Consul
     assert config.warnings == (
-        f'{path}: "service" is there more than once in one object, and only the last one counts',
+        f'{path}: "service" appears more than once in one object; only the last value is used',
     )
 
 

@@ -1,6 +1,6 @@
-"""Configuration as Consul's users have it, unchanged.
+"""Typical Consul configuration files load unchanged.
 
-A real Consul 1.8.7 takes the client's files and the services; the server's need an `eth0`.
+Consul 1.8.7 accepts the client and service files. The server file needs an `eth0` interface.
 """
 
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""From files and flags to an `AgentConfig`. Texts marked so are a recorded Consul 1.8.7's."""
+"""Loading an `AgentConfig`. Messages marked "Consul's" were recorded from Consul 1.8.7."""
 
 from pathlib import Path
 
@@ -103,7 +103,7 @@ def test_an_agent_is_no_recursor_of_its_own(client: str, recursor: str) -> None:
     config = load(client=client, dns_port="53", recursor=[recursor, "10.0.0.53", "10.0.0.5:54"])
     assert config.recursors == (("10.0.0.53", 53), ("10.0.0.5", 54))
     [warning] = [one for one in config.warnings if one.startswith("recursors")]
-    assert warning.endswith(":53 is this agent itself, and is not asked")
+    assert warning.endswith(":53 is this agent itself, and is ignored")
 
 
 def test_links_to_dashboards_are_of_services_and_to_web_pages(write: Write) -> None:
@@ -120,7 +120,7 @@ def test_links_to_dashboards_are_of_services_and_to_web_pages(write: Write) -> N
 @pytest.mark.parametrize(
     ("flags", "text"),
     [
-        # Consul's words.
+        # Consul's error text.
         ({"datacenter": "DC 1"}, 'datacenter cannot be "dc 1". Please use only [a-z0-9-_]'),
         ({"bootstrap_expect": "3"}, "'bootstrap_expect > 0' requires 'server = true'"),
         (
@@ -155,14 +155,14 @@ def test_links_to_dashboards_are_of_services_and_to_web_pages(write: Write) -> N
             {"hcl": ("ports { sidecar_min_port = 30, sidecar_max_port = 20 }",)},
             "sidecar_min_port must be less than sidecar_max_port. To disable, set both to zero.",
         ),
-        # Ours.
+        # Errors specific to svcmesh.
         ({"serf_lan_port": "-1"}, "1 error occurred:\n\t* ports.serf_lan: invalid port: -1"),
         (
             {"bind": '{{ GetInterfaceIP "lo" }}'},
             'bind_addr cannot be empty: {{ GetInterfaceIP "lo" }} finds no address on this host',
         ),
         ({"bind": "unix:///tmp/x"}, "bind_addr: cannot be a Unix socket: unix:///tmp/x"),
-        ({"client": "unix://x"}, "client_addr: the path of a Unix socket begins with /"),
+        ({"client": "unix://x"}, "client_addr: Unix socket path must be absolute"),
         (
             {"allow_write_http_from": ("x",)},
             "1 error occurred:\n\t* allow_write_http_from: invalid cidr: x",  # Consul's
@@ -173,11 +173,11 @@ def test_links_to_dashboards_are_of_services_and_to_web_pages(write: Write) -> N
             "verify_outgoing set, and no CA certificate provided",
         ),
         ({"encrypt": "A"}, "encrypt has invalid key: illegal base64 data at input byte 1"),
-        ({"encrypt": "PASTE IT HERE"}, "`svcmesh keygen` makes one"),
+        ({"encrypt": "PASTE IT HERE"}, "generate one with `svcmesh keygen`"),
         ({"encrypt": "AAAA"}, "encrypt has invalid key: key size must be 16, 24 or 32 bytes"),
         ({"node_id": "foo"}, 'node_id "foo" is not a UUID'),
-        ({"node": "caf\udce9"}, "node_name: expected text in UTF-8"),
-        ({"node_meta": ("a:caf\udce9",)}, "node_meta: expected text in UTF-8"),
+        ({"node": "caf\udce9"}, "node_name: expected valid UTF-8"),
+        ({"node_meta": ("a:caf\udce9",)}, "node_meta: expected valid UTF-8"),
         (
             {"hcl": (r'check { name = "caf\xe9" ttl = "5s" }',)},
             "Invalid check: ID, Name and Notes must be text in UTF-8",
@@ -214,17 +214,17 @@ def test_a_folder_without_files_is_named_when_a_setting_is_missing(tmp_path: Pat
 def test_an_even_number_of_servers_is_warned_of() -> None:
     assert load(server=True, bootstrap_expect="3").warnings == ()
     (warning,) = load(server=True, bootstrap_expect="4").warnings
-    assert warning == "bootstrap_expect: 4 servers survive no more failures than 3"
+    assert warning == "bootstrap_expect: 4 servers tolerate no more failures than 3"
 
 
 def test_names_are_normalised() -> None:
     config = load(datacenter="East-1", domain="Mesh.Example", alt_domain="mesh.example.")
     assert (config.datacenter, config.domain) == ("east-1", "mesh.example.")
-    assert config.alt_domain == "", "the same domain twice is one"
+    assert config.alt_domain == "", "a duplicate domain is dropped"
 
 
 def test_who_adds_a_domain_is_told_that_consuls_is_gone() -> None:
-    assert "names below consul. are not answered" in load(alt_domain="corp").warnings[0]
+    assert "names under consul. are not served" in load(alt_domain="corp").warnings[0]
     assert load(alt_domain="corp", domain="consul").warnings == ()
     assert load(alt_domain="").warnings == ()
 
@@ -233,7 +233,7 @@ def test_a_name_that_dns_cannot_ask_for_is_a_warning() -> None:
     assert "will not be discoverable via DNS" in load(node="a b").warnings[0]
 
 
-# -- encryption and access control ------------------------------------------------------------
+# -- encryption and ACLs ---------- ------------------------------------------------------------
 
 
 def test_the_key_is_decoded_and_does_not_show() -> None:
@@ -261,7 +261,7 @@ def test_newer_files_have_tls_in_groups_and_each_purpose_may_have_its_own(write:
     })  # fmt: skip
     config = load(path)
     assert config.warnings == (
-        f"{path}: tls.grpc.use_auto_cert is ignored: it has the certificate of cert_file",
+        f"{path}: tls.grpc.use_auto_cert is ignored: xDS uses the certificate in cert_file",
     )
     rpc, https = config.tls.internal_rpc, config.tls.https
     assert (rpc.cert_file, rpc.verify_incoming, rpc.tls_min_version) == ("c", True, "tls13")
@@ -303,7 +303,7 @@ def test_one_secret_for_several_tokens_is_taken_with_a_warning(write: Write) -> 
 
 def test_down_policy_allow_is_taken_with_a_warning_that_it_lets_nobody_in(write: Write) -> None:
     config = load(write("1.json", {"acl": {"enabled": True, "down_policy": "allow"}}))
-    assert any("lets nobody in" in warning for warning in config.warnings)
+    assert any('"allow" has no effect' in warning for warning in config.warnings)
 
 
 @pytest.mark.parametrize(
@@ -325,8 +325,8 @@ def test_the_old_name_of_the_primary_turns_access_control_on(
 @pytest.mark.parametrize(
     ("acl", "problem"),
     [
-        ({}, "acl.enable_token_replication has to be true, since primary_datacenter is dc9"),
-        ({"enable_token_replication": True}, "verify_outgoing has to be true"),
+        ({}, "acl.enable_token_replication must be true because primary_datacenter is dc9"),
+        ({"enable_token_replication": True}, "verify_outgoing must be true"),
     ],
 )
 def test_a_server_must_be_able_to_copy_the_tokens_of_the_primary_data_center(

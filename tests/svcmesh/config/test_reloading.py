@@ -1,4 +1,4 @@
-"""A configuration read again: what is taken up, what awaits a restart, what a bad file does."""
+"""Rereading the configuration: applied changes, changes that need a restart, and errors."""
 
 import json
 from pathlib import Path

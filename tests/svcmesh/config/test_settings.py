@@ -91,8 +91,8 @@ def test_every_default_is_of_its_kind_and_every_setting_explained() -> None:
 def test_every_number_says_what_it_may_be() -> None:
     numbers = [one for one in SETTINGS if one.kind in {Kind.INTEGER, Kind.DURATION}]
     unbounded = {one.path for one in numbers if one.within is None}
-    ports = {one.path for one in settings_of(Ports)}  # a rule of their own: `resolve_ports`
-    assert unbounded == ports, "give it `within`, or say that it may be ANY"
+    ports = {one.path for one in settings_of(Ports)}  # validated by `resolve_ports`
+    assert unbounded == ports, "set `within` to a range or to ANY"
 
 
 def declared(config: type) -> Iterator[str]:
@@ -104,13 +104,13 @@ def declared(config: type) -> Iterator[str]:
 
 
 def test_no_setting_is_taken_without_effect() -> None:
-    # The libraries have fields of the same names. `debug_config` only shows what there is.
+    # The libraries have fields with the same names. `debug_config` only displays settings.
     packages = [Path(package.__file__).parent for package in (dnsserver, gossip, svcmesh)]
     modules = {path for package in packages for path in package.rglob("*.py")}
     sources = [path.read_text() for path in modules - {Path(debug_config.__file__)}]
     # Quoted paths do not count: each setting is declared by one.
     unquoted = [re.sub(r'"[\w.]+"', "", text) for text in sources]
     read = {name for text in unquoted for name in re.findall(r"\.(\w+)", text)}
-    # The web page asks for its links, and older names are read in `config/tls.py` by their paths.
+    # The web UI reads the first one, and `config/tls.py` reads the others by path.
     read |= {"dashboard_url_templates", "verify_incoming_https", "verify_incoming_rpc"}
     assert set(declared(AgentConfig)) - read == set(), "settings that nothing reads"

@@ -1,4 +1,4 @@
-"""Settings of Consul's that we do not have: ignored with a warning, or refused."""
+"""Unsupported Consul settings are ignored with a warning, or rejected."""
 
 import pytest
 
@@ -28,7 +28,7 @@ def test_harmless_keys_of_consuls_are_warnings_that_name_file_and_key(write: Wri
     [
         ({"auto_encrypt": {"tls": True}}, "svcmesh tls cert create -client"),
         ({"serf_lan_allowed_cidrs": ["10.0.0.0/8"]}, "set encrypt"),
-        ({"connect": {"enabled": True, "ca_provider": "vault"}}, "take it out"),
+        ({"connect": {"enabled": True, "ca_provider": "vault"}}, "remove it"),
         ({"primary_gateways": ["x"]}, "set retry_join_wan"),
         ({"disable_host_node_id": False}, "set node_id"),
     ],
@@ -44,8 +44,8 @@ def test_what_an_operator_would_miss_is_refused_with_what_to_write_instead(
 
 def test_flags_of_what_is_not_built_are_judged_like_keys() -> None:
     assert load(ui_dir=("/ui",), raft_protocol=("3",)).warnings == (
-        "-ui-dir is ignored: the web page is a part of the agent, and has its place at /ui/",
-        "-raft-protocol is ignored: Raft's timing, log and snapshots have no settings",
+        "-ui-dir is ignored: the web UI is built in and always served at /ui/",
+        "-raft-protocol is ignored: Raft timing and storage are not configurable",
     )
     assert refusal(segment="x").startswith("-segment: ")
     assert refusal(bogus="1") == "flag provided but not defined: -bogus"  # Consul's

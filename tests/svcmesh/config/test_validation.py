@@ -31,7 +31,7 @@ def test_what_is_ignored_is_a_warning(tmp_path: Path) -> None:
     found = examined(tmp_path, 'data_dir = "/opt/consul" performance { raft_multiplier = 1 }')
     assert found.problems == ()
     assert found.warnings == (
-        "performance is ignored: Raft's timing, log and snapshots have no settings",
+        "performance is ignored: Raft timing and storage are not configurable",
     )
 
 

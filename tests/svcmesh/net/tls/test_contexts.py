@@ -271,7 +271,7 @@ def test_what_is_wrong_is_named_by_its_setting(folder: Path, hcl: str, problem: 
         ('ca_file = "" verify_server_hostname = true', "verify_server_hostname set, and no CA"),
         ('ca_file = "" verify_incoming_rpc = true', "verify_incoming_rpc set, and no CA"),
         ("verify_incoming = true", "verify_incoming set, and no Cert/Key pair provided"),
-        ('cert_file = "x"', "cert_file and key_file: one needs the other"),
+        ('cert_file = "x"', "cert_file and key_file must be set together"),
         ('tls_cipher_suites = "TLS_RSA_WITH_RC4_128_SHA"', "tls_cipher_suites: unsupported"),
     ],
 )
