@@ -1,1 +1,1 @@
-"""The agent: its parts put together, its process, and who it is."""
+"""The agent: wires all components together and manages the process lifecycle."""

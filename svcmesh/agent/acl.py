@@ -1,7 +1,7 @@
-"""Access control on one agent: its own tokens, who has all others, and what is reported of them.
+"""Sets up the ACL components of one agent: agent tokens, token resolution and denial reports.
 
-Servers know tokens by their store. Any other agent has a book of them, and asks for what is not in
-it. Who asks the judge is up to each way into the agent.
+Servers resolve tokens from the Raft state store. Client agents use a local token replica and query
+a server for tokens that it lacks. Each entry point (HTTP, DNS, RPC) calls the resolver itself.
 """
 
 import asyncio
@@ -33,11 +33,11 @@ if TYPE_CHECKING:
     from svcmesh.migration.coexistence.coexistence import Coexistence
 
 JOINING_S: Final = 10.0
-"""So long a token that only servers know waits for an agent that has just started to find them."""
+"""After startup, how long a token lookup that needs a server waits for the agent to join."""
 
 
 class AccessControl:
-    """What of it an agent has. While it is off, that is only the agent's own tokens."""
+    """An agent's ACL components. With ACLs disabled, there is no resolver and no token replica."""
 
     def __init__(
         self,
@@ -51,10 +51,10 @@ class AccessControl:
         readiness: Readiness,
         guest: "Coexistence | None",
     ) -> None:
-        """`config` gives what is in force; `tokens` are the agent's own.
+        """Create the components. `config` returns the current configuration.
 
-        `readiness` says when it has met the others.
-        `guest`: in a cluster of Consul's, whose servers know all others.
+        `tokens` holds the agent tokens. `readiness` reports when the agent has joined the cluster.
+        `coexistence` is set in coexistence mode, where Consul servers resolve tokens.
         """
         at_start = config()
         self.tokens, self._guest = tokens, guest
@@ -110,18 +110,19 @@ class AccessControl:
 
     @property
     def copied(self) -> CopyStatus | None:
-        """On a server outside of the primary data center: how far that was copied."""
+        """ACL replication status, or None unless this is a server in a secondary datacenter."""
         return None if self._copier is None else self._copier.status
 
     @property
     def problems(self) -> list[str]:
-        """What this agent lacks, in sentences."""
+        """Descriptions of problems with this agent's token replica, for diagnostics."""
         return [] if self._book is None or self.asks_consul else self._book.problems
 
     def _follow_store(self) -> None:
-        """Have our own tokens judged by whoever's store counts.
+        """Re-resolve the agent tokens when the authoritative store changes (cutover or rollback).
 
-        Until that is done, nobody is told that there is nothing to see.
+        The cached results are dropped immediately, so that a stale denial cannot cause an empty
+        response.
         """
         if self.judge is not None and self._is_moved is self.asks_consul:
             self._is_moved = not self.asks_consul
@@ -136,28 +137,31 @@ class AccessControl:
 
     @property
     def asks_consul(self) -> bool:
-        """Whether Consul's servers have the store that counts, and tokens with it."""
+        """Whether the Consul servers hold the authoritative store, including ACL tokens."""
         return self._guest is not None and self._guest.asks_consul
 
     @property
     def methods(self) -> Offers:
-        """What other agents may call."""
+        """The ACL RPC methods that this agent serves to other agents."""
         reports = {} if self.denied is None else self.denied.methods
         return {**reports, **({} if self._copier is None else self._copier.methods)}
 
     def act_as_agent(self) -> None:
-        """Make the calls of this task for the agent, and not for whoever has begun it."""
+        """Make the current task's RPCs use the agent's identity, not the requester's token."""
         is_server = self._store.server is not None
         TOKEN.set(None if is_server else self.tokens.agent or ANONYMOUS)
 
     def lenient(self) -> list[str]:
-        """Names of agents that have told us, a server, that they refuse nobody."""
+        """Return the agents that have reported `acl.enforce = false` to this server."""
         if self.denied is None:
             return []
         return [name for name, report in self.denied.reports().items() if report.is_lenient]
 
     async def failing_copy(self) -> CopyFacts | None:
-        """Why the primary data center is not copied to ours, or this server could not do it."""
+        """Return why ACL replication from the primary datacenter fails, or None if it works.
+
+        On a follower, this also reports that the server would be unable to replicate as leader.
+        """
         config = self._config()
         if self.judge is None or not config.copies_access:
             return None
@@ -172,7 +176,7 @@ class AccessControl:
         return CopyFacts(config.primary_datacenter, why, since_utc, is_copied=not is_ours)
 
     def work(self) -> Iterator[Coroutine[None, None, None]]:
-        """What has to run as long as the agent does."""
+        """Yield the background coroutines to run for the lifetime of the agent."""
         yield self.tokens.keep()
         if self.judge is not None:
             yield self.judge.run()
@@ -180,7 +184,7 @@ class AccessControl:
                 yield self._judge_anew(self.judge)
         if self._copier is not None:
             yield self._copier.run()
-        # What our own servers are told or asked has no place in a cluster of Consul's.
+        # These tasks talk to svcmesh servers, so in coexistence mode they wait for the cutover.
         if self._book is not None:
             yield self._afterwards(self._book.run)
             yield self._book.keep()

@@ -1,8 +1,9 @@
-"""Policies, roles and global tokens of the primary data center, in every other one.
+"""Replicates ACL policies, roles and global tokens from the primary datacenter.
 
-The server that leads here asks there what there is: an id and a digest of each record, again as
-soon as something has changed. What is missing or another here it asks for, and what is too many it
-deletes. So nothing depends on what happened before, be it a restored snapshot on either side.
+The leader of a secondary datacenter runs a blocking query for the ID and digest of every record. It
+fetches records that are missing or differ, and deletes those that the primary no longer has. Each
+round is independent of earlier ones, so a snapshot restore on either side needs no special
+handling.
 """
 
 import asyncio
@@ -45,47 +46,53 @@ from svcmesh.store.store import ConsistentStore
 logger = logging.getLogger("acl")
 
 DIGESTS: Final = "acl.digests"
-"""Asks for all records that count everywhere: [token, index, seconds to wait]; answers an index and
-their digests by kind and id, as soon as there is another index."""
+"""Blocking RPC that lists all global records.
+
+Request: [token, index, wait in seconds]. Response, once the index differs: the new index and each
+record's kind, ID and digest.
+"""
 RECORDS: Final = "acl.records"
-"""Asks for some of them: [token, [[kind, id], ...]]; answers those that are there."""
+"""RPC that fetches records. Request: [token, [[kind, id], ...]]. Response: those that exist."""
 COPIED: Final = "acl.copied"
-"""Asks the server that copies how that goes: [None, how many agents this has passed]; answers why
-it fails, or an empty text, and since when."""
+"""RPC that asks the leader for the replication status.
+
+Request: [None, forwarding hop count]. Response: the error ("" if none) and the time since which
+replication has been failing.
+"""
 
 PAUSE_S: Final = 0.25
-"""Between two answers: tokens are made in bursts."""
+"""Pause between rounds, because tokens are often created in bursts."""
 RETRY_S: Final = 2.0
 CHECK_S: Final = 30.0
-"""So often a server that does not copy sees whether it could."""
+"""How often a follower checks that it would be able to replicate."""
 WAIT_S: Final = 60.0
 TIMEOUT_S: Final = 10.0
 RECORDS_MAX: Final = 500
 _Keys = Annotated[list[tuple[str, str]], Meta(max_length=RECORDS_MAX)]
-"""In one answer."""
+"""The keys of one `RECORDS` request."""
 DIGESTS_PER_STEP: Final = 100
 MANAGES: Final = RequiredAccess(Resource.ACL, AccessLevel.WRITE)
-"""What it takes to be told secrets."""
-TO_COPY: Final = "another data center to copy policies and tokens"
-"""Whom we refuse what, for the log."""
+"""The permission needed to read token secrets."""
+TO_COPY: Final = "ACL replication to another datacenter"
+"""Describes the operation in the log line of a denial."""
 
 Key = tuple[str, str]
-"""Kind and id."""
+"""A record's kind and ID."""
 
 
 class AclReplicationEndpoint:
-    """What a server of the primary data center answers to others."""
+    """Serves ACL records from the primary datacenter to the servers of secondary datacenters."""
 
     def __init__(self, access: AclStore, judge: AclResolver) -> None:
         self._access, self._judge = access, judge
 
     @property
     def methods(self) -> dict[str, Callable[[Body, float], Awaitable[Body]]]:
-        """What servers of other data centers may call."""
+        """The RPC methods that servers in other datacenters may call."""
         return {DIGESTS: self.digests, RECORDS: self.records}
 
     async def digests(self, body: Body, _: float) -> Body:
-        """Answer `DIGESTS`."""
+        """Handle the `DIGESTS` RPC: wait for a change, then list the global records' digests."""
         secret, index, wait_s = read_call_untrusted(body, tuple[str, int, float], DIGESTS)
         wait_s = seconds_untrusted(wait_s, most_s=WAIT_S)
         await self._check(secret)
@@ -94,16 +101,16 @@ class AclReplicationEndpoint:
         except NoLeaderError as error:
             raise RpcError("no-leader", str(error)) from error
         await self._check(secret)
-        # Taken first: what changes meanwhile is told next time.
+        # Read the index first, so that concurrent changes are reported by the next request.
         index = part.global_index
         found = await in_turns(_digests(part))
         return [index, [[kind, id_, digest] for (kind, id_), digest in found.items()]]
 
     async def records(self, body: Body, _: float) -> Body:
-        """Answer `RECORDS`."""
+        """Handle the `RECORDS` RPC: return the requested global records that exist."""
         secret, keys = read_call_untrusted(body, tuple[str, _Keys], RECORDS)
         if not {kind for kind, _ in keys} <= KINDS.keys():
-            raise RpcError("refused", f"{RECORDS}: a kind that is none")
+            raise RpcError("refused", f"{RECORDS}: unknown record kind")
         await self._check(secret)
         part = await self._access.wait(lambda _: True, wait_s=0.0)
         found = [part.find(kind, id_) for kind, id_ in keys]
@@ -114,15 +121,17 @@ class AclReplicationEndpoint:
 
 
 async def check_secret(judge: AclResolver, secret: str, need: RequiredAccess, what: str) -> None:
-    """Go on if a token that another data center shows allows it `what`.
+    """Check that the token presented by another datacenter has the permission `need`.
+
+    `operation` describes the request in the log.
 
     Raises:
-        RpcError: It does not.
+        RpcError: The token is unknown, cannot be resolved, or lacks the permission.
     """
     try:
         bearer = await judge.find(secret)
     except UnknownTokenError as error:
-        judge.refusals.note_unknown("another data center", f"refused {what}", str(error))
+        judge.refusals.note_unknown("another datacenter", f"denied {what}", str(error))
         raise RpcError("refused", str(error)) from error
     except AclUnavailableError as error:
         raise RpcError("refused", str(error)) from error
@@ -131,25 +140,25 @@ async def check_secret(judge: AclResolver, secret: str, need: RequiredAccess, wh
 
 
 class AclReplicator:
-    """Copies them to our data center, on the server that leads, from `run` on."""
+    """Replicates ACL records from the primary datacenter while this server is the leader."""
 
     def __init__(
         self, store: ConsistentStore, remote: DatacenterRpc, judge: AclResolver, *, primary: str
     ) -> None:
-        """`primary` is the data center that is copied."""
+        """`primary` is the name of the primary datacenter."""
         self._store, self._remote, self._judge, self._primary = store, remote, judge, primary
         self.status = CopyStatus()
         self._failures = 0
-        """Attempts to copy since the last one that succeeded."""
+        """Number of consecutive failed attempts."""
         self._tried_at = -CHECK_S
 
     @property
     def methods(self) -> Offers:
-        """What other agents of our data center may call."""
+        """The RPC methods that agents in the local datacenter may call."""
         return {COPIED: RpcMethod(self._tell, AllowedCallers.ALL)}
 
     async def run(self) -> None:
-        """Copy, until cancelled; while another server does, see whether we could."""
+        """Replicate until cancelled. On a follower, only check that replication would work."""
         index = 0
         while True:
             pause_s = PAUSE_S
@@ -163,20 +172,20 @@ class AclReplicator:
                         index = 0
                         await self._try_out()
             except TokenReplacedError:
-                # The answer would have been about the old one.
+                # The replication token changed, so check again with the new one.
                 self._tried_at = -CHECK_S
             except SvcmeshError as error:
                 if self._store.access.is_here:
-                    logger.warning("policies and tokens of %s: %s", self._primary, error)
+                    logger.warning("ACL replication from %s failed: %s", self._primary, error)
                 self._note_failure(str(error))
                 index, pause_s = 0, RETRY_S
             await asyncio.sleep(pause_s)
 
     async def _try_out(self) -> None:
-        """See now and then whether we may copy, before we have to.
+        """Test the replication token against the primary datacenter, at most every `CHECK_S`.
 
         Raises:
-            SvcmeshError: We may not, or cannot.
+            SvcmeshError: The token is denied, or the primary datacenter is unreachable.
         """
         now = time.monotonic()
         if now - self._tried_at >= CHECK_S:
@@ -194,34 +203,37 @@ class AclReplicator:
         if self._failures == 1:
             status.failing_since_ns_utc = status.failed_ns_utc
         else:
-            # Once is a server that has just ended.
+            # Report only repeated failures. A single one may be a server that just stopped.
             status.failure = why
 
     async def _tell(self, body: Body, _: float) -> Body:
-        """Answer `COPIED`."""
+        """Handle the `COPIED` RPC, forwarding it if this server is not the leader."""
         _, hops = read_call_untrusted(body, tuple[None, int], COPIED)
         if self._store.access.is_here:
             return [self.status.failure, self.status.failing_since_ns_utc]
         return await for_rpc(self._store.access.pass_on(COPIED, None, hops=hops, is_write=False))
 
     async def _ask(self, method: str, *body: Body, timeout_s: float, waits_s: float = 0.0) -> Body:
-        """Ask the primary data center, by our token.
+        """Call `method` in the primary datacenter with the replication token.
 
         Raises:
-            SvcmeshError: There is none, or no answer.
+            SvcmeshError: No replication token is set, or the call failed.
         """
         secret = self._judge.tokens.get(TokenKind.REPLICATION)
         if not secret:
-            raise SvcmeshError("acl.tokens.replication is missing: a token with acl:write there")
+            raise SvcmeshError(
+                "acl.tokens.replication is missing: set it to a token with acl:write in the "
+                "primary datacenter"
+            )
         return await self._remote.call(
             self._primary, method, [secret, *body], timeout_s=timeout_s, waits_s=waits_s
         )
 
     async def _copy(self, known_index: int) -> int:
-        """Wait for news, and have the same here; the index that this is of.
+        """Wait for a change after `known_index`, apply it locally, and return the new index.
 
         Raises:
-            SvcmeshError: It cannot be had, or not written.
+            SvcmeshError: The records cannot be fetched or written.
         """
         answer = await self._ask(
             DIGESTS, known_index, WAIT_S, timeout_s=TIMEOUT_S + WAIT_S, waits_s=WAIT_S
@@ -253,7 +265,11 @@ class AclReplicator:
             await self._store.service.write(CommandKind.ACCESS_SET, [packed, seen])
 
     async def _free_name(self, part: AclComponent, record: Policy | Role) -> None:
-        """Rename who has a record's name here. There it has another one, and gets that soon."""
+        """Rename any other local policy or role that has the name of `record`, to its ID.
+
+        That record has a different name in the primary datacenter, and replication restores it
+        soon.
+        """
         holder: Policy | Role | None
         if isinstance(record, Policy):
             holder = part.named(Policy, record.name)
@@ -266,12 +282,10 @@ class AclReplicator:
 
 
 async def failing_copy(store: ConsistentStore) -> tuple[str, float]:
-    """Why our data center cannot copy the primary one now, and since when, as its leader says.
-
-    Empty if it can.
+    """Ask the leader why ACL replication fails. Return the error ("" if none) and its start time.
 
     Raises:
-        SvcmeshError: There is no answer.
+        SvcmeshError: The leader did not respond.
     """
     answer = await store.access.pass_on(COPIED, None, hops=0, is_write=False)
     failure, since_ns_utc = read_untrusted(answer, tuple[str, int], "access-copy")
@@ -279,7 +293,7 @@ async def failing_copy(store: ConsistentStore) -> tuple[str, float]:
 
 
 def _digests(part: AclComponent) -> Steps[dict[Key, bytes]]:
-    """Digests of all records that count everywhere."""
+    """Compute the digests of all global ACL records incrementally."""
     found: dict[Key, bytes] = {}
     for number, record in enumerate(part.every()):
         if is_global(record):

@@ -1,8 +1,8 @@
-"""An agent whose host has another address than when it started.
+"""Detects that the host's IP address has changed since the agent started.
 
-The agent was there before the network was, or DHCP has given another address. Nobody reaches it
-then at the one that it has told them, so it begins anew: as after a restart, the others find it
-where it is, with everything that it had.
+This happens if the agent starts before the network is up, or if DHCP assigns a new address. Peers
+can no longer reach the advertised address, so the agent restarts itself and rejoins with its state
+intact.
 """
 
 import asyncio
@@ -19,18 +19,18 @@ from svcmesh.lib.loop.threads import in_thread
 logger = logging.getLogger("agent")
 
 LOOK_S: Final = 10.0
-"""Between two looks, while no other agent is reached."""
+"""Interval between address checks while no other agent is reachable."""
 
 
 async def moved(is_alone: Callable[[], bool], config: Callable[[], AgentConfig]) -> None:
-    """Return when the host has another address, and no other agent is reached for it."""
+    """Return once the host's address has changed and no other agent is reachable."""
     address = ""
     while not address:
         await asyncio.sleep(LOOK_S)
         if is_alone():
             address = await in_thread(partial(new_address, config()))
     logger.warning(
-        "this host is at %s now, and the others look for it at %s: beginning anew",
+        "host address changed to %s, but this agent advertises %s: restarting",
         address,
         config().advertise_addr,
     )
@@ -41,7 +41,10 @@ def new_address(
     *,
     addresses_of_host: Callable[[], list[InterfaceAddress]] = host_addresses,
 ) -> str:
-    """The address that the same configuration gives now, if the former one is gone; blocking."""
+    """Return the new advertise address if the host has lost the old one, otherwise "".
+
+    Reloads the configuration, so it blocks on I/O.
+    """
     here = {str(one.ip) for one in addresses_of_host() if one.is_forwardable}
     if config.advertise_addr in here:
         return ""
@@ -53,7 +56,7 @@ def new_address(
             host_name=lambda: config.node_name,
         )
     except ConfigError:
-        return ""  # It could not start.
-    # What somebody has changed waits for him.
+        return ""  # A restart would fail.
+    # Do not restart if the files were edited: that would apply changes prematurely.
     is_same = fresh.values == config.values
     return fresh.advertise_addr if is_same and fresh.advertise_addr in here else ""

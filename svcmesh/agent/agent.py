@@ -1,7 +1,7 @@
-"""An agent: all its parts, put together in one order, started in the same, ended in reverse.
+"""The `Agent`, which creates all components, starts them in order and stops them in reverse.
 
-Each part takes what stands above it. This is the only module that knows all of them; the process
-around it (banner, signals, exit code) is in `process.py`.
+Each component receives only components that were created before it. This is the only module that
+knows all of them. The banner, signal handling and exit code are in `process.py`.
 """
 
 import asyncio
@@ -101,37 +101,37 @@ if TYPE_CHECKING:
 logger = logging.getLogger("agent")
 
 DRAIN_S: Final = 1.0
-"""What other agents have under way here may take so long when we stop."""
+"""How long shutdown waits for in-flight RPCs from other agents."""
 
 
 class Closable(Protocol):
-    """What holds something that has to be released."""
+    """A component that holds resources which must be released."""
 
     async def close(self) -> None:
-        """Release it; whether it was started or not."""
+        """Release the resources. Safe to call even if the component was never started."""
 
 
 class Agent:
-    """One running agent, and the parts that the HTTP API works with.
+    """A running agent and the components that the HTTP API uses.
 
-    `start` binds everything and returns when the agent serves; `stopped` is set when it should end,
-    by itself (`/v1/agent/leave`, joining given up) or by whoever runs it.
+    `start` binds all listeners and returns once the agent is serving. `stopped` is set when the
+    agent should shut down, for example after `/v1/agent/leave` or when joining fails.
     """
 
     version = __version__
 
     def __init__(self, config: AgentConfig, data_dir: DataDir) -> None:
-        """Put it together, with what earlier runs have left on disk; blocking.
+        """Create all components and load the state of earlier runs. Blocks on disk I/O.
 
         Raises:
-            ConfigError: Certificates cannot be used.
-            StorageError: The data directory refuses.
+            ConfigError: The certificates are unusable.
+            StorageError: The data directory cannot be read or written.
         """
         self.stopped = asyncio.Event()
         self.failure: str | None = None
-        """Why the agent stopped by itself, when that was no leave."""
+        """The error that made the agent stop itself, or None."""
         self.begins_anew = False
-        """Whether it stopped to be started again."""
+        """Whether the agent stopped in order to be restarted."""
         self._leaving: asyncio.Task[None] | None = None
         self._tasks = BackgroundTasks()
         self._in_force, self._data_dir = CurrentConfig(config), data_dir
@@ -139,14 +139,14 @@ class Agent:
 
         self.metrics = Metrics(self.counters, now_utc=time.time())
 
-        # Who we are, and whom we know.
+        # Node identity and LAN gossip.
         tls = TlsMaterial(tls_settings(config))
         disk = GroupCommitter(data_dir)
         self._own = own = OwnState(config, disk)
         self.node_id = own.node_id
         self.lan = lan = LanPool(config, disk, own.node_id, own.lan)
 
-        # What all agents know together, and what this one adds to it.
+        # The catalog, and this agent's services and checks.
         self.catalog = catalog = Catalog(
             local_node(config, own), send=lan.pool.send_payload, raise_epoch=own.raise_epoch
         )
@@ -157,7 +157,7 @@ class Agent:
             node=name, services=local.running.service_records, send=lan.send_user_event
         )
 
-        # Calls to other agents, and the pool of all data centers.
+        # RPC and the WAN pool.
         self._calls = AgentRpc(
             self._in_force, tls, lan.pool, known_servers=lambda: self.store.known_servers()
         )
@@ -167,7 +167,7 @@ class Agent:
         self._joining = Joining(config, lan, self._wan_pool, give_up=self._stop)
         self._watches = Watches()
 
-        # The servers of our data center and what they keep, and by them the way to others.
+        # The local servers, the Raft state store, and forwarding to other datacenters.
         servers = Servers(lambda: lan.servers, lan.members, is_server=config.server)
         self._failed = FailedServers(servers, calls)
         lan.listen(self._failed.note_members)
@@ -184,12 +184,12 @@ class Agent:
             topology=wan if config.server else None,
         )
 
-        # Who may do what, and who answers in our place in a cluster of Consul's.
+        # ACLs and coexistence mode.
         tokens = AgentTokenStore(config.acl, disk)
         self.guest: Coexistence | None = None
         self.upstream: Upstream | None = None
         if config.consul.is_guest or config.consul.datacenters:
-            # Imported here, like all that only guests need.
+            # Imported lazily, like all migration code.
             from svcmesh.agent.coexistence import guest_of
             from svcmesh.migration.coexistence.api_upstream import ConsulUpstream
 
@@ -225,7 +225,7 @@ class Agent:
             )
         self.mesh = mesh_of(config, store, access.to_servers, disk, tls, self.guest)
 
-        # What others are asked to do for us, and we for them.
+        # Remote commands, sent and received.
         carrier = CommandExecutor(local, self.judge, node_name=name)
         self.errands = Delivery(
             carrier, calls, servers.alive, self.judge, node_name=name, is_server=config.server
@@ -258,7 +258,7 @@ class Agent:
         others = None if self._dns is None else self._dns.others
         self._integrations = tuple(integrations(self, others, tls.grpc, self.guest))
 
-        # What an operator sees.
+        # History, diagnostics and telemetry.
         self.changes = catalog.change_log
         self._history = HistoryRecorder(
             self.changes, view, self.readiness, node=name, folder=data_dir.root
@@ -298,7 +298,7 @@ class Agent:
         self.logs = LogStreams()
         self._measuring = MetricsRuntime(self.metrics)
 
-        # Who asks us: by HTTP, and other agents.
+        # The HTTP API and the RPC methods.
         page = Page().answer if config.ui_config.enabled else None
         self.convert_snapshot = convert_consul_snapshot
         cutover = cutover_routes(None if self.store_move is None else self.store_move.calls)
@@ -349,15 +349,15 @@ class Agent:
     # -- starting and stopping --------------------------------------------------------------
 
     async def start(self) -> None:
-        """Bind, publish our own records, serve, and join in the background.
+        """Bind listeners, publish local records, start serving, and join the cluster.
 
         Raises:
             GossipError, DnsServerError, OSError: An address cannot be bound.
-            StorageError: The data directory refuses.
+            StorageError: The data directory cannot be read or written.
         """
         config, catalog = self.config, self.catalog
         catalog.start()
-        # Before gossip: thousands of definitions take their time, and others wait for our answers.
+        # Publish before gossip starts: loading thousands of definitions would delay probe acks.
         self._publish()
         catalog.has_published = True
         self.lan.listen_for_twins(self.store.meet_twin)
@@ -414,11 +414,11 @@ class Agent:
         self._tasks.spawn(self._contact.keep_told())
 
     async def close(self) -> None:
-        """Stop serving and release sockets and data directory; a leave under way is given up."""
+        """Stop serving, release sockets and the data directory, and cancel a leave in progress."""
         if self._leaving is not None:
             self._leaving.cancel()
         async with AsyncExitStack() as ending:
-            # In reverse, and each one whatever the others say.
+            # Runs in reverse order, and continues if a component raises.
             ending.callback(self._data_dir.close)
             ending.callback(self._denied_backups.close)
             for part in self._parts():
@@ -427,17 +427,17 @@ class Agent:
             ending.push_async_callback(self._retire)
 
     async def _retire(self) -> None:
-        """Hand over what we lead, and finish what other agents wait for."""
+        """Transfer Raft leadership, and let in-flight RPCs from other agents finish."""
         await self.store.hand_over()
         self.errands.close()
         await self._calls.server.drain(within_s=DRAIN_S)
 
     def _parts(self) -> Iterator[Closable]:
-        """Those that have to be closed, the last one first."""
+        """Yield the components to close. They are closed in reverse order."""
         yield from (self._own, self.catalog, self.local)
         yield from (part for name, part in vars(self).items() if name in ("findings", "insight"))
         yield from (self.lan, self._calls.pool)
-        # Who waits for an answer of the store gets one before its connection ends.
+        # Close the store before the RPC server, so that blocked callers get a response.
         yield from (self._calls.server, self._failed, self.store)
         if self._wan_pool is not None:
             yield self._wan_pool
@@ -452,7 +452,7 @@ class Agent:
         yield from (self._http, self._measuring, self._watches, self._history)
 
     def _publish(self) -> None:
-        """Publish our node and services: those of earlier runs, and those configured."""
+        """Publish this node, with its persisted and configured services and checks."""
         config, catalog = self.config, self.catalog
         kept = load_kept(self._data_dir)
         catalog.member_alive(config.node_name, self.node_id, is_peer=True)
@@ -473,16 +473,16 @@ class Agent:
             logger.info("Started %s server: address=%s", kind, address)
 
     async def leave(self) -> None:
-        """Leave the cluster gracefully; `stopped` is set when the others have been told."""
+        """Leave the cluster gracefully, and set `stopped` once the leave has been broadcast."""
         if self._leaving is None:
             self._leaving = asyncio.create_task(self._leave())
         await asyncio.shield(self._leaving)
 
     async def _leave(self) -> None:
         logger.info("leaving the cluster")
-        # Before anybody hears that we leave.
+        # Transfer leadership before announcing the leave.
         await self.store.hand_over()
-        # The catalog then lacks what runs on this host. Callers here are to go on with it.
+        # Leaving removes local services from the catalog. Clients should keep their cached data.
         self.readiness.change(is_ready=False, is_alone=False)
         await self._joining.leave()
         self._own.has_left = True
@@ -491,13 +491,12 @@ class Agent:
         self._stop(None)
 
     async def ask_to_wait(self) -> None:
-        """Before an end without leaving: have the others wait for our return."""
+        """Ask peers to wait for this agent to restart, unless the host is shutting down."""
         if not await host_ends():
             wait_s = restart_wait_s(self.config, is_managed=is_managed())
             await self._joining.ask_to_wait(wait_s)
 
     async def _follow_host(self) -> None:
-        """End where others look for this host in vain: it is elsewhere now."""
         await moved(lambda: self.readiness.is_alone, lambda: self.config)
         self.begins_anew = True
         self._stop(None)
@@ -507,7 +506,7 @@ class Agent:
         self.stopped.set()
 
     async def _be_in_wan(self, is_in: bool) -> None:
-        """Join the WAN pool or leave it: a guest in a cluster of Consul's is not there."""
+        """Join or leave the WAN pool. Servers stay out of it while Consul is authoritative."""
         if self._wan_pool is None or self._wan_pool.pool.is_started is is_in:
             return
         if not is_in:
@@ -524,13 +523,13 @@ class Agent:
     async def _read_here(self, target: str, token: str) -> Response:
         return await self._http.read_here(target, token)
 
-    # -- what it says of itself -------------------------------------------------------------
+    # -- diagnostics ----------- -------------------------------------------------------------
 
-    # Most agents are never asked what is wrong: the first who asks has it loaded.
+    # These are created on first use, because most agents never need them.
 
     @cached_property
     def explainer(self) -> "Explainer":
-        """Why instances are answered, or not."""
+        """Explains why a service instance is or is not returned by queries."""
         from svcmesh.diagnostics.instances import Explainer
 
         return Explainer(
@@ -543,25 +542,25 @@ class Agent:
 
     @cached_property
     def insight(self) -> "Doctor":
-        """What we can tell of our pool."""
+        """Diagnoses the health of the gossip pool."""
         from svcmesh.diagnostics.doctor import Doctor
 
         return Doctor(self.lan.pool, gossip_config(self.config), self._facts.of_agent)
 
     @cached_property
     def findings(self) -> "Findings":
-        """All that is wrong."""
+        """The list of current problems."""
         from svcmesh.diagnostics.findings import Findings
 
         return Findings(self.explainer, self.insight.verdict, self._facts.gather)
 
     @property
     def config(self) -> AgentConfig:
-        """What is in force; a reload replaces it."""
+        """The current configuration. A reload replaces it."""
         return self._in_force.config
 
     def _failures(self) -> Mapping[str, str]:
-        """What does not do what the configuration asks of it, and why."""
+        """Return the configured features that are currently failing, each with its error."""
         found = self.local.running.failures | self._watches.failures | log_failures()
         for integration in self._integrations:
             found |= integration.failures
@@ -576,7 +575,7 @@ class Agent:
         self._denied_backups.record()
 
     def counters(self) -> Mapping[str, Mapping[str, int]]:
-        """What catalog, DNS, gossip and calls have done and dropped since the start."""
+        """Return the counters of each subsystem since startup, grouped by subsystem."""
         return {
             "acl": {} if self.judge is None else self.judge.refusals.counted,
             "catalog": self.catalog.replica.metrics,
@@ -600,7 +599,7 @@ def _wan(
     catalog: Catalog,
     calls: RpcPool,
 ) -> WanPool | WanDisabled | WanViaServers:
-    """What we know of other data centers: servers are in their pool, and others ask a server."""
+    """Create the agent's view of the WAN. Servers join the WAN pool; clients query a server."""
     if not config.server:
         return WanViaServers(config.datacenter, lan, calls)
     if config.ports.serf_wan < 0:

@@ -1,4 +1,4 @@
-"""Reloading by itself, when configuration files or certificates have changed."""
+"""Implements `auto_reload_config`: reloads when configuration files or certificates change."""
 
 import asyncio
 import logging
@@ -16,12 +16,17 @@ from svcmesh.lib.phrases import first_of
 logger = logging.getLogger("agent")
 
 LOOK_S: Final = 1.0
-"""Between two looks at the files. What has changed is read when it is the same for two of them:
-several files may belong together, and a long one takes a moment to write."""
+"""Polling interval.
+
+A change is loaded once two polls in a row agree, because related files may be written one after
+another and a large file takes time to write.
+"""
 GONE_LOOKS: Final = 60
-"""If files are missing and nothing else is new, it is to be the same for so many looks: their
-services would leave the catalog, and a deployment may delete all files and write them anew, or a
-mount be away for a moment."""
+"""Polls to wait if files were only deleted.
+
+Reloading would deregister their services, but a deployment may be about to rewrite the files, or a
+mount may be briefly unavailable.
+"""
 RETRY_LOOKS: Final = 10
 """Polls between attempts to repeat a failed reload. Its cause may lie outside the watched files,
 such as a certificate that the new configuration refers to and that does not exist yet."""
@@ -31,7 +36,7 @@ NAMES_MAX: Final = 3
 async def reload_on_change(
     in_force: CurrentConfig, reloading: Reloading, *, look_s: float = LOOK_S
 ) -> None:
-    """Reload whenever files have changed, for ever."""
+    """Poll the configuration and TLS files, and reload when they change. Runs until cancelled."""
     known = seen = in_force.config.origin.stamps
     looks = 0
     while True:
@@ -47,11 +52,13 @@ async def reload_on_change(
         if new < old and looks < GONE_LOOKS:
             if looks == 1:
                 gone = first_of(sorted(stamp.path for stamp in old - new), NAMES_MAX)
-                logger.warning("reload: %s missing; what that defined goes in a minute", gone)
+                logger.warning(
+                    "reload: %s missing; its definitions will be removed in a minute", gone
+                )
             continue
         # The baseline predates the reload, so a file written during it triggers another one.
         known, looks = seen, 0
-        # What comes of it is in the log.
+        # The reload logs its own errors.
         with suppress(ConfigError):
             await reloading.reload(is_retry=is_retry)
 

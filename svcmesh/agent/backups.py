@@ -1,4 +1,4 @@
-"""Tells the cluster that ACLs deny the snapshot agent's requests to this agent.
+"""Reports to the cluster that ACLs deny the snapshot agent's requests to this agent.
 
 Without a valid token the snapshot agent cannot register the service that reports its health. So
 the agent that denies it sets a gossip tag, and `doctor` on any node reports the tag.

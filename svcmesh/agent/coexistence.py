@@ -1,4 +1,4 @@
-"""The agent as a guest in a cluster of Consul's: what of it `svcmesh/migration/coexistence/` works with."""
+"""Connects the agent's components to `svcmesh/migration/coexistence/`."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -31,7 +31,7 @@ def guest_of(
     catalog: Catalog,
     running: ActiveServices,
 ) -> Coexistence:
-    """This agent's part in a cluster of Consul's."""
+    """Create the component that runs this agent in a cluster managed by Consul servers."""
     at_start = config()
 
     def node() -> dict[str, object]:
@@ -67,6 +67,6 @@ def guest_of(
 def failover_of(
     remote: DatacenterRpc, places: Callable[[], Awaitable[Sequence[DcPlace]]], guest: Coexistence
 ) -> QueryFailover:
-    """Make the way of prepared queries to other data centers, of which some are Consul's."""
+    """Create prepared query failover that also reaches datacenters that still run Consul."""
     calls = GuestCalls(remote, guest.reads, query_methods(guest.reads))
     return QueryFailover(calls, lambda: all_places(places, guest.datacenters))

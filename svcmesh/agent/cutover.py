@@ -1,4 +1,4 @@
-"""Which store counts, for an agent in a cluster of Consul's: wires what decides it to the agent."""
+"""Connects the store cutover from Consul to the agent's gossip, disk and RPC components."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -32,11 +32,14 @@ from svcmesh.store.cutover.cutover_state import COUNTS_FILE, COUNTS_TAG, NOTHING
 from svcmesh.store.store import ConsistentStore
 
 LOOK_S: Final = 0.1
-"""After members have changed: a pool that comes together changes many times."""
+"""Delay before processing membership changes, which arrive in bursts while a pool forms."""
 
 
 class Cutover:
-    """Follows whose store counts, and as a server can move Consul's; from `start` to `close`."""
+    """Tracks whether the Consul or the svcmesh store is authoritative.
+
+    On a server, it also runs the coordinator of the cutover.
+    """
 
     def __init__(
         self,
@@ -51,10 +54,10 @@ class Cutover:
         tls: TlsMaterial,
         read: Callable[[str, str], Awaitable[Response]],
     ) -> None:
-        """Take up what earlier runs knew. `read` answers as our API does.
+        """Load the persisted cutover state. `read` sends a request to this agent's own HTTP API.
 
         Raises:
-            StorageError: The disk refuses.
+            StorageError: The data directory cannot be read.
         """
         self._name, self._counting, self._disk = config().node_name, counting, disk
         self._config, self._lan, self._store, self._tls = config, lan, store, tls
@@ -82,17 +85,20 @@ class Cutover:
 
     @property
     def methods(self) -> Offers:
-        """What other agents may call."""
+        """The cutover RPC methods that this agent serves. Empty on a client agent."""
         if self._mover is None:
             return {}
         return {
-            # Consul's servers judge the token that comes along.
+            # The Consul servers authorize the token in the request.
             METHOD: RpcMethod(self.calls.handle, AllowedCallers.ALL),
             BACK_METHOD: RpcMethod(self.calls.handle_back, takes(Resource.ACL, AccessLevel.WRITE)),
         }
 
     def start(self) -> None:
-        """Be told by servers and members; gossip has begun."""
+        """Start following the cutover state from servers and gossip tags.
+
+        Call after gossip starts.
+        """
         self._lan.listen(self._looking.soon)
         self._lan.on_query = self._responder.handle
         self._tasks.spawn(self._counting.run(self._ask, self._save, self._tell))
@@ -100,7 +106,7 @@ class Cutover:
             self._mover.start()
 
     async def close(self) -> None:
-        """End; whoever waits for a settlement is let go of by others."""
+        """Stop all cutover tasks."""
         self._looking.close()
         self._lan.on_query = lambda _query: None
         await self._responder.close()
@@ -110,11 +116,11 @@ class Cutover:
         self._counting.close()
 
     async def _missing(self) -> str | None:
-        """Why none of svcmesh's servers leads, as far as it is known."""
+        """Return why the svcmesh servers have no leader, or None if no reason is known."""
         if (why := missing_store(self._lan.members())) is not None:
             return why
         found = await self._store.outlook()
-        return None if found is None else f"svcmesh's servers: {found.text}"
+        return None if found is None else f"svcmesh servers: {found.text}"
 
     async def _report(self) -> AgentReport:
         """Describe this agent for the survey before the cutover."""
@@ -126,7 +132,7 @@ class Cutover:
         elif disk is not None and config.server and disk.free_bytes < FREE_BYTES_MIN:
             faults.append(f"only {disk.free_bytes // 2**20} MB are free in data_dir")
         if why := self._lan.pool.gossip.local.tags.get(CUT_OFF_TAG):
-            faults.append(f"cannot reach svcmesh's servers ({why}): run `svcmesh doctor` there")
+            faults.append(f"cannot reach svcmesh servers ({why}): run `svcmesh doctor` on the node")
         return AgentReport(config.server, protections(config), tuple(faults))
 
     async def _ask(self, known: CutoverState, is_held: bool) -> CutoverState:

@@ -1,6 +1,6 @@
-"""What the agent knows of itself and of others, gathered for the list of problems.
+"""Collects facts about this agent and the cluster for diagnostics.
 
-Which of it is a problem is decided in `svcmesh/diagnostics/detectors/`.
+The detectors in `svcmesh/diagnostics/detectors/` decide which facts indicate a problem.
 """
 
 import asyncio
@@ -58,19 +58,19 @@ logger = logging.getLogger("agent")
 T = TypeVar("T")
 
 ALONE: Final = MemberSummary()
-"""As long as nobody has gone through the member table."""
-UNSEEN: Final = "cannot look for problems of %s"
+"""Placeholder for callers that have not scanned the member table."""
+UNSEEN: Final = "cannot collect diagnostics for %s"
 HEALTH_S: Final = 2.0
-"""The leader may take so long to say how the servers do."""
+"""Timeout for fetching server health from the leader."""
 MINUTE_S: Final = 60.0
 HOST_S: Final = 60.0
-"""The host is not measured more often: that writes to its disk."""
+"""Minimum interval between host checks, because each check writes to disk."""
 DISK_S_MAX: Final = 5.0
-"""A disk that takes longer for a few bytes stands still."""
+"""A disk that takes longer than this to write a few bytes is considered stalled."""
 
 
 async def store_facts(store: ConsistentStore, guest: "Coexistence | None") -> StoreFacts:
-    """What is known of the servers; this asks all of them, and the leader."""
+    """Collect the state of the Raft cluster by querying all servers and the leader."""
     found = StoreFacts(store.known_servers())
     if guest is not None:
         counts = not guest.asks_consul
@@ -97,7 +97,7 @@ async def store_facts(store: ConsistentStore, guest: "Coexistence | None") -> St
 
 
 async def _health(store: ConsistentStore) -> Mapping[str, Any]:
-    """How the leader sees the servers; nothing if it cannot be asked."""
+    """Return the leader's health report on the servers, or {} if it is unavailable."""
     with suppress(SvcmeshError, TimeoutError):
         async with asyncio.timeout(HEALTH_S):
             return await store.operator.health()
@@ -105,7 +105,7 @@ async def _health(store: ConsistentStore) -> Mapping[str, Any]:
 
 
 def pool_facts(lan: LanPool, wan: WanPool | None, catalog: Catalog) -> PoolFacts:
-    """How we stand in our pools."""
+    """Collect this agent's gossip status: readiness, join failures and name or ID conflicts."""
     readiness, lost = catalog.readiness, catalog.lost_identity
     holder = "" if lost is None else lost.holder
     joiners = [lan.joiner] if wan is None else [lan.joiner, wan.joiner]
@@ -140,10 +140,10 @@ def hardening_facts(config: AgentConfig, lan: LanPool, checks: CheckTable) -> Ha
 
 @dataclass(kw_only=True)
 class DiagnosticsCollector:
-    """Gathers the facts from the parts that have them."""
+    """Collects diagnostic facts from the agent's components."""
 
     node: str
-    """The name of our own."""
+    """This agent's node name."""
     data_dir: Path | None
     bind_addr: str
     lan: LanPool
@@ -155,18 +155,18 @@ class DiagnosticsCollector:
     reloading: Callable[[], ConfigFacts]
     hardening: Callable[[], HardeningFacts]
     failures: Callable[[], Mapping[str, str]]
-    """What does not do what the configuration asks of it, and why."""
+    """Returns the configured features that are failing, each with its error."""
     calls: RpcPool
     clock_drift_s: Callable[[], float]
-    """Our clock against the median of the peers'."""
+    """Returns the offset of the local clock from the median of the peers' clocks."""
     pool: Callable[[], PoolFacts]
-    """Our place among the others."""
+    """Returns this agent's gossip status."""
     dns: Callable[[], DnsFacts | None]
-    """How our DNS server does; None: there is none."""
+    """Returns the DNS server's status, or None if DNS is disabled."""
     mesh: Callable[[], MeshFacts]
-    """Certificates of services, and who decides about calls."""
+    """Returns the status of the service mesh and its certificates."""
     datacenters: Callable[[], Awaitable[Sequence[DcHealth]]]
-    """How each data center does, ours first."""
+    """Returns the health of each datacenter, the local one first."""
     services: Callable[[], Sequence[ServiceRecord]]
     """The services that are registered with this agent."""
     _minutes: Minutes = field(default_factory=Minutes)
@@ -174,17 +174,17 @@ class DiagnosticsCollector:
     _measured_at: float = 0.0
 
     async def gather(self) -> "Facts":
-        """All there is now. What cannot be looked at is left out: the rest is told."""
-        from svcmesh.diagnostics.findings import Facts  # with all subjects: few agents need them
+        """Collect all current facts. A source that fails is logged and omitted."""
+        from svcmesh.diagnostics.findings import Facts  # loads all detectors; rarely needed
 
-        # All readers share it, whatever whoever asked first may do.
+        # The result is shared by all requests, so it must not depend on this caller's token.
         self.access.act_as_agent()
         census = await in_turns(take_census(self.lan.members()))
         store, access, host, datacenters = await asyncio.gather(
             _if_possible(store_facts(self.store, self.guest), "the store"),
-            _if_possible(self._access(census), "access control"),
+            _if_possible(self._access(census), "ACLs"),
             _if_possible(self._measured_host(), "the host"),
-            _if_possible(self.datacenters(), "data centers"),
+            _if_possible(self.datacenters(), "datacenters"),
         )
         return Facts(
             node=self.node,
@@ -193,21 +193,21 @@ class DiagnosticsCollector:
             store=store,
             access=access,
             agent=_at_once(self.of_agent, "the agent"),
-            pool=_at_once(self.pool, "the pool"),
+            pool=_at_once(self.pool, "the gossip pool"),
             host=host,
             datacenters=datacenters or (),
             dns=_at_once(self.dns, "DNS"),
             certificates=_at_once(self._certificates, "certificates") or (),
             config=_at_once(self.reloading, "the configuration"),
             hardening=_at_once(self.hardening, "security settings"),
-            failures=_at_once(self.failures, "parts of the agent") or {},
-            agreement=_at_once(self.consistency.report, "what others know"),
+            failures=_at_once(self.failures, "agent components") or {},
+            agreement=_at_once(self.consistency.report, "catalog consistency"),
             mesh=_at_once(self.mesh, "the service mesh"),
             is_snapshot_agent_unregistered=is_unregistered(self.services()),
         )
 
     def access_at_once(self, census: MemberSummary = ALONE) -> AclFacts | None:
-        """What is known of access control without asking anybody; None while it is off."""
+        """Return the ACL facts that need no RPC, or None if ACLs are disabled."""
         if self.access.judge is None:
             return None
         tokens = self.store.tokens
@@ -218,7 +218,7 @@ class DiagnosticsCollector:
             guessable_tokens=() if tokens is None else tokens.guessable(),
             has_gossip_key=self.lan.pool.keys is not None,
             checks_names=bool(self.tls.accept_rules().server_names),
-            # Agents of earlier releases tell servers only.
+            # Older agents report this only to servers, not in a gossip tag.
             lenient={*census.lenient, *self.access.lenient()},
             lacks=self.access.problems,
         )
@@ -228,7 +228,7 @@ class DiagnosticsCollector:
         if facts is None or judge is None:
             return None
         left_s, now_utc = await judge.own_left_s(), time.time()
-        copying = await _if_possible(self.access.failing_copy(), "copied tokens")
+        copying = await _if_possible(self.access.failing_copy(), "ACL replication")
         return replace(
             facts,
             failing_copy=copying,
@@ -236,7 +236,7 @@ class DiagnosticsCollector:
         )
 
     def of_agent(self) -> AgentFacts:
-        """What is known of this agent itself."""
+        """Return this agent's event loop lag, clock drift and gossip health score."""
         gossip, minutes = self.lan.pool.gossip, self._minutes
         return AgentFacts(
             gossip.loop_lag_s,
@@ -247,19 +247,18 @@ class DiagnosticsCollector:
         )
 
     async def count_minutes(self) -> None:
-        """See what lasts, for ever."""
+        """Sample event loop lag and health score every minute, to detect persistent problems."""
         while True:
             await asyncio.sleep(MINUTE_S)
             now = self.of_agent()
             self._minutes.note(loop_lag_s=now.loop_lag_s, health_score=now.health_score)
 
     def _certificates(self) -> list[CertificateFacts]:
-        """Ours, and those that servers have shown us."""
+        """Return the expiry of this agent's certificates and of those presented by servers."""
         ours = [
             CertificateFacts(
                 self.node,
-                f"{'the authority of its certificate' if one.is_authority else 'its certificate'} "
-                f"({one.path})",
+                f"{'its CA certificate' if one.is_authority else 'its certificate'} ({one.path})",
                 one.expires_utc,
             )
             for one in self.tls.certificates
@@ -278,7 +277,7 @@ class DiagnosticsCollector:
                 async with asyncio.timeout(DISK_S_MAX):
                     self._host = await in_thread(partial(measure, self.data_dir, self.bind_addr))
             except TimeoutError:
-                error = f"it has taken more than {DISK_S_MAX:.0f} s for a few bytes"
+                error = f"writing a few bytes took more than {DISK_S_MAX:.0f} s"
                 self._host = HostFacts(DiskFacts(str(self.data_dir), error=error))
             self._measured_at = now
         return self._host
@@ -288,13 +287,13 @@ async def _if_possible(facts: Awaitable[T], subject: str) -> T | None:
     try:
         return await facts
     except Exception:
-        # The list is needed most when something is broken that nobody has thought of.
+        # Diagnostics matter most when something fails unexpectedly, so keep the other facts.
         logger.exception(UNSEEN, subject)
         return None
 
 
 def _at_once(look: Callable[[], T], subject: str) -> T | None:
-    """The same where nobody has to be asked."""
+    """Return the result of `collect`, or log its exception and return None."""
     try:
         return look()
     except Exception:

@@ -1,6 +1,6 @@
-"""The ways to ask an agent, and to register with it, beside Consul's API and DNS.
+"""Creates the optional integrations: xDS, Eureka and Docker.
 
-Each is a room of its own, and imported only when it is turned on.
+Each is a separate package that is imported only if it is enabled.
 """
 
 import socket
@@ -18,24 +18,24 @@ if TYPE_CHECKING:
 
 
 class Integration(Protocol):
-    """One such way, from `start` to `close`."""
+    """An optional agent feature with its own lifecycle, such as the xDS server."""
 
     @property
     def failures(self) -> Mapping[str, str]:
-        """Settings of it that do not have their effect now, and why."""
+        """The integration's settings that are currently failing, each with its error."""
 
     async def start(self) -> None:
-        """Begin.
+        """Start the integration.
 
         Raises:
             OSError: An address cannot be bound.
         """
 
     async def close(self) -> None:
-        """End; whether it was started or not."""
+        """Stop the integration. Safe to call even if it was never started."""
 
     def reconfigure(self, config: AgentConfig) -> None:
-        """Take changed settings into use."""
+        """Apply a reloaded configuration."""
 
 
 def integrations(
@@ -44,9 +44,10 @@ def integrations(
     tls: ssl.SSLContext | None,
     guest: "Coexistence | None",
 ) -> Iterator[Integration]:
-    """Those that the agent's configuration turns on.
+    """Yield the integrations that the agent's configuration enables.
 
-    `others` knows other data centers, if there is DNS; `tls` is for clients of xDS.
+    `remote_names` resolves services in other datacenters, and is None if DNS is disabled. `tls` is
+    the TLS context for xDS clients.
     """
     config, judge, readiness = agent.config, agent.judge, agent.readiness
 

@@ -1,4 +1,4 @@
-"""The agent's places in its pools, LAN and perhaps WAN: joining at the start and later, leaving."""
+"""Joins and leaves the LAN and WAN gossip pools."""
 
 import asyncio
 from collections.abc import Callable
@@ -13,13 +13,13 @@ from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.config import AgentConfig
 
 UNANSWERED_S: Final = 30.0
-"""After this long nobody is expected to answer any more."""
+"""How long after startup to wait for a peer before assuming that none will respond."""
 
 
 class Joining:
-    """Both pools together.
+    """Manages the agent's membership in the LAN and WAN gossip pools.
 
-    `give_up` is told why the agent must end: it was to join, and cannot.
+    `give_up` is called with the reason when join retries are exhausted and the agent must exit.
     """
 
     def __init__(
@@ -30,44 +30,45 @@ class Joining:
         *,
         give_up: Callable[[str], None],
     ) -> None:
-        """`wan` is None if we are not in that pool."""
+        """`wan` is None on client agents and if WAN gossip is disabled."""
         self._lan, self._all_wan, self._give_up = lan, wan, give_up
         self._has_whom = lan.knew_others or bool(config.retry_join or config.start_join)
-        """Whether there is somebody to be looked for."""
+        """Whether there are join addresses or previously known peers to look for."""
         self._began_at = asyncio.get_running_loop().time()
 
     @property
     def _wan(self) -> WanPool | None:
-        """None while we are not in that pool: guests in a cluster of Consul's join it later."""
+        """The WAN pool, or None if it is not running. In coexistence mode it starts later."""
         wan = self._all_wan
         return wan if wan is not None and wan.pool.is_started else None
 
     def has_searched(self) -> bool:
-        """Whether we know who is there: who we were to join, or knew, has answered, or nobody will.
+        """Return whether initial peer discovery is over: it succeeded, timed out or was not needed.
 
-        A server founds no group before: there may be one that it has forgotten.
+        A server does not bootstrap before then, because it may belong to a Raft cluster whose state
+        it has lost.
         """
         if not self._has_whom or self._lan.joiner.has_answer:
             return True
         waited_s = asyncio.get_running_loop().time() - self._began_at
-        # Whom we knew is found by gossip, without being joined.
+        # Previously known peers are found by gossip, without an explicit join.
         return self._lan.pool.present_count() > 1 or waited_s >= UNANSWERED_S
 
     def announce(self, store: StoreTag) -> None:
-        """Say in both pools of which group of servers we are."""
+        """Advertise this server's Raft cluster in a gossip tag, in both pools."""
         self._lan.pool.set_tag(STORE_TAG, store.pack())
         if self._wan is not None:
             self._wan.pool.set_tag(STORE_TAG, store.pack())
 
     def silent_s(self, node: str) -> float:
-        """How long ago somebody first missed an agent that does not answer any more."""
+        """Return the seconds since an unresponsive node was first suspected."""
         return silent_s(self._lan.pool.gossip, MemberName(node))
 
     async def join_at_start(self, config: AgentConfig) -> None:
-        """Join as `start_join` and `start_join_wan` say.
+        """Join the addresses in `start_join` and `start_join_wan`.
 
         Raises:
-            JoinError: Nobody answers in one of the pools.
+            JoinError: No address responded for one of the pools.
         """
         if config.start_join:
             await self._lan.joiner.join(config.start_join, is_start=True)
@@ -75,9 +76,9 @@ class Joining:
             await self._wan.joiner.join(config.start_join_wan, is_start=True)
 
     def retry_join(self, config: AgentConfig) -> None:
-        """Join in the background as the configuration says, in place of what was tried so far.
+        """Start background join attempts in both pools, replacing any earlier ones.
 
-        Who was joined at the start is looked for again, too, should all be lost.
+        Without `retry_join`, the `start_join` addresses are used to rejoin if all peers are lost.
         """
         self._lan.joiner.keep_trying(
             config.retry_join or config.start_join,
@@ -88,7 +89,7 @@ class Joining:
         self.retry_join_wan(config)
 
     def retry_join_wan(self, config: AgentConfig) -> None:
-        """The same for the WAN pool, as soon as we are in it."""
+        """Start background join attempts in the WAN pool, if that pool is running."""
         if self._wan is not None:
             self._wan.joiner.keep_trying(
                 config.retry_join_wan or config.start_join_wan,
@@ -98,7 +99,7 @@ class Joining:
             )
 
     async def ask_to_wait(self, seconds: float) -> None:
-        """Have the others of both pools wait for our return."""
+        """Ask the members of both pools to wait `seconds` for this agent to restart."""
         await asyncio.gather(*(pool.ask_to_wait(seconds) for pool in self._pools))
 
     @property
@@ -106,8 +107,8 @@ class Joining:
         return [self._lan.pool] if self._wan is None else [self._lan.pool, self._wan.pool]
 
     async def leave(self) -> None:
-        """Leave both pools; returns when the others have been told."""
-        # A pool that is being left takes no attempt to join it.
+        """Leave both pools, and return once the leave has been broadcast."""
+        # Stop join attempts first, because a pool that is leaving rejects them.
         await self._lan.joiner.close()
         if self._wan is not None:
             await self._wan.joiner.close()

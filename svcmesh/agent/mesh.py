@@ -1,4 +1,4 @@
-"""The part of the service mesh that one agent has, as its configuration says."""
+"""Creates an agent's service mesh components from its configuration."""
 
 import time
 from collections.abc import Coroutine, Iterator
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from svcmesh.migration.coexistence.coexistence import Coexistence
 
 LOOK_S: Final = 60.0
-"""Of one wait for an authority."""
+"""Timeout of each blocking wait for the CA to exist."""
 
 
 def mesh_of(
@@ -33,7 +33,6 @@ def mesh_of(
     tls: TlsMaterial,
     guest: "Coexistence | None",
 ) -> Mesh:
-    """This agent's part in the service mesh."""
     names = (one.strip(".") for one in (config.domain, config.alt_domain))
     domains = [*dict.fromkeys(filter(None, names))]
     host = None
@@ -55,7 +54,7 @@ def mesh_of(
 
 
 def primary_methods(store: ConsistentStore, mesh: Mesh, judge: AclResolver | None) -> Methods:
-    """What servers of data centers that follow ours may call."""
+    """Return the mesh RPC methods that servers in secondary datacenters may call."""
     if store.mesh is None or mesh.offer is None:
         return {}
     return PrimaryMesh(store.mesh, mesh.offer, judge).methods
@@ -64,7 +63,11 @@ def primary_methods(store: ConsistentStore, mesh: Mesh, judge: AclResolver | Non
 def shared_records(
     config: AgentConfig, store: ConsistentStore, remote: DatacenterRpc, judge: AclResolver | None
 ) -> Iterator[Coroutine[None, None, None]]:
-    """What a server does for records that all have: they come from the primary data center."""
+    """Yield a server's background task for cluster-wide mesh records.
+
+    The primary datacenter writes the bootstrap configuration entries. Secondary datacenters
+    replicate the records from it.
+    """
     if store.mesh is None:
         return
     primary, datacenter = config.followed_datacenter, config.datacenter
@@ -82,7 +85,7 @@ async def _copy(copier: MeshReplicator, store: MeshStore, *, is_enabled: bool) -
 
 
 def mesh_facts(mesh: Mesh, *, has_access_control: bool) -> MeshFacts:
-    """What can be wrong with the service mesh, for the list of problems."""
+    """Collect the service mesh facts for diagnostics, such as overdue leaf certificates."""
     now, authority = time.time(), mesh.known.table.authority
     root = None if authority is None else authority.roots[0]
     return MeshFacts(

@@ -1,8 +1,8 @@
-"""The service mesh of the primary data center, in every other one.
+"""Replicates the service mesh state from the primary datacenter.
 
-There is one trust domain and one set of intentions. The server that leads here asks the primary one
-what there is, and has an authority of its own signed there: so all goes on while that is cut off,
-but for changes of intentions and settings.
+All datacenters share one trust domain and one set of intentions. The leader of a secondary
+datacenter fetches the records and has the primary sign an intermediate CA. If the primary is
+unreachable, the mesh keeps working, but intentions and configuration entries cannot be changed.
 """
 
 import asyncio
@@ -38,28 +38,28 @@ from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
 logger = logging.getLogger("mesh")
 
 COPY: Final = "mesh.copy-primary"
-"""Asks a server of the primary data center for what is new: [secret, *edition]."""
+"""Blocking RPC that fetches mesh changes from the primary. Request: [secret, *version]."""
 CERTIFY: Final = "mesh.certify"
-"""Has it sign for the authority of another data center: [secret, data center, public key]."""
+"""RPC that has the primary sign an intermediate CA. Request: [secret, datacenter, public key]."""
 TIMEOUT_S: Final = 10.0
 RETRY_S: Final = 5.0
 PAUSE_S: Final = 0.5
 NEEDS: Final = RequiredAccess(Resource.OPERATOR, AccessLevel.WRITE)
-TO_COPY: Final = "another data center to copy the service mesh"
-"""Whom we refuse what, for the log."""
+TO_COPY: Final = "service mesh replication to another datacenter"
+"""Describes the operation in the log line of a denial."""
 
 Methods = Mapping[str, Callable[[Body, float], Awaitable[Body]]]
 
 
 class PrimaryMesh:
-    """What a server of the primary data center answers to others."""
+    """Serves mesh records and signs intermediate CAs for secondary datacenters."""
 
     def __init__(self, store: MeshStore, offer: MeshEndpoint, judge: AclResolver | None) -> None:
         self._store, self._offer, self._judge = store, offer, judge
 
     @property
     def methods(self) -> Methods:
-        """What servers of other data centers may call."""
+        """The RPC methods that servers in other datacenters may call."""
         return {COPY: self._copy, CERTIFY: self._certify}
 
     async def _copy(self, body: Body, _: float) -> Body:
@@ -90,7 +90,7 @@ class PrimaryMesh:
 
 
 class MeshReplicator:
-    """Has the same here, on the server that leads, from `run` on."""
+    """Replicates mesh records from the primary datacenter while this server is the leader."""
 
     def __init__(
         self,
@@ -101,12 +101,12 @@ class MeshReplicator:
         primary: str,
         datacenter: str,
     ) -> None:
-        """`primary` is the data center that is copied, `datacenter` ours."""
+        """`primary` names the primary datacenter, and `datacenter` the local one."""
         self._store, self._remote, self._judge = store, remote, judge
         self._primary, self._datacenter = primary, datacenter
 
     async def run(self) -> None:
-        """Copy, until cancelled."""
+        """Replicate until cancelled."""
         edition, complaint = NOTHING, ""
         while True:
             pause_s = PAUSE_S
@@ -117,7 +117,9 @@ class MeshReplicator:
                     edition, pause_s = NOTHING, RETRY_S
                     if str(error) != complaint:
                         complaint = str(error)
-                        logger.warning("the service mesh of %s: %s", self._primary, complaint)
+                        logger.warning(
+                            "mesh replication from %s failed: %s", self._primary, complaint
+                        )
             else:
                 edition = NOTHING
             await asyncio.sleep(pause_s)
@@ -129,10 +131,10 @@ class MeshReplicator:
         )
 
     async def _copy(self, edition: Edition) -> Edition:
-        """Wait for news, and have the same here; what that is of.
+        """Wait for changes after `version`, apply them locally, and return the new version.
 
         Raises:
-            SvcmeshError: It cannot be had, or not written.
+            SvcmeshError: The changes cannot be fetched or written.
         """
         found = unpack_news_untrusted(await self._ask(COPY, *edition, waits_s=WAIT_S))
         theirs = {key_of(one): one for one in unpack_records_untrusted(found.records)}
@@ -154,7 +156,7 @@ class MeshReplicator:
     async def _own(
         self, ours: CertificateAuthority | None, theirs: CertificateAuthority
     ) -> CertificateAuthority:
-        """Our authority below the present root of the primary data center."""
+        """Return the local CA record, with a new intermediate if the primary's root changed."""
         from svcmesh.mesh.certificates import make_key, public_key
 
         changed = replace(theirs, create_index=0, modify_index=0)

@@ -1,7 +1,7 @@
-"""What the service manager is told (sd_notify(3)): that the agent is ready, and that it is alive.
+"""Sends readiness and watchdog notifications to the service manager (sd_notify(3)).
 
-Where the unit says `Type=notify`, systemd waits for the first, and ends the agent without it. With
-`WatchdogSec` it starts an agent anew whose event loop stands still for so long.
+With `Type=notify`, systemd kills an agent that never reports readiness. With `WatchdogSec`, it
+restarts an agent whose event loop is blocked for that long.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from svcmesh.lib.loop.children import start_child
 VARIABLE: Final = "NOTIFY_SOCKET"
 LOOK_S: Final = 0.1
 RETRY_S_MAX: Final = 1.0
-"""Pauses double while the manager hears nothing."""
+"""Upper limit of the retry delay, which doubles after each failed notification."""
 ASK_S: Final = 1.0
 
 _ASK: Final = ("systemctl", "is-system-running")
@@ -27,12 +27,12 @@ logger = logging.getLogger("agent")
 
 
 def is_managed() -> bool:
-    """Whether a service manager waits for our word."""
+    """Return whether a service manager expects notifications from this process."""
     return bool(os.environ.get(VARIABLE))
 
 
 async def keep_told(is_ready: Callable[[], bool]) -> None:
-    """Say READY=1 as soon as `is_ready` does, and from then on that we live, if anybody asks."""
+    """Send READY=1 once `is_ready` returns True, then send watchdog pings if they are enabled."""
     if not is_managed():
         return
     while not is_ready():  # noqa: ASYNC110  # time alone may change the answer
@@ -45,7 +45,7 @@ async def keep_told(is_ready: Callable[[], bool]) -> None:
 
 
 async def host_ends() -> bool:
-    """Whether the service manager stops everything: whoever waits for us waits in vain."""
+    """Return whether systemd reports that the host is shutting down."""
     if not is_managed():
         return False
     with suppress(OSError, TimeoutError):
@@ -57,14 +57,14 @@ async def host_ends() -> bool:
 
 
 def watchdog_s(environment: Mapping[str, str]) -> float | None:
-    """How often we have to say that we live: twice in the time that is given; None: never."""
+    """Return the watchdog ping interval (half of `WATCHDOG_USEC`), or None if it is disabled."""
     time_us = environment.get("WATCHDOG_USEC", "")
     is_ours = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
     return int(time_us) / 2e6 if is_ours and time_us.isdecimal() and int(time_us) else None
 
 
 async def _tell(what: str) -> None:
-    """Say it until it has arrived. At the boot of a busy host many others talk to the manager."""
+    """Send a notification, retrying until it succeeds. The socket can be full during boot."""
     address = os.environ[VARIABLE]
     # An abstract address is written with an @.
     path = "\0" + address[1:] if address.startswith("@") else address

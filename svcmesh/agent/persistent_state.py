@@ -1,7 +1,7 @@
-"""What an agent keeps of itself from run to run: who it is, how far it has counted, whom it knew.
+"""Agent state that survives restarts: the node ID, monotonic counters and known peers.
 
-It is written when it has changed, and again until the disk takes it. Services and checks are kept
-by `services/persistence.py`, keys by `cluster/lan/keyring.py`.
+State is written when it changes, and failed writes are retried. Services and checks are persisted
+by `services/persistence.py`, and gossip keys by `cluster/lan/keyring.py`.
 """
 
 import asyncio
@@ -26,31 +26,33 @@ from svcmesh.lib.loop.ticks import next_tick_at
 logger = logging.getLogger("agent")
 
 LOOK_S: Final = 1.0
-"""How often is looked whether something has been counted on; changed members are saved at once."""
+"""How often to check whether a counter has advanced. Membership changes are saved immediately."""
 
 WHOLE_LOOK_S: Final = 30.0
-"""How often everything is compared with what is on disk, whether or not something has changed."""
+"""How often to run a save even if no change was signaled."""
 
 SAVE_PAUSE_S: Final = 0.1
-"""Between two writes of the peers, however fast they change; longer if it takes long."""
+"""Minimum pause between two writes of the peer list. Slow writes lengthen it."""
 SAVE_SHARE: Final = 0.02
-"""So much of the time is spent on them. Thousands take tens of milliseconds, and there is always
-one that comes or goes."""
+"""Maximum fraction of time to spend saving peers.
+
+With thousands of members, a save takes tens of milliseconds and the membership changes constantly.
+"""
 
 INCARNATION_MAX: Final = 2**32 - 2**24
-"""A start never uses a higher incarnation, so that refuting always has room above it."""
+"""The highest initial incarnation, which leaves room above it for refuting suspicions."""
 
 INDEX_BLOCK: Final = 1 << 20
 """Catalog indexes reserved on disk at a time."""
 
 REPEAT_LOG_S: Final = 60.0
-"""A disk that goes on refusing is a line in the log once in this time."""
+"""Minimum interval between log lines about a persistent write failure."""
 
 
 class StatePersister:
-    """Writes what differs from what is on disk.
+    """Writes state files, skipping those whose content has not changed.
 
-    Invariant: `_kept` has the content of every file whose last write succeeded.
+    Invariant: `_saved` has the content of every file whose last write succeeded.
     """
 
     def __init__(self, committer: GroupCommitter) -> None:
@@ -59,34 +61,37 @@ class StatePersister:
         self._complaints = RepeatSuppressor(REPEAT_LOG_S)
 
     async def keep(self, wanted: Mapping[str, bytes | None]) -> bool:
-        """Make `wanted` durable; False when the disk refuses, and the next call tries again."""
+        """Write the changed files in `wanted` durably. Return False if the write fails.
+
+        The next call retries a failed write.
+        """
         plan = {name: one for name, one in wanted.items() if self._kept.get(name) != one}
         try:
-            # Also if it is empty: somebody may have deleted everything.
+            # Commit even an empty plan, to detect that the data directory was deleted.
             await self._committer.commit(plan)
         except StorageError as error:
             if self._complaints.is_due(now=asyncio.get_running_loop().time()):
-                logger.error("%s; the agent goes on and tries again", error)
+                logger.error("%s; the agent keeps running and will retry", error)
             return False
         self._kept |= plan
         if self._complaints.take_back():
-            logger.info("data_dir can be written again: nothing is lost")
+            logger.info("data_dir is writable again: no state was lost")
         return True
 
 
 class OwnState:
-    """Takes up what earlier runs left, and keeps the disk up to date from `start` to `close`.
+    """This node's persistent identity, counters and peers, kept on disk from `start` to `close`.
 
-    Invariant: nothing that may not be used twice (epoch, incarnation, index) is given out before
-    it is reserved on disk. At a start on a full disk the clock alone keeps them apart, until there
-    is room: discovery does not wait for that.
+    Invariant: values that must never be reused (epoch, incarnation, index) are reserved on disk
+    before they are used. If the disk is full at startup, the wall clock alone keeps them unique
+    until space is freed, so that service discovery still works.
     """
 
     def __init__(self, config: AgentConfig, committer: GroupCommitter) -> None:
-        """Take up the identity of earlier runs and reserve what this run may use.
+        """Load the node's identity, and reserve an epoch, incarnation and indexes for this run.
 
         Raises:
-            StorageError: The data directory refuses.
+            StorageError: The data directory cannot be read or written.
         """
         data_dir = committer.data_dir
         known_id = load_node_id(data_dir)
@@ -98,7 +103,7 @@ class OwnState:
         incarnation = Incarnation(reserve_incarnation(data_dir, wall_s=wall_ms // 1000))
         self.index_start = reserve_indexes(data_dir, wall_ms=wall_ms)
         self._changed = asyncio.Event()
-        """Members or the epoch: that is saved soon."""
+        """Set when the members or the epoch change, to trigger a save."""
         self._tasks = BackgroundTasks()
         self._index: Callable[[], int] = lambda: self.index_start
         self.lan, self.wan = (
@@ -112,24 +117,24 @@ class OwnState:
             for files in (LAN_FILES, WAN_FILES)
         )
         self.has_left = False
-        """Whether this run ended by leaving; the next one then looks for nobody."""
+        """Whether the agent left gracefully. If so, the next run does not rejoin its peers."""
         self._keeper = StatePersister(committer)
         self._index_reserved = self.index_start + INDEX_BLOCK
         self._kept: object = None
-        """What `_counted` gave when all was last on disk; None when it is not."""
+        """The result of `_counters` at the last successful save. None if the last save failed."""
 
     def raise_epoch(self, epoch: int) -> None:
-        """Take a later epoch than the one that was reserved: a peer has seen it."""
+        """Move to a later epoch because a peer has already seen the reserved one."""
         self.epoch = epoch
         self._changed.set()
 
     def start(self, index: Callable[[], int]) -> None:
-        """Keep the disk up to date. `index` is the catalog's."""
+        """Start saving changes in the background. `index` returns the current catalog index."""
         self._index = index
         self._tasks.spawn(self._run())
 
     async def close(self) -> None:
-        """Save what has changed last."""
+        """Stop the background task and save any remaining changes."""
         await self._tasks.end()
         await self.save()
 
@@ -139,7 +144,7 @@ class OwnState:
         whole_look_at = loop.time() + WHOLE_LOOK_S
 
         def look() -> None:
-            # A callback rather than the task's sleep: most often there is nothing to do.
+            # A timer callback is cheaper than waking the task, and usually nothing has changed.
             nonlocal timer
             timer = loop.call_at(next_tick_at(LOOK_S, now=loop.time()), look)
             if self._counted() != self._kept or self._needs_index() or loop.time() >= whole_look_at:
@@ -154,21 +159,21 @@ class OwnState:
                 began_at = loop.time()
                 await self.save()
                 pause_s = max(SAVE_PAUSE_S, (loop.time() - began_at) / SAVE_SHARE)
-                # What took long may have been a disk that hung.
+                # Cap the pause, in case the save was slow only because the disk hung.
                 await asyncio.sleep(min(pause_s, WHOLE_LOOK_S))
         finally:
             if timer is not None:
                 timer.cancel()
 
     def _counted(self) -> list[tuple[LamportTimes, Incarnation] | None]:
-        """What moves on without `note_change`."""
+        """Return each pool's Lamport times and incarnation, which change without notification."""
         return [self.lan.counted(), self.wan.counted()]
 
     def _needs_index(self) -> bool:
         return self._index() > self._index_reserved - INDEX_BLOCK // 2
 
     async def save(self) -> None:
-        """Bring what is on disk up to date; what it refuses is tried again the next time."""
+        """Write the current state to disk. If that fails, the next call retries."""
         counted, self._kept = self._counted(), None
         wanted: Plan = {"epoch": b"%d" % self.epoch}
         for pool in (self.lan, self.wan):
@@ -185,7 +190,7 @@ class OwnState:
 
 
 def load_node_id(data_dir: DataDir) -> str | None:
-    """The node id of earlier runs, in lower case."""
+    """Return the persisted node ID in lowercase, or None if there is none."""
     raw = data_dir.load("node-id", bytes)
     if raw is None and data_dir.load("epoch", bytes) is not None:
         # Not a loss for `doctor`: the file is also deleted on purpose, after cloning a host.
@@ -197,24 +202,24 @@ def load_node_id(data_dir: DataDir) -> str | None:
 
 
 def reserve_epoch(data_dir: DataDir, *, wall_ms: int) -> int:
-    """The epoch of this run: above every earlier one, at least the wall clock."""
+    """Reserve and return an epoch above all earlier ones, and at least `wall_ms`."""
     epoch = max(wall_ms, _number(data_dir, "epoch") + 1)
     _reserve(data_dir, "epoch", epoch)
     return epoch
 
 
 def reserve_incarnation(data_dir: DataDir, *, wall_s: int) -> int:
-    """The first incarnation of this run: above every earlier one."""
+    """Reserve and return this run's first incarnation, above those of earlier runs."""
     incarnation = min(max(wall_s, _number(data_dir, "incarnation") + 1, 1), INCARNATION_MAX)
     _reserve(data_dir, "incarnation", incarnation)
     return incarnation
 
 
 def reserve_indexes(data_dir: DataDir, *, wall_ms: int) -> int:
-    """Reserve a block of catalog indexes; the number returned is the first unused one.
+    """Reserve a block of catalog indexes and return the first one.
 
-    In memory, and where the disk is full, it starts at the wall clock in milliseconds, above what
-    an earlier run gave out.
+    Without a data directory, or if the disk is full, the block starts no lower than `wall_ms`,
+    which is above the indexes of earlier runs.
     """
     start = max(_number(data_dir, "index"), 1)
     is_kept = _reserve(data_dir, "index", start + INDEX_BLOCK) and data_dir.root
@@ -222,7 +227,7 @@ def reserve_indexes(data_dir: DataDir, *, wall_ms: int) -> int:
 
 
 def _reserve(data_dir: DataDir, name: str, number: int) -> bool:
-    """Whether it is on disk; what is not is written, and said, by `OwnState.save`."""
+    """Write a counter to disk. Return False if the disk is full; `OwnState.save` retries it."""
     try:
         data_dir.commit({name: b"%d" % number})
     except StorageError as error:

@@ -1,4 +1,4 @@
-"""The process around an agent: what it prints first, its signals, its exit code."""
+"""Runs the agent as a process: startup banner, signal handling and exit code."""
 
 import asyncio
 import logging
@@ -32,17 +32,19 @@ from svcmesh.telemetry.logs import set_up_logging
 logger = logging.getLogger("agent")
 
 SWITCH_S: Final = 0.0005
-"""So long a thread that comes back from the disk waits for the interpreter while the loop is busy,
-and the loop while a thread is. Python's 5 ms are more than a good disk takes."""
+"""The GIL switch interval, which limits how long disk threads and the event loop wait for each
+other. Python's default of 5 ms is longer than a write to a fast disk.
+"""
 
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def run(config: AgentConfig) -> int:
-    """Run an agent until it has left or is told to end; the process's exit code.
+    """Run an agent until it stops, and return the process exit code.
 
-    0 after a graceful leave, 1 when it ended without one or could not start (as Consul's agent), or
-    what `refusal_status` says.
+    As in Consul, the code is 0 after a graceful leave, and 1 after a failure or a stop without
+    leaving. Under a service manager, a stop by signal returns 0, and a configuration error returns
+    78 (see `startup_exit_code`).
     """
     console = AsyncLogSink(StandardOutput())
     console.say("==> Starting svcmesh agent...")
@@ -58,13 +60,13 @@ def run(config: AgentConfig) -> int:
         _refuse("; ".join([why or str(error), *takers]))
         return refusal_status(error)
     except Exception:
-        # Whoever looks for the reason looks into the log.
-        logger.critical("ended by a fault of svcmesh", exc_info=True)
+        # Operators look for the cause in the log.
+        logger.critical("agent stopped because of an internal error", exc_info=True)
         raise
 
 
 def _refuse(why: str) -> None:
-    # In the log as well, which may be all that is kept.
+    # Also log the error, because stderr may not be captured.
     logger.error("Error starting agent: %s", why)
     for handler in logging.getLogger().handlers:
         handler.flush()
@@ -72,7 +74,7 @@ def _refuse(why: str) -> None:
 
 
 class _Process:
-    """One run: signals arrive as attributes of it."""
+    """One run of the agent, with its signal handling."""
 
     def __init__(self, config: AgentConfig, console: AsyncLogSink) -> None:
         self._config, self._console = config, console
@@ -101,7 +103,7 @@ class _Process:
             self._console.say("==> svcmesh agent running!")
             status = await self._until_ended(agent)
         finally:
-            # From here on a signal ends the process as it ends any other.
+            # Restore default signal handling for the rest of the shutdown.
             for number in SIGNALS:
                 loop.remove_signal_handler(number)
             collector.stop()
@@ -114,7 +116,7 @@ class _Process:
 
     def _begin_anew(self) -> NoReturn:
         self._console.flush()
-        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 -- it is ourselves
+        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 -- re-executes this program
 
     def _catch_signals(self) -> asyncio.AbstractEventLoop:
         loop = asyncio.get_running_loop()
@@ -123,22 +125,22 @@ class _Process:
         return loop
 
     async def _take_over(self, data_dir: DataDir) -> bool:
-        """Take the place of Consul's agent as soon as that has ended, unless we have it already.
+        """Wait for the local Consul agent to stop, then import its state, unless already done.
 
-        False: we were told to end before.
+        Return False if a signal stopped the wait.
 
         Raises:
-            SvcmeshError: It is not possible, or our own configuration is wrong.
+            SvcmeshError: The Consul agent cannot be replaced, or the configuration is invalid.
         """
-        # Imported here: few agents ever need it.
+        # Imported lazily: few agents need it.
         from svcmesh.migration.host.standby import StandbyAgent, takes_over
 
         if not takes_over(self._config):
             return True
         self._catch_signals()
         successor = StandbyAgent(self._config, data_dir)
-        # What is wrong is to be told now, and what has to be imported or found out is done. What
-        # the log says of an agent that never starts would mislead.
+        # Create a throwaway agent to report errors and load modules before Consul stops. Its log
+        # lines would be misleading, so suppress them.
         logging.disable(logging.WARNING)
         try:
             rehearsal = Agent(self._config, DataDir(None))
@@ -155,9 +157,9 @@ class _Process:
             successor.give_up()
             data_dir.close()
             if number is signal.SIGHUP:
-                logger.info("Caught: signal=SIGHUP. Begins anew, with its configuration of now")
+                logger.info("Caught: signal=SIGHUP. Restarting with the current configuration")
                 self._begin_anew()
-            logger.info("Caught: signal=%s. Exiting, Consul's agent goes on", number.name)
+            logger.info("Caught: signal=%s. Exiting; the Consul agent keeps running", number.name)
             return False
         waiting.result()
         successor.take()
@@ -170,7 +172,7 @@ class _Process:
             if number is None:
                 break
             if number is signal.SIGHUP:
-                # What comes of it is in the log.
+                # The reload logs its own errors.
                 with suppress(ConfigError):
                     await agent.reloading.reload()
                 continue
@@ -184,13 +186,13 @@ class _Process:
             if not leaves:
                 logger.info("Graceful shutdown disabled. Exiting")
                 await agent.ask_to_wait()
-                # Consul's code; to a service manager it would be a failure.
+                # Consul exits with 1 here, but a service manager would treat that as a failure.
                 return 0 if is_managed() else 1
             leaving = asyncio.ensure_future(agent.leave())
             leaving.add_done_callback(_log_failure)
-            # Whatever comes next but a SIGHUP ends it at once.
+            # A second signal, other than SIGHUP, aborts the leave.
             while (again := await self._next_signal(stopped)) is signal.SIGHUP:
-                logger.warning("SIGHUP ignored: leaving")
+                logger.warning("SIGHUP ignored: the agent is leaving the cluster")
             if again is not None:
                 logger.info("Caught a second signal: signal=%s. Exiting", again.name)
                 leaving.cancel()
@@ -202,7 +204,7 @@ class _Process:
         return 0
 
     async def _next_signal(self, stopped: "asyncio.Future[Any]") -> signal.Signals | None:
-        """The next signal, or None when the agent stopped first."""
+        """Wait for and return the next signal, or return None if `stopped` completes first."""
         got = asyncio.ensure_future(self._signals.get())
         await asyncio.wait((got, stopped), return_when=asyncio.FIRST_COMPLETED)
         if got.done():
@@ -213,7 +215,7 @@ class _Process:
 
 def _log_failure(leaving: "asyncio.Future[None]") -> None:
     if not leaving.cancelled() and (error := leaving.exception()) is not None:
-        logger.error("leave: %s", error)
+        logger.error("failed to leave the cluster: %s", error)
 
 
 def ensure_temporary_directory(data_dir: Path | None) -> None:
@@ -230,7 +232,7 @@ def ensure_temporary_directory(data_dir: Path | None) -> None:
 
 
 def write_pid_file(path: Path) -> None:
-    """Write our process id, if the disk has room: discovery does not depend on it.
+    """Write the process ID to `path`. A full disk is only logged, so that the agent still starts.
 
     Raises:
         SvcmeshError: The file cannot be written for another reason.
@@ -245,7 +247,7 @@ def write_pid_file(path: Path) -> None:
 
 
 def banner(agent: Agent) -> str:
-    """What the agent is and where it listens, as Consul's opening lines."""
+    """Return the startup banner with the agent's identity and addresses, in Consul's format."""
     config = agent.config
     ports = config.ports
     wan = f", WAN: {ports.serf_wan}" if config.server and ports.serf_wan > 0 else ""

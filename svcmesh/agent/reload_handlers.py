@@ -1,4 +1,4 @@
-"""Who takes up which setting when the configuration of a running agent is read again."""
+"""Maps each reloadable setting to the function that applies it to a running agent."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -24,7 +24,7 @@ DNS_SETTINGS: Final = (
     "recursors",
     *(one.path for one in SETTINGS if one.path.startswith("dns_config.")),
 )
-"""Settings whose change the DNS server is told of."""
+"""Settings that reconfigure the DNS server and the integrations."""
 
 TLS_SETTINGS: Final = tuple(
     one.path for group in (TlsConfig, LimitsConfig) for one in settings_of(group) if one.reloadable
@@ -38,7 +38,7 @@ RETRY_JOIN: Final = (
     *("retry_join", "retry_interval", "retry_max"),
     *("retry_join_wan", "retry_interval_wan", "retry_max_wan"),
 )
-"""Settings whose change starts joining anew."""
+"""Settings whose change restarts the join attempts."""
 
 READ_AT_USE: Final = (
     *("default_query_time", "max_query_time", "discovery_max_stale", "session_ttl_min"),
@@ -51,7 +51,7 @@ READ_AT_USE: Final = (
 
 
 class ReloadHandlers(Struct, frozen=True):
-    """The parts of an agent that do something about it."""
+    """The agent components that a configuration reload updates."""
 
     agent: AgentComponents
     joining: Joining
@@ -62,7 +62,7 @@ class ReloadHandlers(Struct, frozen=True):
     integrations: Sequence[Integration]
 
     def by_setting(self) -> Mapping[str, Apply]:
-        """What to call when a setting has changed."""
+        """Return the function to call for each reloadable setting, by path."""
         return {
             "node_meta": lambda new: self.agent.catalog.put_own(node_record(new)),
             **dict.fromkeys(RETRY_JOIN, self.joining.retry_join),
@@ -81,10 +81,12 @@ class ReloadHandlers(Struct, frozen=True):
             integration.reconfigure(config)
 
     async def apply_files(self, config: AgentConfig) -> Sequence[str]:
-        """Take up what is in files and may be new there without a changed setting; what it was.
+        """Apply certificates, services, checks and watches, which can change without any setting.
+
+        Return log lines that describe the new certificates, if any.
 
         Raises:
-            ConfigError: It cannot be taken up.
+            ConfigError: The new files cannot be applied.
         """
         certificates = await self.calls.prepare(config)
         await self.agent.local.reconfigure(config.services, config.checks)

@@ -1,4 +1,4 @@
-"""Reloading a running agent: reads, applies what can be applied, and says what was done."""
+"""Reloads the configuration of a running agent and logs the changes."""
 
 import asyncio
 import logging
@@ -18,31 +18,30 @@ from svcmesh.lib.loop.time_slicing import TimeSlicer
 logger = logging.getLogger("agent")
 
 Apply = Callable[[AgentConfig], None]
-"""Takes a setting's new value into use."""
+"""Applies a changed setting, given the new configuration."""
 
 
 def read_at_use(config: AgentConfig) -> None:
-    """Apply a setting that is looked up in the configuration whenever it is needed."""
+    """Do nothing. The handler for settings that are read from the configuration on each use."""
 
 
 def applied_with_files(config: AgentConfig) -> None:
-    """Apply a setting that `apply_files` has dealt with, together with files."""
+    """Do nothing. The handler for settings that `apply_files` has already applied."""
 
 
 class CurrentConfig:
-    """The configuration that counts now. Only a reload replaces it."""
+    """Holds the agent's current configuration. Only a reload replaces it."""
 
     def __init__(self, config: AgentConfig) -> None:
         self.config = config
 
 
 class Reloading:
-    """Replaces the configuration in force, and brings what reads it up to date.
+    """Performs configuration reloads: replaces the configuration and updates the components.
 
-    `appliers` has a function for every setting that can be reloaded, by its path; a function that
-    several changed settings share is called once. `apply_files` is called first and every
-    time: for services, checks and certificates; it says what files have brought, a line each, and
-    may refuse with a ConfigError.
+    `appliers` maps the path of every reloadable setting to a function. A function shared by several
+    changed settings is called once. `apply_files` runs first on every reload and applies services,
+    checks and certificates. It returns log lines, and can reject the reload with a `ConfigError`.
     """
 
     def __init__(
@@ -63,14 +62,14 @@ class Reloading:
         self._refusal, self._refused_utc = "", 0.0
 
     async def reload(self, *, is_retry: bool = False) -> Reload:
-        """Read the configuration's sources again, and apply what can be applied.
+        """Reread the configuration and apply the reloadable changes.
 
         With `is_retry`, a repeat of the previous error is neither logged nor counted.
 
         Raises:
-            ConfigError: They are wrong. Nothing has changed.
+            ConfigError: The new configuration is invalid. Nothing has changed.
         """
-        # One at a time: what was read later is in force in the end.
+        # Serialize reloads, so that the most recently read configuration wins.
         async with self._turn:
             return await self._reload(is_retry=is_retry)
 
@@ -93,7 +92,7 @@ class Reloading:
         self._refusal = ""
         self._needs_restart = tuple(one.setting.path for one in found.needs_restart)
         slices = TimeSlicer()
-        # There may be thousands.
+        # A reload can log thousands of lines, so yield to the event loop.
         for level, line in _lines(found):
             logger.log(level, "reload: %s", line)
             if slices.is_over:
@@ -102,11 +101,11 @@ class Reloading:
 
     @property
     def facts(self) -> ConfigFacts:
-        """What the last reload has left."""
+        """The last reload's error, if any, and the settings that await a restart."""
         return ConfigFacts(self._refusal, self._refused_utc, self._needs_restart)
 
     def stats(self) -> dict[str, object]:
-        """What `info` shows of it."""
+        """Return the reload statistics shown by `svcmesh info`."""
         return {
             "reloads": self._reloads,
             "reload_failures": self._failures,
@@ -115,7 +114,7 @@ class Reloading:
 
 
 def _lines(found: Reload) -> Iterator[tuple[int, str]]:
-    """What is logged of a reload, with the level of each line."""
+    """Yield the log level and text of each line to log for a reload."""
     for warning in found.config.warnings:
         yield logging.WARNING, warning
     applied, restart = found.applied_lines(), found.restart_lines()

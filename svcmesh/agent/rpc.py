@@ -1,4 +1,4 @@
-"""Calls between this agent and others: by certificates, and by proofs of what a server is."""
+"""Sets up the agent's RPC client pool and server, with TLS and server authentication."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -24,13 +24,13 @@ from svcmesh.store.state.cluster_version import ACCESS
 
 
 def older_servers(servers: Iterable[KnownServer]) -> list[str]:
-    """Alive servers whose release has no access control: they cannot show what they are."""
+    """Return the alive servers whose version predates ACLs and server authentication."""
     alive = (one for one in servers if one.presence is ServerLiveness.ALIVE)
     return sorted(one.name for one in alive if one.store.reads < ACCESS)
 
 
 class AgentRpc:
-    """The way to others, and from `offer` on theirs to us."""
+    """The agent's outgoing RPC connection pool and, after `create_server`, its RPC server."""
 
     server: RpcServer
 
@@ -49,25 +49,25 @@ class AgentRpc:
         self.pool = RpcPool(rules=self._dial_rules())
 
     def offer(self, offers: Offers, judge: AclResolver | None) -> None:
-        """Say what others may call."""
+        """Create the RPC server for the methods in `offers`, authorized by `resolver`."""
         self.server = RpcServer(served(offers, judge), rules=self._accept_rules())
 
     async def prepare(self, config: AgentConfig) -> Contexts:
-        """Load certificates that are to count.
+        """Load the certificates of a new configuration without activating them.
 
         Raises:
-            ConfigError: They cannot be used; or servers would be refused by `acl.enforce`.
+            ConfigError: They are unusable, or `acl.enforce` is being enabled with old servers.
         """
         begins = config.acl.enabled and config.acl.enforce and not self._in_force.config.acl.enforce
         if begins and (older := self._older_servers()):
             raise ConfigError(
-                f"acl.enforce: the release of {', '.join(older)} has no access control: upgrade "
+                f"acl.enforce: the version on {', '.join(older)} does not support ACLs: upgrade "
                 "all servers first"
             )
         return await in_thread(partial(self._tls.prepare, tls_settings(config)))
 
     def take_up(self, config: AgentConfig, prepared: Contexts) -> Sequence[str]:
-        """Have them count, and say which they are if there are others than before."""
+        """Activate prepared TLS contexts. Return log lines for the certificates if they changed."""
         if not self._tls.take_up(tls_settings(config), prepared):
             return ()
         self.pool.reconfigure(self._dial_rules())
@@ -87,29 +87,32 @@ class AgentRpc:
         return replace(rules, proofs=self._proofs.expected) if has_tokens else rules
 
 
-# How servers without certificates show each other what they are: by the gossip key.
+# Servers without certificates authenticate each other with the gossip key.
 #
-# Who is let in answers a question that is asked once, with a code that only a holder of the key can
-# make. So whoever is in the gossip pool could pass for a server; a certificate says more.
+# The connecting server answers a one-time challenge with an HMAC that requires the key. Any member
+# of the gossip pool could therefore impersonate a server. Certificates are stronger.
 
 _PURPOSE: Final = b"svcmesh server: "
 
 
 class ServerAuthenticator:
-    """Makes and expects answers; `keys` gives those of the gossip pool, the primary one first."""
+    """Challenge-response authentication of servers, based on the gossip encryption keys.
+
+    `keys` returns the gossip keys, with the primary key first.
+    """
 
     def __init__(
         self, keys: Callable[[], Sequence[bytes]], *, can_all_prove: Callable[[], bool]
     ) -> None:
-        """`can_all_prove`: whether every server's release knows how."""
+        """`can_all_prove` returns whether every server's version supports this authentication."""
         self._keys, self._can_all_prove = keys, can_all_prove
 
     def answer(self, question: str) -> str:
-        """The code for a question, made with the primary key; empty without a key."""
+        """Return the response to `challenge` using the primary key, or "" if there is no key."""
         return next((_code(key, question) for key in self._keys()), "")
 
     def expected(self, question: str) -> list[str]:
-        """The codes that are taken as an answer, one for each key; none: nobody has to answer."""
+        """Return the valid responses, one per key. An empty list means that none is required."""
         if not self._can_all_prove():
             return []
         return [_code(key, question) for key in self._keys()]

@@ -1,4 +1,7 @@
-"""Stands before what other agents call here: lets in whom each method takes (`acl/rpc_methods.py`)."""
+"""Authorizes incoming RPCs against the permissions that each method declares.
+
+The declaration types are in `acl/rpc_methods.py`.
+"""
 
 from functools import partial
 
@@ -29,7 +32,10 @@ from svcmesh.store.forwarding.forwarder import REFUSED
 
 
 def served(offers: Offers, judge: AclResolver | None) -> Methods:
-    """What others may call. Without access control that is all but what is for servers."""
+    """Wrap the RPC methods with ACL checks.
+
+    If ACLs are disabled (`resolver` is None), only the restriction of server-only methods applies.
+    """
     calls = {name: one for name, one in offers.items() if isinstance(one, RpcMethod)}
     return Methods(
         {name: _guarded(judge, one) for name, one in calls.items()},
@@ -44,7 +50,7 @@ def served(offers: Offers, judge: AclResolver | None) -> Methods:
 
 
 class _Caller:
-    """Who has a token, as `Caller` says."""
+    """Implements the `Caller` protocol for an RPC that carries an ACL token."""
 
     def __init__(self, judge: AclResolver, token: str) -> None:
         self._judge, self._token = judge, token
@@ -54,11 +60,11 @@ class _Caller:
         try:
             self._bearer = await self._judge.find(self._token)
         except UnknownTokenError as error:
-            refused = f"refused a call of the agent at {CALLER.get()}"
+            refused = f"denied an RPC from the agent at {CALLER.get()}"
             self._judge.refusals.note_unknown(CALLER.get(), refused, str(error))
             raise RpcError(REFUSED, str(error)) from error
         except AclUnavailableError as error:
-            # Another server may know.
+            # Another server may be able to resolve the token.
             raise RpcError(NO_LEADER, str(error)) from error
         return self._bearer.rights
 
@@ -68,7 +74,7 @@ class _Caller:
 
     def refusal(self, need: RequiredAccess) -> str:
         assert self._bearer is not None
-        return self._judge.refuse(self._bearer, need, f"a call of the agent at {CALLER.get()}")
+        return self._judge.refuse(self._bearer, need, f"an RPC from the agent at {CALLER.get()}")
 
 
 def _guarded(judge: AclResolver | None, offer: RpcMethod) -> Handler:
@@ -98,7 +104,10 @@ def _guarded(judge: AclResolver | None, offer: RpcMethod) -> Handler:
 
 
 def _begin(judge: AclResolver, offer: RpcMethod, body: Body, reply: Reply) -> bool:
-    """Answer without a task, which takes a token that is known at once."""
+    """Handle an RPC without creating a task. Return False to fall back to the regular handler.
+
+    This fast path requires a token that can be resolved without waiting.
+    """
     token, takes, begin = TOKEN.get(), offer.takes, offer.direct
     assert begin is not None
     if token is None or isinstance(takes, AllowedCallers):
@@ -107,7 +116,7 @@ def _begin(judge: AclResolver, offer: RpcMethod, body: Body, reply: Reply) -> bo
         return False
     if _refusal(judge, token, takes, body) is not None:
         return False
-    # It may wait for long: then it is judged again.
+    # The call may block for a long time, so authorize it again before replying.
     return begin(body, lambda answer: reply(_refusal(judge, token, takes, body) or answer))
 
 
@@ -116,5 +125,5 @@ def _refusal(judge: AclResolver, token: str, missing: Missing, body: Body) -> Rp
     if bearer is None:
         return RpcError(REFUSED, NOT_FOUND)
     need = missing(bearer.rights, body)
-    # Without a trace: whoever is refused at once is refused again by `_guarded`.
+    # Do not log here: a request that is denied on the fast path is denied again by `_guarded`.
     return None if need is None else RpcError(REFUSED, denial(bearer.accessor, need))

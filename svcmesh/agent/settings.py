@@ -1,4 +1,4 @@
-"""What the configuration says to those parts of an agent that do not read it themselves."""
+"""Derives the settings of individual components from the agent's configuration."""
 
 from typing import TYPE_CHECKING
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def local_node(config: AgentConfig, own: OwnState) -> LocalNode:
-    """What the catalog is told of this run."""
+    """Return the identity and startup state that the catalog needs for this node."""
     return LocalNode(
         name=config.node_name,
         id=own.node_id,
@@ -36,7 +36,7 @@ def local_node(config: AgentConfig, own: OwnState) -> LocalNode:
 
 
 def node_record(config: AgentConfig) -> NodeRecord:
-    """Our node, as the catalog shows it."""
+    """Return this node's catalog record."""
     return NodeRecord(
         name=config.node_name,
         address=config.advertise_addr,
@@ -47,21 +47,24 @@ def node_record(config: AgentConfig) -> NodeRecord:
 
 
 def server_record(config: AgentConfig) -> ServiceRecord:
-    """The service that every server is an instance of, as in Consul."""
+    """Return the record of the `consul` service, which every server registers, as in Consul."""
     return ServiceRecord(
         id="consul", name="consul", port=config.ports.server, meta={"version": __version__}
     )
 
 
 def restart_wait_s(config: AgentConfig, *, is_managed: bool) -> float:
-    """How long the others are asked to wait for us; `is_managed`: systemd says if the host ends."""
+    """Return how long peers should wait for this agent to restart.
+
+    The default is longer if `is_managed`, because systemd reveals when the host is shutting down.
+    """
     if config.restart_wait_s is not None:
         return config.restart_wait_s
     return AWAY_ALONE_S if is_managed else AWAY_S
 
 
 def local_settings(config: AgentConfig) -> LocalSettings:
-    """How services and checks are looked after."""
+    """Return the settings for locally registered services and checks."""
     ports = config.ports
     return LocalSettings(
         config.node_name,
@@ -85,7 +88,7 @@ def local_settings(config: AgentConfig) -> LocalSettings:
 def server_settings(
     config: AgentConfig, joining: Joining, sample: Sample
 ) -> "ServerSettings | None":
-    """How we take part in the consistent store; None: we are no server."""
+    """Return the settings of the Raft server, or None on a client agent."""
     if not config.server:
         return None
     from svcmesh.store.server.server import ServerSettings
@@ -112,5 +115,5 @@ def server_settings(
 
 
 def default_access(config: AgentConfig) -> AccessLevel:
-    """What a token may do of which none of its rules speaks."""
+    """Return the access level that applies if none of a token's rules match."""
     return AccessLevel.WRITE if config.acl.default_policy == "allow" else AccessLevel.DENY

@@ -1,4 +1,4 @@
-"""How an agent that cannot start says so: to people, to the journal, to a service manager."""
+"""Formats startup errors and chooses the exit code."""
 
 import logging
 import sys
@@ -10,21 +10,23 @@ from svcmesh.lib.phrases import harmless
 from svcmesh.telemetry.logs import is_read_by_journal, with_priority
 
 CONFIG_STATUS: Final = 78
-"""EX_CONFIG of sysexits.h: trying again is of no use before somebody has mended a file."""
+"""EX_CONFIG from sysexits.h: restarting cannot help until the configuration is fixed."""
 
 
 def refusal_text(why: str) -> str:
-    """What goes to standard error."""
+    """Format a startup error for stderr, with a priority prefix if stderr is the journal."""
     text = harmless(f"==> {why}")
     return with_priority(text, logging.ERROR) if is_read_by_journal(sys.stderr) else text
 
 
 def refusal_status(error: Exception) -> int:
-    """The exit code: 1, as Consul's, but a service manager is told what it should not repeat.
+    """Return the exit code for a startup error: 1, as in Consul, or `CONFIG_STATUS`.
 
-    While a host starts, its network, a mount or the system's log may only be late.
+    `CONFIG_STATUS` tells a service manager not to restart after a configuration error. Errors
+    caused by an `OSError` are excluded, because the network, a mount or syslog may not be up yet
+    during boot.
     """
-    # Imported here: an agent that starts has it from elsewhere.
+    # Imported lazily, so that importing this module stays cheap.
     from ssl import SSLError
 
     cause = error.__cause__

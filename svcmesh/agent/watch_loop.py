@@ -1,6 +1,6 @@
-"""What a watch does: it asks the agent by its HTTP API, like any other client, and hands on.
+"""Runs one watch: sends blocking queries to the agent's HTTP API and invokes the handler.
 
-Loaded when there are watches (`watches.py`).
+`watches.py` imports this module only if watches are configured.
 """
 
 import asyncio
@@ -44,30 +44,30 @@ from svcmesh.services.probes.kind import ProbeContext
 logger = logging.getLogger("agent.watch")
 
 OUTPUT_BYTES_MAX: Final = 4096
-"""Of a command's output, in the log."""
+"""Maximum amount of a handler's output to log."""
 GRACE_S: Final = 2.0
-"""For a command to end when the agent does."""
+"""How long a handler command may take to exit when the agent stops."""
 ANSWER_S: Final = 30.0
-"""For an answer that is not held back."""
+"""Timeout of a request, not counting the time that it blocks."""
 EVENTS_MAX: Final = 256
 """Undelivered events kept for a handler that is unavailable. The oldest are dropped first."""
 _DECODER: Final = json.JSONDecoder()
 _NEXT: Final = re.compile(r"[^\s,]")
-"""Where the next value of a list begins, or its end is."""
+"""Finds the start of the next value in a JSON list, or the closing bracket."""
 _text: Final = json.JSONEncoder(separators=(",", ":")).encode
 
 Note = Callable[..., None]
-"""Is told why the watch fails now; nothing: it does not."""
+"""Called with a watch's current error, or with "" or no argument to clear it."""
 
 
 async def follow(
     watch: WatchDefinition, config: AgentConfig, handlers: BackgroundTasks, note: Note
 ) -> None:
-    """Run a watch until cancelled; `handlers` outlive it."""
+    """Run a watch until cancelled. Handlers run in `handlers`, so they survive the cancellation."""
     access = own_access(config)
     if access is None:
-        logger.error("type=%s: needs the HTTP API, which is turned off", watch.type)
-        note("needs the HTTP API, which is turned off")
+        logger.error("type=%s: watch needs the HTTP API, which is disabled", watch.type)
+        note("needs the HTTP API, which is disabled")
         return
     transport = Transport(access, decoded)
     try:
@@ -77,8 +77,8 @@ async def follow(
 
 
 def own_access(config: AgentConfig) -> ApiConnection | None:
-    """How this host reaches the agent's HTTP API; None when it has none."""
-    # Others may own a Unix socket.
+    """Return the connection settings for this agent's own HTTP API, or None if it is disabled."""
+    # Prefer TCP, because a Unix socket may be owned by another user.
     places = sorted(http_listeners(config), key=lambda one: isinstance(one, UnixAddress))
     if not places:
         return None
@@ -91,7 +91,7 @@ def own_access(config: AgentConfig) -> ApiConnection | None:
         host=host,
         port=first.port,
         netloc=join_host_port(host, first.port),
-        # It is us who answer, whatever name the certificate is for.
+        # The peer is this agent, so the name in the certificate is irrelevant.
         tls=TlsFiles(client_cert=files.cert_file, client_key=files.key_file, is_verified=False),
     )
 
@@ -149,7 +149,7 @@ async def _follow(
 
 
 async def decoded(content: bytes) -> Json:
-    """Read JSON, a list one by one: thousands of instances would hold up the agent."""
+    """Decode JSON. Lists are decoded incrementally, so that large ones do not block the loop."""
     text = content.decode()
     return await collect(_elements(text)) if text.startswith("[") else json.loads(text)
 
@@ -161,11 +161,11 @@ def _elements(text: str) -> Iterator[Json]:
             return
         value, at = _DECODER.raw_decode(text, found.start())
         yield value
-    raise ValueError("the JSON list has no end")
+    raise ValueError("unterminated JSON list")
 
 
 async def encoded(result: Json, shape: Callable[[Json], Json]) -> bytes:
-    """Write what is handed on, likewise."""
+    """Encode a result as JSON for the handler, after applying `shape`. Lists are incremental."""
     if isinstance(result, list) and len(result) > 1:
         each = await collect(_text(shape([one]))[1:-1] for one in result)
         return f"[{','.join(each)}]\n".encode()
@@ -189,7 +189,7 @@ async def _hand_on(watch: WatchDefinition, body: bytes, index: int) -> tuple[str
             case HttpHandler() as handler:
                 await _request(handler, body, index)
     except (OSError, ValueError, ProbeError) as error:
-        why = redact_text(str(error)) or "no answer in time"
+        why = redact_text(str(error)) or "timed out"
         if isinstance(watch.handler, ScriptHandler):
             why = with_sandbox_hint(why)
         logger.error("type=%s: handler failed: %s", watch.type, why)

@@ -1,4 +1,4 @@
-"""The agent's own watches: a command or a request for every new result, as Consul runs them."""
+"""Runs the configured watches, which invoke a command or HTTP handler on each new result."""
 
 import asyncio
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from svcmesh.lib.loop.threads import imported
 from svcmesh.services.definitions.watches import WatchDefinition
 
 GAP_S: Final = 0.05
-"""Between the starts of watches: each of them runs its command at once."""
+"""Delay between starting watches, because each one invokes its handler immediately."""
 
 
 class Watches:
@@ -20,14 +20,14 @@ class Watches:
     def __init__(self) -> None:
         self._running: dict[WatchDefinition, asyncio.Task[None]] = {}
         self._handlers = BackgroundTasks()
-        """They go on when their watch is ended by a reload: one may have asked for that itself."""
+        """Running handlers. They outlive a reload, which a handler itself may have triggered."""
         self._failed: dict[WatchDefinition, str] = {}
 
     def run(self, config: AgentConfig) -> None:
-        """Run them from now on, in place of those so far.
+        """Start the watches in `config`, and stop those that are no longer configured.
 
-        Differs from Consul, where a reload lets every handler run again: nothing has changed for
-        those whose watches are the same.
+        Differs from Consul, where a reload invokes every handler again: unchanged watches keep
+        running.
         """
         for watch in self._running.keys() - set(config.watches):
             self._running.pop(watch).cancel()
@@ -40,7 +40,7 @@ class Watches:
 
     @property
     def failures(self) -> dict[str, str]:
-        """Those that fail now, and why."""
+        """The watches that are currently failing, each with its error."""
         return {
             f"watches, number {number} (type={watch.type})": self._failed[watch]
             for number, watch in enumerate(self._running, 1)
@@ -54,7 +54,7 @@ class Watches:
             self._failed.pop(watch, None)
 
     async def close(self) -> None:
-        """End them, and the commands that they have started."""
+        """Stop all watches and their running handlers."""
         await end_all(self._running.values())
         await self._handlers.end()
 

@@ -1,1 +1,1 @@
-"""What the agent measures, and its log."""
+"""The agent's metrics and logging."""

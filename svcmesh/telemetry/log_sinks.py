@@ -1,7 +1,7 @@
-"""The log on its way out: a thread writes it, so that nothing waits for who reads it.
+"""Writes log lines on a background thread, so that a slow destination never blocks the agent.
 
-Standard output is often a pipe or a socket whose reader may stop, and a disk may stand still or be
-full. What waits is bounded. What has no room is lost, and the log says there how much is missing.
+Standard output is often a pipe or socket whose reader can stall, and a disk can hang or fill up.
+The queue is bounded. Lines that do not fit are dropped, and the log records how many.
 """
 
 import logging
@@ -14,65 +14,61 @@ from svcmesh.lib.disk.durable import write_all
 from svcmesh.lib.golang.formats import os_reason
 
 WAITING_MAX: Final = 4 * 1024 * 1024
-"""Characters that wait for one destination; a line more is lost."""
+"""Maximum characters queued for one destination. Further lines are dropped."""
 FLUSH_S: Final = 5.0
-"""At the end a destination that does not take what waits is given up after so long, once."""
+"""How long a flush waits for a stalled destination. After one timeout, flushes do not wait."""
 
 
 class Destination(Protocol):
-    """Where text is written. Blocking, and for one thread."""
+    """A blocking log output, used by a single thread."""
 
     def write(self, text: str) -> None:
-        """Write whole lines.
+        """Write complete lines.
 
         Raises:
-            OSError: They are lost; the next ones may not be.
+            OSError: These lines were lost. Later writes may succeed.
         """
 
-    def close(self) -> None:
-        """Stop writing."""
+    def close(self) -> None: ...
 
 
 class StandardOutput:
-    """The process's standard output, without Python's buffer: a thread that hangs would hold it."""
+    """Writes to standard output, bypassing Python's buffer, whose lock a hung thread would hold."""
 
     def __init__(self) -> None:
         self._fd = os.dup(sys.stdout.fileno()) if sys.stdout else os.open(os.devnull, os.O_WRONLY)
 
     def write(self, text: str) -> None:
-        """Write whole lines."""
         write_all(self._fd, text.encode("utf-8", "backslashreplace"))
 
     def close(self) -> None:
-        """Stop writing."""
         os.close(self._fd)
 
 
 class AsyncLogSink(logging.Handler):
-    """Hands lines to a destination, in order and in the background."""
+    """A log handler that writes lines to a destination in order, on a background thread."""
 
     def __init__(self, destination: Destination) -> None:
-        """Begin; the destination is ours from now on."""
+        """Start the writer thread. The sink takes ownership of `destination`."""
         super().__init__()
         self._destination = destination
         self._turn = threading.Condition()
-        """For what follows, and notified when it changes."""
+        """Guards the attributes below, and is notified when they change."""
         self._waiting: list[str] = []
         self._waiting_size = 0
         self._overflown = 0
-        """Lines that had no room behind those that wait."""
+        """Number of lines dropped because the queue was full."""
         self._is_writing = self._is_closed = self._is_given_up = False
         self.failure = ""
-        """Why the last line was refused; empty if it was written."""
+        """The error of the last write, or "" if it succeeded."""
         self._thread = threading.Thread(target=self._work, name="log", daemon=True)
         self._thread.start()
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Take a line of the log."""
         self.say(self.format(record))
 
     def say(self, text: str) -> None:
-        """Take a line, or several, as they are; after `close` they are lost."""
+        """Queue text without formatting it. Text queued after `close` is discarded."""
         with self._turn:
             if self._is_closed:
                 return
@@ -84,14 +80,14 @@ class AsyncLogSink(logging.Handler):
             self._turn.notify_all()
 
     def flush(self) -> None:
-        """Wait until everything is written, or `FLUSH_S` is over."""
+        """Wait until all queued lines are written, for at most `FLUSH_S`."""
         with self._turn:
             time_s = 0.0 if self._is_given_up else FLUSH_S
             is_done = self._turn.wait_for(lambda: not (self._waiting or self._is_writing), time_s)
             self._is_given_up = not is_done
 
     def close(self) -> None:
-        """Write what waits, if that is possible soon, and no more."""
+        """Flush the queue, within the timeout, and stop the writer thread."""
         self.flush()
         with self._turn:
             self._is_closed = True
@@ -99,7 +95,7 @@ class AsyncLogSink(logging.Handler):
         self._thread.join(0.0 if self._is_given_up else FLUSH_S)
         super().close()
 
-    # -- on the thread ----------------------------------------------------------------------------
+    # -- writer thread ----------------------------------------------------------------------------
 
     def _work(self) -> None:
         refused = 0
@@ -123,14 +119,14 @@ class AsyncLogSink(logging.Handler):
                     self._destination.write(text + "\n")
                     self.failure = ""
                 except OSError as error:
-                    # It cannot be logged: this is the log.
+                    # Logging this error would go to the same failing destination.
                     self.failure = os_reason(error)
                     refused += 1
         self._destination.close()
 
     def _missing(self, count: int) -> str:
-        """The line that says how many others are missing."""
-        what = "%d lines are missing here: they could not be written in time"
+        """Format the log line that reports `count` dropped lines."""
+        what = "%d log lines were dropped here: they could not be written in time"
         return self.format(
             logging.LogRecord("agent.log", logging.WARNING, __file__, 0, what, (count,), None)
         )

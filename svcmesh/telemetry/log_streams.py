@@ -1,4 +1,4 @@
-"""Streams of the agent's log, each at a level of its own, for `/v1/agent/monitor`."""
+"""Live log streams for `/v1/agent/monitor`, each with its own log level."""
 
 import asyncio
 import logging
@@ -9,14 +9,14 @@ from typing import Final
 from svcmesh.telemetry.logs import LEVELS, JsonFormatter, LineFormatter, set_log_level
 
 LINES_MAX: Final = 512
-"""Lines that wait for one reader; at one more it is given up."""
+"""Maximum lines queued for one reader. A reader that falls further behind is disconnected."""
 
 
 class LogStream(logging.Handler):
-    """The lines from now on that one reader has not taken yet.
+    """A log handler that queues lines for one `/v1/agent/monitor` reader.
 
-    A logger never waits for a reader: one that is too slow loses its stream. Records may come from
-    any thread.
+    Logging never waits for the reader: a reader that is too slow loses its stream. Records may come
+    from any thread.
     """
 
     def __init__(
@@ -37,7 +37,7 @@ class LogStream(logging.Handler):
         self._is_over = False
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Keep a record's line."""
+        """Queue the record's line, or report an overflow if the queue is full."""
         if self._is_over:
             return
         if len(self._lines) >= LINES_MAX:
@@ -48,7 +48,7 @@ class LogStream(logging.Handler):
         self._loop.call_soon_threadsafe(self._news.set)
 
     async def lines(self) -> list[str]:
-        """Wait for lines, and take all there are."""
+        """Wait for at least one line, then remove and return all queued lines."""
         while not self._lines:
             self._news.clear()
             await self._news.wait()
@@ -58,32 +58,31 @@ class LogStream(logging.Handler):
         return taken
 
     def close(self) -> None:
-        """End the stream."""
         self._on_close(self)
         super().close()
 
 
 class LogStreams:
-    """The open streams; while one wants more than the agent's own log, the loggers give it.
+    """Manages the open log streams, lowering the root logger's level as far as they need.
 
-    Invariant: the root logger's level is the lowest of its own and of the streams'.
+    Invariant: the root logger's level is the lowest of the agent's level and the streams' levels.
     """
 
     def __init__(self) -> None:
         self._open: set[LogStream] = set()
         self._own_level = logging.NOTSET
-        """The root logger's, while a stream is open."""
+        """The agent's own log level, saved while any stream is open."""
 
     def open(self, level: str, *, as_json: bool, on_overflow: Callable[[], None]) -> LogStream:
-        """Stream the log from now on, until the stream is closed. On the event loop only.
+        """Open a stream of new log lines. Must be called on the event loop.
 
         Args:
-            level: A key of `LEVELS`, in any case.
-            as_json: One object a line, as Consul's.
-            on_overflow: Called once when the reader is given up.
+            level: A key of `LEVELS`, case-insensitive.
+            as_json: Format each line as a JSON object, as Consul does.
+            on_overflow: Called once if the reader falls too far behind.
 
         Raises:
-            KeyError: There is no such level.
+            KeyError: `level` is unknown.
         """
         stream = LogStream(
             LEVELS[level.upper()], as_json=as_json, on_overflow=on_overflow, on_close=self._end
@@ -97,7 +96,7 @@ class LogStreams:
         return stream
 
     def set_own_level(self, level: str) -> None:
-        """Change the level of the agent's own log (a key of `LEVELS`); streams keep theirs."""
+        """Set the agent's log level (a key of `LEVELS`), without affecting open streams."""
         set_log_level(level)
         self._own_level = logging.getLogger().level
         self._settle_level()

@@ -1,6 +1,6 @@
-"""The agent's log: one line an event, on standard output and wherever else the operator wants it.
+"""Log formats and destinations: standard output, journald, syslog and rotated files.
 
-Lines are `time [LEVEL] component: message`, or JSON objects with Consul's keys.
+Lines have the form `time [LEVEL] component: message`, or are JSON objects with Consul's keys.
 """
 
 import json
@@ -37,26 +37,26 @@ _SHOWN: Final = {5: "TRACE", 10: "DEBUG", 20: "INFO", 30: "WARN", 40: "ERROR", 5
 
 _SYSLOG_INFO: Final = 6
 _SEVERITIES: Final = {10: 7, 20: _SYSLOG_INFO, 30: 4, 40: 3, 50: 2}
-"""Syslog's, by level (RFC 5424, 6.2.1)."""
+"""Syslog severities by logging level (RFC 5424, section 6.2.1)."""
 
 
 def level_name(number: int) -> str:
-    """What a level is called in the log."""
+    """Return the name shown in the log for a logging level."""
     return _SHOWN.get(number, logging.getLevelName(number))
 
 
 class LineFormatter(logging.Formatter):
-    """`    2026-11-21T03:07:09.952Z [INFO]  agent: message`, time in UTC."""
+    """Formats records as `2026-11-21T03:07:09.952Z [INFO]  agent: message`, in UTC."""
 
     def __init__(self, *, indent: str = "    ") -> None:
         super().__init__()
         self._indent = indent
 
     def format(self, record: logging.LogRecord) -> str:
-        """Render a record; a traceback follows on lines of its own."""
+        """Format a record on one line, followed by its traceback if there is one."""
         at = datetime.fromtimestamp(record.created, tz=UTC)
         level = f"[{level_name(record.levelno)}]"
-        # Names and errors come from other hosts; lists of errors are one line here.
+        # Messages can contain text from other hosts, so sanitize them and keep them on one line.
         message = harmless(record.getMessage().replace("\n\t", " "), keep="")
         line = (
             f"{self._indent}{at:%Y-%m-%dT%H:%M:%S}.{at.microsecond // 1000:03d}Z "
@@ -68,10 +68,9 @@ class LineFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object a line, with the keys of Consul's."""
+    """Formats each record as a one-line JSON object with the same keys as Consul."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """Render a record."""
         at = datetime.fromtimestamp(record.created, tz=UTC)
         line = {
             "@level": level_name(record.levelno).lower(),
@@ -85,9 +84,9 @@ class JsonFormatter(logging.Formatter):
 
 
 class JournalFormatter(logging.Formatter):
-    """Lines of another formatter with their priority before them, as journald reads it.
+    """Wraps another formatter and prefixes each line with its journald priority.
 
-    Without it (sd-daemon(3)) all that a service writes has the same.
+    Without the prefix, journald gives all output of a service the same priority (sd-daemon(3)).
     """
 
     def __init__(self, lines: logging.Formatter) -> None:
@@ -95,18 +94,17 @@ class JournalFormatter(logging.Formatter):
         self._lines = lines
 
     def format(self, record: logging.LogRecord) -> str:
-        """Render a record."""
         return with_priority(self._lines.format(record), record.levelno)
 
 
 def with_priority(text: str, level: int) -> str:
-    """Mark each line for journald."""
+    """Prefix each line of `text` with the journald priority for `level`."""
     mark = f"<{_SEVERITIES.get(level, _SYSLOG_INFO)}>"
     return "\n".join(f"{mark}{line}" for line in text.split("\n"))
 
 
 def is_read_by_journal(stream: TextIO | None) -> bool:
-    """Whether systemd has connected a standard stream of this process to its journal."""
+    """Return whether `stream` is connected to the systemd journal."""
     named = os.environ.get("JOURNAL_STREAM", "")
     if not named or stream is None:
         return False
@@ -118,28 +116,27 @@ def is_read_by_journal(stream: TextIO | None) -> bool:
 
 
 class Syslog(logging.Handler):
-    """The system's log, by its socket. A line that it does not take at once is lost.
+    """A non-blocking syslog handler. A line that syslog cannot accept immediately is dropped.
 
-    Not the standard library's handler: that one waits for a system log that hangs.
+    The standard library's handler is not used because it blocks if syslog hangs.
     """
 
     def __init__(self, facility: str, path: str) -> None:
-        """Connect.
+        """Connect to the syslog socket at `path`.
 
         Raises:
-            OSError: Nobody listens there.
+            OSError: Nothing is listening on the socket.
         """
-        # Imported here: it brings pickling and queues with it, and few agents write there.
+        # Imported lazily: it loads pickle and queue, and few agents use syslog.
         from logging.handlers import SysLogHandler
 
         self._path = path
         self._socket = self._connected()
-        # Only now: what is a handler is closed at the end of the process.
+        # Connect first: this registers the handler to be closed at exit, which needs the socket.
         super().__init__()
         self._facility = SysLogHandler.facility_names[facility.lower()]
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Send one line."""
         severity = _SEVERITIES.get(record.levelno, _SYSLOG_INFO)
         text = f"<{self._facility << 3 | severity}>svcmesh: {self.format(record)}"
         line = text.encode("utf-8", "replace")
@@ -151,12 +148,11 @@ class Syslog(logging.Handler):
             self._send_anew(line)
 
     def close(self) -> None:
-        """Disconnect."""
         self._socket.close()
         super().close()
 
     def _send_anew(self, line: bytes) -> None:
-        """Reach a system log that was restarted."""
+        """Reconnect, in case syslog was restarted, and send `line`. Errors are ignored."""
         with suppress(OSError):
             fresh = self._connected()
             self._socket.close()
@@ -175,10 +171,10 @@ class Syslog(logging.Handler):
 
 
 def set_up_logging(config: AgentConfig, console: AsyncLogSink) -> None:
-    """Send every logger's lines of at least `log_level` to the console, files and syslog.
+    """Configure the root logger's level and outputs: console, and optionally files and syslog.
 
     Raises:
-        ConfigError: A file cannot be made, or there is no syslog.
+        ConfigError: The log file cannot be created, or syslog is unavailable.
     """
     root = logging.getLogger()
     root.handlers = [console]
@@ -209,7 +205,7 @@ def set_up_logging(config: AgentConfig, console: AsyncLogSink) -> None:
 
 
 def log_failures() -> dict[str, str]:
-    """Settings whose log does not take lines now, and why."""
+    """Return the log outputs that are failing, as error messages by setting name."""
     return {
         one.name: f"lines are lost: {one.failure}"
         for one in logging.getLogger().handlers
@@ -218,44 +214,44 @@ def log_failures() -> dict[str, str]:
 
 
 def set_log_level(level: str) -> None:
-    """Log lines of at least `level` (a key of `LEVELS`) from now on."""
+    """Set the minimum level to log. `level` is a key of `LEVELS`."""
     root = logging.getLogger()
     root.setLevel(LEVELS[level.upper()])
     for handler in root.handlers:
         if isinstance(handler, AsyncLogSink | Syslog):
-            # They have it too: a stream of the log may want more than they do.
+            # Set it on the handlers too, because a log stream may lower the root level.
             handler.setLevel(root.level)
-    # aiohttp and asyncio speak of single connections; an operator wants those at debug only.
+    # aiohttp and asyncio log individual connections, which is useful only when debugging.
     quiet = LEVELS["WARN"] if root.level > LEVELS["DEBUG"] else root.level
     for name in ("asyncio", "aiohttp"):
         logging.getLogger(name).setLevel(quiet)
 
 
-# The log in files: each begins with the time in its name, and is followed by the next one.
+# Rotated log files. Each file's name contains its creation time.
 #
-# The names are Consul's: `/var/log/agent.log` becomes `/var/log/agent-<nanoseconds>.log`, and a
-# folder gets `svcmesh-<nanoseconds>.log`.
+# The names follow Consul: `/var/log/agent.log` becomes `/var/log/agent-<nanoseconds>.log`, and a
+# directory gets `svcmesh-<nanoseconds>.log`.
 
 DEFAULT_NAME: Final = "svcmesh"
 DEFAULT_SUFFIX: Final = ".log"
 STAMP_DIGITS: Final = 19
-"""Of the nanoseconds in a name. Files with other numbers, such as dates, are not rotated."""
+"""Length of the timestamp in a file name. Files with other numbers, such as dates, are ignored."""
 
 
 class LogFiles:
-    """Writes lines to a file, and to a new one when the old one is large or old enough, or gone.
+    """Writes log files, rotating by size or age, or when the current file has been removed.
 
-    A line that cannot be written (the disk is full) is lost; the next one begins another file.
-    `files_max` older files are kept, 0 keeps all and a negative number none.
+    A line that cannot be written, for example to a full disk, is lost, and the next line starts a
+    new file. `files_max` rotated files are kept: 0 keeps all, and a negative number keeps none.
     """
 
     def __init__(
         self, path: str, *, bytes_max: int = 0, duration_s: float = 24 * 3600.0, files_max: int = 0
     ) -> None:
-        """Begin a file. Without a name (`/var/log/`) it has a name of ours.
+        """Create the first file. If `path` ends with a slash, `DEFAULT_NAME` is used.
 
         Raises:
-            OSError: It cannot be made.
+            OSError: The file cannot be created.
         """
         folder, name = os.path.split(path)
         self._folder = Path(folder or ".")
@@ -270,15 +266,15 @@ class LogFiles:
         self._begin()
 
     def write(self, text: str) -> None:
-        """Write whole lines.
+        """Write complete lines, rotating first if necessary.
 
         Raises:
-            OSError: They are lost, and nothing is left of them.
+            OSError: The write failed. No partial line remains in the file.
         """
         data = text.encode("utf-8", "replace")
         is_large = self._bytes_max and self._size_bytes + len(data) > self._bytes_max
         is_old = time.monotonic() - self._begun_at >= self._duration_s
-        # Others may have removed it, or moved it away, such as logrotate.
+        # Another program, such as logrotate, may have removed or renamed the file.
         is_gone = not self._path.exists()
         if self._fd is None or is_gone or (self._size_bytes and (is_large or is_old)):
             self._begin()
@@ -291,13 +287,13 @@ class LogFiles:
         self._size_bytes += len(data)
 
     def close(self) -> None:
-        """End the file; a later line begins another."""
+        """Close the current file. A later write starts a new one."""
         if self._fd is not None:
             os.close(self._fd)
             self._fd = None
 
     def _give_up(self) -> None:
-        """End the file where it is whole; one that has nothing goes."""
+        """Truncate the file to its last complete line and close it. Delete it if it is empty."""
         assert self._fd is not None
         with suppress(OSError):
             os.ftruncate(self._fd, self._size_bytes)

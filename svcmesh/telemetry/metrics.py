@@ -1,8 +1,8 @@
-"""What the agent measures, in intervals of ten seconds as Consul's go-metrics keeps them.
+"""The agent's metrics, aggregated in ten-second intervals like Consul's go-metrics.
 
-Names are dotted, without the prefix that the API puts before them. Components that count by
-themselves hand in their totals; what is only a moment's value (a gauge) is asked for when somebody
-looks. Series are bounded: what would be one too many is left out, and counted.
+Names are dotted, and omit the prefix that the API adds. Components with their own counters supply
+running totals. Gauges are read on demand. The number of series is limited: values for further
+series are dropped and counted.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from gossip import LoopMonitor
 INTERVAL_S: Final = 10.0
 
 SERIES_MAX: Final = 2000
-"""Of counters and samples together."""
+"""Maximum number of counter and sample series combined."""
 
 KNOWN_NAMES: Final = {
     "client.rpc": "client.rpc",
@@ -38,30 +38,32 @@ KNOWN_NAMES: Final = {
     "raft.state_follower": "raft.state.follower",
     "raft.state_leader": "raft.state.leader",
 }
-"""What Consul counts too has its name, so that dashboards made for Consul show it."""
+"""Maps internal metric names to Consul's, so that dashboards built for Consul work."""
 
 Counters = Callable[[], Mapping[str, Mapping[str, int]]]
-"""Running totals by group, as `info` shows them: `gossip` -> `packets_in`."""
+"""Returns running totals by group, as shown by `info`: `gossip` -> `packets_in`."""
 
 
 class Series(NamedTuple):
-    """One metric, and what it is about."""
+    """A metric name with its labels."""
 
     name: str
     labels: tuple[tuple[str, str], ...] = ()
 
 
 LONGEST_STALL: Final = Series("runtime.loop_longest_stall")
-"""Milliseconds that the event loop was last away from its sockets for, at most: in the last 30 to
-60 seconds, so that a scrape every half minute misses none."""
+"""The longest event loop stall in the last 30 to 60 seconds, in milliseconds.
+
+A scrape every 30 seconds misses none.
+"""
 
 
 VALUES_MAX: Final = 256
-"""So many values are kept before they are summed up together: each takes less time so."""
+"""Number of sample values to buffer before aggregating them, which is cheaper in batches."""
 
 
 class Distribution(Struct):
-    """Values, without keeping each of them."""
+    """Summary statistics of a set of values: count, sum, sum of squares, minimum and maximum."""
 
     count: int = 0
     total: float = 0.0
@@ -71,12 +73,12 @@ class Distribution(Struct):
 
     @staticmethod
     def of(values: Sequence[float]) -> "Distribution":
-        """Some values, at least one."""
+        """Summarize `values`, which must not be empty."""
         squares = sum(map(mul, values, values))
         return Distribution(len(values), sum(values), squares, min(values), max(values))
 
     def join(self, other: "Distribution") -> "Distribution":
-        """All values of both, in a new one."""
+        """Return a new distribution that combines this one with `other`."""
         if not self.count or not other.count:
             return copy(self if self.count else other)
         return Distribution(
@@ -89,7 +91,7 @@ class Distribution(Struct):
 
     @property
     def mean(self) -> float:
-        """The average, zero without values."""
+        """The mean, or 0 if there are no values."""
         return self.total / self.count if self.count else 0.0
 
     @property
@@ -106,7 +108,7 @@ def _summaries() -> defaultdict[Series, Distribution]:
 
 
 class Interval(Struct):
-    """What happened in ten seconds."""
+    """The counters and samples of one ten-second interval."""
 
     began_at_utc: float
     counters: defaultdict[Series, Distribution] = field(default_factory=_summaries)
@@ -114,38 +116,41 @@ class Interval(Struct):
 
 
 class Metrics:
-    """Counts and samples of one agent: those of the last interval, and all since the start."""
+    """An agent's counters and samples, both for the last interval and since startup."""
 
     def __init__(self, counters: Counters, *, now_utc: float) -> None:
         self._counters = counters
         self.counted: dict[Series, int] = {}
-        """Since the start, those that components count by themselves among them."""
+        """Counter totals since startup, including those that components maintain."""
         self._sampled: dict[Series, Distribution] = {}
-        """From the start until the running interval began; empty for what is new in that."""
+        """Samples from startup to the start of the current interval. Empty for a new series."""
         self.gauges: dict[Series, Callable[[], float]] = {}
-        """What can be read at any moment, besides what the API itself looks up."""
+        """Gauge callbacks, in addition to the gauges that the API reads itself."""
         self.left_out = 0
-        """Values whose series would have been one too many."""
+        """Number of values dropped because `SERIES_MAX` was reached."""
         self._running = Interval(now_utc)
         self._values: dict[str, list[float]] = {}
-        """Samples that are yet to be summed up, by name: there are several in each request."""
+        """Buffered samples by name.
+
+        Each request adds several, so they are aggregated in batches.
+        """
         self._finished: Interval | None = None
 
     @property
     def interval(self) -> Interval:
-        """The last whole interval; in the first ten seconds the one that is running."""
+        """The last complete interval or, in the first ten seconds, the current one."""
         self._sum_up()
         return self._finished or self._running
 
     @property
     def sampled(self) -> dict[Series, Distribution]:
-        """All samples since the start."""
+        """The distribution of each sample series since startup."""
         self._sum_up()
         of_late = self._running.samples
         return self._sampled | {name: self._sampled[name].join(of_late[name]) for name in of_late}
 
     def count(self, name: str, labels: tuple[tuple[str, str], ...] = (), number: int = 1) -> None:
-        """Count something that happened `number` times."""
+        """Add `number` to a counter."""
         series = Series(name, labels)
         if series not in self.counted and not self._has_room():
             return
@@ -154,7 +159,7 @@ class Metrics:
         counters[series] = counters[series].join(Distribution.of([number]))
 
     def sample(self, name: str, value: float) -> None:
-        """A value was measured; durations are in milliseconds."""
+        """Record a sample. Durations are in milliseconds."""
         values = self._values.get(name)
         if values is None:
             series = Series(name)
@@ -168,13 +173,13 @@ class Metrics:
             self._sum_up()
 
     def refresh(self) -> None:
-        """Count what components have counted by themselves up to now."""
+        """Update the counters from the totals that components maintain."""
         for series, total in totals_by_series(self._counters()).items():
             if (growth := total - self.counted.get(series, 0)) > 0:
                 self.count(series.name, series.labels, growth)
 
     def end_interval(self, *, now_utc: float) -> None:
-        """Finish the running interval and begin another."""
+        """Finish the current interval and start the next."""
         self.refresh()
         self._sampled = self.sampled
         self._finished, self._running = self._running, Interval(now_utc)
@@ -194,7 +199,10 @@ class Metrics:
 
 
 def totals_by_series(groups: Mapping[str, Mapping[str, int]]) -> dict[Series, int]:
-    """Counters by series: `dropped.checksum` of `gossip` is `gossip.dropped`, reason `checksum`."""
+    """Convert grouped totals to series.
+
+    For example, `dropped.checksum` in `gossip` becomes `gossip.dropped` with `reason=checksum`.
+    """
     return {
         _series_of(group, key): count
         for group, counters in groups.items()
@@ -210,7 +218,7 @@ def _series_of(group: str, key: str) -> Series:
 
 
 class MetricsRuntime:
-    """Ends intervals and counts stalls, from `start` to `close`."""
+    """Rolls over the metrics interval on a timer, and measures event loop stalls."""
 
     def __init__(self, metrics: Metrics) -> None:
         self._metrics = metrics
@@ -219,7 +227,6 @@ class MetricsRuntime:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Begin."""
         self._monitor = monitor = LoopMonitor(self._note_stall)
         self._metrics.gauges[LONGEST_STALL] = lambda: round(monitor.worst_s * 1000, 3)
         self._timer = self._loop.call_later(INTERVAL_S, self._turn)

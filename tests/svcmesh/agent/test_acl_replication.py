@@ -1,4 +1,4 @@
-"""Policies, roles and global tokens of the primary data center, in another one."""
+"""ACL replication from the primary datacenter."""
 
 import asyncio
 from collections.abc import Callable
@@ -25,7 +25,7 @@ BEARERS = {"copier": ResolvedToken("c", EVERYTHING), "other": ResolvedToken("o",
 
 
 class Datacenter(FakeStoreParts):
-    """One with a server that leads."""
+    """A fake datacenter whose server is the leader."""
 
     @property
     def part(self) -> AclComponent:
@@ -49,7 +49,7 @@ class Datacenter(FakeStoreParts):
 
 
 def judge(secret: str = "") -> AclResolver:
-    """Knows two tokens; ours is `secret`."""
+    """Return a resolver that knows two tokens and uses `secret` as its replication token."""
     settings = config(hcl=[f'acl {{ tokens {{ replication = "{secret}" }} }}'])
     tokens = Tokens({})
     tokens.bearers = BEARERS
@@ -59,7 +59,7 @@ def judge(secret: str = "") -> AclResolver:
 
 
 class Remote:
-    """The way to the primary data center, unless that is cut off."""
+    """A fake RPC connection to the primary datacenter, which can be partitioned."""
 
     def __init__(self, primary: Datacenter) -> None:
         self.methods = AclReplicationEndpoint(primary, judge()).methods
@@ -91,7 +91,7 @@ def test_what_counts_everywhere_is_the_same_and_what_is_local_stays() -> None:
         primary: Datacenter, ours: Datacenter, copier: AclReplicator, _: AgentTokenStore
     ) -> None:
         both = {"global-management", "rules", "ops", "t1", "00000000-0000-0000-0000-000000000002"}
-        # The policy of the same name that was here is gone, and with it nothing local.
+        # The local policy with the same name is replaced, and the local token survives.
         await until(lambda: ours.names() == {*both, "t9"})
         assert ours.part.get(Policy, "p1") is not None
         await primary.put(Token("t3", "s3"), Policy("p1", "renamed"))
@@ -121,7 +121,7 @@ def test_nothing_is_lost_while_the_primary_refuses_and_the_reason_is_told(
     async def check(
         _: Datacenter, ours: Datacenter, copier: AclReplicator, own: AgentTokenStore
     ) -> None:
-        # A server that does not lead will have to copy some day.
+        # A follower also reports the error, because it may become the leader.
         ours.is_here = leads
         await until(lambda: why in copier.status.failure)
         assert ours.part.get(Policy, "p9") is not None

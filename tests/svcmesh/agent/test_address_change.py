@@ -1,4 +1,4 @@
-"""An agent whose host is at another address than it has told the others."""
+"""Detecting that the host's address no longer matches the advertise address."""
 
 from pathlib import Path
 
@@ -31,11 +31,11 @@ def test_an_address_that_came_late_or_was_changed_is_found(before: list[Interfac
 @pytest.mark.parametrize(
     ("hcl", "now"),
     [
-        ("", ["10.0.0.2/24", "10.0.0.3/24"]),  # It has got a second one.
-        ("", []),  # The cable is out.
-        ("", ["10.0.0.3/24", "10.0.1.3/24"]),  # Nobody can say which.
+        ("", ["10.0.0.2/24", "10.0.0.3/24"]),  # A second address was added.
+        ("", []),  # The network is down.
+        ("", ["10.0.0.3/24", "10.0.1.3/24"]),  # The new address is ambiguous.
         ('bind_addr = "10.0.0.2"', ["10.0.0.3/24"]),
-        ('advertise_addr = "192.0.2.1"', ["10.0.0.3/24"]),  # Behind a router.
+        ('advertise_addr = "192.0.2.1"', ["10.0.0.3/24"]),  # Behind NAT.
         ('bind_addr = "127.0.0.2"', ["10.0.0.2/24"]),
     ],
 )

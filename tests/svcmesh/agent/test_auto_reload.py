@@ -15,7 +15,7 @@ from tests.patience import until
 
 
 class Bench:
-    """An agent that reads a folder again whenever something in it has changed."""
+    """Runs automatic reloading on a configuration directory."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self._looks = 0
@@ -41,7 +41,7 @@ class Bench:
         self.task = asyncio.create_task(reload_on_change(in_force, reloading, look_s=0.01))
 
     async def looks(self, count: int = 2) -> None:
-        """A change is one from the first look on, and that is over with the second."""
+        """Wait for `count` more polls. Two guarantee that one has completed."""
         until_count = self._looks + count
         await until(lambda: self._looks >= until_count)
 
@@ -90,11 +90,13 @@ async def test_services_outlive_a_deployment_that_deletes_all_files_first(
     await bench.looks()
     remove()
     deploy("web2")
-    assert [one.id for one in (await bench.applied()).services] == ["web2"], "that is a real change"
+    assert [one.id for one in (await bench.applied()).services] == ["web2"], (
+        "a real change is applied"
+    )
     monkeypatch.setattr(auto_reload, "GONE_LOOKS", 10)
     await bench.looks()
     remove()
-    assert (await bench.applied()).services == (), "in the end, this is one, too"
+    assert (await bench.applied()).services == (), "a lasting deletion is applied"
     bench.task.cancel()
 
 
@@ -108,7 +110,7 @@ def test_what_an_editor_keeps_beside_a_file_changes_nothing(tmp_path: Path) -> N
 
 
 def test_a_link_without_a_file_that_is_taken_away_is_a_change(tmp_path: Path) -> None:
-    # So Kubernetes removes a file: first what its link leads to, and then the link.
+    # Kubernetes removes a mounted file by deleting the link's target first, then the link.
     config = load_config({"dev": True}, [tmp_path])
     link = tmp_path / "a.json"
     link.symlink_to("..data/a.json")

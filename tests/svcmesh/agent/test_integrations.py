@@ -1,4 +1,4 @@
-"""One registry, whoever asks: an agent with every way to register and to ask turned on."""
+"""An agent with all integrations enabled serves one shared catalog."""
 
 import asyncio
 import json
@@ -22,12 +22,12 @@ SHOP = {"hostName": ADDRESS, "app": "SHOP", "ipAddr": ADDRESS, "port": {"$": 81}
 
 async def until(is_so: Callable[[], Awaitable[bool]]) -> None:
     async with asyncio.timeout(30):
-        while not await is_so():  # noqa: ASYNC110  # by whatever is asked
+        while not await is_so():  # noqa: ASYNC110 -- polls an external state
             await asyncio.sleep(0.05)
 
 
 class XdsClient(asyncio.Protocol):
-    """Follows services, and keeps all that it is told."""
+    """Subscribes to services and accumulates all received bytes."""
 
     def __init__(self, *services: str) -> None:
         import h2.connection
@@ -65,7 +65,7 @@ async def test_whatever_is_registered_in_one_way_is_found_in_all_others(tmp_path
             return ports == wanted
 
         async def xds_has(*ports: int) -> bool:
-            # Each is field 3 of an address.
+            # The port is protobuf field 3 of a socket address.
             return all(b"\x18" + bytes((port,)) in xds.told for port in ports)
 
         loop = asyncio.get_running_loop()

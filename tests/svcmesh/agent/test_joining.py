@@ -1,4 +1,4 @@
-"""When a server may believe that nobody else is there."""
+"""Initial peer discovery, join retries and leaving."""
 
 import asyncio
 from collections.abc import Sequence
@@ -40,7 +40,7 @@ async def test_it_has_searched_when_somebody_has_answered_or_nobody_will(
     joiner.has_answer = True
     assert both.has_searched()
     joiner.has_answer = False
-    # Gossip has found somebody from earlier runs.
+    # Gossip has found a peer from an earlier run.
     present.append("somebody")
     assert both.has_searched()
     present.pop()

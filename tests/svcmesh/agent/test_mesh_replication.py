@@ -1,4 +1,4 @@
-"""A data center has the mesh of the primary one, with an authority of its own below its root."""
+"""Service mesh replication to a secondary datacenter, with its own intermediate CA."""
 
 import pytest
 
@@ -12,7 +12,7 @@ from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 
 
 class Remote:
-    """Calls the primary data center at once."""
+    """Calls the primary datacenter's handlers directly."""
 
     def __init__(self, primary: PrimaryMesh) -> None:
         self._primary = primary

@@ -1,4 +1,4 @@
-"""A service manager hears when the agent is ready, and not before."""
+"""Readiness and watchdog notifications to the service manager."""
 
 import asyncio
 import socket
@@ -100,14 +100,14 @@ def test_only_who_is_watched_says_so(environment: dict[str, str], every_s: float
     assert notify.watchdog_s(environment) == every_s
 
 
-@pytest.mark.parametrize(("said", "ends"), [("stopping", True), ("running", False)])
+@pytest.mark.parametrize(("state", "is_shutdown"), [("stopping", True), ("running", False)])
 def test_a_host_that_is_shut_down_is_told_from_a_restart_of_the_agent(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, said: str, ends: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, is_shutdown: bool
 ) -> None:
     systemctl = tmp_path / "systemctl"
-    systemctl.write_text(f"#!/bin/sh\necho {said}\n")
+    systemctl.write_text(f"#!/bin/sh\necho {state}\n")
     systemctl.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
     assert asyncio.run(notify.host_ends()) is False
     monkeypatch.setenv(notify.VARIABLE, "/run/notify")
-    assert asyncio.run(notify.host_ends()) is ends
+    assert asyncio.run(notify.host_ends()) is is_shutdown

@@ -1,4 +1,4 @@
-"""What an agent keeps of itself is on disk soon after it has changed, told of or not."""
+"""Persistence of the node's identity, counters and peers."""
 
 import asyncio
 import errno
@@ -67,7 +67,7 @@ def test_in_memory_the_index_starts_at_the_clock() -> None:
 
 
 class Member:
-    """What is asked of a member of the pool."""
+    """A fake `Gossip` with the attributes that persistence reads."""
 
     def __init__(self) -> None:
         self.clocks, self.incarnation = times(1), Incarnation(7)
@@ -85,11 +85,11 @@ class Member:
         return []
 
     def recall_failed(self, failed: list[object]) -> None:
-        """Nobody has failed."""
+        """Do nothing: there are no failed members."""
 
 
 class Disk(DataDir):
-    """One in memory, which may be full."""
+    """An in-memory data directory that can simulate a full disk."""
 
     def __init__(self) -> None:
         super().__init__(None)
@@ -110,7 +110,7 @@ class Disk(DataDir):
 
 
 class Run:
-    """An agent's own state that is kept up to date; `index` is the catalog's."""
+    """A running `OwnState` on a fake disk. `index` stands in for the catalog index."""
 
     def __init__(self) -> None:
         self.disk, self.member, self.index = Disk(), Member(), 0
@@ -170,7 +170,7 @@ def test_an_agent_that_is_known_starts_on_a_full_disk(
     monkeypatch.setattr("svcmesh.lib.disk.data_dir.replace_file", refuse)
     if starts:
         assert reserve_epoch(data_dir, wall_ms=1000) > first
-        # Nor does the run after it give out an index again, behind which something else was seen.
+        # The next run does not reuse indexes either.
         assert reserve_indexes(data_dir, wall_ms=2000) < reserve_indexes(data_dir, wall_ms=3000)
     else:
         with pytest.raises(StorageError):

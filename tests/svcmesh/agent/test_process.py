@@ -1,4 +1,4 @@
-"""The process around an agent."""
+"""The PID file and the temporary directory."""
 
 import logging
 import os

@@ -1,4 +1,4 @@
-"""Applying a reloaded configuration: who is told, and what a failure leaves."""
+"""Applying a reloaded configuration to the agent's components."""
 
 import asyncio
 from dataclasses import replace

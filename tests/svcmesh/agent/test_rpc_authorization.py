@@ -1,4 +1,4 @@
-"""Port 8300 with access control: every method asks, and no answer has what may not be read."""
+"""ACL enforcement on the RPC port: every method is authorized, and responses are filtered."""
 
 import asyncio
 from contextlib import suppress
@@ -34,7 +34,7 @@ SESSION = Session(UUID, "", "n1", (), (), 0, "release", "")
 
 
 class Server:
-    """Methods that do what the state says, or answer with everything, for who may call them."""
+    """A fake server whose RPC methods are wrapped with the real authorization."""
 
     def __init__(self, rights: dict[str, str], *, is_lenient: bool = False) -> None:
         self.state, self.written = StoreState(), list[Any]()
@@ -111,7 +111,7 @@ def test_every_query_of_the_store_is_tried_here() -> None:
 
 
 async def offered() -> Offers:
-    """What a server offers."""
+    """Return the RPC methods of a server with ACLs enabled."""
     config = load_config({"dev": True, "hcl": ["acl { enabled = true }"]}, [])
     agent = Agent(config, DataDir(None))
     await agent.close()
@@ -125,7 +125,7 @@ async def test_what_is_not_for_everybody_asks_what_the_token_may_do() -> None:
             judged.add(name)
         elif not isinstance(offer.takes, AllowedCallers):
             assert offer.takes(Authorizer(()), []) is not None, name
-    # What the latter two ask is tested with what they answer.
+    # The last two are covered by the tests of their responses.
     assert judged == {*BODIES, SERVICES, search.FIND}
 
 

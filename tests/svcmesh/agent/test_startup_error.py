@@ -1,4 +1,4 @@
-"""Why an agent cannot start decides whether a service manager tries again."""
+"""The exit code of a startup error tells the service manager whether to retry."""
 
 from pathlib import Path
 

@@ -10,7 +10,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 
 
 class Disk(DataDir):
-    """Remembers what is written to it, and refuses while it is full."""
+    """Records commits, and fails them while the disk is full."""
 
     def __init__(self) -> None:
         super().__init__(None)
@@ -48,6 +48,6 @@ def test_what_a_full_disk_refused_is_written_when_there_is_room(
     with caplog.at_level("INFO"):
         asyncio.run(scenario())
     assert [record.message for record in caplog.records] == [
-        "cannot write below /data: No space left on device; the agent goes on and tries again",
-        "data_dir can be written again: nothing is lost",
+        "cannot write below /data: No space left on device; the agent keeps running and will retry",
+        "data_dir is writable again: no state was lost",
     ]

@@ -18,7 +18,7 @@ from tests.patience import until
 
 
 class Api:
-    """The one endpoint that is watched; also takes what handlers send."""
+    """A fake HTTP API with one watchable endpoint and a webhook receiver."""
 
     def __init__(self) -> None:
         self.services, self.index = {"web": []}, 5
@@ -60,11 +60,11 @@ async def test_handlers_get_each_new_result_with_its_index(tmp_path: Path) -> No
     async with asyncio.timeout(60):
         watches.run(configured(port, f'type = "services" {to_us}'))
         assert await api.received.get() == ("5", {"web": []})
-        # One more, at a reload, lets no other run its handler again.
+        # Adding a watch by reload does not rerun the handlers of the others.
         watches.run(configured(port, f'type = "services" {to_us} }}, {{ type = "nodes" {to_us}'))
         await api.change({"web": [], "db": []})
         assert await api.received.get() == ("6", {"web": [], "db": []})
-        # A reload puts others in their place.
+        # A reload replaces the watches.
         command = f"(echo $CONSUL_INDEX; cat) > '{heard}'"
         watches.run(configured(port, f'type = "services" handler = "{command}"'))
         index, result = (await asyncio.to_thread(heard.read_text)).splitlines()
@@ -73,7 +73,7 @@ async def test_handlers_get_each_new_result_with_its_index(tmp_path: Path) -> No
         await until(lambda: bool(watches.failures))
         assert "exit status 3" in "".join(watches.failures.values())
     await watches.close()
-    # Who still waits for a change is answered, so that no handler outlives the test.
+    # Release pending blocking queries, so that no request handler outlives the test.
     await api.change({})
     await runner.cleanup()
 

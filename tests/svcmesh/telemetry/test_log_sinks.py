@@ -1,4 +1,4 @@
-"""Nobody waits for who reads the log, and what is missing is said in it."""
+"""Logging never blocks on a slow destination, and dropped lines are reported."""
 
 import logging
 import threading
@@ -12,7 +12,7 @@ from svcmesh.telemetry.log_sinks import AsyncLogSink, StandardOutput
 
 
 class Reader:
-    """Takes lines when it may, and refuses some."""
+    """A fake destination that blocks until `reads` is set, and can be made to fail."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -36,60 +36,63 @@ def reader() -> Reader:
 
 
 @pytest.fixture
-def outlet(reader: Reader) -> Iterator[AsyncLogSink]:
-    outlet = AsyncLogSink(reader)
-    yield outlet
+def sink(reader: Reader) -> Iterator[AsyncLogSink]:
+    sink = AsyncLogSink(reader)
+    yield sink
     reader.reads.set()
-    outlet.close()
+    sink.close()
 
 
 def test_lines_arrive_in_order_and_the_last_ones_before_the_end(
-    reader: Reader, outlet: AsyncLogSink
+    reader: Reader, sink: AsyncLogSink
 ) -> None:
     reader.reads.set()
     for number in range(1000):
-        outlet.say(str(number))
-    outlet.close()
+        sink.say(str(number))
+    sink.close()
     assert reader.lines == [*map(str, range(1000)), "closed"]
 
 
 def test_who_writes_does_not_wait_for_a_reader_that_stops(
-    monkeypatch: pytest.MonkeyPatch, reader: Reader, outlet: AsyncLogSink
+    monkeypatch: pytest.MonkeyPatch, reader: Reader, sink: AsyncLogSink
 ) -> None:
     monkeypatch.setattr(log_sinks, "WAITING_MAX", 30)
-    outlet.say("first")
+    sink.say("first")
     assert reader.is_asked.wait(60)
     for _ in range(10):
-        outlet.say("ten digits")
+        sink.say("ten digits")
     reader.reads.set()
-    outlet.flush()
-    outlet.say("later")
-    outlet.flush()
-    missing = "7 lines are missing here: they could not be written in time"
+    sink.flush()
+    sink.say("later")
+    sink.flush()
+    missing = "7 log lines were dropped here: they could not be written in time"
     assert reader.lines == ["first", *["ten digits"] * 3, missing, "later"]
 
 
 def test_lines_that_are_refused_are_counted_where_they_are_missing(
-    reader: Reader, outlet: AsyncLogSink
+    reader: Reader, sink: AsyncLogSink
 ) -> None:
     reader.reads.set()
     reader.refuses = True
     for _ in range(3):
-        outlet.say("lost")
-    outlet.flush()
+        sink.say("lost")
+    sink.flush()
     reader.refuses = False
-    outlet.say("kept")
-    outlet.flush()
-    assert reader.lines == ["3 lines are missing here: they could not be written in time", "kept"]
+    sink.say("kept")
+    sink.flush()
+    assert reader.lines == [
+        "3 log lines were dropped here: they could not be written in time",
+        "kept",
+    ]
 
 
 def test_a_process_ends_though_nobody_reads(
-    monkeypatch: pytest.MonkeyPatch, outlet: AsyncLogSink
+    monkeypatch: pytest.MonkeyPatch, sink: AsyncLogSink
 ) -> None:
     monkeypatch.setattr(log_sinks, "FLUSH_S", 0.01)
-    outlet.emit(logging.LogRecord("agent", logging.INFO, "", 0, "unheard", None, None))
-    outlet.flush()
-    outlet.close()
+    sink.emit(logging.LogRecord("agent", logging.INFO, "", 0, "unheard", None, None))
+    sink.flush()
+    sink.close()
 
 
 def test_standard_output_gets_whole_lines_in_any_script(
@@ -97,7 +100,7 @@ def test_standard_output_gets_whole_lines_in_any_script(
 ) -> None:
     with (tmp_path / "out").open("w") as out:
         monkeypatch.setattr("sys.stdout", out)
-        outlet = AsyncLogSink(StandardOutput())
-        outlet.say("gr\u00f6\u00dfe \udcff")
-        outlet.close()
+        sink = AsyncLogSink(StandardOutput())
+        sink.say("gr\u00f6\u00dfe \udcff")
+        sink.close()
     assert (tmp_path / "out").read_text() == "gr\u00f6\u00dfe \\udcff\n"

@@ -24,7 +24,7 @@ def _restored_logging() -> Iterator[None]:
 
 
 def never() -> None:
-    raise AssertionError("the reader was given up")
+    raise AssertionError("unexpected overflow")
 
 
 async def test_lines_come_as_they_are_written() -> None:

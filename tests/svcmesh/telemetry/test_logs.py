@@ -21,7 +21,7 @@ def config(**flags: object) -> AgentConfig:
 
 
 class Lines:
-    """Keeps what is written."""
+    """A fake destination that records what is written."""
 
     def __init__(self) -> None:
         self._texts: list[str] = []
@@ -33,7 +33,7 @@ class Lines:
         pass
 
     def text(self) -> str:
-        """All of it, once nothing waits any more."""
+        """Flush all handlers and return the recorded text."""
         for handler in logging.getLogger().handlers:
             handler.flush()
         return "".join(self._texts)
@@ -45,7 +45,7 @@ def record(message: str) -> logging.LogRecord:
 
 @pytest.fixture
 def root_logger() -> Iterator[logging.Logger]:
-    """The root logger, given back as it was."""
+    """Yield the root logger, and restore its handlers and level afterward."""
     root = logging.getLogger()
     handlers, level = root.handlers, root.level
     yield root
@@ -203,7 +203,7 @@ def test_syslog_gets_the_lines_with_the_facility(tmp_path: Path) -> None:
         syslog.emit(record("hello"))
         assert daemon.recv(1000) == b"<158>svcmesh: hello"  # 19 * 8 + 6
         for _ in range(10_000):
-            syslog.emit(record("x" * 100))  # Nobody reads: it must not wait.
+            syslog.emit(record("x" * 100))  # The socket is never read, and this must not block.
         syslog.close()
 
 
@@ -213,7 +213,7 @@ def test_a_host_without_syslog_is_told_so(
     monkeypatch.setattr(logs, "SYSLOG_SOCKET", f"{tmp_path}/none")
     with pytest.raises(ConfigError, match=r"open .*/none: No such file"):
         set_up_logging(config(syslog=True), AsyncLogSink(Lines()))
-    # As at the end of the process: nothing is left that cannot be closed.
+    # Simulate process exit: no half-initialized handler may remain.
     logging.shutdown()
 
 

@@ -1,4 +1,4 @@
-"""What is measured, and in which interval."""
+"""Counters, samples and aggregation intervals."""
 
 import statistics
 
