@@ -26,6 +26,6 @@ def revision() -> str:
     if (root / ".git").exists():
         with suppress(OSError):
             # If git rejects the checkout because another user owns it, stdout is empty.
-            asked = subprocess.run(_GIT, cwd=root, capture_output=True, text=True, check=False)  # noqa: S603 -- git
-            return asked.stdout.strip()
+            result = subprocess.run(_GIT, cwd=root, capture_output=True, text=True, check=False)  # noqa: S603 -- git
+            return result.stdout.strip()
     return ""

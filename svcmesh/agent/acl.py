@@ -57,14 +57,14 @@ class AccessControl:
         `coexistence` is set in coexistence mode, where Consul servers resolve tokens.
         """
         at_start = config()
-        self.tokens, self._guest = tokens, guest
-        self._has_moved = asyncio.Event()
-        self._is_moved = not self.asks_consul
+        self.tokens, self._coexistence = tokens, guest
+        self._store_changed = asyncio.Event()
+        self._uses_own_store = not self.asks_consul
         self._store, self._config = store, config
         self.judge: AclResolver | None = None
         self.denied: DenialReports | None = None
-        self._book: TokenReplica | None = None
-        self._copier: AclReplicator | None = None
+        self._replica: TokenReplica | None = None
+        self._replicator: AclReplicator | None = None
         self.to_servers = ServerSync(
             calls, servers.addresses, tokens, node_name=at_start.node_name, rng=Random()
         )
@@ -78,7 +78,7 @@ class AccessControl:
         source: TokenSource | None = store.tokens
         if source is None:
             default = default_access(at_start)
-            source = self._book = TokenReplica(
+            source = self._replica = TokenReplica(
                 TokenCache(
                     calls,
                     servers.addresses,
@@ -102,49 +102,49 @@ class AccessControl:
             asks_others=lambda: self.asks_consul,
         )
         if guest is not None:
-            guest.counting.listen(self._follow_store)
+            guest.counting.listen(self._on_store_change)
         self.denied = DenialReports(judge.denials, to_servers, disk, is_lenient=is_lenient)
         if at_start.server and at_start.copies_access:
             primary = at_start.primary_datacenter
-            self._copier = AclReplicator(store, remote, judge, primary=primary)
+            self._replicator = AclReplicator(store, remote, judge, primary=primary)
 
     @property
     def copied(self) -> CopyStatus | None:
         """ACL replication status, or None unless this is a server in a secondary datacenter."""
-        return None if self._copier is None else self._copier.status
+        return None if self._replicator is None else self._replicator.status
 
     @property
     def problems(self) -> list[str]:
         """Descriptions of problems with this agent's token replica, for diagnostics."""
-        return [] if self._book is None or self.asks_consul else self._book.problems
+        return [] if self._replica is None or self.asks_consul else self._replica.problems
 
-    def _follow_store(self) -> None:
+    def _on_store_change(self) -> None:
         """Re-resolve the agent tokens when the authoritative store changes (cutover or rollback).
 
         The cached results are dropped immediately, so that a stale denial cannot cause an empty
         response.
         """
-        if self.judge is not None and self._is_moved is self.asks_consul:
-            self._is_moved = not self.asks_consul
+        if self.judge is not None and self._uses_own_store is self.asks_consul:
+            self._uses_own_store = not self.asks_consul
             self.judge.forget_own()
-            self._has_moved.set()
+            self._store_changed.set()
 
-    async def _judge_anew(self, judge: AclResolver) -> None:
+    async def _refresh_after_store_change(self, judge: AclResolver) -> None:
         while True:
-            await self._has_moved.wait()
-            self._has_moved.clear()
+            await self._store_changed.wait()
+            self._store_changed.clear()
             await judge.look()
 
     @property
     def asks_consul(self) -> bool:
         """Whether the Consul servers hold the authoritative store, including ACL tokens."""
-        return self._guest is not None and self._guest.asks_consul
+        return self._coexistence is not None and self._coexistence.asks_consul
 
     @property
     def methods(self) -> Offers:
         """The ACL RPC methods that this agent serves to other agents."""
         reports = {} if self.denied is None else self.denied.methods
-        return {**reports, **({} if self._copier is None else self._copier.methods)}
+        return {**reports, **({} if self._replicator is None else self._replicator.methods)}
 
     def act_as_agent(self) -> None:
         """Make the current task's RPCs use the agent's identity, not the requester's token."""
@@ -165,34 +165,34 @@ class AccessControl:
         config = self._config()
         if self.judge is None or not config.copies_access:
             return None
-        is_ours, status = self._store.access.is_here, self.copied
-        if status is not None and (is_ours or status.failure):
+        is_failing, status = self._store.access.is_here, self.copied
+        if status is not None and (is_failing or status.failure):
             why, since_utc = status.failure, status.failing_since_ns_utc / 1e9
         else:
             why, since_utc = await failing_copy(self._store)
-            is_ours = True
+            is_failing = True
         if not why:
             return None
-        return CopyFacts(config.primary_datacenter, why, since_utc, is_copied=not is_ours)
+        return CopyFacts(config.primary_datacenter, why, since_utc, is_copied=not is_failing)
 
     def work(self) -> Iterator[Coroutine[None, None, None]]:
         """Yield the background coroutines to run for the lifetime of the agent."""
         yield self.tokens.keep()
         if self.judge is not None:
             yield self.judge.run()
-            if self._guest is not None:
-                yield self._judge_anew(self.judge)
-        if self._copier is not None:
-            yield self._copier.run()
+            if self._coexistence is not None:
+                yield self._refresh_after_store_change(self.judge)
+        if self._replicator is not None:
+            yield self._replicator.run()
         # These tasks talk to svcmesh servers, so in coexistence mode they wait for the cutover.
-        if self._book is not None:
-            yield self._afterwards(self._book.run)
-            yield self._book.keep()
+        if self._replica is not None:
+            yield self._after_cutover(self._replica.run)
+            yield self._replica.keep()
         if self.denied is not None:
-            yield self._afterwards(self.denied.run)
+            yield self._after_cutover(self.denied.run)
 
-    async def _afterwards(self, work: Callable[[], Awaitable[None]]) -> None:
-        if self._guest is None:
+    async def _after_cutover(self, work: Callable[[], Awaitable[None]]) -> None:
+        if self._coexistence is None:
             await work()
         else:
-            await self._guest.afterwards(work)
+            await self._coexistence.afterwards(work)

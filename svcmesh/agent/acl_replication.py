@@ -71,9 +71,9 @@ RECORDS_MAX: Final = 500
 _Keys = Annotated[list[tuple[str, str]], Meta(max_length=RECORDS_MAX)]
 """The keys of one `RECORDS` request."""
 DIGESTS_PER_STEP: Final = 100
-MANAGES: Final = RequiredAccess(Resource.ACL, AccessLevel.WRITE)
+REQUIRED_ACCESS: Final = RequiredAccess(Resource.ACL, AccessLevel.WRITE)
 """The permission needed to read token secrets."""
-TO_COPY: Final = "ACL replication to another datacenter"
+OPERATION: Final = "ACL replication to another datacenter"
 """Describes the operation in the log line of a denial."""
 
 Key = tuple[str, str]
@@ -84,7 +84,7 @@ class AclReplicationEndpoint:
     """Serves ACL records from the primary datacenter to the servers of secondary datacenters."""
 
     def __init__(self, access: AclStore, judge: AclResolver) -> None:
-        self._access, self._judge = access, judge
+        self._access, self._resolver = access, judge
 
     @property
     def methods(self) -> dict[str, Callable[[Body, float], Awaitable[Body]]]:
@@ -114,10 +114,12 @@ class AclReplicationEndpoint:
         await self._check(secret)
         part = await self._access.wait(lambda _: True, wait_s=0.0)
         found = [part.find(kind, id_) for kind, id_ in keys]
-        return [encode_record(one) for one in found if one is not None and is_global(one)]
+        return [
+            encode_record(record) for record in found if record is not None and is_global(record)
+        ]
 
     async def _check(self, secret: str) -> None:
-        await check_secret(self._judge, secret, MANAGES, TO_COPY)
+        await check_secret(self._resolver, secret, REQUIRED_ACCESS, OPERATION)
 
 
 async def check_secret(judge: AclResolver, secret: str, need: RequiredAccess, what: str) -> None:
@@ -129,14 +131,14 @@ async def check_secret(judge: AclResolver, secret: str, need: RequiredAccess, wh
         RpcError: The token is unknown, cannot be resolved, or lacks the permission.
     """
     try:
-        bearer = await judge.find(secret)
+        token = await judge.find(secret)
     except UnknownTokenError as error:
         judge.refusals.note_unknown("another datacenter", f"denied {what}", str(error))
         raise RpcError("refused", str(error)) from error
     except AclUnavailableError as error:
         raise RpcError("refused", str(error)) from error
-    if not bearer.rights.allows(*need):
-        raise RpcError("refused", judge.refuse(bearer, need, what))
+    if not token.rights.allows(*need):
+        raise RpcError("refused", judge.refuse(token, need, what))
 
 
 class AclReplicator:
@@ -146,7 +148,7 @@ class AclReplicator:
         self, store: ConsistentStore, remote: DatacenterRpc, judge: AclResolver, *, primary: str
     ) -> None:
         """`primary` is the name of the primary datacenter."""
-        self._store, self._remote, self._judge, self._primary = store, remote, judge, primary
+        self._store, self._remote, self._resolver, self._primary = store, remote, judge, primary
         self.status = CopyStatus()
         self._failures = 0
         """Number of consecutive failed attempts."""
@@ -155,7 +157,7 @@ class AclReplicator:
     @property
     def methods(self) -> Offers:
         """The RPC methods that agents in the local datacenter may call."""
-        return {COPIED: RpcMethod(self._tell, AllowedCallers.ALL)}
+        return {COPIED: RpcMethod(self._handle_status, AllowedCallers.ALL)}
 
     async def run(self) -> None:
         """Replicate until cancelled. On a follower, only check that replication would work."""
@@ -163,25 +165,25 @@ class AclReplicator:
         while True:
             pause_s = PAUSE_S
             try:
-                async with self._judge.tokens.in_use():
+                async with self._resolver.tokens.in_use():
                     if self._store.access.is_here:
                         index = await self._copy(index)
                         self.status.index, self.status.succeeded_ns_utc = index, time.time_ns()
-                        self._note_success()
+                        self._record_success()
                     else:
                         index = 0
-                        await self._try_out()
+                        await self._check_access()
             except TokenReplacedError:
                 # The replication token changed, so check again with the new one.
                 self._tried_at = -CHECK_S
             except SvcmeshError as error:
                 if self._store.access.is_here:
                     logger.warning("ACL replication from %s failed: %s", self._primary, error)
-                self._note_failure(str(error))
+                self._record_failure(str(error))
                 index, pause_s = 0, RETRY_S
             await asyncio.sleep(pause_s)
 
-    async def _try_out(self) -> None:
+    async def _check_access(self) -> None:
         """Test the replication token against the primary datacenter, at most every `CHECK_S`.
 
         Raises:
@@ -189,14 +191,14 @@ class AclReplicator:
         """
         now = time.monotonic()
         if now - self._tried_at >= CHECK_S:
-            await self._ask(RECORDS, [], timeout_s=TIMEOUT_S)
+            await self._call_primary(RECORDS, [], timeout_s=TIMEOUT_S)
             self._tried_at = now
-            self._note_success()
+            self._record_success()
 
-    def _note_success(self) -> None:
+    def _record_success(self) -> None:
         self.status.failure, self._failures = "", 0
 
-    def _note_failure(self, why: str) -> None:
+    def _record_failure(self, why: str) -> None:
         status = self.status
         status.failed_ns_utc = time.time_ns()
         self._failures += 1
@@ -206,20 +208,22 @@ class AclReplicator:
             # Report only repeated failures. A single one may be a server that just stopped.
             status.failure = why
 
-    async def _tell(self, body: Body, _: float) -> Body:
+    async def _handle_status(self, body: Body, _: float) -> Body:
         """Handle the `COPIED` RPC, forwarding it if this server is not the leader."""
         _, hops = read_call_untrusted(body, tuple[None, int], COPIED)
         if self._store.access.is_here:
             return [self.status.failure, self.status.failing_since_ns_utc]
         return await for_rpc(self._store.access.pass_on(COPIED, None, hops=hops, is_write=False))
 
-    async def _ask(self, method: str, *body: Body, timeout_s: float, waits_s: float = 0.0) -> Body:
+    async def _call_primary(
+        self, method: str, *body: Body, timeout_s: float, waits_s: float = 0.0
+    ) -> Body:
         """Call `method` in the primary datacenter with the replication token.
 
         Raises:
             SvcmeshError: No replication token is set, or the call failed.
         """
-        secret = self._judge.tokens.get(TokenKind.REPLICATION)
+        secret = self._resolver.tokens.get(TokenKind.REPLICATION)
         if not secret:
             raise SvcmeshError(
                 "acl.tokens.replication is missing: set it to a token with acl:write in the "
@@ -235,20 +239,20 @@ class AclReplicator:
         Raises:
             SvcmeshError: The records cannot be fetched or written.
         """
-        answer = await self._ask(
+        answer = await self._call_primary(
             DIGESTS, known_index, WAIT_S, timeout_s=TIMEOUT_S + WAIT_S, waits_s=WAIT_S
         )
-        index, theirs = _digests_untrusted(answer)
+        index, remote = _digests_untrusted(answer)
         part = await self._store.access.read()
-        ours = await in_turns(_digests(part))
-        too_many = [key for key in ours if key not in theirs]
+        local = await in_turns(_digests(part))
+        deleted = [key for key in local if key not in remote]
         for kind in KINDS:
-            if ids := [id_ for one, id_ in too_many if one == kind]:
+            if ids := [id_ for one, id_ in deleted if one == kind]:
                 await self._store.service.write(CommandKind.ACCESS_DELETE, [kind, ids])
-        others = [key for key, digest in theirs.items() if ours.get(key) != digest]
-        for start in range(0, len(others), RECORDS_MAX):
-            keys = [list(key) for key in others[start : start + RECORDS_MAX]]
-            found = await self._ask(RECORDS, keys, timeout_s=TIMEOUT_S)
+        changed = [key for key, digest in remote.items() if local.get(key) != digest]
+        for start in range(0, len(changed), RECORDS_MAX):
+            keys = [list(key) for key in changed[start : start + RECORDS_MAX]]
+            found = await self._call_primary(RECORDS, keys, timeout_s=TIMEOUT_S)
             await self._write(part, found)
         return index
 

@@ -18,7 +18,7 @@ from svcmesh.lib.loop.threads import in_thread
 
 logger = logging.getLogger("agent")
 
-LOOK_S: Final = 10.0
+POLL_S: Final = 10.0
 """Interval between address checks while no other agent is reachable."""
 
 
@@ -26,7 +26,7 @@ async def moved(is_alone: Callable[[], bool], config: Callable[[], AgentConfig])
     """Return once the host's address has changed and no other agent is reachable."""
     address = ""
     while not address:
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
         if is_alone():
             address = await in_thread(partial(new_address, config()))
     logger.warning(
@@ -45,8 +45,8 @@ def new_address(
 
     Reloads the configuration, so it blocks on I/O.
     """
-    here = {str(one.ip) for one in addresses_of_host() if one.is_forwardable}
-    if config.advertise_addr in here:
+    current = {str(address.ip) for address in addresses_of_host() if address.is_forwardable}
+    if config.advertise_addr in current:
         return ""
     try:
         fresh = load_config(
@@ -59,4 +59,4 @@ def new_address(
         return ""  # A restart would fail.
     # Do not restart if the files were edited: that would apply changes prematurely.
     is_same = fresh.values == config.values
-    return fresh.advertise_addr if is_same and fresh.advertise_addr in here else ""
+    return fresh.advertise_addr if is_same and fresh.advertise_addr in current else ""

@@ -134,7 +134,7 @@ class Agent:
         """Whether the agent stopped in order to be restarted."""
         self._leaving: asyncio.Task[None] | None = None
         self._tasks = BackgroundTasks()
-        self._in_force, self._data_dir = CurrentConfig(config), data_dir
+        self._current, self._data_dir = CurrentConfig(config), data_dir
         name, datacenter = config.node_name, config.datacenter
 
         self.metrics = Metrics(self.counters, now_utc=time.time())
@@ -159,7 +159,7 @@ class Agent:
 
         # RPC and the WAN pool.
         self._calls = AgentRpc(
-            self._in_force, tls, lan.pool, known_servers=lambda: self.store.known_servers()
+            self._current, tls, lan.pool, known_servers=lambda: self.store.known_servers()
         )
         calls = self._calls.pool
         self.wan = wan = _wan(config, disk, own, lan, catalog, calls)
@@ -226,12 +226,12 @@ class Agent:
         self.mesh = mesh_of(config, store, access.to_servers, disk, tls, self.guest)
 
         # Remote commands, sent and received.
-        carrier = CommandExecutor(local, self.judge, node_name=name)
+        executor = CommandExecutor(local, self.judge, node_name=name)
         self.errands = Delivery(
-            carrier, calls, servers.alive, self.judge, node_name=name, is_server=config.server
+            executor, calls, servers.alive, self.judge, node_name=name, is_server=config.server
         )
-        self._fetcher = CommandPoller(
-            carrier, calls, servers.addresses, access.act_as_agent, Random(), node_name=name
+        self._command_poller = CommandPoller(
+            executor, calls, servers.addresses, access.act_as_agent, Random(), node_name=name
         )
 
         # Prepared queries and DNS.
@@ -264,8 +264,8 @@ class Agent:
             self.changes, view, self.readiness, node=name, folder=data_dir.root
         )
         self.consistency = CatalogConsistency(catalog.replica, view, clock=time.monotonic)
-        asked = None if config.server else servers.addresses
-        standings = DcHealthTable(wan, calls, datacenter=datacenter, asked=asked)
+        server_addresses = None if config.server else servers.addresses
+        dc_health = DcHealthTable(wan, calls, datacenter=datacenter, asked=server_addresses)
         self._facts = DiagnosticsCollector(
             node=name,
             data_dir=data_dir.root,
@@ -284,11 +284,11 @@ class Agent:
             pool=lambda: pool_facts(lan, self._wan_pool, catalog),
             dns=lambda: None if self._dns is None else self._dns.facts(),
             mesh=lambda: mesh_facts(self.mesh, has_access_control=self.judge is not None),
-            datacenters=standings.all,
+            datacenters=dc_health.all,
             services=local.running.service_records,
         )
         self._denied_backups = DeniedBackups(lan.pool.set_tag)
-        self._contact = ConnectivityMonitor(
+        self._connectivity = ConnectivityMonitor(
             calls,
             store.missed_servers,
             announce=lambda why: lan.pool.set_tag(CUT_OFF_TAG, why),
@@ -296,7 +296,7 @@ class Agent:
             rng=Random(),
         )
         self.logs = LogStreams()
-        self._measuring = MetricsRuntime(self.metrics)
+        self._metrics_runtime = MetricsRuntime(self.metrics)
 
         # The HTTP API and the RPC methods.
         page = Page().answer if config.ui_config.enabled else None
@@ -306,7 +306,7 @@ class Agent:
         names = RemoteDnsEndpoint(
             view, is_ready=lambda: catalog.is_ready, rng=Random(), judge=self.judge
         )
-        for_others = {
+        remote_methods = {
             forwarding.METHOD: self._http.serve_datacenter,
             leader.PRIMARY: self._http.serve_secondary,
             **(
@@ -318,11 +318,11 @@ class Agent:
             **QueryMethods(queries, lambda: catalog.is_ready).methods,
             **names.methods,
         }
-        self._serving = RemoteServing(remote, for_others)
+        self._serving = RemoteServing(remote, remote_methods)
         self.offers: Offers = {
             **store.methods,
             **wan.methods,
-            **standings.methods,
+            **dc_health.methods,
             **self._serving.methods,
             leader.METHOD: RpcMethod(self._http.serve_agent, AllowedCallers.ALL),
             **access.methods,
@@ -343,7 +343,7 @@ class Agent:
             self._integrations,
         )
         self.reloading: Reloading = Reloading(
-            self._in_force, appliers=appliers.by_setting(), apply_files=appliers.apply_files
+            self._current, appliers=appliers.by_setting(), apply_files=appliers.apply_files
         )
 
     # -- starting and stopping --------------------------------------------------------------
@@ -380,23 +380,23 @@ class Agent:
         shared = shared_records(config, self.store, self.remote, self.judge)
         for work in chain(self._access.work(), self.mesh.work(), shared):
             self._tasks.spawn(work)
-        if (of_access := self._facts.access_at_once()) is not None:
+        if (acl_facts := self._facts.access_at_once()) is not None:
             from svcmesh.diagnostics.detectors.acl import access_problems
             from svcmesh.diagnostics.problems import sentence
 
-            for problem in access_problems(of_access, ResultFilter(EVERYTHING), config.node_name):
+            for problem in access_problems(acl_facts, ResultFilter(EVERYTHING), config.node_name):
                 logger.warning("%s", sentence(problem))
         self._tasks.spawn(self.remote.run())
         if not config.server:
-            self._tasks.spawn(self._fetcher.run())
+            self._tasks.spawn(self._command_poller.run())
         if self._dns is not None:
             await self._dns.start()
         if self.guest is not None:
-            self.guest.start(self._be_in_wan)
+            self.guest.start(self._set_wan_membership)
         await self._start_http()
         for integration in self._integrations:
             await integration.start()
-        self._measuring.start()
+        self._metrics_runtime.start()
         try:
             await self._joining.join_at_start(config)
         except JoinError as error:
@@ -405,13 +405,13 @@ class Agent:
         self._tasks.spawn(keep_told(self._joining.has_searched))
         self._watches.run(config)
         if config.auto_reload_config:
-            self._tasks.spawn(reload_on_change(self._in_force, self.reloading))
+            self._tasks.spawn(reload_on_change(self._current, self.reloading))
         self._own.start(lambda: self.view.index)
         self._history.start()
-        self._tasks.spawn(self._follow_host())
-        self._tasks.spawn(self._keep_coordinates())
+        self._tasks.spawn(self._restart_on_address_change())
+        self._tasks.spawn(self._refresh_coordinates())
         self._tasks.spawn(self._facts.count_minutes())
-        self._tasks.spawn(self._contact.keep_told())
+        self._tasks.spawn(self._connectivity.keep_told())
 
     async def close(self) -> None:
         """Stop serving, release sockets and the data directory, and cancel a leave in progress."""
@@ -424,9 +424,9 @@ class Agent:
             for part in self._parts():
                 ending.push_async_callback(part.close)
             ending.push_async_callback(self._tasks.end)
-            ending.push_async_callback(self._retire)
+            ending.push_async_callback(self._drain)
 
-    async def _retire(self) -> None:
+    async def _drain(self) -> None:
         """Transfer Raft leadership, and let in-flight RPCs from other agents finish."""
         await self.store.hand_over()
         self.errands.close()
@@ -449,19 +449,19 @@ class Agent:
         yield from self._integrations
         if self.store_move is not None:
             yield self.store_move
-        yield from (self._http, self._measuring, self._watches, self._history)
+        yield from (self._http, self._metrics_runtime, self._watches, self._history)
 
     def _publish(self) -> None:
         """Publish this node, with its persisted and configured services and checks."""
         config, catalog = self.config, self.catalog
-        kept = load_kept(self._data_dir)
+        persisted = load_kept(self._data_dir)
         catalog.member_alive(config.node_name, self.node_id, is_peer=True)
         catalog.put_own(node_record(config))
         if config.server:
             catalog.put_own(server_record(config))
         for warning in self._data_dir.warnings:
             logger.error("data_dir: %s", warning)
-        self.local.load(kept, config.services, config.checks)
+        self.local.load(persisted, config.services, config.checks)
 
     async def _start_http(self) -> None:
         addresses = http_listeners(self.config)
@@ -496,7 +496,7 @@ class Agent:
             wait_s = restart_wait_s(self.config, is_managed=is_managed())
             await self._joining.ask_to_wait(wait_s)
 
-    async def _follow_host(self) -> None:
+    async def _restart_on_address_change(self) -> None:
         await moved(lambda: self.readiness.is_alone, lambda: self.config)
         self.begins_anew = True
         self._stop(None)
@@ -505,7 +505,7 @@ class Agent:
         self.failure = self.failure or failure
         self.stopped.set()
 
-    async def _be_in_wan(self, is_in: bool) -> None:
+    async def _set_wan_membership(self, is_in: bool) -> None:
         """Join or leave the WAN pool. Servers stay out of it while Consul is authoritative."""
         if self._wan_pool is None or self._wan_pool.pool.is_started is is_in:
             return
@@ -515,7 +515,7 @@ class Agent:
         await self._wan_pool.start()
         self._joining.retry_join_wan(self.config)
 
-    async def _keep_coordinates(self) -> None:
+    async def _refresh_coordinates(self) -> None:
         while True:
             await next_tick(PICTURE_S)
             self.coordinates.refresh()
@@ -557,7 +557,7 @@ class Agent:
     @property
     def config(self) -> AgentConfig:
         """The current configuration. A reload replaces it."""
-        return self._in_force.config
+        return self._current.config
 
     def _failures(self) -> Mapping[str, str]:
         """Return the configured features that are currently failing, each with its error."""

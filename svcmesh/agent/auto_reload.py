@@ -15,7 +15,7 @@ from svcmesh.lib.phrases import first_of
 
 logger = logging.getLogger("agent")
 
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """Polling interval.
 
 A change is loaded once two polls in a row agree, because related files may be written one after
@@ -27,37 +27,37 @@ GONE_LOOKS: Final = 60
 Reloading would deregister their services, but a deployment may be about to rewrite the files, or a
 mount may be briefly unavailable.
 """
-RETRY_LOOKS: Final = 10
+RETRY_POLLS: Final = 10
 """Polls between attempts to repeat a failed reload. Its cause may lie outside the watched files,
 such as a certificate that the new configuration refers to and that does not exist yet."""
 NAMES_MAX: Final = 3
 
 
 async def reload_on_change(
-    in_force: CurrentConfig, reloading: Reloading, *, look_s: float = LOOK_S
+    current: CurrentConfig, reloading: Reloading, *, look_s: float = POLL_S
 ) -> None:
     """Poll the configuration and TLS files, and reload when they change. Runs until cancelled."""
-    known = seen = in_force.config.origin.stamps
-    looks = 0
+    known = seen = current.config.origin.stamps
+    stable_polls = 0
     while True:
         await asyncio.sleep(look_s)
-        before, seen = seen, await in_thread(partial(stamps, in_force.config))
-        looks = looks + 1 if seen == before else 0
+        before, seen = seen, await in_thread(partial(stamps, current.config))
+        stable_polls = stable_polls + 1 if seen == before else 0
         # Ignore paths that the configuration no longer refers to.
         old = {stamp for path in seen for stamp in known.get(path, ())}
         new = {stamp for path in seen for stamp in seen[path]}
-        is_retry = new == old and bool(reloading.facts.refusal) and looks >= RETRY_LOOKS
-        if not is_retry and (new == old or not looks):
+        is_retry = new == old and bool(reloading.facts.refusal) and stable_polls >= RETRY_POLLS
+        if not is_retry and (new == old or not stable_polls):
             continue
-        if new < old and looks < GONE_LOOKS:
-            if looks == 1:
+        if new < old and stable_polls < GONE_LOOKS:
+            if stable_polls == 1:
                 gone = first_of(sorted(stamp.path for stamp in old - new), NAMES_MAX)
                 logger.warning(
                     "reload: %s missing; its definitions will be removed in a minute", gone
                 )
             continue
         # The baseline predates the reload, so a file written during it triggers another one.
-        known, looks = seen, 0
+        known, stable_polls = seen, 0
         # The reload logs its own errors.
         with suppress(ConfigError):
             await reloading.reload(is_retry=is_retry)

@@ -58,10 +58,10 @@ def guest_of(
         members=lan.pool.present_count,
         expect_nobody=partial(catalog.expect_nobody, any_more=True),
     )
-    counting = ActiveStoreTracker(
+    active_store = ActiveStoreTracker(
         ActiveStore.CONSUL if at_start.consul.is_guest else ActiveStore.SVCMESH
     )
-    return Coexistence(at_start, counting, agent, tls.consul_rules, lan)
+    return Coexistence(at_start, active_store, agent, tls.consul_rules, lan)
 
 
 def failover_of(

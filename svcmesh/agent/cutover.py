@@ -31,7 +31,7 @@ from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.store.cutover.cutover_state import COUNTS_FILE, COUNTS_TAG, NOTHING_SAID, CutoverState
 from svcmesh.store.store import ConsistentStore
 
-LOOK_S: Final = 0.1
+DEBOUNCE_S: Final = 0.1
 """Delay before processing membership changes, which arrive in bursts while a pool forms."""
 
 
@@ -44,7 +44,7 @@ class Cutover:
     def __init__(
         self,
         config: Callable[[], AgentConfig],
-        counting: ActiveStoreTracker,
+        active_store: ActiveStoreTracker,
         data_dir: DataDir,
         disk: GroupCommitter,
         lan: LanPool,
@@ -59,15 +59,15 @@ class Cutover:
         Raises:
             StorageError: The data directory cannot be read.
         """
-        self._name, self._counting, self._disk = config().node_name, counting, disk
+        self._name, self._active_store, self._disk = config().node_name, active_store, disk
         self._config, self._lan, self._store, self._tls = config, lan, store, tls
         self._responder = SurveyResponder(lambda: lan.pool.gossip, self._report)
         self._tasks = BackgroundTasks()
-        self._looking = Coalesced(self._look, delay_s=LOOK_S)
-        counting.begin(data_dir.load(COUNTS_FILE, _read_word) or NOTHING_SAID)
-        self._mover = None
+        self._member_scan = Coalesced(self._look, delay_s=DEBOUNCE_S)
+        active_store.begin(data_dir.load(COUNTS_FILE, _decode_state) or NOTHING_SAID)
+        self._coordinator = None
         if store.server is not None:
-            self._mover = CutoverCoordinator(
+            self._coordinator = CutoverCoordinator(
                 CutoverContext(
                     config,
                     store.server,
@@ -81,12 +81,14 @@ class Cutover:
                     lambda nodes: survey(lan.pool.gossip, nodes),
                 )
             )
-        self.calls = CutoverRpc(store.forwarder, self._mover, counting.force, self._missing)
+        self.calls = CutoverRpc(
+            store.forwarder, self._coordinator, active_store.force, self._no_leader_reason
+        )
 
     @property
     def methods(self) -> Offers:
         """The cutover RPC methods that this agent serves. Empty on a client agent."""
-        if self._mover is None:
+        if self._coordinator is None:
             return {}
         return {
             # The Consul servers authorize the token in the request.
@@ -99,23 +101,23 @@ class Cutover:
 
         Call after gossip starts.
         """
-        self._lan.listen(self._looking.soon)
+        self._lan.listen(self._member_scan.soon)
         self._lan.on_query = self._responder.handle
-        self._tasks.spawn(self._counting.run(self._ask, self._save, self._tell))
-        if self._mover is not None:
-            self._mover.start()
+        self._tasks.spawn(self._active_store.run(self._query_servers, self._save, self._advertise))
+        if self._coordinator is not None:
+            self._coordinator.start()
 
     async def close(self) -> None:
         """Stop all cutover tasks."""
-        self._looking.close()
+        self._member_scan.close()
         self._lan.on_query = lambda _query: None
         await self._responder.close()
-        if self._mover is not None:
-            await self._mover.close()
+        if self._coordinator is not None:
+            await self._coordinator.close()
         await self._tasks.end()
-        self._counting.close()
+        self._active_store.close()
 
-    async def _missing(self) -> str | None:
+    async def _no_leader_reason(self) -> str | None:
         """Return why the svcmesh servers have no leader, or None if no reason is known."""
         if (why := missing_store(self._lan.members())) is not None:
             return why
@@ -135,22 +137,22 @@ class Cutover:
             faults.append(f"cannot reach svcmesh servers ({why}): run `svcmesh doctor` on the node")
         return AgentReport(config.server, protections(config), tuple(faults))
 
-    async def _ask(self, known: CutoverState, is_held: bool) -> CutoverState:
+    async def _query_servers(self, known: CutoverState, is_held: bool) -> CutoverState:
         return await self._store.attendance.ask(self._name, known, is_held=is_held)
 
-    async def _save(self, word: CutoverState) -> bool:
+    async def _save(self, state: CutoverState) -> bool:
         try:
-            await self._disk.commit({COUNTS_FILE: word.pack().encode()})
+            await self._disk.commit({COUNTS_FILE: state.pack().encode()})
         except StorageError:
             return False
         return True
 
-    def _tell(self, word: CutoverState) -> None:
-        self._lan.pool.set_tag(COUNTS_TAG, word.pack())
+    def _advertise(self, state: CutoverState) -> None:
+        self._lan.pool.set_tag(COUNTS_TAG, state.pack())
 
     def _look(self) -> None:
-        self._counting.hear({CutoverState.of(one.tags) for one in self._lan.members()})
+        self._active_store.hear({CutoverState.of(member.tags) for member in self._lan.members()})
 
 
-def _read_word(raw: bytes) -> CutoverState:
+def _decode_state(raw: bytes) -> CutoverState:
     return CutoverState.unpack(raw.decode("ascii"))

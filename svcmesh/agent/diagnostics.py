@@ -59,7 +59,7 @@ T = TypeVar("T")
 
 ALONE: Final = MemberSummary()
 """Placeholder for callers that have not scanned the member table."""
-UNSEEN: Final = "cannot collect diagnostics for %s"
+COLLECT_FAILED: Final = "cannot collect diagnostics for %s"
 HEALTH_S: Final = 2.0
 """Timeout for fetching server health from the leader."""
 MINUTE_S: Final = 60.0
@@ -85,7 +85,9 @@ async def store_facts(store: ConsistentStore, guest: "Coexistence | None") -> St
     said, unreached, health = await asyncio.gather(
         store.problems(), store.unreached(), _health(store)
     )
-    leader = next((one["name"] for one in health.get("servers", ()) if one["is_leader"]), "")
+    leader = next(
+        (server["name"] for server in health.get("servers", ()) if server["is_leader"]), ""
+    )
     return replace(
         found,
         has_leader=True,
@@ -181,10 +183,10 @@ class DiagnosticsCollector:
         self.access.act_as_agent()
         census = await in_turns(take_census(self.lan.members()))
         store, access, host, datacenters = await asyncio.gather(
-            _if_possible(store_facts(self.store, self.guest), "the store"),
-            _if_possible(self._access(census), "ACLs"),
-            _if_possible(self._measured_host(), "the host"),
-            _if_possible(self.datacenters(), "datacenters"),
+            _try_collect(store_facts(self.store, self.guest), "the store"),
+            _try_collect(self._access(census), "ACLs"),
+            _try_collect(self._measured_host(), "the host"),
+            _try_collect(self.datacenters(), "datacenters"),
         )
         return Facts(
             node=self.node,
@@ -192,17 +194,17 @@ class DiagnosticsCollector:
             census=census,
             store=store,
             access=access,
-            agent=_at_once(self.of_agent, "the agent"),
-            pool=_at_once(self.pool, "the gossip pool"),
+            agent=_try_collect_sync(self.of_agent, "the agent"),
+            pool=_try_collect_sync(self.pool, "the gossip pool"),
             host=host,
             datacenters=datacenters or (),
-            dns=_at_once(self.dns, "DNS"),
-            certificates=_at_once(self._certificates, "certificates") or (),
-            config=_at_once(self.reloading, "the configuration"),
-            hardening=_at_once(self.hardening, "security settings"),
-            failures=_at_once(self.failures, "agent components") or {},
-            agreement=_at_once(self.consistency.report, "catalog consistency"),
-            mesh=_at_once(self.mesh, "the service mesh"),
+            dns=_try_collect_sync(self.dns, "DNS"),
+            certificates=_try_collect_sync(self._certificates, "certificates") or (),
+            config=_try_collect_sync(self.reloading, "the configuration"),
+            hardening=_try_collect_sync(self.hardening, "security settings"),
+            failures=_try_collect_sync(self.failures, "agent components") or {},
+            agreement=_try_collect_sync(self.consistency.report, "catalog consistency"),
+            mesh=_try_collect_sync(self.mesh, "the service mesh"),
             is_snapshot_agent_unregistered=is_unregistered(self.services()),
         )
 
@@ -224,11 +226,11 @@ class DiagnosticsCollector:
         )
 
     async def _access(self, census: MemberSummary) -> AclFacts | None:
-        facts, judge = self.access_at_once(census), self.access.judge
-        if facts is None or judge is None:
+        facts, resolver = self.access_at_once(census), self.access.judge
+        if facts is None or resolver is None:
             return None
-        left_s, now_utc = await judge.own_left_s(), time.time()
-        copying = await _if_possible(self.access.failing_copy(), "ACL replication")
+        left_s, now_utc = await resolver.own_left_s(), time.time()
+        copying = await _try_collect(self.access.failing_copy(), "ACL replication")
         return replace(
             facts,
             failing_copy=copying,
@@ -255,7 +257,7 @@ class DiagnosticsCollector:
 
     def _certificates(self) -> list[CertificateFacts]:
         """Return the expiry of this agent's certificates and of those presented by servers."""
-        ours = [
+        local = [
             CertificateFacts(
                 self.node,
                 f"{'its CA certificate' if one.is_authority else 'its certificate'} ({one.path})",
@@ -264,7 +266,7 @@ class DiagnosticsCollector:
             for one in self.tls.certificates
         ]
         ends = self.calls.certificate_ends()
-        return ours + [
+        return local + [
             CertificateFacts(one.name, "its certificate", datetime.fromtimestamp(end_utc, tz=UTC))
             for one in self.store.known_servers()
             if one.name != self.node and (end_utc := ends.get(one.address)) is not None
@@ -283,19 +285,19 @@ class DiagnosticsCollector:
         return self._host
 
 
-async def _if_possible(facts: Awaitable[T], subject: str) -> T | None:
+async def _try_collect(facts: Awaitable[T], subject: str) -> T | None:
     try:
         return await facts
     except Exception:
         # Diagnostics matter most when something fails unexpectedly, so keep the other facts.
-        logger.exception(UNSEEN, subject)
+        logger.exception(COLLECT_FAILED, subject)
         return None
 
 
-def _at_once(look: Callable[[], T], subject: str) -> T | None:
+def _try_collect_sync(collect: Callable[[], T], subject: str) -> T | None:
     """Return the result of `collect`, or log its exception and return None."""
     try:
-        return look()
+        return collect()
     except Exception:
-        logger.exception(UNSEEN, subject)
+        logger.exception(COLLECT_FAILED, subject)
         return None

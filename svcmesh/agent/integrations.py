@@ -49,7 +49,7 @@ def integrations(
     `remote_names` resolves services in other datacenters, and is None if DNS is disabled. `tls` is
     the TLS context for xDS clients.
     """
-    config, judge, readiness = agent.config, agent.judge, agent.readiness
+    config, resolver, readiness = agent.config, agent.judge, agent.readiness
 
     def bounds() -> ConnectionBounds:
         return ConnectionBounds(
@@ -68,17 +68,17 @@ def integrations(
 
             external = ConsulXdsCatalog(guest.reads)
         view = agent.view
-        instances = Instances(config, view, judge, readiness, agent.queries, others, external)
+        instances = Instances(config, view, resolver, readiness, agent.queries, others, external)
         endpoints = ServiceEndpoints(config, view, instances)
         proxies = Proxies(
-            agent.local.running, view, agent.mesh, judge, instances, node_name=config.node_name
+            agent.local.running, view, agent.mesh, resolver, instances, node_name=config.node_name
         )
         yield XdsServer(config, endpoints, agent.metrics, bounds(), tls, proxies)
     if config.ports.eureka > 0:
         from svcmesh.integrations.eureka.server import EurekaServer
 
         yield EurekaServer(
-            config, agent.view, agent.local, judge, agent.metrics, readiness, bounds()
+            config, agent.view, agent.local, resolver, agent.metrics, readiness, bounds()
         )
     if config.docker.socket:
         from svcmesh.integrations.docker.containers import Placement
@@ -90,4 +90,4 @@ def integrations(
             uses_internal=config.docker.internal,
             is_explicit=config.docker.explicit,
         )
-        yield ContainerFollower(config.docker.socket, agent.local, place, judge)
+        yield ContainerFollower(config.docker.socket, agent.local, place, resolver)

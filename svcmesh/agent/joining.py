@@ -32,9 +32,9 @@ class Joining:
     ) -> None:
         """`wan` is None on client agents and if WAN gossip is disabled."""
         self._lan, self._all_wan, self._give_up = lan, wan, give_up
-        self._has_whom = lan.knew_others or bool(config.retry_join or config.start_join)
+        self._has_peers = lan.knew_others or bool(config.retry_join or config.start_join)
         """Whether there are join addresses or previously known peers to look for."""
-        self._began_at = asyncio.get_running_loop().time()
+        self._started_at = asyncio.get_running_loop().time()
 
     @property
     def _wan(self) -> WanPool | None:
@@ -48,9 +48,9 @@ class Joining:
         A server does not bootstrap before then, because it may belong to a Raft cluster whose state
         it has lost.
         """
-        if not self._has_whom or self._lan.joiner.has_answer:
+        if not self._has_peers or self._lan.joiner.has_answer:
             return True
-        waited_s = asyncio.get_running_loop().time() - self._began_at
+        waited_s = asyncio.get_running_loop().time() - self._started_at
         # Previously known peers are found by gossip, without an explicit join.
         return self._lan.pool.present_count() > 1 or waited_s >= UNANSWERED_S
 

@@ -21,7 +21,7 @@ from svcmesh.store.store import ConsistentStore
 if TYPE_CHECKING:
     from svcmesh.migration.coexistence.coexistence import Coexistence
 
-LOOK_S: Final = 60.0
+CA_WAIT_S: Final = 60.0
 """Timeout of each blocking wait for the CA to exist."""
 
 
@@ -74,14 +74,18 @@ def shared_records(
     if not primary:
         yield write_missing(store.mesh, config.entries)
     else:
-        copier = MeshReplicator(store.mesh, remote, judge, primary=primary, datacenter=datacenter)
-        yield _copy(copier, store.mesh, is_enabled=config.connect.enabled)
+        replicator = MeshReplicator(
+            store.mesh, remote, judge, primary=primary, datacenter=datacenter
+        )
+        yield _replicate_when_enabled(replicator, store.mesh, is_enabled=config.connect.enabled)
 
 
-async def _copy(copier: MeshReplicator, store: MeshStore, *, is_enabled: bool) -> None:
+async def _replicate_when_enabled(
+    replicator: MeshReplicator, store: MeshStore, *, is_enabled: bool
+) -> None:
     while not (is_enabled or store.table.authority is not None):
-        await wait_for(store, lambda table: table.authority is not None, wait_s=LOOK_S)
-    await copier.run()
+        await wait_for(store, lambda table: table.authority is not None, wait_s=CA_WAIT_S)
+    await replicator.run()
 
 
 def mesh_facts(mesh: Mesh, *, has_access_control: bool) -> MeshFacts:

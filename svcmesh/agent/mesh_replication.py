@@ -44,8 +44,8 @@ CERTIFY: Final = "mesh.certify"
 TIMEOUT_S: Final = 10.0
 RETRY_S: Final = 5.0
 PAUSE_S: Final = 0.5
-NEEDS: Final = RequiredAccess(Resource.OPERATOR, AccessLevel.WRITE)
-TO_COPY: Final = "service mesh replication to another datacenter"
+REQUIRED_ACCESS: Final = RequiredAccess(Resource.OPERATOR, AccessLevel.WRITE)
+OPERATION: Final = "service mesh replication to another datacenter"
 """Describes the operation in the log line of a denial."""
 
 Methods = Mapping[str, Callable[[Body, float], Awaitable[Body]]]
@@ -54,8 +54,8 @@ Methods = Mapping[str, Callable[[Body, float], Awaitable[Body]]]
 class PrimaryMesh:
     """Serves mesh records and signs intermediate CAs for secondary datacenters."""
 
-    def __init__(self, store: MeshStore, offer: MeshEndpoint, judge: AclResolver | None) -> None:
-        self._store, self._offer, self._judge = store, offer, judge
+    def __init__(self, store: MeshStore, endpoint: MeshEndpoint, judge: AclResolver | None) -> None:
+        self._store, self._endpoint, self._resolver = store, endpoint, judge
 
     @property
     def methods(self) -> Methods:
@@ -67,7 +67,7 @@ class PrimaryMesh:
         await self._check(secret)
         edition: Edition = (index, changed_ms)
         try:
-            await self._offer.authority()
+            await self._endpoint.authority()
         except SvcmeshError as error:
             raise RpcError("unsigned", str(error)) from error
         await wait_for(self._store, lambda table: table.edition != edition, wait_s=WAIT_S)
@@ -79,14 +79,14 @@ class PrimaryMesh:
         from svcmesh.mesh.certificates import certify_authority
 
         try:
-            authority = await self._offer.authority()
+            authority = await self._endpoint.authority()
             return certify_authority(authority, key, datacenter=datacenter, now_utc=time.time())
         except SvcmeshError as error:
             raise RpcError("unsigned", str(error)) from error
 
     async def _check(self, secret: str) -> None:
-        if self._judge is not None:
-            await check_secret(self._judge, secret, NEEDS, TO_COPY)
+        if self._resolver is not None:
+            await check_secret(self._resolver, secret, REQUIRED_ACCESS, OPERATION)
 
 
 class MeshReplicator:
@@ -102,30 +102,30 @@ class MeshReplicator:
         datacenter: str,
     ) -> None:
         """`primary` names the primary datacenter, and `datacenter` the local one."""
-        self._store, self._remote, self._judge = store, remote, judge
+        self._store, self._remote, self._resolver = store, remote, judge
         self._primary, self._datacenter = primary, datacenter
 
     async def run(self) -> None:
         """Replicate until cancelled."""
-        edition, complaint = NOTHING, ""
+        version, last_error = NOTHING, ""
         while True:
             pause_s = PAUSE_S
             if self._store.leads:
                 try:
-                    edition, complaint = await self._copy(edition), ""
+                    version, last_error = await self._copy(version), ""
                 except SvcmeshError as error:
-                    edition, pause_s = NOTHING, RETRY_S
-                    if str(error) != complaint:
-                        complaint = str(error)
+                    version, pause_s = NOTHING, RETRY_S
+                    if str(error) != last_error:
+                        last_error = str(error)
                         logger.warning(
-                            "mesh replication from %s failed: %s", self._primary, complaint
+                            "mesh replication from %s failed: %s", self._primary, last_error
                         )
             else:
-                edition = NOTHING
+                version = NOTHING
             await asyncio.sleep(pause_s)
 
-    async def _ask(self, method: str, *body: object, waits_s: float = 0.0) -> Body:
-        secret = "" if self._judge is None else self._judge.tokens.get(TokenKind.REPLICATION)
+    async def _call_primary(self, method: str, *body: object, waits_s: float = 0.0) -> Body:
+        secret = "" if self._resolver is None else self._resolver.tokens.get(TokenKind.REPLICATION)
         return await self._remote.call(
             self._primary, method, [secret, *body], timeout_s=TIMEOUT_S + waits_s, waits_s=waits_s
         )
@@ -136,24 +136,24 @@ class MeshReplicator:
         Raises:
             SvcmeshError: The changes cannot be fetched or written.
         """
-        found = unpack_news_untrusted(await self._ask(COPY, *edition, waits_s=WAIT_S))
-        theirs = {key_of(one): one for one in unpack_records_untrusted(found.records)}
-        ours = await self._store.read()
-        written = [one for key, one in theirs.items() if key != AUTHORITY and _differs(ours, one)]
-        gone: list[Key] = [key for key in found.gone if ours.get(key) is not None]
+        found = unpack_news_untrusted(await self._call_primary(COPY, *edition, waits_s=WAIT_S))
+        remote = {key_of(one): one for one in unpack_records_untrusted(found.records)}
+        local = await self._store.read()
+        written = [one for key, one in remote.items() if key != AUTHORITY and _differs(local, one)]
+        deleted: list[Key] = [key for key in found.gone if local.get(key) is not None]
         if found.is_whole:
-            known = map(key_of, ours.every())
-            gone = [key for key in known if key not in theirs and key != AUTHORITY]
-        authority = theirs.get(AUTHORITY)
+            known = map(key_of, local.every())
+            deleted = [key for key in known if key not in remote and key != AUTHORITY]
+        authority = remote.get(AUTHORITY)
         if isinstance(authority, CertificateAuthority):
-            changed = await self._own(ours.authority, authority)
-            if _differs(ours, changed):
+            changed = await self._intermediate_ca(local.authority, authority)
+            if _differs(local, changed):
                 written.append(changed)
-        if written or gone:
-            await self._store.change(written, gone)
+        if written or deleted:
+            await self._store.change(written, deleted)
         return found.edition
 
-    async def _own(
+    async def _intermediate_ca(
         self, ours: CertificateAuthority | None, theirs: CertificateAuthority
     ) -> CertificateAuthority:
         """Return the local CA record, with a new intermediate if the primary's root changed."""
@@ -163,7 +163,7 @@ class MeshReplicator:
         if ours is not None and ours.intermediate and ours.roots[:1] == theirs.roots[:1]:
             return replace(changed, key=ours.key, intermediate=ours.intermediate)
         key = make_key()
-        answer = await self._ask(CERTIFY, self._datacenter, public_key(key))
+        answer = await self._call_primary(CERTIFY, self._datacenter, public_key(key))
         return replace(changed, key=key, intermediate=read_untrusted(answer, str, "mesh-certify"))
 
 

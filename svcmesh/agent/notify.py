@@ -19,9 +19,9 @@ VARIABLE: Final = "NOTIFY_SOCKET"
 LOOK_S: Final = 0.1
 RETRY_S_MAX: Final = 1.0
 """Upper limit of the retry delay, which doubles after each failed notification."""
-ASK_S: Final = 1.0
+SYSTEMCTL_TIMEOUT_S: Final = 1.0
 
-_ASK: Final = ("systemctl", "is-system-running")
+_SYSTEM_STATE_COMMAND: Final = ("systemctl", "is-system-running")
 
 logger = logging.getLogger("agent")
 
@@ -37,10 +37,10 @@ async def keep_told(is_ready: Callable[[], bool]) -> None:
         return
     while not is_ready():  # noqa: ASYNC110  # time alone may change the answer
         await asyncio.sleep(LOOK_S)
-    await _tell("READY=1")
+    await _notify("READY=1")
     every_s = watchdog_s(os.environ)
     while every_s is not None:
-        await _tell("WATCHDOG=1")
+        await _notify("WATCHDOG=1")
         await asyncio.sleep(every_s)
 
 
@@ -49,26 +49,28 @@ async def host_ends() -> bool:
     if not is_managed():
         return False
     with suppress(OSError, TimeoutError):
-        async with asyncio.timeout(ASK_S):
-            asked = await start_child(_ASK, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-            said, _ = await asked.communicate()
-        return said.strip() == b"stopping"
+        async with asyncio.timeout(SYSTEMCTL_TIMEOUT_S):
+            process = await start_child(
+                _SYSTEM_STATE_COMMAND, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+            )
+            output, _ = await process.communicate()
+        return output.strip() == b"stopping"
     return False
 
 
 def watchdog_s(environment: Mapping[str, str]) -> float | None:
     """Return the watchdog ping interval (half of `WATCHDOG_USEC`), or None if it is disabled."""
     time_us = environment.get("WATCHDOG_USEC", "")
-    is_ours = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
-    return int(time_us) / 2e6 if is_ours and time_us.isdecimal() and int(time_us) else None
+    is_this_process = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
+    return int(time_us) / 2e6 if is_this_process and time_us.isdecimal() and int(time_us) else None
 
 
-async def _tell(what: str) -> None:
+async def _notify(what: str) -> None:
     """Send a notification, retrying until it succeeds. The socket can be full during boot."""
     address = os.environ[VARIABLE]
     # An abstract address is written with an @.
     path = "\0" + address[1:] if address.startswith("@") else address
-    refusal, pause_s = "", LOOK_S
+    last_error, pause_s = "", LOOK_S
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
         sock.setblocking(False)
         while True:
@@ -76,9 +78,9 @@ async def _tell(what: str) -> None:
                 sock.sendto(what.encode(), path)
             except OSError as error:
                 why = error.strerror or str(error)
-                if why != refusal:
+                if why != last_error:
                     logger.warning("%s %s: %s; trying again", VARIABLE, address, why)
-                    refusal = why
+                    last_error = why
             else:
                 return
             await asyncio.sleep(pause_s)

@@ -25,10 +25,10 @@ from svcmesh.lib.loop.ticks import next_tick_at
 
 logger = logging.getLogger("agent")
 
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """How often to check whether a counter has advanced. Membership changes are saved immediately."""
 
-WHOLE_LOOK_S: Final = 30.0
+FULL_CHECK_S: Final = 30.0
 """How often to run a save even if no change was signaled."""
 
 SAVE_PAUSE_S: Final = 0.1
@@ -57,24 +57,26 @@ class StatePersister:
 
     def __init__(self, committer: GroupCommitter) -> None:
         self._committer = committer
-        self._kept: dict[str, bytes | None] = {}
-        self._complaints = RepeatSuppressor(REPEAT_LOG_S)
+        self._saved: dict[str, bytes | None] = {}
+        self._error_log = RepeatSuppressor(REPEAT_LOG_S)
 
     async def keep(self, wanted: Mapping[str, bytes | None]) -> bool:
         """Write the changed files in `wanted` durably. Return False if the write fails.
 
         The next call retries a failed write.
         """
-        plan = {name: one for name, one in wanted.items() if self._kept.get(name) != one}
+        plan = {
+            name: content for name, content in wanted.items() if self._saved.get(name) != content
+        }
         try:
             # Commit even an empty plan, to detect that the data directory was deleted.
             await self._committer.commit(plan)
         except StorageError as error:
-            if self._complaints.is_due(now=asyncio.get_running_loop().time()):
+            if self._error_log.is_due(now=asyncio.get_running_loop().time()):
                 logger.error("%s; the agent keeps running and will retry", error)
             return False
-        self._kept |= plan
-        if self._complaints.take_back():
+        self._saved |= plan
+        if self._error_log.take_back():
             logger.info("data_dir is writable again: no state was lost")
         return True
 
@@ -118,9 +120,9 @@ class OwnState:
         )
         self.has_left = False
         """Whether the agent left gracefully. If so, the next run does not rejoin its peers."""
-        self._keeper = StatePersister(committer)
+        self._persister = StatePersister(committer)
         self._index_reserved = self.index_start + INDEX_BLOCK
-        self._kept: object = None
+        self._saved_counters: object = None
         """The result of `_counters` at the last successful save. None if the last save failed."""
 
     def raise_epoch(self, epoch: int) -> None:
@@ -141,31 +143,35 @@ class OwnState:
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         timer: asyncio.TimerHandle | None = None
-        whole_look_at = loop.time() + WHOLE_LOOK_S
+        full_check_at = loop.time() + FULL_CHECK_S
 
-        def look() -> None:
+        def poll() -> None:
             # A timer callback is cheaper than waking the task, and usually nothing has changed.
             nonlocal timer
-            timer = loop.call_at(next_tick_at(LOOK_S, now=loop.time()), look)
-            if self._counted() != self._kept or self._needs_index() or loop.time() >= whole_look_at:
+            timer = loop.call_at(next_tick_at(POLL_S, now=loop.time()), poll)
+            if (
+                self._counters() != self._saved_counters
+                or self._needs_index()
+                or loop.time() >= full_check_at
+            ):
                 self._changed.set()
 
-        look()
+        poll()
         try:
             while True:
                 await self._changed.wait()
                 self._changed.clear()
-                whole_look_at = loop.time() + WHOLE_LOOK_S
-                began_at = loop.time()
+                full_check_at = loop.time() + FULL_CHECK_S
+                started_at = loop.time()
                 await self.save()
-                pause_s = max(SAVE_PAUSE_S, (loop.time() - began_at) / SAVE_SHARE)
+                pause_s = max(SAVE_PAUSE_S, (loop.time() - started_at) / SAVE_SHARE)
                 # Cap the pause, in case the save was slow only because the disk hung.
-                await asyncio.sleep(min(pause_s, WHOLE_LOOK_S))
+                await asyncio.sleep(min(pause_s, FULL_CHECK_S))
         finally:
             if timer is not None:
                 timer.cancel()
 
-    def _counted(self) -> list[tuple[LamportTimes, Incarnation] | None]:
+    def _counters(self) -> list[tuple[LamportTimes, Incarnation] | None]:
         """Return each pool's Lamport times and incarnation, which change without notification."""
         return [self.lan.counted(), self.wan.counted()]
 
@@ -174,7 +180,7 @@ class OwnState:
 
     async def save(self) -> None:
         """Write the current state to disk. If that fails, the next call retries."""
-        counted, self._kept = self._counted(), None
+        counted, self._saved_counters = self._counters(), None
         wanted: Plan = {"epoch": b"%d" % self.epoch}
         for pool in (self.lan, self.wan):
             wanted |= pool.plan(has_left=self.has_left)
@@ -185,8 +191,8 @@ class OwnState:
         if self._needs_index():
             reserved += INDEX_BLOCK
         wanted["index"] = b"%d" % reserved
-        if await self._keeper.keep(wanted):
-            self._index_reserved, self._kept = reserved, counted
+        if await self._persister.keep(wanted):
+            self._index_reserved, self._saved_counters = reserved, counted
 
 
 def load_node_id(data_dir: DataDir) -> str | None:
@@ -222,8 +228,8 @@ def reserve_indexes(data_dir: DataDir, *, wall_ms: int) -> int:
     which is above the indexes of earlier runs.
     """
     start = max(_number(data_dir, "index"), 1)
-    is_kept = _reserve(data_dir, "index", start + INDEX_BLOCK) and data_dir.root
-    return start if is_kept else max(start, wall_ms)
+    is_persisted = _reserve(data_dir, "index", start + INDEX_BLOCK) and data_dir.root
+    return start if is_persisted else max(start, wall_ms)
 
 
 def _reserve(data_dir: DataDir, name: str, number: int) -> bool:

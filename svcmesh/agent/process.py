@@ -55,9 +55,9 @@ def run(config: AgentConfig) -> int:
     except (OSError, SvcmeshError, GossipError, DnsServerError) as error:
         system = error if isinstance(error, OSError) else error.__cause__
         why = error.strerror if isinstance(error, OSError) else None
-        is_taken = isinstance(system, OSError) and system.errno == EADDRINUSE
-        takers = taken_ports(port_uses(config.ports)) if is_taken else []
-        _refuse("; ".join([why or str(error), *takers]))
+        is_port_in_use = isinstance(system, OSError) and system.errno == EADDRINUSE
+        port_owners = taken_ports(port_uses(config.ports)) if is_port_in_use else []
+        _report_startup_error("; ".join([why or str(error), *port_owners]))
         return refusal_status(error)
     except Exception:
         # Operators look for the cause in the log.
@@ -65,7 +65,7 @@ def run(config: AgentConfig) -> int:
         raise
 
 
-def _refuse(why: str) -> None:
+def _report_startup_error(why: str) -> None:
     # Also log the error, because stderr may not be captured.
     logger.error("Error starting agent: %s", why)
     for handler in logging.getLogger().handlers:
@@ -87,7 +87,7 @@ class _Process:
         use_small_buffers()
         data_dir = DataDir(config.data_dir, journaled=REGISTRATIONS)
         ensure_temporary_directory(config.data_dir)
-        if config.consul.data_dir is not None and not await self._take_over(data_dir):
+        if config.consul.data_dir is not None and not await self._replace_consul_agent(data_dir):
             return 0
         agent = Agent(config, data_dir)
         self._console.say(banner(agent))
@@ -101,7 +101,7 @@ class _Process:
             await agent.start()
             collector.start()
             self._console.say("==> svcmesh agent running!")
-            status = await self._until_ended(agent)
+            status = await self._run_until_stopped(agent)
         finally:
             # Restore default signal handling for the rest of the shutdown.
             for number in SIGNALS:
@@ -111,10 +111,10 @@ class _Process:
             if config.pid_file:
                 config.pid_file.unlink(missing_ok=True)
         if agent.begins_anew:
-            self._begin_anew()
+            self._restart()
         return status
 
-    def _begin_anew(self) -> NoReturn:
+    def _restart(self) -> NoReturn:
         self._console.flush()
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 -- re-executes this program
 
@@ -124,7 +124,7 @@ class _Process:
             loop.add_signal_handler(number, self._signals.put_nowait, number)
         return loop
 
-    async def _take_over(self, data_dir: DataDir) -> bool:
+    async def _replace_consul_agent(self, data_dir: DataDir) -> bool:
         """Wait for the local Consul agent to stop, then import its state, unless already done.
 
         Return False if a signal stopped the wait.
@@ -138,34 +138,34 @@ class _Process:
         if not takes_over(self._config):
             return True
         self._catch_signals()
-        successor = StandbyAgent(self._config, data_dir)
+        standby = StandbyAgent(self._config, data_dir)
         # Create a throwaway agent to report errors and load modules before Consul stops. Its log
         # lines would be misleading, so suppress them.
         logging.disable(logging.WARNING)
         try:
-            rehearsal = Agent(self._config, DataDir(None))
-            banner(rehearsal)
-            await rehearsal.close()
+            dry_run = Agent(self._config, DataDir(None))
+            banner(dry_run)
+            await dry_run.close()
         finally:
             logging.disable(logging.NOTSET)
-        told = asyncio.ensure_future(keep_told(lambda: True))
-        waiting = asyncio.ensure_future(successor.wait())
+        notifying = asyncio.ensure_future(keep_told(lambda: True))
+        waiting = asyncio.ensure_future(standby.wait())
         number = await self._next_signal(waiting)
-        told.cancel()
+        notifying.cancel()
         if number is not None:
             waiting.cancel()
-            successor.give_up()
+            standby.give_up()
             data_dir.close()
             if number is signal.SIGHUP:
                 logger.info("Caught: signal=SIGHUP. Restarting with the current configuration")
-                self._begin_anew()
+                self._restart()
             logger.info("Caught: signal=%s. Exiting; the Consul agent keeps running", number.name)
             return False
         waiting.result()
-        successor.take()
+        standby.take()
         return True
 
-    async def _until_ended(self, agent: Agent) -> int:
+    async def _run_until_stopped(self, agent: Agent) -> int:
         stopped: asyncio.Future[Any] = asyncio.ensure_future(agent.stopped.wait())
         while not stopped.done():
             number = await self._next_signal(stopped)

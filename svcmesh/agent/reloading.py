@@ -46,7 +46,7 @@ class Reloading:
 
     def __init__(
         self,
-        in_force: CurrentConfig,
+        current: CurrentConfig,
         *,
         appliers: Mapping[str, Apply],
         apply_files: Callable[[AgentConfig], Awaitable[Sequence[str]]],
@@ -54,12 +54,12 @@ class Reloading:
     ) -> None:
         unserved = set(appliers) ^ {one.path for one in SETTINGS if one.reloadable}
         assert not unserved, f"declared reloadable, or applied, but not both: {unserved}"
-        self._in_force = in_force
+        self._current = current
         self._appliers, self._apply_files, self._read = appliers, apply_files, read
         self._turn = asyncio.Lock()
         self._reloads = self._failures = 0
         self._needs_restart: tuple[str, ...] = ()
-        self._refusal, self._refused_utc = "", 0.0
+        self._last_error, self._failed_utc = "", 0.0
 
     async def reload(self, *, is_retry: bool = False) -> Reload:
         """Reread the configuration and apply the reloadable changes.
@@ -76,33 +76,33 @@ class Reloading:
     async def _reload(self, *, is_retry: bool) -> Reload:
         try:
             # Files may be on slow disks, and large.
-            found = await in_thread(partial(self._read, self._in_force.config))
-            found = replace(found, files=tuple(await self._apply_files(found.config)))
+            result = await in_thread(partial(self._read, self._current.config))
+            result = replace(result, files=tuple(await self._apply_files(result.config)))
         except ConfigError as error:
-            if is_retry and str(error) == self._refusal:
+            if is_retry and str(error) == self._last_error:
                 raise
             self._failures += 1
-            self._refusal, self._refused_utc = str(error), time.time()
+            self._last_error, self._failed_utc = str(error), time.time()
             logger.error("reload: %s; nothing has changed", error)
             raise
-        self._in_force.config = found.config
-        for apply in dict.fromkeys(self._appliers[one.setting.path] for one in found.applied):
-            apply(found.config)
+        self._current.config = result.config
+        for apply in dict.fromkeys(self._appliers[one.setting.path] for one in result.applied):
+            apply(result.config)
         self._reloads += 1
-        self._refusal = ""
-        self._needs_restart = tuple(one.setting.path for one in found.needs_restart)
+        self._last_error = ""
+        self._needs_restart = tuple(one.setting.path for one in result.needs_restart)
         slices = TimeSlicer()
         # A reload can log thousands of lines, so yield to the event loop.
-        for level, line in _lines(found):
+        for level, line in _lines(result):
             logger.log(level, "reload: %s", line)
             if slices.is_over:
                 await slices.pause()
-        return found
+        return result
 
     @property
     def facts(self) -> ConfigFacts:
         """The last reload's error, if any, and the settings that await a restart."""
-        return ConfigFacts(self._refusal, self._refused_utc, self._needs_restart)
+        return ConfigFacts(self._last_error, self._failed_utc, self._needs_restart)
 
     def stats(self) -> dict[str, object]:
         """Return the reload statistics shown by `svcmesh info`."""

@@ -25,7 +25,7 @@ from svcmesh.store.state.cluster_version import ACCESS
 
 def older_servers(servers: Iterable[KnownServer]) -> list[str]:
     """Return the alive servers whose version predates ACLs and server authentication."""
-    alive = (one for one in servers if one.presence is ServerLiveness.ALIVE)
+    alive = (server for server in servers if server.presence is ServerLiveness.ALIVE)
     return sorted(one.name for one in alive if one.store.reads < ACCESS)
 
 
@@ -36,13 +36,13 @@ class AgentRpc:
 
     def __init__(
         self,
-        in_force: CurrentConfig,
+        current: CurrentConfig,
         tls: TlsMaterial,
         pool: GossipPool,
         known_servers: Callable[[], Iterable[KnownServer]],
     ) -> None:
-        self._in_force, self._tls, self._known_servers = in_force, tls, known_servers
-        self._proofs = ServerAuthenticator(
+        self._current, self._tls, self._known_servers = current, tls, known_servers
+        self._authenticator = ServerAuthenticator(
             lambda: () if pool.keys is None else pool.keys.keys,
             can_all_prove=lambda: not self._older_servers(),
         )
@@ -58,8 +58,10 @@ class AgentRpc:
         Raises:
             ConfigError: They are unusable, or `acl.enforce` is being enabled with old servers.
         """
-        begins = config.acl.enabled and config.acl.enforce and not self._in_force.config.acl.enforce
-        if begins and (older := self._older_servers()):
+        enables_enforcement = (
+            config.acl.enabled and config.acl.enforce and not self._current.config.acl.enforce
+        )
+        if enables_enforcement and (older := self._older_servers()):
             raise ConfigError(
                 f"acl.enforce: the version on {', '.join(older)} does not support ACLs: upgrade "
                 "all servers first"
@@ -75,16 +77,16 @@ class AgentRpc:
         return [f"certificates: {one}" for one in self._tls.certificates]
 
     def _older_servers(self) -> list[str]:
-        own = self._in_force.config.node_name
+        own = self._current.config.node_name
         return older_servers(one for one in self._known_servers() if one.name != own)
 
     def _dial_rules(self) -> OutgoingTlsPolicy:
-        rules, is_server = self._tls.dial_rules(), self._in_force.config.server
-        return replace(rules, prove=self._proofs.answer) if is_server else rules
+        rules, is_server = self._tls.dial_rules(), self._current.config.server
+        return replace(rules, prove=self._authenticator.answer) if is_server else rules
 
     def _accept_rules(self) -> IncomingTlsPolicy:
-        rules, has_tokens = self._tls.accept_rules(), self._in_force.config.acl.enabled
-        return replace(rules, proofs=self._proofs.expected) if has_tokens else rules
+        rules, has_tokens = self._tls.accept_rules(), self._current.config.acl.enabled
+        return replace(rules, proofs=self._authenticator.expected) if has_tokens else rules
 
 
 # Servers without certificates authenticate each other with the gossip key.
@@ -109,14 +111,14 @@ class ServerAuthenticator:
 
     def answer(self, question: str) -> str:
         """Return the response to `challenge` using the primary key, or "" if there is no key."""
-        return next((_code(key, question) for key in self._keys()), "")
+        return next((_sign(key, question) for key in self._keys()), "")
 
     def expected(self, question: str) -> list[str]:
         """Return the valid responses, one per key. An empty list means that none is required."""
         if not self._can_all_prove():
             return []
-        return [_code(key, question) for key in self._keys()]
+        return [_sign(key, question) for key in self._keys()]
 
 
-def _code(key: bytes, question: str) -> str:
+def _sign(key: bytes, question: str) -> str:
     return hmac(key, _PURPOSE + question.encode(), sha256).hexdigest()

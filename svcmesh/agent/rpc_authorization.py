@@ -36,13 +36,13 @@ def served(offers: Offers, judge: AclResolver | None) -> Methods:
 
     If ACLs are disabled (`resolver` is None), only the restriction of server-only methods applies.
     """
-    calls = {name: one for name, one in offers.items() if isinstance(one, RpcMethod)}
+    calls = {name: method for name, method in offers.items() if isinstance(method, RpcMethod)}
     return Methods(
         {name: _guarded(judge, one) for name, one in calls.items()},
         {name: one.handler for name, one in offers.items() if isinstance(one, RpcNotification)},
         frozenset(name for name, one in offers.items() if one.takes is AllowedCallers.SERVERS),
         {
-            name: one.direct if judge is None else partial(_begin, judge, one)
+            name: one.direct if judge is None else partial(_handle_directly, judge, one)
             for name, one in calls.items()
             if one.direct is not None
         },
@@ -53,33 +53,35 @@ class _Caller:
     """Implements the `Caller` protocol for an RPC that carries an ACL token."""
 
     def __init__(self, judge: AclResolver, token: str) -> None:
-        self._judge, self._token = judge, token
-        self._bearer: ResolvedToken | None = None
+        self._resolver, self._token = judge, token
+        self._resolved: ResolvedToken | None = None
 
     async def rights(self) -> Authorizer:
         try:
-            self._bearer = await self._judge.find(self._token)
+            self._resolved = await self._resolver.find(self._token)
         except UnknownTokenError as error:
-            refused = f"denied an RPC from the agent at {CALLER.get()}"
-            self._judge.refusals.note_unknown(CALLER.get(), refused, str(error))
+            message = f"denied an RPC from the agent at {CALLER.get()}"
+            self._resolver.refusals.note_unknown(CALLER.get(), message, str(error))
             raise RpcError(REFUSED, str(error)) from error
         except AclUnavailableError as error:
             # Another server may be able to resolve the token.
             raise RpcError(NO_LEADER, str(error)) from error
-        return self._bearer.rights
+        return self._resolved.rights
 
     def check(self, need: RequiredAccess | None) -> None:
         if need is not None:
             raise RpcError(REFUSED, self.refusal(need))
 
     def refusal(self, need: RequiredAccess) -> str:
-        assert self._bearer is not None
-        return self._judge.refuse(self._bearer, need, f"an RPC from the agent at {CALLER.get()}")
+        assert self._resolved is not None
+        return self._resolver.refuse(
+            self._resolved, need, f"an RPC from the agent at {CALLER.get()}"
+        )
 
 
-def _guarded(judge: AclResolver | None, offer: RpcMethod) -> Handler:
-    handler, takes = offer.handler, offer.takes
-    if judge is None or isinstance(takes, AllowedCallers):
+def _guarded(judge: AclResolver | None, method: RpcMethod) -> Handler:
+    handler, requirement = method.handler, method.takes
+    if judge is None or isinstance(requirement, AllowedCallers):
         return handler
 
     async def guarded(body: Body, timeout_s: float) -> Body:
@@ -87,43 +89,43 @@ def _guarded(judge: AclResolver | None, offer: RpcMethod) -> Handler:
         if token is None:
             return await handler(body, timeout_s)
         if not judge.asks_others:
-            return await judged(token, body, timeout_s)
+            return await authorize_and_call(token, body, timeout_s)
         try:
-            return await decided(lambda: judged(token, body, timeout_s))
+            return await decided(lambda: authorize_and_call(token, body, timeout_s))
         except AclUnavailableError as error:
             raise RpcError(NO_LEADER, str(error)) from error
 
-    async def judged(token: str, body: Body, timeout_s: float) -> Body:
+    async def authorize_and_call(token: str, body: Body, timeout_s: float) -> Body:
         caller = _Caller(judge, token)
-        if isinstance(takes, SelfAuthorizing):
-            return await takes.handler(caller, body, timeout_s)
-        caller.check(takes(await caller.rights(), body))
+        if isinstance(requirement, SelfAuthorizing):
+            return await requirement.handler(caller, body, timeout_s)
+        caller.check(requirement(await caller.rights(), body))
         return await handler(body, timeout_s)
 
     return guarded
 
 
-def _begin(judge: AclResolver, offer: RpcMethod, body: Body, reply: Reply) -> bool:
+def _handle_directly(judge: AclResolver, method: RpcMethod, body: Body, reply: Reply) -> bool:
     """Handle an RPC without creating a task. Return False to fall back to the regular handler.
 
     This fast path requires a token that can be resolved without waiting.
     """
-    token, takes, begin = TOKEN.get(), offer.takes, offer.direct
+    token, requirement, begin = TOKEN.get(), method.takes, method.direct
     assert begin is not None
-    if token is None or isinstance(takes, AllowedCallers):
+    if token is None or isinstance(requirement, AllowedCallers):
         return begin(body, reply)
-    if judge.asks_others or isinstance(takes, SelfAuthorizing):
+    if judge.asks_others or isinstance(requirement, SelfAuthorizing):
         return False
-    if _refusal(judge, token, takes, body) is not None:
+    if _denial(judge, token, requirement, body) is not None:
         return False
     # The call may block for a long time, so authorize it again before replying.
-    return begin(body, lambda answer: reply(_refusal(judge, token, takes, body) or answer))
+    return begin(body, lambda answer: reply(_denial(judge, token, requirement, body) or answer))
 
 
-def _refusal(judge: AclResolver, token: str, missing: Missing, body: Body) -> RpcError | None:
-    bearer = judge.known(token)
-    if bearer is None:
+def _denial(judge: AclResolver, token: str, missing: Missing, body: Body) -> RpcError | None:
+    resolved = judge.known(token)
+    if resolved is None:
         return RpcError(REFUSED, NOT_FOUND)
-    need = missing(bearer.rights, body)
+    need = missing(resolved.rights, body)
     # Do not log here: a request that is denied on the fast path is denied again by `_guarded`.
-    return None if need is None else RpcError(REFUSED, denial(bearer.accessor, need))
+    return None if need is None else RpcError(REFUSED, denial(resolved.accessor, need))

@@ -94,7 +94,7 @@ def server_settings(
     from svcmesh.store.server.server import ServerSettings
 
     autopilot = config.autopilot
-    makes_token = config.acl.enabled and not config.copies_access
+    creates_token = config.acl.enabled and not config.copies_access
     return ServerSettings(
         expects=config.bootstrap_expect or int(config.bootstrap or config.dev),
         data_dir=config.data_dir,
@@ -106,7 +106,7 @@ def server_settings(
             last_contact_threshold_s=autopilot.last_contact_threshold_s,
         ),
         default_access=default_access(config),
-        management_secret=config.acl.tokens.master if makes_token else "",
+        management_secret=config.acl.tokens.master if creates_token else "",
         has_searched=joining.has_searched,
         announce=joining.announce,
         silent_s=joining.silent_s,

@@ -30,6 +30,6 @@ def refusal_status(error: Exception) -> int:
     from ssl import SSLError
 
     cause = error.__cause__
-    is_late = isinstance(cause, OSError) and not isinstance(cause, SSLError)
-    is_final = isinstance(error, ConfigError) and not is_late
-    return CONFIG_STATUS if is_final and is_managed() else 1
+    is_transient = isinstance(cause, OSError) and not isinstance(cause, SSLError)
+    is_permanent = isinstance(error, ConfigError) and not is_transient
+    return CONFIG_STATUS if is_permanent and is_managed() else 1

@@ -47,7 +47,7 @@ OUTPUT_BYTES_MAX: Final = 4096
 """Maximum amount of a handler's output to log."""
 GRACE_S: Final = 2.0
 """How long a handler command may take to exit when the agent stops."""
-ANSWER_S: Final = 30.0
+REQUEST_TIMEOUT_S: Final = 30.0
 """Timeout of a request, not counting the time that it blocks."""
 EVENTS_MAX: Final = 256
 """Undelivered events kept for a handler that is unavailable. The oldest are dropped first."""
@@ -56,12 +56,12 @@ _NEXT: Final = re.compile(r"[^\s,]")
 """Finds the start of the next value in a JSON list, or the closing bracket."""
 _text: Final = json.JSONEncoder(separators=(",", ":")).encode
 
-Note = Callable[..., None]
+ReportFailure = Callable[..., None]
 """Called with a watch's current error, or with "" or no argument to clear it."""
 
 
 async def follow(
-    watch: WatchDefinition, config: AgentConfig, handlers: BackgroundTasks, note: Note
+    watch: WatchDefinition, config: AgentConfig, handlers: BackgroundTasks, note: ReportFailure
 ) -> None:
     """Run a watch until cancelled. Handlers run in `handlers`, so they survive the cancellation."""
     access = own_access(config)
@@ -71,7 +71,7 @@ async def follow(
         return
     transport = Transport(access, decoded)
     try:
-        await _follow(watch, transport, handlers, note)
+        await _watch_loop(watch, transport, handlers, note)
     finally:
         await transport.close()
 
@@ -79,10 +79,10 @@ async def follow(
 def own_access(config: AgentConfig) -> ApiConnection | None:
     """Return the connection settings for this agent's own HTTP API, or None if it is disabled."""
     # Prefer TCP, because a Unix socket may be owned by another user.
-    places = sorted(http_listeners(config), key=lambda one: isinstance(one, UnixAddress))
-    if not places:
+    listeners = sorted(http_listeners(config), key=lambda one: isinstance(one, UnixAddress))
+    if not listeners:
         return None
-    if isinstance(first := places[0], UnixAddress):
+    if isinstance(first := listeners[0], UnixAddress):
         return parse_address(str(first))
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(first.host, first.host)  # noqa: S104 -- not bound
     files = config.tls.https
@@ -96,20 +96,20 @@ def own_access(config: AgentConfig) -> ApiConnection | None:
     )
 
 
-async def _follow(
+async def _watch_loop(
     watch: WatchDefinition,
     transport: Transport,
     handlers: BackgroundTasks,
-    note: Note,
+    note: ReportFailure,
 ) -> None:
-    question = watch.question
-    asked = BlockingQuery(
+    request = watch.question
+    query = BlockingQuery(
         transport,
-        question.path,
-        question.query,
+        request.path,
+        request.query,
         lambda answer: answer.value,
         WatchConfig(),
-        call_timeout_s=ANSWER_S,
+        call_timeout_s=REQUEST_TIMEOUT_S,
         rng=Random(),
     )
     last, before = b"", 0
@@ -119,7 +119,7 @@ async def _follow(
         try:
             # While a retry is waiting, a newer result is still delivered immediately.
             async with asyncio.timeout_at(retry_at):
-                result, index = await asked.ask()
+                result, index = await query.ask()
         except ClientClosedError:
             return
         except ClientError as error:
@@ -130,17 +130,19 @@ async def _follow(
             pass
         else:
             note(failure)
-            if question.is_event:
+            if request.is_event:
                 result = events_after(result, before)
             before = index
-            if question.is_event and (result or not last):
+            if request.is_event and (result or not last):
                 result = undelivered = [*undelivered, *(result or ())][-EVENTS_MAX:]
-            body = await encoded(result, question.shape)
-            is_new = bool(result) if question.is_event else body != last
+            body = await encoded(result, request.shape)
+            is_new = bool(result) if request.is_event else body != last
             if last and not is_new:
                 continue
             last = body
-        failure, is_delivered = await asyncio.shield(handlers.spawn(_hand_on(watch, last, before)))
+        failure, is_delivered = await asyncio.shield(
+            handlers.spawn(_invoke_handler(watch, last, before))
+        )
         note(failure)
         if is_delivered:
             undelivered, retry_at, delays_s = [], None, retry_delays_s()
@@ -176,7 +178,7 @@ class _ExitStatusError(ValueError):
     """A handler program ran and exited with a nonzero status."""
 
 
-async def _hand_on(watch: WatchDefinition, body: bytes, index: int) -> tuple[str, bool]:
+async def _invoke_handler(watch: WatchDefinition, body: bytes, index: int) -> tuple[str, bool]:
     """Run the handler. Return its failure, or "", and whether the result counts as delivered.
 
     An event counts as delivered once a program has run for it, whatever the exit status. Unlike

@@ -34,8 +34,8 @@ class Watches:
             self._failed.pop(watch, None)
         new = [watch for watch in dict.fromkeys(config.watches) if watch not in self._running]
         for number, watch in enumerate(new):
-            note = partial(self._note, watch)
-            work = _follow(watch, config, self._handlers, note, after_s=number * GAP_S)
+            report_failure = partial(self._set_failure, watch)
+            work = _run_watch(watch, config, self._handlers, report_failure, after_s=number * GAP_S)
             self._running[watch] = asyncio.create_task(work)
 
     @property
@@ -47,7 +47,7 @@ class Watches:
             if watch in self._failed
         }
 
-    def _note(self, watch: WatchDefinition, why: str = "") -> None:
+    def _set_failure(self, watch: WatchDefinition, why: str = "") -> None:
         if why and watch in self._running:
             self._failed[watch] = why
         else:
@@ -59,7 +59,7 @@ class Watches:
         await self._handlers.end()
 
 
-async def _follow(
+async def _run_watch(
     watch: WatchDefinition,
     config: AgentConfig,
     handlers: BackgroundTasks,

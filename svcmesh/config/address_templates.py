@@ -87,7 +87,7 @@ def _pipeline(expression: str) -> list[list[str]]:
 
 def _source(words: Sequence[str], addresses: Addresses) -> Addresses | str:
     name, *arguments = words
-    private = _ordered([one for one in addresses if _is_up(one) and one.is_private])
+    private = _ordered([address for address in addresses if _is_up(address) and address.is_private])
     public = _ordered([one for one in addresses if _is_up(one) and one.ip.is_global])
     match name, arguments:
         case "GetAllInterfaces", []:
@@ -103,7 +103,7 @@ def _source(words: Sequence[str], addresses: Addresses) -> Addresses | str:
         case "GetPublicIP" | "GetPublicIPs", []:
             found = public
         case "GetInterfaceIP" | "GetInterfaceIPs", [interface]:
-            found = _ordered(_of_interface(addresses, interface))
+            found = _ordered(_interface_addresses(addresses, interface))
         case _:
             raise _TemplateError(f"unsupported function or arguments: {' '.join(words)}")
     return " ".join(str(one.ip) for one in (found if name.endswith("s") else found[:1]))
@@ -112,7 +112,7 @@ def _source(words: Sequence[str], addresses: Addresses) -> Addresses | str:
 def _stage(words: Sequence[str], addresses: Addresses) -> Addresses | str:
     match list(words):
         case ["include", selector, wanted]:
-            return [one for one in addresses if _matches(one, selector, wanted)]
+            return [address for address in addresses if _matches(address, selector, wanted)]
         case ["exclude", selector, wanted]:
             return [one for one in addresses if not _matches(one, selector, wanted)]
         case ["sort", keys]:
@@ -149,7 +149,7 @@ def _matches(one: InterfaceAddress, selector: str, wanted: str) -> bool:
                 network = ipaddress.ip_network(wanted, strict=False)
                 return one.ip.version == network.version and one.ip in network
             case "rfc":
-                return _is_of_rfc(one, wanted)
+                return _is_in_rfc_network(one, wanted)
             case "size":
                 return one.network.prefixlen == int(wanted.removeprefix("/"))
             case "type":
@@ -174,7 +174,7 @@ def _has_flag(one: InterfaceAddress, flag: str) -> bool:
             return flag in one.flags
 
 
-def _is_of_rfc(one: InterfaceAddress, number: str) -> bool:
+def _is_in_rfc_network(one: InterfaceAddress, number: str) -> bool:
     if number == "6890":
         return not one.ip.is_global
     if number not in _PRIVATE:
@@ -187,7 +187,7 @@ def _sorted_by(addresses: Addresses, key: str) -> Addresses:
     descending = key.startswith("-")
     name = key.lstrip("+-")
     keys: dict[str, Callable[[InterfaceAddress], object]] = {
-        "address": lambda one: (one.ip.version, int(one.ip)),
+        "address": lambda address: (address.ip.version, int(address.ip)),
         "default": lambda one: not one.is_default,
         "name": lambda one: one.name,
         "network": lambda one: (one.network.version, int(one.network.network_address)),
@@ -216,8 +216,8 @@ def _attribute(one: InterfaceAddress, selector: str) -> str:
             raise _TemplateError(f"unsupported address attribute {selector!r}")
 
 
-def _of_interface(addresses: Addresses, name: str) -> Addresses:
-    return [one for one in addresses if one.name == name and one.is_forwardable]
+def _interface_addresses(addresses: Addresses, name: str) -> Addresses:
+    return [address for address in addresses if address.name == name and address.is_forwardable]
 
 
 def _is_up(one: InterfaceAddress) -> bool:
@@ -228,5 +228,9 @@ def _ordered(addresses: Addresses) -> Addresses:
     """Sort addresses: default route first, then IPv4 before IPv6, then smaller networks first."""
     return sorted(
         addresses,
-        key=lambda one: (not one.is_default, one.ip.version, one.network.num_addresses),
+        key=lambda address: (
+            not address.is_default,
+            address.ip.version,
+            address.network.num_addresses,
+        ),
     )

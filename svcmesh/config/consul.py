@@ -35,17 +35,17 @@ def resolve_consul(
         others[name] = _addresses(texts, at=at)
         if not others[name]:
             raise ConfigError(f"{at}: expected at least one server address, got none")
-    folder = values.text("consul.data_dir")
+    consul_dir = values.text("consul.data_dir")
     for path in ("consul.data_dir", "consul.token"):
         if values.text(path) and not servers:
             raise ConfigError(f"{path} has no effect without consul.servers")
-    if folder and data_dir is None:
+    if consul_dir and data_dir is None:
         raise ConfigError("consul.data_dir: cannot be used with -dev, which persists no state")
-    if folder and data_dir is not None and Path(folder).resolve() == data_dir.resolve():
+    if consul_dir and data_dir is not None and Path(consul_dir).resolve() == data_dir.resolve():
         raise ConfigError("consul.data_dir: must be a different directory from data_dir")
     return {
         "consul.servers": servers,
-        "consul.data_dir": Path(folder) if folder else None,
+        "consul.data_dir": Path(consul_dir) if consul_dir else None,
         "consul.token": values.text("consul.token"),
         "consul.datacenters": others,
     }
@@ -69,9 +69,9 @@ def _address(text: str, *, at: str) -> ConsulAddress:
     except ValueError:
         pass
     else:
-        leads_elsewhere = url.path.strip("/") or url.query or url.fragment or url.username
-        is_known = not has_scheme or url.scheme in SCHEMES
-        if is_known and host and " " not in host and port != 0 and not leads_elsewhere:
+        has_extra_parts = url.path.strip("/") or url.query or url.fragment or url.username
+        has_valid_scheme = not has_scheme or url.scheme in SCHEMES
+        if has_valid_scheme and host and " " not in host and port != 0 and not has_extra_parts:
             default = SCHEMES[url.scheme] if has_scheme else PORT
             return ConsulAddress(host, port or default, has_tls=url.scheme == "https")
     raise ConfigError(f'{at}: expected HOST:PORT or http(s)://HOST:PORT, got "{redact_url(text)}"')

@@ -29,14 +29,14 @@ class Format(StrEnum):
 
 
 _ENTRIES: Final = "configentries.bootstrap"
-_OF_PROXY: Final = ("proxy.upstreams", "proxy.expose.paths")
-_OF_SERVICE: Final = (
-    "checks", "connect.sidecarservice.checks", *_OF_PROXY,
-    *(f"connect.sidecarservice.{one}" for one in _OF_PROXY),
+_PROXY_LISTS: Final = ("proxy.upstreams", "proxy.expose.paths")
+_SERVICE_LISTS: Final = (
+    "checks", "connect.sidecarservice.checks", *_PROXY_LISTS,
+    *(f"connect.sidecarservice.{one}" for one in _PROXY_LISTS),
 )  # fmt: skip
 LISTS: Final = frozenset(
     {"services", "checks", "watches", "segments", _ENTRIES, f"{_ENTRIES}.sources"}
-).union(f"{service}.{one}" for service in ("service", "services") for one in _OF_SERVICE)
+).union(f"{service}.{one}" for service in ("service", "services") for one in _SERVICE_LISTS)
 """Paths that hold lists of objects, in lowercase and without underscores.
 
 At any other path, a list of one object is unwrapped to that object.
@@ -66,7 +66,7 @@ def read_documents(paths: Sequence[Path], forced: Format | None) -> Iterator[Doc
     """
     for path in paths:
         if os.path.isdir(path):
-            for inner in _folder(path):
+            for inner in _list_directory(path):
                 if found := forced or _format(inner):
                     yield _read(inner, found)
                 else:
@@ -123,7 +123,7 @@ def _format(path: Path) -> Format | None:
     return next((one for one in Format if path.suffix.lower() == f".{one}"), None)
 
 
-def _folder(path: Path) -> list[Path]:
+def _list_directory(path: Path) -> list[Path]:
     try:
         return files_of(path)
     except OSError as error:

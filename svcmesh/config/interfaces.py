@@ -49,11 +49,11 @@ def host_addresses() -> list[InterfaceAddress]:
     found = []
     for name, addresses in psutil.net_if_addrs().items():
         flags = frozenset(stats[name].flags.split(",")) if name in stats else frozenset()
-        for one in addresses:
+        for address in addresses:
             try:
                 # Strip the zone suffix from IPv6 addresses.
                 interface = ipaddress.ip_interface(
-                    f"{one.address.partition('%')[0]}/{_prefix(one.netmask)}"
+                    f"{address.address.partition('%')[0]}/{_prefix(address.netmask)}"
                 )
             except ValueError:
                 continue  # A MAC address.

@@ -64,7 +64,7 @@ def load_config(
         empty = ", ".join(map(str, paths))
         raise ConfigError(f"{error}; there is no .hcl or .json file in {empty}") from None
     if not (config.enable_script_checks or config.enable_local_script_checks):
-        _refuse_scripts(config)
+        _reject_script_checks(config)
     # The TLS paths are not known until now. The agent reads those files later.
     stamps |= take_stamps(tls_paths(config.tls))
     return config
@@ -91,9 +91,9 @@ def resolve(
     )
 
 
-def _refuse_scripts(config: AgentConfig) -> None:
-    of_services = [check for service in config.services for check in service.checks]
-    for check in (*config.checks, *of_services):
+def _reject_script_checks(config: AgentConfig) -> None:
+    service_checks = [check for service in config.services for check in service.checks]
+    for check in (*config.checks, *service_checks):
         if check.runs_commands:
             raise ConfigError(f'Failed to register check "{check.id}": {SCRIPTS_DISABLED}')
 
@@ -150,15 +150,15 @@ def _definitions(
     services: dict[str, ServiceDefinition] = {}
     for source in sources:
         for service in source.services:
-            there = services.get(service.id)
-            if there is not None and are_two(there, service):
+            existing = services.get(service.id)
+            if existing is not None and are_two(existing, service):
                 service = with_id(service, f"{service.id}:{service.name}")
                 warnings.append(
-                    f'service id "{there.id}" is defined for "{there.name}" and "{service.name}"; '
-                    f'the latter is registered as "{service.id}"'
+                    f'service id "{existing.id}" is defined for "{existing.name}" and '
+                    f'"{service.name}"; the latter is registered as "{service.id}"'
                 )
             if service.id in services:
-                warnings.append(_defined_again("service", service.id))
+                warnings.append(_duplicate_warning("service", service.id))
             services[service.id] = service
     ids = CheckIds()
 
@@ -171,15 +171,17 @@ def _definitions(
             )
         return found
 
-    complete = [replace(one, checks=tuple(map(own, one.checks))) for one in services.values()]
+    complete = [
+        replace(service, checks=tuple(map(own, service.checks))) for service in services.values()
+    ]
     checks: dict[str, CheckDefinition] = {}
     for source in sources:
         for check in map(own, source.checks):
             if check.id in checks:
-                warnings.append(_defined_again("check", check.id))
+                warnings.append(_duplicate_warning("check", check.id))
             checks[check.id] = check
     return tuple(complete), tuple(checks.values())
 
 
-def _defined_again(what: str, name: str) -> str:
+def _duplicate_warning(what: str, name: str) -> str:
     return f'{what} id "{name}" is defined more than once; the last definition is used'

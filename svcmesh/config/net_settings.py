@@ -14,9 +14,9 @@ def http_listeners(config: AgentConfig) -> list[Listen]:
     """Return every address on which the HTTP API listens."""
     ports = config.ports
     found: list[Listen] = [
-        UnixAddress(Path(one.removeprefix(UNIX)))
-        for one in config.http_addrs
-        if one.startswith(UNIX)
+        UnixAddress(Path(address.removeprefix(UNIX)))
+        for address in config.http_addrs
+        if address.startswith(UNIX)
     ]
     if ports.http > 0:
         found += [

@@ -56,7 +56,7 @@ require a restart.
 ## Index of settings
 """
 
-_SUBJECTS: Final[Mapping[str, str]] = {
+_SECTIONS: Final[Mapping[str, str]] = {
     "Node and agent": (
         "node_name node_id node_meta datacenter server bootstrap bootstrap_expect data_dir "
         "pid_file auto_reload_config"
@@ -106,7 +106,7 @@ equivalent command:
 | --- | --- |
 """
 
-_CONSULS: Final = """\
+_CONSUL_SETTINGS: Final = """\
 ## Supported and unsupported Consul settings
 
 An *ignored* setting logs a warning, and the agent starts. A setting is *rejected* if ignoring it
@@ -120,9 +120,15 @@ or disabled, it only logs a warning.
 
 def reference() -> str:
     """Return the Markdown of the configuration reference."""
-    clouds = "".join(f"| {name} | `exec={_in_table(line)}` |\n" for name, line in _cloud_lines())
+    clouds = "".join(f"| {name} | `exec={_escape_cell(line)}` |\n" for name, line in _cloud_lines())
     return "\n".join(
-        [_OPENING, "".join(_index()), *_sections(), _CLOUDS + clouds, _CONSULS + "".join(_rows())]
+        [
+            _OPENING,
+            "".join(_index()),
+            *_sections(),
+            _CLOUDS + clouds,
+            _CONSUL_SETTINGS + "".join(_rows()),
+        ]
     )
 
 
@@ -131,24 +137,24 @@ def _cloud_lines() -> Iterator[tuple[str, str]]:
         yield name, command.format_map(Arguments())
 
 
-def _in_table(text: str) -> str:
+def _escape_cell(text: str) -> str:
     return text.replace("|", "\\|")
 
 
 def _rows() -> Iterator[str]:
     """Yield the table rows for Consul's settings, grouping those with the same reason."""
     yield f"| All settings above, {_names(DEFINITIONS)} | supported | |\n"
-    for word, is_refused in (("ignored", False), ("**rejected**", True)):
+    for status, is_rejected in (("ignored", False), ("**rejected**", True)):
         reasons: dict[str, list[str]] = {}
         for key in FOREIGN:
-            if bool(key.instead) is is_refused:
-                reason = f"{key.about}: {key.instead}" if is_refused else key.about
+            if bool(key.instead) is is_rejected:
+                reason = f"{key.about}: {key.instead}" if is_rejected else key.about
                 reasons.setdefault(reason, []).append(key.path)
         for reason, paths in reasons.items():
-            yield f"| {_names(paths)} | {word} | {reason} |\n"
-    for what, features in (("service", SERVICE_FEATURES), ("check", CHECK_FEATURES)):
+            yield f"| {_names(paths)} | {status} | {reason} |\n"
+    for kind, features in (("service", SERVICE_FEATURES), ("check", CHECK_FEATURES)):
         for feature, keys in features.items():
-            paths = [f"{what}.{key}" for key in keys if key != "Connect"]
+            paths = [f"{kind}.{key}" for key in keys if key != "Connect"]
             yield f"| {_names(paths)} | **rejected** | {feature} are not supported: remove it |\n"
 
 
@@ -156,21 +162,21 @@ def _names(paths: Iterable[str]) -> str:
     return ", ".join(f"`{path}`" for path in paths)
 
 
-def _by_subject() -> dict[str, list[Setting]]:
+def _by_section() -> dict[str, list[Setting]]:
     """Group all settings by section title, in page order."""
-    left = {one.path: one for one in SETTINGS}
+    remaining = {one.path: one for one in SETTINGS}
     found = {}
-    for title, patterns in _SUBJECTS.items():
-        paths = [path for one in patterns.split() for path in fnmatch.filter(left, one)]
-        found[title] = [left.pop(path) for path in dict.fromkeys(paths)]
-    assert not left, f"settings without a section in {__name__}: {', '.join(left)}"
+    for title, patterns in _SECTIONS.items():
+        paths = [path for one in patterns.split() for path in fnmatch.filter(remaining, one)]
+        found[title] = [remaining.pop(path) for path in dict.fromkeys(paths)]
+    assert not remaining, f"settings without a section in {__name__}: {', '.join(remaining)}"
     return found
 
 
 def _index() -> Iterator[str]:
     """Yield the index table: one row per section, with nested settings collapsed to `block.*`."""
     yield "| Section | Settings |\n| --- | --- |\n"
-    for title, settings in _by_subject().items():
+    for title, settings in _by_section().items():
         names = dict.fromkeys(
             f"{first}.*" if rest else first
             for first, _, rest in (one.path.partition(".") for one in settings)
@@ -183,7 +189,7 @@ def _anchor(title: str) -> str:
 
 
 def _sections() -> Iterator[str]:
-    for title, settings in _by_subject().items():
+    for title, settings in _by_section().items():
         yield f"## {title}\n"
         yield from map(_entry, settings)
 

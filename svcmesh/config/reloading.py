@@ -82,9 +82,9 @@ def reload_config(
         host_name=lambda: running.node_name,
     )
     changes = [
-        SettingChange(one, one.show(before), one.show(after))
-        for one in SETTINGS
-        if (before := running.values.get(one.path)) != (after := fresh.values.get(one.path))
+        SettingChange(setting, setting.show(before), setting.show(after))
+        for setting in SETTINGS
+        if (before := running.values.get(setting.path)) != (after := fresh.values.get(setting.path))
     ]
     values = {
         one.path: value
@@ -109,7 +109,7 @@ def _definition_changes(
     before: Mapping[str, object], after: Mapping[str, object]
 ) -> DefinitionChanges:
     return DefinitionChanges(
-        added=tuple(one for one in after if one not in before),
+        added=tuple(key for key in after if key not in before),
         changed=tuple(one for one in after if one in before and before[one] != after[one]),
         removed=tuple(one for one in before if one not in after),
     )

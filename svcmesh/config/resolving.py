@@ -127,7 +127,7 @@ class Resolver:
                 f"DNS names under {CONSUL_DOMAIN} are not served because alt_domain is overridden; "
                 'set domain = "consul" if clients still query them'
             )
-        known: dict[str, object] = {
+        resolved: dict[str, object] = {
             "node_name": self._node_name(),
             "node_id": self._node_id(),
             "node_meta": self._node_meta(),
@@ -192,13 +192,13 @@ class Resolver:
             "origin": origin,
             "values": self._values.all,
         }
-        self._warn_of_shared_secrets()
+        self._warn_about_shared_secrets()
         config: AgentConfig = build(
-            AgentConfig, self._values.all, known | {"warnings": (*warnings, *self._warnings)}
+            AgentConfig, self._values.all, resolved | {"warnings": (*warnings, *self._warnings)}
         )
         if gaps := tuple(server_tls_gaps(config)):
             config = replace(config, warnings=(*config.warnings, *gaps))
-        self._check_copying(config)
+        self._check_acl_replication(config)
         # The gossip and DNS libraries validate their own settings.
         config.swim_config()
         config.swim_config_wan()
@@ -313,15 +313,17 @@ class Resolver:
 
     def _down_policy(self) -> str:
         policy = self._values.text("acl.down_policy").lower()
-        is_ours = self._values.boolean("acl.enabled") and not self._values.texts("consul.servers")
-        if policy == "allow" and is_ours:
+        uses_own_acls = self._values.boolean("acl.enabled") and not self._values.texts(
+            "consul.servers"
+        )
+        if policy == "allow" and uses_own_acls:
             self._warnings.append(
                 'acl.down_policy = "allow" has no effect: while no server is reachable, known '
                 "tokens keep their permissions and unknown tokens are denied"
             )
         return policy
 
-    def _warn_of_shared_secrets(self) -> None:
+    def _warn_about_shared_secrets(self) -> None:
         names = ("master", "agent_master", "agent", "default", "replication")
         secrets = {name: self._values.text(f"acl.tokens.{name}") for name in names}
         for name in ("master", "agent_master"):
@@ -334,7 +336,7 @@ class Resolver:
                 return
 
     @staticmethod
-    def _check_copying(config: AgentConfig) -> None:
+    def _check_acl_replication(config: AgentConfig) -> None:
         """Reject a server in a secondary datacenter that is unable to replicate ACL tokens."""
         if not (config.server and config.copies_access):
             return
@@ -466,13 +468,13 @@ class Resolver:
         """Return the watches, dropping those with script handlers if scripts are disabled."""
         if any(map(self._values.boolean, ("enable_script_checks", "enable_local_script_checks"))):
             return tuple(watches)
-        kept = tuple(one for one in watches if not isinstance(one.handler, ScriptHandler))
-        if len(kept) < len(watches):
+        allowed = tuple(watch for watch in watches if not isinstance(watch.handler, ScriptHandler))
+        if len(allowed) < len(watches):
             self._warnings.append(
                 "watches: watches that run a command have no effect without "
                 "enable_local_script_checks"
             )
-        return kept
+        return allowed
 
     # -- DNS --------------------------------------------------------------------------------
 

@@ -47,11 +47,11 @@ class Range(Struct, frozen=True, kw_only=True):
 
     def text(self, kind: Kind) -> str:
         """Describe the range for the configuration reference, such as `at least 0`."""
-        ends = {"above": self.above, "at least": self.least, "at most": self.most}
+        bounds = {"above": self.above, "at least": self.least, "at most": self.most}
         return ", ".join(
-            f"{word} {value_text(float(end) if kind is Kind.DURATION else int(end))}"
-            for word, end in ends.items()
-            if end is not None
+            f"{label} {value_text(float(bound) if kind is Kind.DURATION else int(bound))}"
+            for label, bound in bounds.items()
+            if bound is not None
         )
 
 
@@ -148,16 +148,16 @@ def group(cls: type, *, place: str = "") -> Any:  # noqa: ANN401 -- like `settin
 
 def settings_of(cls: type) -> Iterator[Setting]:
     """Yield all settings of a configuration class in order, including nested groups."""
-    for one in fields(cls):
-        if _SETTING in one.metadata:
-            yield one.metadata[_SETTING]
-        elif _GROUP in one.metadata:
-            place = one.metadata[_PLACE]
-            for inner in settings_of(one.metadata[_GROUP]):
-                yield _placed(inner, place) if place else inner
+    for attribute in fields(cls):
+        if _SETTING in attribute.metadata:
+            yield attribute.metadata[_SETTING]
+        elif _GROUP in attribute.metadata:
+            place = attribute.metadata[_PLACE]
+            for inner in settings_of(attribute.metadata[_GROUP]):
+                yield _override_of(inner, place) if place else inner
 
 
-def _placed(one: Setting, place: str) -> Setting:
+def _override_of(one: Setting, place: str) -> Setting:
     doc = f"Overrides `{one.path}` for `{place}` only."
     return structs.replace(one, path=f"{place}.{one.path}", default=None, doc=doc, aliases=())
 
@@ -169,29 +169,33 @@ def build(cls: type, values: Mapping[str, Value], known: Mapping[str, object]) -
     keyed by setting path. Fields that are not settings are looked up in `known` by name.
     """
     arguments: dict[str, object] = {}
-    for one in fields(cls):
-        declared: Setting | None = one.metadata.get(_SETTING)
-        name = declared.path if declared else one.name
+    for attribute in fields(cls):
+        declared: Setting | None = attribute.metadata.get(_SETTING)
+        name = declared.path if declared else attribute.name
         if name in known:
-            arguments[one.name] = known[name]
+            arguments[attribute.name] = known[name]
         elif declared:
-            arguments[one.name] = values[declared.path]
+            arguments[attribute.name] = values[declared.path]
         else:
             inner = known
-            if place := one.metadata[_PLACE]:
+            if place := attribute.metadata[_PLACE]:
                 start = f"{place}."
                 inner = {
                     path.removeprefix(start): value
                     for path, value in known.items()
                     if path.startswith(start)
                 }
-            arguments[one.name] = build(one.metadata[_GROUP], values, inner)
+            arguments[attribute.name] = build(attribute.metadata[_GROUP], values, inner)
     return cls(**arguments)
 
 
-def of_same_names(kind: type, held: object) -> dict[str, Any]:
+def of_same_names(kind: type, source: object) -> dict[str, Any]:
     """Return the attributes of `source` whose names match fields of the dataclass `cls`."""
-    return {one.name: getattr(held, one.name) for one in fields(kind) if hasattr(held, one.name)}
+    return {
+        attribute.name: getattr(source, attribute.name)
+        for attribute in fields(kind)
+        if hasattr(source, attribute.name)
+    }
 
 
 def merged(running: C, fresh: C) -> C:
@@ -199,12 +203,12 @@ def merged(running: C, fresh: C) -> C:
 
     Fields that are not settings, such as service definitions, come from `fresh`.
     """
-    kept: dict[str, object] = {}
-    for one in fields(running):
-        declared: Setting | None = one.metadata.get(_SETTING)
-        before = getattr(running, one.name)
+    overrides: dict[str, object] = {}
+    for attribute in fields(running):
+        declared: Setting | None = attribute.metadata.get(_SETTING)
+        before = getattr(running, attribute.name)
         if declared and not declared.reloadable:
-            kept[one.name] = before
-        elif _GROUP in one.metadata:
-            kept[one.name] = merged(before, getattr(fresh, one.name))
-    return replace(fresh, **kept)
+            overrides[attribute.name] = before
+        elif _GROUP in attribute.metadata:
+            overrides[attribute.name] = merged(before, getattr(fresh, attribute.name))
+    return replace(fresh, **overrides)

@@ -109,21 +109,23 @@ def read_flags(flags: Mapping[str, object]) -> ConfigSource:
             source.values[setting.path] = value_from_flag(
                 setting.kind, raw, flag=flag, at=setting.path
             )
-        elif foreign := FOREIGN_BY_FLAG.get(flag):
-            _judge_flag(foreign, raw, source)
+        elif unsupported := FOREIGN_BY_FLAG.get(flag):
+            _check_unsupported_flag(unsupported, raw, source)
         else:
             raise ConfigError(f"flag provided but not defined: -{flag}")
     return source
 
 
-def _judge_flag(foreign: UnsupportedSetting, raw: object, source: ConfigSource) -> None:
+def _check_unsupported_flag(
+    unsupported: UnsupportedSetting, raw: object, source: ConfigSource
+) -> None:
     values = raw if isinstance(raw, (tuple, list)) else [raw]
     for value in values:
-        if foreign.flag_is_bool:
-            value = value_from_flag(Kind.BOOLEAN, value, flag=foreign.flag, at=foreign.path)
-        if problem := foreign.error(value, name=f"-{foreign.flag}"):
+        if unsupported.flag_is_bool:
+            value = value_from_flag(Kind.BOOLEAN, value, flag=unsupported.flag, at=unsupported.path)
+        if problem := unsupported.error(value, name=f"-{unsupported.flag}"):
             raise ConfigError(problem)
-    source.warnings.append(foreign.warning(name=f"-{foreign.flag}"))
+    source.warnings.append(unsupported.warning(name=f"-{unsupported.flag}"))
 
 
 def _source(document: Document) -> ConfigSource:
@@ -141,7 +143,7 @@ def _source(document: Document) -> ConfigSource:
         f'"{key}" appears more than once in one object; only the last value is used'
         for key in document.repeated
     ]
-    source.warnings = [f"{document.name}: {one}" for one in source.warnings]
+    source.warnings = [f"{document.name}: {warning}" for warning in source.warnings]
     source.unused_tokens = [f"{document.name}: {one}" for one in source.unused_tokens]
     return source
 
@@ -172,7 +174,7 @@ class _FileReader:
                 if isinstance(raw, dict):
                     self.walk(raw, prefix=f"{path}.")
                 else:
-                    self.problems.append(f"{path}: expected one object, got {_given(raw)}")
+                    self.problems.append(f"{path}: expected one object, got {_describe_json(raw)}")
             elif path == "service":
                 self._one(raw, self._service, where=path)
             elif path == "services":
@@ -185,11 +187,11 @@ class _FileReader:
                 self._each(raw, self._watch, where=path)
             elif path == f"{ENTRIES}.bootstrap":
                 self._each(raw, self._entry, where=path)
-            elif foreign := FOREIGN_BY_PATH.get(path):
-                if problem := foreign.error(raw, name=path):
+            elif unsupported := FOREIGN_BY_PATH.get(path):
+                if problem := unsupported.error(raw, name=path):
                     self.problems.append(problem)
                 else:
-                    self.source.warnings.append(foreign.warning(name=path))
+                    self.source.warnings.append(unsupported.warning(name=path))
             else:
                 self._unknown(prefix, key, path)
 
@@ -241,7 +243,7 @@ class _FileReader:
 
     def _check(self, raw: object, *, where: str) -> None:
         self.source.checks.append(parse_check_definition(raw, where=where, strict=True))
-        self._warn_of_token(raw, where=where)
+        self._warn_about_token(raw, where=where)
 
     def _service(self, raw: object, *, where: str) -> None:
         definition = parse_service_definition(raw, where=where, strict=True)
@@ -251,20 +253,20 @@ class _FileReader:
             raise ConfigError(f"{where}.connect.sidecar_service: {error}") from None
         self.source.services.append(definition)
         self.source.warnings += definition_warnings(definition)
-        self._warn_of_token(raw, where=where)
+        self._warn_about_token(raw, where=where)
 
     def _watch(self, raw: object, *, where: str) -> None:
         self.source.watches.append(parse_watch_definition(raw, where=where))
 
     def _entry(self, raw: object, *, where: str) -> None:
-        form = DecodeOptions(where=where, takes_snake_case=True)
+        options = DecodeOptions(where=where, takes_snake_case=True)
         try:
-            self.source.entries.append(parse_entry(JsonFields(raw, form)))
+            self.source.entries.append(parse_entry(JsonFields(raw, options)))
         except (FieldError, IntentionError) as error:
             # An unsupported entry, such as one for gateways, must not prevent startup.
             self.source.warnings.append(f"{where} is ignored: {error}")
 
-    def _warn_of_token(self, raw: object, *, where: str) -> None:
+    def _warn_about_token(self, raw: object, *, where: str) -> None:
         """Warn that a definition's token is ignored, because configuration files are trusted."""
         assert isinstance(raw, dict)
         for name, value in raw.items():
@@ -275,10 +277,10 @@ class _FileReader:
                 )
             elif key in {"check", "checks"}:
                 for check in value if isinstance(value, list) else [value or {}]:
-                    self._warn_of_token(check, where=f"{where}.{key}")
+                    self._warn_about_token(check, where=f"{where}.{key}")
 
 
-def _given(raw: object) -> str:
+def _describe_json(raw: object) -> str:
     if isinstance(raw, list) and raw and all(isinstance(one, dict) for one in raw):
         return f"{len(raw)} objects"
     return json_kind(raw)

@@ -36,8 +36,8 @@ def tls_paths(tls: TlsConfig) -> list[Path]:
     """Return the certificate files, key files and CA directories that the settings refer to."""
     return [
         Path(name)
-        for one in (tls.internal_rpc, tls.https, tls.grpc)
-        for name in (one.ca_file, one.ca_path, one.cert_file, one.key_file)
+        for files in (tls.internal_rpc, tls.https, tls.grpc)
+        for name in (files.ca_file, files.ca_path, files.cert_file, files.key_file)
         if name
     ]
 

@@ -57,19 +57,23 @@ def _tls_files(
     found: dict[str, object] = {
         path: values.all.get(f"{place}.{path}", values.all[path]) for path in paths
     }
-    asked = [path for path in ("verify_incoming", incoming) if path and values.boolean(path)]
-    if (own := values.all.get(f"{place}.verify_incoming")) is not None:
-        asked = [f"{place}.verify_incoming"] if own else []
-    found["verify_incoming"] = bool(asked)
+    verify_paths = [path for path in ("verify_incoming", incoming) if path and values.boolean(path)]
+    if (override := values.all.get(f"{place}.verify_incoming")) is not None:
+        verify_paths = [f"{place}.verify_incoming"] if override else []
+    found["verify_incoming"] = bool(verify_paths)
     outgoing = {
         "verify_outgoing": found["verify_outgoing"],
         "verify_server_hostname": values.boolean("verify_server_hostname"),
     }
-    verified = asked + [path for path, is_on in outgoing.items() if is_on and verifies_servers]
+    verified = verify_paths + [
+        path for path, is_on in outgoing.items() if is_on and verifies_servers
+    ]
     if verified and not (found["ca_file"] or found["ca_path"]):
         raise ConfigError(f"{verified[0]} set, and no CA certificate provided (ca_file, ca_path)")
-    if asked and not (found["cert_file"] and found["key_file"]):
-        raise ConfigError(f"{asked[0]} set, and no Cert/Key pair provided (cert_file, key_file)")
+    if verify_paths and not (found["cert_file"] and found["key_file"]):
+        raise ConfigError(
+            f"{verify_paths[0]} set, and no Cert/Key pair provided (cert_file, key_file)"
+        )
     if bool(found["cert_file"]) != bool(found["key_file"]):
         raise ConfigError("cert_file and key_file must be set together")
     known = {f"{place}.{path}": value for path, value in found.items()}

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from svcmesh.lib.golang.json_fields import is_empty
 
-Asks = Callable[[object], bool]
+FeatureTest = Callable[[object], bool]
 """Tests whether a value enables the unsupported feature."""
 
 
@@ -24,7 +24,7 @@ class UnsupportedSetting(Struct, frozen=True):
     """Why the setting is not supported."""
     instead: str
     """What the operator should do instead. If empty, the setting is ignored and never rejected."""
-    asks: Asks
+    asks: FeatureTest
     """Returns True for the values that must be rejected."""
     flag: str
     flag_is_bool: bool
@@ -40,7 +40,7 @@ class UnsupportedSetting(Struct, frozen=True):
         return f"{name} is ignored: {self.about}"
 
 
-def _asks(value: object) -> bool:
+def _is_set(value: object) -> bool:
     return not is_empty(value)
 
 
@@ -50,16 +50,21 @@ def _is_enabled(value: object) -> bool:
     )
 
 
-def _is_other_than(*harmless: str) -> Asks:
+def _is_other_than(*harmless: str) -> FeatureTest:
     return lambda value: not is_empty(value) and value not in harmless
 
 
-def _harmless(about: str, *paths: str, flags: str = "") -> list[UnsupportedSetting]:
-    return _refused(about, "", *paths, flags=flags)
+def _ignored(about: str, *paths: str, flags: str = "") -> list[UnsupportedSetting]:
+    return _rejected(about, "", *paths, flags=flags)
 
 
-def _refused(
-    about: str, instead: str, *paths: str, asks: Asks = _asks, flags: str = "", bools: str = ""
+def _rejected(
+    about: str,
+    instead: str,
+    *paths: str,
+    asks: FeatureTest = _is_set,
+    flags: str = "",
+    bools: str = "",
 ) -> list[UnsupportedSetting]:
     """Create one `UnsupportedSetting` per path.
 
@@ -77,103 +82,103 @@ def _refused(
 
 FOREIGN: Final = (
     # -- ignored with a warning --------------------- ---------------------------------------
-    *_harmless("the web UI is built in and always served at /ui/", "ui_dir",
-               "ui_content_path", "ui_config.dir", "ui_config.content_path",
-               flags="ui-dir ui-content-path"),
-    *_harmless("the web UI shows no metrics; link to dashboards with dashboard_url_templates",
-               "ui_config.metrics_provider", "ui_config.metrics_provider_files",
-               "ui_config.metrics_provider_options_json", "ui_config.metrics_proxy"),
-    *_harmless("metrics are not pushed; read /v1/agent/metrics, which also supports Prometheus",
-               "telemetry", "reporting"),
-    *_harmless("it is a Consul Enterprise feature", "autopilot.redundancy_zone_tag",
-               "autopilot.disable_upgrade_migration", "autopilot.upgrade_version_tag"),
-    *_harmless("Raft timing and storage are not configurable", "raft_protocol", "performance",
-               "raft_boltdb", "raft_logstore", "raft_snapshot_interval", "raft_snapshot_threshold",
-               "raft_trailing_logs", "server_rejoin_age_max",
-               flags="raft-protocol"),
-    *_harmless("nothing is ever reported to the vendor", "disable_update_check",
-               "disable_anonymous_signature"),
-    *_harmless("there is one protocol version", "protocol", flags="protocol"),
-    *_harmless("catalog reads are served locally, so there is no cache to tune",
-               "use_streaming_backend", "cache", "rpc", "dns_config.use_cache",
-               "dns_config.cache_max_age"),
-    *_harmless("DNS responses are always compressed", "dns_config.disable_compression"),
-    *_harmless("namespaces are not supported", "dns_config.prefer_namespace"),
-    *_harmless("this mesh feature is not supported", "enable_central_service_config",
-               "ports.expose_min_port",
-               "ports.expose_max_port", "ports.proxy_min_port", "ports.proxy_max_port", "xds",
-               "peering", "connect.ca_config", "connect.enable_serverless_plugin",
-               "connect.test_ca_leaf_root_change_spread"),
-    *_harmless("these request limits are not configurable", "limits.request_limits",
-               "limits.rpc_client_timeout"),
-    *_harmless("health checks use no client certificates", "enable_agent_tls_for_checks"),
-    *_harmless("changes propagate immediately", "ae_interval", "sync_coordinate_rate_target",
-               "sync_coordinate_interval_min", "check_reap_interval",
-               "check_deregister_interval_min"),
-    *_harmless("there are no debug endpoints", "enable_debug"),
-    *_harmless("remote execution is not supported", "disable_remote_exec"),
-    *_harmless("gateways are not supported", "primary_gateways_interval"),
-    *_harmless("the snapshot agent is a separate program", "snapshot_agent"),
-    *_harmless("svcmesh needs no license", "license_path"),
-    *_harmless("localities are not supported", "locality"),
-    *_harmless("it is internal to Consul", "experiments", "version", "version_prerelease",
-               "version_metadata", "revision", "segment_limit", "segment_name_limit"),
-    *_harmless("certificates are checked for server.DATACENTER.DOMAIN", "server_name"),
-    *_harmless("the client selects the cipher suite", "tls_prefer_server_cipher_suites"),
-    *_harmless("responses are always cached while they are up to date", "http_config.use_cache"),
-    *_harmless("the limit is not configurable", "http_config.max_header_bytes"),
-    *_harmless("paths with unprintable characters are always rejected",
-               "disable_http_unprintable_char_filter"),
-    *_harmless("KV keys may contain any characters", "disable_kv_key_validation"),
-    *_harmless("the gated features are not supported", "feature_gates"),
-    *_harmless("client agents need their own certificates ('svcmesh tls cert create -client')",
-               "auto_encrypt.allow_tls", "auto_encrypt.dns_san", "auto_encrypt.ip_san"),
-    *_harmless("xDS uses the certificate in cert_file", "tls.grpc.use_auto_cert"),
-    *_harmless("ACL changes reach agents immediately", "acl.policy_ttl", "acl.role_ttl",
-               "acl.disabled_ttl", "acl_disabled_ttl"),
-    *_harmless("node and agent rules are always enforced", "acl_enforce_version_8"),
-    *_harmless("it is a Consul Enterprise feature", "acl.msp_disable_bootstrap",
-               "acl.tokens.managed_service_provider"),
+    *_ignored("the web UI is built in and always served at /ui/", "ui_dir",
+              "ui_content_path", "ui_config.dir", "ui_config.content_path",
+              flags="ui-dir ui-content-path"),
+    *_ignored("the web UI shows no metrics; link to dashboards with dashboard_url_templates",
+              "ui_config.metrics_provider", "ui_config.metrics_provider_files",
+              "ui_config.metrics_provider_options_json", "ui_config.metrics_proxy"),
+    *_ignored("metrics are not pushed; read /v1/agent/metrics, which also supports Prometheus",
+              "telemetry", "reporting"),
+    *_ignored("it is a Consul Enterprise feature", "autopilot.redundancy_zone_tag",
+              "autopilot.disable_upgrade_migration", "autopilot.upgrade_version_tag"),
+    *_ignored("Raft timing and storage are not configurable", "raft_protocol", "performance",
+              "raft_boltdb", "raft_logstore", "raft_snapshot_interval", "raft_snapshot_threshold",
+              "raft_trailing_logs", "server_rejoin_age_max",
+              flags="raft-protocol"),
+    *_ignored("nothing is ever reported to the vendor", "disable_update_check",
+              "disable_anonymous_signature"),
+    *_ignored("there is one protocol version", "protocol", flags="protocol"),
+    *_ignored("catalog reads are served locally, so there is no cache to tune",
+              "use_streaming_backend", "cache", "rpc", "dns_config.use_cache",
+              "dns_config.cache_max_age"),
+    *_ignored("DNS responses are always compressed", "dns_config.disable_compression"),
+    *_ignored("namespaces are not supported", "dns_config.prefer_namespace"),
+    *_ignored("this mesh feature is not supported", "enable_central_service_config",
+              "ports.expose_min_port",
+              "ports.expose_max_port", "ports.proxy_min_port", "ports.proxy_max_port", "xds",
+              "peering", "connect.ca_config", "connect.enable_serverless_plugin",
+              "connect.test_ca_leaf_root_change_spread"),
+    *_ignored("these request limits are not configurable", "limits.request_limits",
+              "limits.rpc_client_timeout"),
+    *_ignored("health checks use no client certificates", "enable_agent_tls_for_checks"),
+    *_ignored("changes propagate immediately", "ae_interval", "sync_coordinate_rate_target",
+              "sync_coordinate_interval_min", "check_reap_interval",
+              "check_deregister_interval_min"),
+    *_ignored("there are no debug endpoints", "enable_debug"),
+    *_ignored("remote execution is not supported", "disable_remote_exec"),
+    *_ignored("gateways are not supported", "primary_gateways_interval"),
+    *_ignored("the snapshot agent is a separate program", "snapshot_agent"),
+    *_ignored("svcmesh needs no license", "license_path"),
+    *_ignored("localities are not supported", "locality"),
+    *_ignored("it is internal to Consul", "experiments", "version", "version_prerelease",
+              "version_metadata", "revision", "segment_limit", "segment_name_limit"),
+    *_ignored("certificates are checked for server.DATACENTER.DOMAIN", "server_name"),
+    *_ignored("the client selects the cipher suite", "tls_prefer_server_cipher_suites"),
+    *_ignored("responses are always cached while they are up to date", "http_config.use_cache"),
+    *_ignored("the limit is not configurable", "http_config.max_header_bytes"),
+    *_ignored("paths with unprintable characters are always rejected",
+              "disable_http_unprintable_char_filter"),
+    *_ignored("KV keys may contain any characters", "disable_kv_key_validation"),
+    *_ignored("the gated features are not supported", "feature_gates"),
+    *_ignored("client agents need their own certificates ('svcmesh tls cert create -client')",
+              "auto_encrypt.allow_tls", "auto_encrypt.dns_san", "auto_encrypt.ip_san"),
+    *_ignored("xDS uses the certificate in cert_file", "tls.grpc.use_auto_cert"),
+    *_ignored("ACL changes reach agents immediately", "acl.policy_ttl", "acl.role_ttl",
+              "acl.disabled_ttl", "acl_disabled_ttl"),
+    *_ignored("node and agent rules are always enforced", "acl_enforce_version_8"),
+    *_ignored("it is a Consul Enterprise feature", "acl.msp_disable_bootstrap",
+              "acl.tokens.managed_service_provider"),
     # -- rejected: security -----------------------------------------------------------------
-    *_refused("servers do not distribute certificates",
-              "create one for this agent with 'svcmesh tls cert create -client', and set "
-              "ca_file, cert_file and key_file", "auto_encrypt.tls"),
-    *_refused("servers do not distribute configuration", "put the settings in this agent's files",
-              "auto_config", asks=_is_enabled),
-    *_refused("audit logs are not supported", "remove it, and log in a proxy in front of the API",
-              "audit", asks=_is_enabled),
-    *_refused("gossip cannot be restricted by network", "set encrypt, or use a firewall",
-              "serf_lan_allowed_cidrs", "serf_wan_allowed_cidrs",
-              flags="serf-lan-allowed-cidrs serf-wan-allowed-cidrs"),
-    *_refused("there is no managed control plane", "remove it", "cloud"),
+    *_rejected("servers do not distribute certificates",
+               "create one for this agent with 'svcmesh tls cert create -client', and set "
+               "ca_file, cert_file and key_file", "auto_encrypt.tls"),
+    *_rejected("servers do not distribute configuration", "put the settings in this agent's files",
+               "auto_config", asks=_is_enabled),
+    *_rejected("audit logs are not supported", "remove it, and log in a proxy in front of the API",
+               "audit", asks=_is_enabled),
+    *_rejected("gossip cannot be restricted by network", "set encrypt, or use a firewall",
+               "serf_lan_allowed_cidrs", "serf_wan_allowed_cidrs",
+               flags="serf-lan-allowed-cidrs serf-wan-allowed-cidrs"),
+    *_rejected("there is no managed control plane", "remove it", "cloud"),
     # -- rejected: different behavior -------------------------------------------------------
-    *_refused("only the built-in CA is supported", "remove it",
-              "connect.ca_provider", asks=_is_other_than("consul")),
-    *_refused("WAN federation through gateways is not supported", "set retry_join_wan",
-              "primary_gateways", "connect.enable_mesh_gateway_wan_federation",
-              flags="primary-gateway"),
-    *_refused("network segments are not supported", "remove it; all agents must reach each other",
-              "segments"),
-    *_refused("network segments are not supported", "remove it; all agents must reach each other",
-              "segment", asks=_is_other_than("<default>"), flags="segment"),
-    *_refused("admin partitions are not supported", "use one datacenter per partition", "partition",
-              asks=_is_other_than("default"), flags="partition"),
-    *_refused("non-voting servers are not supported", "remove it, or run a client agent",
-              "non_voting_server", "read_replica", flags="non-voting-server read-replica",
-              bools="non-voting-server read-replica"),
-    *_refused("an agent advertises only one address",
-              "set advertise_addr, and put the other in tagged_addresses as lan_ipv4 or lan_ipv6",
-              "advertise_addr_ipv4", "advertise_addr_ipv6"),
-    *_refused("a server advertises only one WAN address",
-              "set advertise_addr_wan, and put the other in tagged_addresses as wan_ipv4 or "
-              "wan_ipv6", "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6"),
-    *_refused("per-agent timeouts are not supported", "set reconnect_timeout",
-              "advertise_reconnect_timeout"),
+    *_rejected("only the built-in CA is supported", "remove it",
+               "connect.ca_provider", asks=_is_other_than("consul")),
+    *_rejected("WAN federation through gateways is not supported", "set retry_join_wan",
+               "primary_gateways", "connect.enable_mesh_gateway_wan_federation",
+               flags="primary-gateway"),
+    *_rejected("network segments are not supported", "remove it; all agents must reach each other",
+               "segments"),
+    *_rejected("network segments are not supported", "remove it; all agents must reach each other",
+               "segment", asks=_is_other_than("<default>"), flags="segment"),
+    *_rejected("admin partitions are not supported", "use one datacenter per partition",
+               "partition", asks=_is_other_than("default"), flags="partition"),
+    *_rejected("non-voting servers are not supported", "remove it, or run a client agent",
+               "non_voting_server", "read_replica", flags="non-voting-server read-replica",
+               bools="non-voting-server read-replica"),
+    *_rejected("an agent advertises only one address",
+               "set advertise_addr, and put the other in tagged_addresses as lan_ipv4 or lan_ipv6",
+               "advertise_addr_ipv4", "advertise_addr_ipv6"),
+    *_rejected("a server advertises only one WAN address",
+               "set advertise_addr_wan, and put the other in tagged_addresses as wan_ipv4 or "
+               "wan_ipv6", "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6"),
+    *_rejected("per-agent timeouts are not supported", "set reconnect_timeout",
+               "advertise_reconnect_timeout"),
     # Only `true` matches the behavior of svcmesh.
-    *_refused("the node ID is random and never derived from the host",
-              "remove it, and set node_id if you need a fixed ID", "disable_host_node_id",
-              asks=lambda value: value is False or value == "false",
-              flags="disable-host-node-id", bools="disable-host-node-id"),
+    *_rejected("the node ID is random and never derived from the host",
+               "remove it, and set node_id if you need a fixed ID", "disable_host_node_id",
+               asks=lambda value: value is False or value == "false",
+               flags="disable-host-node-id", bools="disable-host-node-id"),
 )  # fmt: skip
 
 FOREIGN_BY_PATH: Final = {key.path: key for key in FOREIGN}

@@ -56,7 +56,7 @@ class AsyncLogSink(logging.Handler):
         """Guards the attributes below, and is notified when they change."""
         self._waiting: list[str] = []
         self._waiting_size = 0
-        self._overflown = 0
+        self._dropped = 0
         """Number of lines dropped because the queue was full."""
         self._is_writing = self._is_closed = self._is_given_up = False
         self.failure = ""
@@ -72,8 +72,8 @@ class AsyncLogSink(logging.Handler):
         with self._turn:
             if self._is_closed:
                 return
-            if self._overflown or self._waiting_size + len(text) > WAITING_MAX:
-                self._overflown += 1
+            if self._dropped or self._waiting_size + len(text) > WAITING_MAX:
+                self._dropped += 1
                 return
             self._waiting.append(text)
             self._waiting_size += len(text)
@@ -98,7 +98,7 @@ class AsyncLogSink(logging.Handler):
     # -- writer thread ----------------------------------------------------------------------------
 
     def _work(self) -> None:
-        refused = 0
+        failed = 0
         while True:
             with self._turn:
                 self._is_writing = False
@@ -107,26 +107,26 @@ class AsyncLogSink(logging.Handler):
                 if not self._waiting:
                     break
                 texts, self._waiting, self._waiting_size = self._waiting, [], 0
-                overflown, self._overflown = self._overflown, 0
+                dropped, self._dropped = self._dropped, 0
                 self._is_writing = True
-            if overflown:
-                texts.append(self._missing(overflown))
+            if dropped:
+                texts.append(self._dropped_notice(dropped))
             for text in texts:
                 try:
-                    if refused:
-                        self._destination.write(self._missing(refused) + "\n")
-                        refused = 0
+                    if failed:
+                        self._destination.write(self._dropped_notice(failed) + "\n")
+                        failed = 0
                     self._destination.write(text + "\n")
                     self.failure = ""
                 except OSError as error:
                     # Logging this error would go to the same failing destination.
                     self.failure = os_reason(error)
-                    refused += 1
+                    failed += 1
         self._destination.close()
 
-    def _missing(self, count: int) -> str:
+    def _dropped_notice(self, count: int) -> str:
         """Format the log line that reports `count` dropped lines."""
-        what = "%d log lines were dropped here: they could not be written in time"
+        message = "%d log lines were dropped here: they could not be written in time"
         return self.format(
-            logging.LogRecord("agent.log", logging.WARNING, __file__, 0, what, (count,), None)
+            logging.LogRecord("agent.log", logging.WARNING, __file__, 0, message, (count,), None)
         )

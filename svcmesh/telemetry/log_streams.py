@@ -33,29 +33,29 @@ class LogStream(logging.Handler):
         self._loop = asyncio.get_running_loop()
         self._on_overflow = on_overflow
         self._lines: deque[str] = deque()
-        self._news = asyncio.Event()
-        self._is_over = False
+        self._has_lines = asyncio.Event()
+        self._has_overflowed = False
 
     def emit(self, record: logging.LogRecord) -> None:
         """Queue the record's line, or report an overflow if the queue is full."""
-        if self._is_over:
+        if self._has_overflowed:
             return
         if len(self._lines) >= LINES_MAX:
-            self._is_over = True
+            self._has_overflowed = True
             self._loop.call_soon_threadsafe(self._on_overflow)
             return
         self._lines.append(self.format(record))
-        self._loop.call_soon_threadsafe(self._news.set)
+        self._loop.call_soon_threadsafe(self._has_lines.set)
 
     async def lines(self) -> list[str]:
         """Wait for at least one line, then remove and return all queued lines."""
         while not self._lines:
-            self._news.clear()
-            await self._news.wait()
-        taken = [*self._lines]
-        for _ in taken:
+            self._has_lines.clear()
+            await self._has_lines.wait()
+        lines = [*self._lines]
+        for _ in lines:
             self._lines.popleft()
-        return taken
+        return lines
 
     def close(self) -> None:
         self._on_close(self)
@@ -85,28 +85,28 @@ class LogStreams:
             KeyError: `level` is unknown.
         """
         stream = LogStream(
-            LEVELS[level.upper()], as_json=as_json, on_overflow=on_overflow, on_close=self._end
+            LEVELS[level.upper()], as_json=as_json, on_overflow=on_overflow, on_close=self._remove
         )
         root = logging.getLogger()
         if not self._open:
             self._own_level = root.level
         self._open.add(stream)
         root.addHandler(stream)
-        self._settle_level()
+        self._update_root_level()
         return stream
 
     def set_own_level(self, level: str) -> None:
         """Set the agent's log level (a key of `LEVELS`), without affecting open streams."""
         set_log_level(level)
         self._own_level = logging.getLogger().level
-        self._settle_level()
+        self._update_root_level()
 
-    def _end(self, stream: LogStream) -> None:
+    def _remove(self, stream: LogStream) -> None:
         if stream in self._open:
             self._open.remove(stream)
             logging.getLogger().removeHandler(stream)
-            self._settle_level()
+            self._update_root_level()
 
-    def _settle_level(self) -> None:
+    def _update_root_level(self) -> None:
         wanted = (stream.level for stream in self._open)
         logging.getLogger().setLevel(min([self._own_level, *wanted]))

@@ -145,13 +145,13 @@ class Syslog(logging.Handler):
         except BlockingIOError:
             return
         except OSError:
-            self._send_anew(line)
+            self._reconnect_and_send(line)
 
     def close(self) -> None:
         self._socket.close()
         super().close()
 
-    def _send_anew(self, line: bytes) -> None:
+    def _reconnect_and_send(self, line: bytes) -> None:
         """Reconnect, in case syslog was restarted, and send `line`. Errors are ignored."""
         with suppress(OSError):
             fresh = self._connected()
@@ -178,7 +178,7 @@ def set_up_logging(config: AgentConfig, console: AsyncLogSink) -> None:
     """
     root = logging.getLogger()
     root.handlers = [console]
-    what = config.log_file
+    path = config.log_file
     try:
         if config.log_file:
             files = LogFiles(
@@ -187,14 +187,14 @@ def set_up_logging(config: AgentConfig, console: AsyncLogSink) -> None:
                 duration_s=config.log_rotate_duration_s,
                 files_max=config.log_rotate_max_files,
             )
-            outlet = AsyncLogSink(files)
-            outlet.name = "log_file"
-            root.addHandler(outlet)
-        what = SYSLOG_SOCKET
+            sink = AsyncLogSink(files)
+            sink.name = "log_file"
+            root.addHandler(sink)
+        path = SYSLOG_SOCKET
         if config.enable_syslog:
             root.addHandler(Syslog(config.syslog_facility, SYSLOG_SOCKET))
     except OSError as error:
-        raise ConfigError(f"Failed to setup logging: open {what}: {error.strerror}") from error
+        raise ConfigError(f"Failed to setup logging: open {path}: {error.strerror}") from error
     finally:
         for handler in root.handlers:
             handler.setFormatter(JsonFormatter() if config.log_json else LineFormatter())
@@ -207,9 +207,9 @@ def set_up_logging(config: AgentConfig, console: AsyncLogSink) -> None:
 def log_failures() -> dict[str, str]:
     """Return the log outputs that are failing, as error messages by setting name."""
     return {
-        one.name: f"lines are lost: {one.failure}"
-        for one in logging.getLogger().handlers
-        if isinstance(one, AsyncLogSink) and one.name and one.failure
+        handler.name: f"lines are lost: {handler.failure}"
+        for handler in logging.getLogger().handlers
+        if isinstance(handler, AsyncLogSink) and handler.name and handler.failure
     }
 
 
@@ -253,14 +253,14 @@ class LogFiles:
         Raises:
             OSError: The file cannot be created.
         """
-        folder, name = os.path.split(path)
-        self._folder = Path(folder or ".")
+        directory, name = os.path.split(path)
+        self._folder = Path(directory or ".")
         stem, suffix = os.path.splitext(name or DEFAULT_NAME)
         self._stem, self._suffix = stem, suffix or DEFAULT_SUFFIX
         self._bytes_max, self._duration_s, self._files_max = bytes_max, duration_s, files_max
         self._fd: int | None = None
         self._size_bytes = 0
-        self._begun_at = 0.0
+        self._opened_at = 0.0
         self._written: deque[Path] = deque(maxlen=max(files_max, 0) + 1)
         """The last files that this process created, the current one at the end."""
         self._begin()
@@ -273,7 +273,7 @@ class LogFiles:
         """
         data = text.encode("utf-8", "replace")
         is_large = self._bytes_max and self._size_bytes + len(data) > self._bytes_max
-        is_old = time.monotonic() - self._begun_at >= self._duration_s
+        is_old = time.monotonic() - self._opened_at >= self._duration_s
         # Another program, such as logrotate, may have removed or renamed the file.
         is_gone = not self._path.exists()
         if self._fd is None or is_gone or (self._size_bytes and (is_large or is_old)):
@@ -282,7 +282,7 @@ class LogFiles:
         try:
             write_all(self._fd, data)
         except OSError:
-            self._give_up()
+            self._abandon_file()
             raise
         self._size_bytes += len(data)
 
@@ -292,7 +292,7 @@ class LogFiles:
             os.close(self._fd)
             self._fd = None
 
-    def _give_up(self) -> None:
+    def _abandon_file(self) -> None:
         """Truncate the file to its last complete line and close it. Delete it if it is empty."""
         assert self._fd is not None
         with suppress(OSError):
@@ -305,7 +305,7 @@ class LogFiles:
         self._path = self._folder / f"{self._stem}-{time.time_ns():0{STAMP_DIGITS}}{self._suffix}"
         fd = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o640)
         self.close()
-        self._fd, self._size_bytes, self._begun_at = fd, 0, time.monotonic()
+        self._fd, self._size_bytes, self._opened_at = fd, 0, time.monotonic()
         self._written.append(self._path)
         self._remove_old()
 

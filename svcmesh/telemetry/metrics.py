@@ -139,15 +139,15 @@ class Metrics:
     @property
     def interval(self) -> Interval:
         """The last complete interval or, in the first ten seconds, the current one."""
-        self._sum_up()
+        self._aggregate()
         return self._finished or self._running
 
     @property
     def sampled(self) -> dict[Series, Distribution]:
         """The distribution of each sample series since startup."""
-        self._sum_up()
-        of_late = self._running.samples
-        return self._sampled | {name: self._sampled[name].join(of_late[name]) for name in of_late}
+        self._aggregate()
+        recent = self._running.samples
+        return self._sampled | {name: self._sampled[name].join(recent[name]) for name in recent}
 
     def count(self, name: str, labels: tuple[tuple[str, str], ...] = (), number: int = 1) -> None:
         """Add `number` to a counter."""
@@ -170,7 +170,7 @@ class Metrics:
             values = self._values[name] = []
         values.append(value)
         if len(values) == VALUES_MAX:
-            self._sum_up()
+            self._aggregate()
 
     def refresh(self) -> None:
         """Update the counters from the totals that components maintain."""
@@ -184,7 +184,7 @@ class Metrics:
         self._sampled = self.sampled
         self._finished, self._running = self._running, Interval(now_utc)
 
-    def _sum_up(self) -> None:
+    def _aggregate(self) -> None:
         samples = self._running.samples
         for name, values in self._values.items():
             series = Series(name)
@@ -227,7 +227,7 @@ class MetricsRuntime:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        self._monitor = monitor = LoopMonitor(self._note_stall)
+        self._monitor = monitor = LoopMonitor(self._record_stall)
         self._metrics.gauges[LONGEST_STALL] = lambda: round(monitor.worst_s * 1000, 3)
         self._timer = self._loop.call_later(INTERVAL_S, self._turn)
 
@@ -238,7 +238,7 @@ class MetricsRuntime:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _note_stall(self, late_s: float) -> None:
+    def _record_stall(self, late_s: float) -> None:
         self._metrics.sample("runtime.loop_stall", late_s * 1000)
 
     def _turn(self) -> None:

@@ -7,7 +7,7 @@ import pytest
 from svcmesh import revision
 
 
-def test_an_installed_program_knows_what_it_was_made_from(
+def test_revision_is_read_from_the_revision_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "REVISION").write_text("1d10dc1\n")
@@ -15,7 +15,7 @@ def test_an_installed_program_knows_what_it_was_made_from(
     assert revision.revision.__wrapped__() == "1d10dc1"
 
 
-def test_without_a_build_or_a_checkout_nothing_is_said(
+def test_revision_is_empty_without_a_file_or_checkout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(revision, "_WRITTEN", tmp_path / "svcmesh" / "REVISION")

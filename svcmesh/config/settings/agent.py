@@ -382,7 +382,7 @@ DEV_VALUES: Final[dict[str, Value]] = {
 }
 """Settings that `-dev` overrides."""
 
-BY_PATH: Final = {one.path: one for one in SETTINGS}
+BY_PATH: Final = {declared.path: declared for declared in SETTINGS}
 BY_KEY: Final = {key: one for one in SETTINGS for key in (one.path, *one.aliases)}
 """Settings by path and by alias."""
 BY_FLAG: Final = {one.flag: one for one in SETTINGS if one.flag}

@@ -73,22 +73,22 @@ class Remote:
 
 
 async def scenario(secret: str, check: Callable[..., Any]) -> None:
-    primary, ours = Datacenter(), Datacenter()
+    primary, secondary = Datacenter(), Datacenter()
     await primary.put(
         Policy("p1", "rules"), Role("r1", "ops", policies=("p1",)), Token("t1", "s1"),
         Token("t2", "s2", is_local=True),
     )  # fmt: skip
-    await ours.put(Policy("p9", "rules"), Token("t9", "s9", is_local=True))
-    own = judge(secret)
-    copier = AclReplicator(ours, Remote(primary), own, primary="dc1")
-    copying = asyncio.create_task(copier.run())
-    await check(primary, ours, copier, own.tokens)
-    copying.cancel()
+    await secondary.put(Policy("p9", "rules"), Token("t9", "s9", is_local=True))
+    resolver = judge(secret)
+    replicator = AclReplicator(secondary, Remote(primary), resolver, primary="dc1")
+    replication = asyncio.create_task(replicator.run())
+    await check(primary, secondary, replicator, resolver.tokens)
+    replication.cancel()
 
 
-def test_what_counts_everywhere_is_the_same_and_what_is_local_stays() -> None:
+def test_global_records_are_replicated_and_local_tokens_are_kept() -> None:
     async def check(
-        primary: Datacenter, ours: Datacenter, copier: AclReplicator, _: AgentTokenStore
+        primary: Datacenter, ours: Datacenter, replicator: AclReplicator, _: AgentTokenStore
     ) -> None:
         both = {"global-management", "rules", "ops", "t1", "00000000-0000-0000-0000-000000000002"}
         # The local policy with the same name is replaced, and the local token survives.
@@ -103,7 +103,7 @@ def test_what_counts_everywhere_is_the_same_and_what_is_local_stays() -> None:
         assert ours.part.get(Policy, "p1").name == "other"
         await primary.write(CommandKind.ACCESS_DELETE, ["token", ["t1"]])
         await until(lambda: ours.part.token("s1", wall_ms=0) is None)
-        assert copier.status.index == primary.part.global_index
+        assert replicator.status.index == primary.part.global_index
 
     asyncio.run(scenario("copier", check))
 
@@ -113,23 +113,23 @@ def test_what_counts_everywhere_is_the_same_and_what_is_local_stays() -> None:
     [("", "is missing"), ("unknown", "ACL not found"), ("other", "lacks permission 'acl:write'")],
 )
 @pytest.mark.parametrize("leads", [True, False])
-def test_nothing_is_lost_while_the_primary_refuses_and_the_reason_is_told(
+def test_denied_replication_keeps_local_records_and_reports_the_error(
     secret: str, why: str, leads: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(acl_replication, "RETRY_S", 0.01)
 
     async def check(
-        _: Datacenter, ours: Datacenter, copier: AclReplicator, own: AgentTokenStore
+        _: Datacenter, ours: Datacenter, replicator: AclReplicator, own: AgentTokenStore
     ) -> None:
         # A follower also reports the error, because it may become the leader.
         ours.is_here = leads
-        await until(lambda: why in copier.status.failure)
+        await until(lambda: why in replicator.status.failure)
         assert ours.part.get(Policy, "p9") is not None
-        assert copier.status.succeeded_ns_utc == 0
+        assert replicator.status.succeeded_ns_utc == 0
         if leads:
-            answer = await copier.methods[acl_replication.COPIED].handler([None, 1], 1.0)
-            assert answer == [copier.status.failure, copier.status.failing_since_ns_utc]
+            answer = await replicator.methods[acl_replication.COPIED].handler([None, 1], 1.0)
+            assert answer == [replicator.status.failure, replicator.status.failing_since_ns_utc]
         await own.put(TokenKind.REPLICATION, "copier")
-        await until(lambda: not copier.status.failure)
+        await until(lambda: not replicator.status.failure)
 
     asyncio.run(scenario(secret, check))

@@ -22,7 +22,7 @@ def started(*here: InterfaceAddress, hcl: str = "", file: Path | None = None) ->
 
 
 @pytest.mark.parametrize("before", [[], [on_interface("eth0", "10.0.0.2/24")]])
-def test_an_address_that_came_late_or_was_changed_is_found(before: list[InterfaceAddress]) -> None:
+def test_late_or_changed_address_is_detected(before: list[InterfaceAddress]) -> None:
     config = started(LOOPBACK, *before)
     now = [LOOPBACK, on_interface("eth0", "10.0.0.3/24")]
     assert new_address(config, addresses_of_host=lambda: now) == "10.0.0.3"
@@ -39,15 +39,13 @@ def test_an_address_that_came_late_or_was_changed_is_found(before: list[Interfac
         ('bind_addr = "127.0.0.2"', ["10.0.0.2/24"]),
     ],
 )
-def test_an_agent_stays_where_it_is_as_long_as_nothing_else_is_better(
-    hcl: str, now: list[str]
-) -> None:
+def test_address_is_kept_without_a_clear_replacement(hcl: str, now: list[str]) -> None:
     config = started(LOOPBACK, on_interface("eth0", "10.0.0.2/24"), hcl=hcl)
     addresses = [LOOPBACK, *(on_interface("eth0", one) for one in now)]
     assert new_address(config, addresses_of_host=lambda: addresses) == ""
 
 
-def test_what_somebody_has_changed_in_a_file_waits_for_him(tmp_path: Path) -> None:
+def test_address_change_is_ignored_if_the_configuration_was_edited(tmp_path: Path) -> None:
     file = tmp_path / "a.hcl"
     file.write_text("server = false")
     config = started(on_interface("eth0", "10.0.0.2/24"), file=file)

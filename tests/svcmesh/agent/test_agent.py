@@ -3,6 +3,6 @@ from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 
 
-async def test_every_setting_that_can_be_reloaded_has_somebody_who_applies_it() -> None:
+async def test_every_reloadable_setting_has_a_handler() -> None:
     agent = Agent(load_config({"dev": True}, []), DataDir(None))
     await agent.close()

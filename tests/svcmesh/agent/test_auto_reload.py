@@ -14,16 +14,16 @@ from svcmesh.errors import ConfigError
 from tests.patience import until
 
 
-class Bench:
+class Reloader:
     """Runs automatic reloading on a configuration directory."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        self._looks = 0
+        self._polls = 0
         self.during_reload: Callable[[], object] = lambda: None
         self._applied: asyncio.Queue[AgentConfig] = asyncio.Queue()
 
-        def look(config: AgentConfig) -> Stamps:
-            self._looks += 1
+        def poll(config: AgentConfig) -> Stamps:
+            self._polls += 1
             return stamps(config)
 
         async def apply_files(config: AgentConfig) -> tuple[str, ...]:
@@ -31,19 +31,19 @@ class Bench:
             self._applied.put_nowait(config)
             return ()
 
-        monkeypatch.setattr(auto_reload, "stamps", look)
-        in_force = CurrentConfig(load_config({"dev": True}, [folder]))
+        monkeypatch.setattr(auto_reload, "stamps", poll)
+        current = CurrentConfig(load_config({"dev": True}, [folder]))
         reloading = Reloading(
-            in_force,
+            current,
             appliers={one.path: read_at_use for one in SETTINGS if one.reloadable},
             apply_files=apply_files,
         )
-        self.task = asyncio.create_task(reload_on_change(in_force, reloading, look_s=0.01))
+        self.task = asyncio.create_task(reload_on_change(current, reloading, look_s=0.01))
 
     async def looks(self, count: int = 2) -> None:
         """Wait for `count` more polls. Two guarantee that one has completed."""
-        until_count = self._looks + count
-        await until(lambda: self._looks >= until_count)
+        until_count = self._polls + count
+        await until(lambda: self._polls >= until_count)
 
     async def applied(self) -> AgentConfig:
         async with asyncio.timeout(60):
@@ -54,11 +54,11 @@ class Bench:
         return not self._applied.empty()
 
 
-async def test_changed_files_are_read_again_by_themselves(
+async def test_changed_files_are_reloaded_automatically(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "a.json").write_text('{"log_level": "info"}')
-    bench = Bench(tmp_path, monkeypatch)
+    bench = Reloader(tmp_path, monkeypatch)
     for name, level in (("a.json", "WARN"), ("b.json", "DEBUG")):
         await bench.looks()
         (tmp_path / name).write_text(f'{{"log_level": "{level}"}}')
@@ -66,7 +66,7 @@ async def test_changed_files_are_read_again_by_themselves(
     bench.task.cancel()
 
 
-async def test_services_outlive_a_deployment_that_deletes_all_files_first(
+async def test_services_survive_a_deployment_that_deletes_all_files_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def deploy(*names: str) -> None:
@@ -79,7 +79,7 @@ async def test_services_outlive_a_deployment_that_deletes_all_files_first(
 
     monkeypatch.setattr(auto_reload, "GONE_LOOKS", 1_000_000)
     deploy("web", "db")
-    bench = Bench(tmp_path, monkeypatch)
+    bench = Reloader(tmp_path, monkeypatch)
     await bench.looks()
     remove()
     await bench.looks(10)
@@ -100,7 +100,7 @@ async def test_services_outlive_a_deployment_that_deletes_all_files_first(
     bench.task.cancel()
 
 
-def test_what_an_editor_keeps_beside_a_file_changes_nothing(tmp_path: Path) -> None:
+def test_editor_swap_file_is_not_a_change(tmp_path: Path) -> None:
     (tmp_path / "a.json").write_text("{}")
     config = load_config({"dev": True}, [tmp_path])
     before = stamps(config)
@@ -109,7 +109,7 @@ def test_what_an_editor_keeps_beside_a_file_changes_nothing(tmp_path: Path) -> N
     assert before[tmp_path]
 
 
-def test_a_link_without_a_file_that_is_taken_away_is_a_change(tmp_path: Path) -> None:
+def test_removing_a_dangling_symlink_is_a_change(tmp_path: Path) -> None:
     # Kubernetes removes a mounted file by deleting the link's target first, then the link.
     config = load_config({"dev": True}, [tmp_path])
     link = tmp_path / "a.json"
@@ -122,7 +122,7 @@ def test_a_link_without_a_file_that_is_taken_away_is_a_change(tmp_path: Path) ->
 async def test_file_written_during_startup_is_loaded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bench = Bench(tmp_path, monkeypatch)
+    bench = Reloader(tmp_path, monkeypatch)
     (tmp_path / "a.json").write_text('{"log_level": "warn"}')
     assert (await bench.applied()).log_level == "WARN"
     bench.task.cancel()
@@ -131,7 +131,7 @@ async def test_file_written_during_startup_is_loaded(
 async def test_file_written_during_a_reload_is_loaded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bench = Bench(tmp_path, monkeypatch)
+    bench = Reloader(tmp_path, monkeypatch)
     await bench.looks()
     bench.during_reload = lambda: (tmp_path / "b.json").write_text('{"log_level": "debug"}')
     (tmp_path / "a.json").write_text('{"log_level": "warn"}')
@@ -149,7 +149,7 @@ async def test_failed_reload_is_retried_and_logged_once(
         if errors:
             raise errors.pop()
 
-    bench = Bench(tmp_path, monkeypatch)
+    bench = Reloader(tmp_path, monkeypatch)
     bench.during_reload = fail_at_first
     (tmp_path / "a.json").write_text('{"log_level": "warn"}')
     assert (await bench.applied()).log_level == "WARN"

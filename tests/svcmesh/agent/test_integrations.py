@@ -20,9 +20,9 @@ EUREKA = f"http://{ADDRESS}:8761/eureka/apps"
 SHOP = {"hostName": ADDRESS, "app": "SHOP", "ipAddr": ADDRESS, "port": {"$": 81}}
 
 
-async def until(is_so: Callable[[], Awaitable[bool]]) -> None:
+async def until(condition: Callable[[], Awaitable[bool]]) -> None:
     async with asyncio.timeout(30):
-        while not await is_so():  # noqa: ASYNC110 -- polls an external state
+        while not await condition():  # noqa: ASYNC110 -- polls an external state
             await asyncio.sleep(0.05)
 
 
@@ -48,7 +48,7 @@ class XdsClient(asyncio.Protocol):
         self.told += data
 
 
-async def test_whatever_is_registered_in_one_way_is_found_in_all_others(tmp_path: Path) -> None:
+async def test_service_registered_through_any_api_is_visible_through_all(tmp_path: Path) -> None:
     file = tmp_path / "agent.json"
     ports = {"grpc": 8502, "eureka": 8761}
     file.write_text(json.dumps({"ports": ports, "docker": {"socket": f"{tmp_path}/docker.sock"}}))

@@ -22,7 +22,7 @@ from tests.patience import until
     ("retry_join", "knew_others", "is_looking"),
     [("[]", False, False), ('["127.0.0.9"]', False, True), ("[]", True, True)],
 )
-async def test_it_has_searched_when_somebody_has_answered_or_nobody_will(
+async def test_discovery_finishes_when_a_peer_responds_or_on_timeout(
     retry_join: str, knew_others: bool, is_looking: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = load_config({"dev": True, "hcl": (f"retry_join = {retry_join}",)}, [])
@@ -49,7 +49,7 @@ async def test_it_has_searched_when_somebody_has_answered_or_nobody_will(
     assert both.has_searched()
 
 
-async def test_who_leaves_looks_for_nobody_any_more() -> None:
+async def test_leave_stops_join_attempts() -> None:
     attempts: list[Sequence[str]] = []
 
     class Gossip:
@@ -79,7 +79,7 @@ async def test_who_leaves_looks_for_nobody_any_more() -> None:
         ('start_join = ["10.0.0.1"], retry_join = ["10.0.0.2"]', ("10.0.0.2",)),
     ],
 )
-def test_who_was_joined_at_the_start_is_looked_for_unless_others_are_named(
+def test_start_join_addresses_are_retried_unless_retry_join_is_set(
     hcl: str, looked_for: Sequence[str]
 ) -> None:
     config = load_config({"dev": True, "hcl": (hcl,)}, [])

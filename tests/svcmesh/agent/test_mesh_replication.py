@@ -21,27 +21,27 @@ class Remote:
         return await self._primary.methods[method](body, 1.0)
 
 
-async def test_intentions_and_roots_are_copied_and_what_is_gone_there_goes_here() -> None:
+async def test_intentions_roots_and_deletions_are_replicated() -> None:
     first, second = FakeMeshStore(FakeStoreParts()), FakeMeshStore(FakeStoreParts())
-    offer = MeshEndpoint(first, datacenter="dc1", domains=[], is_enabled=True)
+    endpoint = MeshEndpoint(first, datacenter="dc1", domains=[], is_enabled=True)
     await first.change([Intention("1", "web", "db", "deny")])
     await second.change([Intention("9", "old", "db", "deny")])
-    copier = MeshReplicator(
-        second, Remote(PrimaryMesh(first, offer, None)), None, primary="dc1", datacenter="dc2"
+    replicator = MeshReplicator(
+        second, Remote(PrimaryMesh(first, endpoint, None)), None, primary="dc1", datacenter="dc2"
     )
-    edition = await copier._copy(NOTHING)
-    theirs, ours = first.table.authority, second.table.authority
+    version = await replicator._copy(NOTHING)
+    primary_ca, secondary_ca = first.table.authority, second.table.authority
     assert [one.source for one in second.table.intentions()] == ["web"]
-    assert ours.roots == theirs.roots
-    assert ours.intermediate
-    assert ours.key not in ("", theirs.key)
+    assert secondary_ca.roots == primary_ca.roots
+    assert secondary_ca.intermediate
+    assert secondary_ca.key not in ("", primary_ca.key)
     await first.change(gone=[("intention", "1")])
-    await copier._copy(edition)
+    await replicator._copy(version)
     assert second.table.intentions() == []
-    assert second.table.authority.key == ours.key
+    assert second.table.authority.key == secondary_ca.key
 
 
-async def test_an_unknown_token_of_another_data_center_leaves_a_trace() -> None:
+async def test_unknown_token_from_another_datacenter_is_denied_and_counted() -> None:
     store = FakeMeshStore(FakeStoreParts())
     offer, guard = MeshEndpoint(store, datacenter="dc1", domains=[], is_enabled=True), judge()
     with pytest.raises(RpcError, match="ACL not found"):

@@ -11,7 +11,7 @@ from svcmesh.agent import notify
 
 
 @pytest.mark.parametrize("is_abstract", [False, True])
-def test_readiness_is_told_once_the_cluster_is_found(
+def test_ready_is_sent_once_the_agent_is_ready(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_abstract: bool
 ) -> None:
     path = f"@{tmp_path}" if is_abstract else str(tmp_path / "notify")
@@ -25,15 +25,17 @@ def test_readiness_is_told_once_the_cluster_is_found(
     assert list(answers) == []
 
 
-def test_nobody_is_told_who_does_not_ask(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_readiness_is_not_checked_without_a_service_manager(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.delenv(notify.VARIABLE, raising=False)
-    asked: list[bool] = []
-    asyncio.run(notify.keep_told(lambda: bool(asked.append(True)) or True))
-    assert asked == []
+    calls: list[bool] = []
+    asyncio.run(notify.keep_told(lambda: bool(calls.append(True)) or True))
+    assert calls == []
 
 
 @pytest.mark.parametrize("is_busy", [True, False])
-def test_a_manager_that_is_busy_or_away_hears_it_later(
+def test_notification_is_retried_while_the_manager_is_busy_or_absent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_busy: bool
 ) -> None:
     path = str(tmp_path / "notify")
@@ -46,17 +48,17 @@ def test_a_manager_that_is_busy_or_away_hears_it_later(
             with suppress(BlockingIOError):
                 while True:
                     others.sendto(b"STATUS=", path)
-        telling = asyncio.create_task(notify.keep_told(lambda: True))
+        notifying = asyncio.create_task(notify.keep_told(lambda: True))
         await asyncio.sleep(0.01)
-        assert not telling.done()
+        assert not notifying.done()
         if not is_busy:
             manager.bind(path)
         loop = asyncio.get_running_loop()
-        heard = [b""]
-        while heard[-1] != b"READY=1":
-            heard.append(await loop.sock_recv(manager, 64))
-        await telling
-        return heard
+        received = [b""]
+        while received[-1] != b"READY=1":
+            received.append(await loop.sock_recv(manager, 64))
+        await notifying
+        return received
 
     with (
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager,
@@ -67,18 +69,16 @@ def test_a_manager_that_is_busy_or_away_hears_it_later(
         assert asyncio.run(scene(manager, others)).count(b"READY=1") == 1
 
 
-def test_a_manager_with_a_watchdog_hears_that_we_live(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_watchdog_pings_follow_ready(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(notify.VARIABLE, str(tmp_path / "notify"))
     monkeypatch.setenv("WATCHDOG_USEC", "20000")
 
     async def listen(manager: socket.socket) -> list[bytes]:
-        telling = asyncio.create_task(notify.keep_told(lambda: True))
+        notifying = asyncio.create_task(notify.keep_told(lambda: True))
         loop = asyncio.get_running_loop()
-        heard = [await loop.sock_recv(manager, 64) for _ in range(4)]
-        telling.cancel()
-        return heard
+        received = [await loop.sock_recv(manager, 64) for _ in range(4)]
+        notifying.cancel()
+        return received
 
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
@@ -96,12 +96,14 @@ def test_a_manager_with_a_watchdog_hears_that_we_live(
         ({"WATCHDOG_USEC": "soon"}, None),
     ],
 )
-def test_only_who_is_watched_says_so(environment: dict[str, str], every_s: float | None) -> None:
+def test_watchdog_interval_is_read_from_the_environment(
+    environment: dict[str, str], every_s: float | None
+) -> None:
     assert notify.watchdog_s(environment) == every_s
 
 
 @pytest.mark.parametrize(("state", "is_shutdown"), [("stopping", True), ("running", False)])
-def test_a_host_that_is_shut_down_is_told_from_a_restart_of_the_agent(
+def test_host_shutdown_is_distinguished_from_an_agent_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, is_shutdown: bool
 ) -> None:
     systemctl = tmp_path / "systemctl"

@@ -43,26 +43,26 @@ def test_the_node_id_survives_a_restart(tmp_path: Path) -> None:
     assert load_node_id(DataDir(tmp_path)) == node_id
 
 
-def test_every_start_has_a_higher_epoch_even_with_the_clock_behind() -> None:
+def test_epoch_increases_even_if_the_clock_goes_back() -> None:
     data_dir = DataDir(None)
     assert reserve_epoch(data_dir, wall_ms=1_000_000) == 1_000_000
     assert reserve_epoch(data_dir, wall_ms=500) == 1_000_001
 
 
-def test_every_start_has_a_higher_incarnation_within_the_bound() -> None:
+def test_incarnation_increases_up_to_the_maximum() -> None:
     data_dir = DataDir(None)
     assert reserve_incarnation(data_dir, wall_s=1000) == 1000
     assert reserve_incarnation(data_dir, wall_s=10) == 1001
     assert reserve_incarnation(data_dir, wall_s=2**40) == INCARNATION_MAX
 
 
-def test_the_index_never_goes_back_below_a_reserved_block(tmp_path: Path) -> None:
+def test_index_starts_above_the_previously_reserved_block(tmp_path: Path) -> None:
     data_dir = DataDir(tmp_path)
     assert reserve_indexes(data_dir, wall_ms=1) == 1
     assert reserve_indexes(data_dir, wall_ms=1) == 1 + INDEX_BLOCK
 
 
-def test_in_memory_the_index_starts_at_the_clock() -> None:
+def test_index_starts_at_the_wall_clock_without_a_data_dir() -> None:
     assert reserve_indexes(DataDir(None), wall_ms=1_700_000_000_000) == 1_700_000_000_000
 
 
@@ -127,13 +127,13 @@ class Run:
         await self.state.close()
 
 
-async def test_clocks_that_moved_are_kept_though_nobody_tells_of_them() -> None:
+async def test_advanced_clocks_are_saved_without_notification() -> None:
     async with Run() as run:
         run.member.clocks = times(5)
         await until(lambda: run.disk.clocks == times(5))
 
 
-async def test_members_that_changed_are_kept_when_it_is_told() -> None:
+async def test_changed_members_are_saved_on_notification() -> None:
     async with Run() as run:
         run.member.known = [Peer(MemberName("n2"), Address("10.0.0.2", 8301))]
         run.state.lan.note_change()
@@ -142,13 +142,13 @@ async def test_members_that_changed_are_kept_when_it_is_told() -> None:
         )
 
 
-async def test_an_index_is_reserved_before_those_that_are_have_been_given_out() -> None:
+async def test_next_index_block_is_reserved_before_the_current_one_runs_out() -> None:
     async with Run() as run:
         run.index = reserved = run.disk.index_reserved
         await until(lambda: run.disk.index_reserved >= reserved + INDEX_BLOCK)
 
 
-async def test_what_a_full_disk_refused_is_kept_when_there_is_room() -> None:
+async def test_failed_write_is_retried_when_the_disk_has_space() -> None:
     async with Run() as run:
         run.disk.is_full = True
         run.member.clocks = times(5)
@@ -158,7 +158,7 @@ async def test_what_a_full_disk_refused_is_kept_when_there_is_room() -> None:
 
 
 @pytest.mark.parametrize(("number", "starts"), [(errno.ENOSPC, True), (errno.EIO, False)])
-def test_an_agent_that_is_known_starts_on_a_full_disk(
+def test_existing_agent_starts_on_a_full_disk_but_not_after_an_io_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int, *, starts: bool
 ) -> None:
     data_dir = DataDir(tmp_path)
@@ -181,7 +181,7 @@ def test_an_agent_that_is_known_starts_on_a_full_disk(
     ("took_s", "times_min", "times_max"),
     [pytest.param(0.05, 10, 30, id="thousands-of-members"), pytest.param(20, 3, 3, id="hung-disk")],
 )
-def test_what_takes_long_to_save_is_saved_less_often(
+def test_slow_saves_happen_less_often(
     monkeypatch: pytest.MonkeyPatch, took_s: float, times_min: int, times_max: int
 ) -> None:
     saved_at: list[float] = []

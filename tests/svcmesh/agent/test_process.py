@@ -11,7 +11,7 @@ from svcmesh.agent.process import ensure_temporary_directory, write_pid_file
 from svcmesh.errors import SvcmeshError
 
 
-def test_a_full_disk_keeps_no_agent_from_starting_for_its_pid_file(
+def test_pid_file_error_is_fatal_unless_the_disk_is_full(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     write_pid_file(tmp_path / "pid")

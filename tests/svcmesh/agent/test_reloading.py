@@ -15,7 +15,7 @@ CONFIG = load_config({"dev": True}, [])
 FRESH = replace(CONFIG, log_level="DEBUG")
 
 
-def found(*paths: str) -> Reload:
+def reload_result(*paths: str) -> Reload:
     changes = [SettingChange(BY_PATH[path], "a", "b") for path in paths]
     return Reload(
         FRESH,
@@ -24,7 +24,7 @@ def found(*paths: str) -> Reload:
     )
 
 
-class Told:
+class Recorder:
     def __init__(self, outcome: Reload | ConfigError) -> None:
         self.calls: list[str] = []
         self._outcome = outcome
@@ -52,29 +52,31 @@ class Told:
         return self._outcome
 
 
-def test_whoever_uses_a_changed_setting_is_told_once_and_definitions_always() -> None:
-    told = Told(found("log_level", "dns_config.only_passing", "dns_config.soa.retry"))
-    asyncio.run(told.reloading.reload())
-    assert told.calls == ["definitions DEBUG", "log_level DEBUG", "dns_config DEBUG"]
-    assert told.in_force.config is FRESH
+def test_each_affected_handler_runs_once_and_definitions_always_apply() -> None:
+    recorder = Recorder(
+        reload_result("log_level", "dns_config.only_passing", "dns_config.soa.retry")
+    )
+    asyncio.run(recorder.reloading.reload())
+    assert recorder.calls == ["definitions DEBUG", "log_level DEBUG", "dns_config DEBUG"]
+    assert recorder.in_force.config is FRESH
 
 
-def test_a_replaced_certificate_is_told_without_a_changed_setting() -> None:
-    outcome = asyncio.run(Told(found()).reloading.reload())
+def test_replaced_certificate_is_reported_without_a_changed_setting() -> None:
+    outcome = asyncio.run(Recorder(reload_result()).reloading.reload())
     assert outcome.applied_lines() == ["certificates: new.pem"]
 
 
-def test_a_configuration_that_is_wrong_changes_nothing() -> None:
-    told = Told(ConfigError("bad"))
+def test_invalid_configuration_changes_nothing() -> None:
+    recorder = Recorder(ConfigError("bad"))
     with pytest.raises(ConfigError):
-        asyncio.run(told.reloading.reload())
-    assert (told.calls, told.in_force.config) == ([], CONFIG)
-    assert told.reloading.stats() == {"reloads": 0, "reload_failures": 1, "needs_restart": ""}
-    assert told.reloading.facts.refusal == "bad"
+        asyncio.run(recorder.reloading.reload())
+    assert (recorder.calls, recorder.in_force.config) == ([], CONFIG)
+    assert recorder.reloading.stats() == {"reloads": 0, "reload_failures": 1, "needs_restart": ""}
+    assert recorder.reloading.facts.refusal == "bad"
 
 
-def test_what_awaits_a_restart_is_told(caplog: pytest.LogCaptureFixture) -> None:
-    told = Told(found("ports.http", "bind_addr"))
-    asyncio.run(told.reloading.reload())
-    assert told.reloading.stats()["needs_restart"] == "ports.http, bind_addr"
+def test_settings_that_need_a_restart_are_reported(caplog: pytest.LogCaptureFixture) -> None:
+    recorder = Recorder(reload_result("ports.http", "bind_addr"))
+    asyncio.run(recorder.reloading.reload())
+    assert recorder.reloading.stats()["needs_restart"] == "ports.http, bind_addr"
     assert "reload: ports.http: a -> b: needs a restart, not changed" in caplog.text

@@ -106,7 +106,7 @@ BODIES: dict[str, list[Any]] = {
 }  # fmt: skip
 
 
-def test_every_query_of_the_store_is_tried_here() -> None:
+def test_every_store_query_is_covered() -> None:
     assert {body[0] for body in BODIES["store.query"]} == set(QUERIES)
 
 
@@ -118,19 +118,19 @@ async def offered() -> Offers:
     return agent.offers
 
 
-async def test_what_is_not_for_everybody_asks_what_the_token_may_do() -> None:
-    judged = set()
+async def test_every_restricted_method_checks_the_token() -> None:
+    self_authorizing = set()
     for name, offer in (await offered()).items():
         if isinstance(offer.takes, SelfAuthorizing):
-            judged.add(name)
+            self_authorizing.add(name)
         elif not isinstance(offer.takes, AllowedCallers):
             assert offer.takes(Authorizer(()), []) is not None, name
     # The last two are covered by the tests of their responses.
-    assert judged == {*BODIES, SERVICES, search.FIND}
+    assert self_authorizing == {*BODIES, SERVICES, search.FIND}
 
 
 @pytest.mark.parametrize("method", BODIES)
-def test_what_judges_by_itself_asks_for_everything(method: str) -> None:
+def test_self_authorizing_methods_check_every_request(method: str) -> None:
     server = Server({})
     server.tokens.bearers["nobody"] = ResolvedToken("nobody", Watchful(()))
     for body in BODIES[method]:
@@ -143,7 +143,7 @@ def test_what_judges_by_itself_asks_for_everything(method: str) -> None:
     assert not server.written
 
 
-async def test_services_of_other_data_centers_are_seen_by_who_may_read_them() -> None:
+async def test_remote_services_are_filtered_by_read_permission() -> None:
     class Wan:
         async def services(self) -> object:
             return [["web", []], ["db", []]]
@@ -154,7 +154,7 @@ async def test_services_of_other_data_centers_are_seen_by_who_may_read_them() ->
     assert await methods.calls[SERVICES](None, 1.0) == [["web", []]]
 
 
-def test_answers_have_what_may_be_read_and_writes_are_judged_one_by_one() -> None:
+def test_reads_are_filtered_and_writes_are_authorized_individually() -> None:
     server = Server({"a": "key:w:a/*"})
     _, rows, *_ = server.call("a", "store.query", query("kv.list", ""))
     assert [row[0] for row in rows] == ["a/1"]
@@ -166,7 +166,7 @@ def test_answers_have_what_may_be_read_and_writes_are_judged_one_by_one() -> Non
         server.call("unknown", "store.writes", writes(one))
 
 
-def test_before_it_is_enforced_agents_without_a_token_report_and_get_no_book() -> None:
+def test_without_enforcement_anonymous_agents_can_report_but_not_replicate_tokens() -> None:
     server = Server({"anonymous": ""}, is_lenient=True)
     server.call("anonymous", "acl.report", ["n7", True, []])
     with pytest.raises(RpcError, match="Permission denied"):
@@ -174,7 +174,7 @@ def test_before_it_is_enforced_agents_without_a_token_report_and_get_no_book() -
     assert not server.judge.denials.by_token()
 
 
-def test_agents_may_know_how_the_servers_do_and_change_nothing_there() -> None:
+def test_agent_token_can_read_server_health_but_not_change_raft() -> None:
     server = Server({"agent": "node:w:n1", "person": "node:r:*"})
     server.call("agent", "raft.operate", ["health", [], 1])
     for token, verb in (("person", "health"), ("agent", "configuration"), ("agent", "remove")):
@@ -182,8 +182,8 @@ def test_agents_may_know_how_the_servers_do_and_change_nothing_there() -> None:
             server.call(token, "raft.operate", [verb, [], 1])
 
 
-def test_an_agent_whose_token_was_revoked_while_it_waited_gets_no_book() -> None:
-    server, waiting, told = Server({"a": "node:w:n1"}), list[Reply](), list[Any]()
+def test_token_revoked_during_a_blocking_call_is_denied() -> None:
+    server, waiting, replies = Server({"a": "node:w:n1"}), list[Reply](), list[Any]()
 
     def begin(_: Any, reply: Reply) -> bool:
         waiting.append(reply)
@@ -197,28 +197,28 @@ def test_an_agent_whose_token_was_revoked_while_it_waited_gets_no_book() -> None
     }
     direct = served(offers, server.judge).direct
 
-    def ask(method: str, body: list[object]) -> bool:
+    def call(method: str, body: list[object]) -> bool:
         TOKEN.set("a")
-        return direct[method](body, told.append)
+        return direct[method](body, replies.append)
 
-    assert not copy_context().run(ask, "store.writes", [])
-    assert not copy_context().run(ask, "acl.book", ["n2", 0, 0])
+    assert not copy_context().run(call, "store.writes", [])
+    assert not copy_context().run(call, "acl.book", ["n2", 0, 0])
     for _ in range(2):
-        assert copy_context().run(ask, "acl.book", ["n1", 0, 0])
+        assert copy_context().run(call, "acl.book", ["n1", 0, 0])
     waiting[0]("news")
     del server.tokens.bearers["a"]
     waiting[1]("news")
-    assert told[0] == "news"
-    assert told[1].code == "refused"
+    assert replies[0] == "news"
+    assert replies[1].code == "refused"
 
 
-def test_a_servers_own_calls_are_not_judged() -> None:
+def test_calls_from_servers_skip_authorization() -> None:
     server = Server({})
     _, rows, *_ = server.call(None, "store.query", query("kv.list", ""))
     assert len(rows) == 2
 
 
-def test_rights_that_end_while_a_query_waits_end_its_answer() -> None:
+def test_permission_lost_during_a_blocking_query_denies_the_response() -> None:
     server = Server({"a": "key:r:*"})
     find = server.query
 

@@ -6,13 +6,13 @@ from svcmesh.store.server.autopilot import unpack_settings
 from svcmesh.store.state.autopilot_component import AUTOPILOT_DEFAULTS
 
 
-def test_autopilot_that_is_not_configured_is_that_of_a_new_store() -> None:
+def test_default_autopilot_settings_match_those_of_a_new_store() -> None:
     settings = server_settings(load_config({"dev": True}, []), MagicMock(), MagicMock())
     assert settings is not None
     assert settings.autopilot == unpack_settings(AUTOPILOT_DEFAULTS)
 
 
-def test_who_restarts_is_waited_for_longer_where_it_is_known_that_the_host_goes_on() -> None:
+def test_default_restart_wait_is_longer_under_a_service_manager() -> None:
     config = load_config({"dev": True}, [])
     assert restart_wait_s(config, is_managed=False) < restart_wait_s(config, is_managed=True)
     config = load_config({"dev": True, "hcl": ('restart_wait = "7s"',)}, [])

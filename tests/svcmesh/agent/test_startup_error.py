@@ -12,26 +12,26 @@ from svcmesh.errors import ConfigError
 from svcmesh.net.tls.contexts import TlsMaterial
 
 
-def refusal(**flags: str) -> ConfigError:
+def startup_error(**flags: str) -> ConfigError:
     with pytest.raises(ConfigError) as caught:
         TlsMaterial(tls_settings(load_config({"dev": True} | flags, [])))
     return caught.value
 
 
-def test_what_a_host_may_still_get_is_tried_again_and_a_mistake_is_not(
+def test_transient_errors_are_retried_and_configuration_errors_are_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(notify.VARIABLE, "/run/notify")
     no_pem = tmp_path / "no.pem"
     no_pem.write_text("-----BEGIN CERTIFICATE-----")
     mistakes = [
-        refusal(bind="10.0.0.300"),
-        refusal(bind='{{ NoSuchFunction "eth0" }}'),
-        refusal(hcl=f'cert_file = "{no_pem}"\nkey_file = "{no_pem}"'),
+        startup_error(bind="10.0.0.300"),
+        startup_error(bind='{{ NoSuchFunction "eth0" }}'),
+        startup_error(hcl=f'cert_file = "{no_pem}"\nkey_file = "{no_pem}"'),
     ]
     late = [
-        refusal(bind='{{ GetInterfaceIP "late0" }}'),
-        refusal(hcl='cert_file = "/mnt/late/a.pem"\nkey_file = "/mnt/late/a.pem"'),
+        startup_error(bind='{{ GetInterfaceIP "late0" }}'),
+        startup_error(hcl='cert_file = "/mnt/late/a.pem"\nkey_file = "/mnt/late/a.pem"'),
     ]
     assert [refusal_status(one) for one in mistakes] == [CONFIG_STATUS] * 3
     assert [refusal_status(one) for one in late] == [1, 1]

@@ -23,26 +23,26 @@ class Disk(DataDir):
         self.plans.append(dict(plan))
 
 
-async def test_only_what_has_changed_is_written() -> None:
+async def test_only_changed_files_are_written() -> None:
     disk = Disk()
-    keeper = StatePersister(GroupCommitter(disk))
-    assert await keeper.keep({"a": b"1", "b": b"1"})
-    assert await keeper.keep({"a": b"1", "b": b"1"})
-    assert await keeper.keep({"a": b"1", "b": b"2"})
+    persister = StatePersister(GroupCommitter(disk))
+    assert await persister.keep({"a": b"1", "b": b"1"})
+    assert await persister.keep({"a": b"1", "b": b"1"})
+    assert await persister.keep({"a": b"1", "b": b"2"})
     assert disk.plans == [{"a": b"1", "b": b"1"}, {}, {"b": b"2"}]
 
 
-def test_what_a_full_disk_refused_is_written_when_there_is_room(
+def test_failed_write_is_logged_once_and_retried(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scenario() -> None:
         disk = Disk()
-        keeper = StatePersister(GroupCommitter(disk))
+        persister = StatePersister(GroupCommitter(disk))
         disk.is_full = True
         for _ in range(5):
-            assert not await keeper.keep({"a": b"1"})
+            assert not await persister.keep({"a": b"1"})
         disk.is_full = False
-        assert await keeper.keep({"a": b"1"})
+        assert await persister.keep({"a": b"1"})
         assert disk.plans == [{"a": b"1"}]
 
     with caplog.at_level("INFO"):

@@ -54,20 +54,22 @@ async def test_handlers_get_each_new_result_with_its_index(tmp_path: Path) -> No
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     port = runner.addresses[0][1]
-    watches, heard = Watches(), tmp_path / "heard"
-    os.mkfifo(heard)
-    to_us = f'handler_type = "http" http_handler_config {{ path = "http://127.0.0.1:{port}/" }}'
+    watches, fifo = Watches(), tmp_path / "heard"
+    os.mkfifo(fifo)
+    webhook = f'handler_type = "http" http_handler_config {{ path = "http://127.0.0.1:{port}/" }}'
     async with asyncio.timeout(60):
-        watches.run(configured(port, f'type = "services" {to_us}'))
+        watches.run(configured(port, f'type = "services" {webhook}'))
         assert await api.received.get() == ("5", {"web": []})
         # Adding a watch by reload does not rerun the handlers of the others.
-        watches.run(configured(port, f'type = "services" {to_us} }}, {{ type = "nodes" {to_us}'))
+        watches.run(
+            configured(port, f'type = "services" {webhook} }}, {{ type = "nodes" {webhook}')
+        )
         await api.change({"web": [], "db": []})
         assert await api.received.get() == ("6", {"web": [], "db": []})
         # A reload replaces the watches.
-        command = f"(echo $CONSUL_INDEX; cat) > '{heard}'"
+        command = f"(echo $CONSUL_INDEX; cat) > '{fifo}'"
         watches.run(configured(port, f'type = "services" handler = "{command}"'))
-        index, result = (await asyncio.to_thread(heard.read_text)).splitlines()
+        index, result = (await asyncio.to_thread(fifo.read_text)).splitlines()
         assert (index, json.loads(result)) == ("6", {"web": [], "db": []})
         watches.run(configured(port, 'type = "services" handler = "exit 3"'))
         await until(lambda: bool(watches.failures))
@@ -171,7 +173,7 @@ async def test_failed_handler_names_the_sandbox(monkeypatch: pytest.MonkeyPatch)
         assert "see /relax.conf" in str(watches.failures)
 
 
-async def test_a_long_answer_is_read_and_written_in_turns(
+async def test_large_response_is_decoded_and_encoded_incrementally(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(time_slicing, "SHORT_S", 0.0)
@@ -195,7 +197,7 @@ async def test_a_long_answer_is_read_and_written_in_turns(
 
 
 @pytest.mark.parametrize("text", ["[]", " null", '{"a": []}', "[ 1 , [2, 3]\n]", "[1"])
-async def test_any_answer_is_read_as_it_is(text: str) -> None:
+async def test_incremental_decoding_matches_json_loads(text: str) -> None:
     try:
         expected = json.loads(text)
     except ValueError:
@@ -205,7 +207,7 @@ async def test_any_answer_is_read_as_it_is(text: str) -> None:
         assert await decoded(text.encode()) == expected
 
 
-def test_the_agent_is_asked_where_it_listens() -> None:
+def test_watch_connects_to_the_configured_http_listener() -> None:
     def url(hcl: str) -> str:
         access = own_access(load_config({"dev": True, "hcl": hcl}, []))
         return "" if access is None else access.base_url

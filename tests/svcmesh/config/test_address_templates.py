@@ -48,7 +48,7 @@ HOST = [
         ("no template", "no template"),
     ],
 )  # fmt: skip
-def test_templates_find_the_hosts_addresses(template: str, text: str) -> None:
+def test_template_expands_to_the_host_addresses(template: str, text: str) -> None:
     assert expand(template, lambda: HOST, at="bind_addr") == text
 
 
@@ -68,16 +68,14 @@ def test_templates_find_the_hosts_addresses(template: str, text: str) -> None:
         ('{{ "GetAllInterfaces }}', "cannot parse"),
     ],
 )
-def test_what_a_template_asks_for_in_vain_is_named_with_the_setting(
-    template: str, problem: str
-) -> None:
+def test_invalid_template_error_names_the_setting(template: str, problem: str) -> None:
     with pytest.raises(ConfigError) as caught:
         expand(template, lambda: HOST, at="bind_addr")
     assert str(caught.value).startswith("bind_addr: unable to parse address template {{")
     assert problem in str(caught.value)
 
 
-def test_this_host_tells_its_loopback_address() -> None:
+def test_host_addresses_include_loopback() -> None:
     own = [one for one in host_addresses() if str(one.ip) == "127.0.0.1"]
     assert [(str(one.network), one.is_private, "up" in one.flags) for one in own] == [
         ("127.0.0.0/8", False, True)

@@ -9,7 +9,7 @@ from svcmesh.errors import ConfigError
 from tests.svcmesh.config.conftest import Write, load, refusal
 
 
-def test_a_program_or_kubernetes_may_stand_for_addresses_to_join() -> None:
+def test_retry_join_accepts_exec_and_kubernetes_sources() -> None:
     given = ("exec=/bin/find 'a b'", 'provider=k8s label_selector="app=consul"', "10.0.0.1")
     assert load(retry_join=given).retry_join == given
 
@@ -25,32 +25,30 @@ def test_a_program_or_kubernetes_may_stand_for_addresses_to_join() -> None:
         ("exec=", "exec= needs a program"),
     ],
 )  # fmt: skip
-def test_other_clouds_are_refused_with_the_program_that_does_the_same(
-    place: str, text: str
-) -> None:
+def test_unsupported_join_source_is_rejected_with_an_alternative(place: str, text: str) -> None:
     assert text in refusal(retry_join=(place,))
 
 
-def test_bound_to_every_address_the_hosts_only_private_one_is_advertised() -> None:
+def test_wildcard_bind_advertises_the_only_private_address() -> None:
     assert load().advertise_addr == "10.0.0.5"
     assert load(bind="127.0.0.2").advertise_addr == "127.0.0.2"
     assert load(advertise="192.0.2.9").advertise_addr == "192.0.2.9"
 
 
-def test_no_or_several_private_addresses_need_a_word_from_the_operator() -> None:
+def test_zero_or_several_private_addresses_require_advertise() -> None:
     several = ("10.0.0.5", "172.17.0.1")
     assert refusal(private=()).startswith("No private IPv4 address found.")
     assert refusal(private=several).startswith("Multiple private IPv4 addresses found.")
     assert load(advertise="172.17.0.1", private=several).advertise_addr == "172.17.0.1"
 
 
-def test_a_host_with_nothing_but_loopback_is_a_cluster_of_its_own() -> None:
+def test_host_with_only_loopback_advertises_loopback() -> None:
     assert load(private=("127.0.0.1",)).advertise_addr == "127.0.0.1"
     assert load(private=("127.0.0.1", "10.0.0.5")).advertise_addr == "10.0.0.5"
     assert refusal(private=("127.0.0.1", "192.0.0.9")).startswith("No private IPv4 address found.")
 
 
-def test_gossip_may_listen_apart_and_a_node_have_further_addresses(write: Write) -> None:
+def test_serf_lan_and_tagged_addresses_can_be_set(write: Write) -> None:
     given = {"serf_lan": "10.0.0.6", "tagged_addresses": {"wan": "198.51.100.1", "vpn": "fd00::1"}}
     config = load(write("1.json", given))
     assert (config.bind_addr, config.serf_lan_addr) == ("0.0.0.0", "10.0.0.6")
@@ -67,19 +65,19 @@ def test_gossip_may_listen_apart_and_a_node_have_further_addresses(write: Write)
     )
 
 
-def test_gossip_listens_at_one_address(write: Write) -> None:
+def test_serf_lan_rejects_multiple_addresses(write: Write) -> None:
     several = write("1.json", {"serf_lan": "10.0.0.6 10.0.0.7"})
     assert "serf_lan cannot contain multiple addresses" in refusal(several)
 
 
-def test_containers_are_reached_at_one_address(write: Write) -> None:
+def test_docker_address_defaults_to_advertise_and_must_be_single(write: Write) -> None:
     assert load().docker.address == "10.0.0.5"
     assert load(write("1.json", {"docker": {"address": "10.0.0.6"}})).docker.address == "10.0.0.6"
     several = write("2.json", {"docker": {"address": "10.0.0.6 10.0.0.7"}})
     assert "docker.address cannot contain multiple addresses" in refusal(several)
 
 
-def test_several_client_addresses_serve_http_and_dns_unless_those_have_their_own(
+def test_client_addr_is_the_default_for_http_and_dns(
     write: Write,
 ) -> None:
     config = load(write("1.json", {"addresses": {"dns": "127.0.0.9"}}), client="127.0.0.1 [::1]")
@@ -87,12 +85,12 @@ def test_several_client_addresses_serve_http_and_dns_unless_those_have_their_own
     assert config.dns_addrs == ("127.0.0.9",)
 
 
-def test_http_and_dns_can_be_turned_off() -> None:
+def test_http_and_dns_can_be_disabled() -> None:
     config = load(http_port="-1", dns_port="-1")
     assert (config.ports.http, config.ports.dns) == (-1, -1)
 
 
-def test_address_templates_are_filled_in_where_addresses_stand(write: Write) -> None:
+def test_templates_are_expanded_in_address_settings(write: Write) -> None:
     config = load(
         write("1.json", {"retry_join": ["{{ GetPrivateIP }}:8301"]}),
         bind="{{ GetPrivateIP }}",
@@ -103,12 +101,12 @@ def test_address_templates_are_filled_in_where_addresses_stand(write: Write) -> 
     assert config.retry_join == ("10.0.0.5:8301",)
 
 
-def test_this_host_can_be_asked_for_its_addresses() -> None:
+def test_node_name_defaults_to_the_real_host_name() -> None:
     config = load_config({"dev": True, "bind": "127.0.0.1"}, [])
     assert config.node_name
 
 
-def test_the_wan_is_where_the_lan_is_unless_told_otherwise() -> None:
+def test_wan_addresses_default_to_the_lan_addresses() -> None:
     def wan(**flags: str) -> tuple[str, str]:
         config = load_config({"dev": True, "bind": "10.0.0.1", **flags}, [])
         return config.serf_wan_addr, config.advertise_addr_wan

@@ -29,26 +29,26 @@ def test_servers_are_hosts_with_ports_or_urls() -> None:
     assert config.consul.is_guest
 
 
-def test_an_agent_without_the_block_is_no_guest() -> None:
+def test_coexistence_is_off_without_the_block() -> None:
     config = load_config({"data-dir": "/var/lib/svcmesh", "bind": "127.0.0.1"}, [])
     assert not config.consul.is_guest
     assert config.consul.data_dir is None
 
 
-def test_other_data_centers_have_servers_of_their_own() -> None:
+def test_remote_datacenters_list_their_own_servers() -> None:
     config = configured('datacenters { dc2 = ["10.2.0.1:8500"] }')
     assert config.consul.datacenters == {"dc2": (ConsulAddress("10.2.0.1", 8500),)}
     assert not config.consul.is_guest
 
 
-def test_what_knows_no_other_hosts_than_ours_is_off_meanwhile() -> None:
+def test_eureka_is_disabled_in_coexistence_mode() -> None:
     given = {"hcl": ['consul { servers = ["a"] }, ports { eureka = 8761 }'], "dev": True}
     config = load_config(given, [])
     assert config.ports.eureka == -1
     assert any("ports.eureka has no effect with consul.servers" in one for one in config.warnings)
 
 
-def test_the_token_is_a_secret() -> None:
+def test_token_is_hidden_from_repr() -> None:
     config = configured('servers = ["a:1"], data_dir = "/opt/consul", token = "7f1c"')
     assert (config.consul.token, config.consul.data_dir) == ("7f1c", Path("/opt/consul"))
     assert "7f1c" not in repr(config)
@@ -72,12 +72,12 @@ def test_the_token_is_a_secret() -> None:
         ('server = ["a"]', "invalid config key consul.server (did you mean consul.servers?)"),
     ],
 )
-def test_what_is_wrong_is_named(block: str, problem: str) -> None:
+def test_invalid_block_error_names_the_setting(block: str, problem: str) -> None:
     with pytest.raises(ConfigError, match=re.escape(problem)):
         configured(block)
 
 
-def test_who_keeps_nothing_takes_over_from_nobody() -> None:
+def test_consul_data_dir_is_rejected_in_dev_mode() -> None:
     given = {"hcl": ['consul { servers = ["a"] data_dir = "/opt/consul" }'], "dev": True}
     with pytest.raises(ConfigError, match=r"consul\.data_dir: cannot be used with -dev"):
         load_config(given, [])

@@ -9,12 +9,12 @@ from svcmesh.services.definitions.watches import HttpHandler, ScriptHandler
 from tests.svcmesh.config.conftest import Write, load, refusal
 
 
-def test_blocks_of_services_register_each(write: Write) -> None:
+def test_repeated_service_blocks_are_all_registered(write: Write) -> None:
     path = write("a.hcl", 'service { name = "a" } service { name = "b" } services { name = "c" }')
     assert [service.name for service in load(path).services] == ["a", "b", "c"]
 
 
-def test_watches_are_read_and_run_commands_only_where_those_are_allowed(write: Write) -> None:
+def test_script_watches_require_scripts_to_be_enabled(write: Write) -> None:
     text = """
         watches = [
           { type = "key" key = "a/b" args = ["/bin/notify", "x"] },
@@ -47,13 +47,11 @@ def test_watches_are_read_and_run_commands_only_where_those_are_allowed(write: W
         ({"type": "nodes", "args": ["x"], "kye": "a"}, "invalid config key watches[0].kye"),
     ],
 )
-def test_a_watch_that_makes_no_sense_is_refused(
-    write: Write, watch: dict[str, object], text: str
-) -> None:
+def test_invalid_watch_is_rejected(write: Write, watch: dict[str, object], text: str) -> None:
     assert text in refusal(write("1.json", {"watches": [watch]}))
 
 
-def test_a_token_in_a_definition_is_named_as_without_effect(write: Write) -> None:
+def test_token_in_a_definition_is_ignored_with_a_warning(write: Write) -> None:
     config = load(
         write(
             "1.json",
@@ -75,7 +73,7 @@ def test_a_token_in_a_definition_is_named_as_without_effect(write: Write) -> Non
     assert "secret" not in "".join(config.warnings)
 
 
-def test_services_of_all_files_are_read_and_the_last_of_an_id_counts(write: Write) -> None:
+def test_last_definition_of_a_service_id_wins(write: Write) -> None:
     first = write("1.json", {"service": {"name": "web", "port": 80}})
     second = write("2.json", {"services": [{"name": "db"}, {"id": "web", "name": "web2"}]})
     config = load(first, second)
@@ -85,7 +83,7 @@ def test_services_of_all_files_are_read_and_the_last_of_an_id_counts(write: Writ
     )
 
 
-def test_a_copied_definition_takes_neither_id_nor_check_from_the_first(write: Write) -> None:
+def test_different_services_with_the_same_id_are_both_kept(write: Write) -> None:
     check = {"id": "health", "ttl": "9s"}
     first = write("1.json", {"service": {"name": "orders", "port": 1, "id": "app", "check": check}})
     copied = {"name": "invoices", "port": 2, "id": "app", "check": check}
@@ -100,7 +98,7 @@ def test_a_copied_definition_takes_neither_id_nor_check_from_the_first(write: Wr
     ]  # fmt: skip
 
 
-def test_services_alone_can_be_read_from_files_that_are_no_whole_configuration(
+def test_services_load_from_an_incomplete_configuration(
     write: Write,
 ) -> None:
     path = write("web.json", {"service": {"name": "web"}})
@@ -131,7 +129,7 @@ def test_checks_are_defined_alone_and_with_their_service(write: Write) -> None:
     }
 
 
-def test_checks_in_hcl_blocks_are_the_same(write: Write) -> None:
+def test_checks_can_be_defined_in_hcl_blocks(write: Write) -> None:
     text = """
         check { id = "disk"  name = "disk"  ttl = "90s" }
         service {
@@ -162,13 +160,13 @@ def test_checks_in_hcl_blocks_are_the_same(write: Write) -> None:
          "check: Invalid check: Args must be set for Docker checks"),
     ],
 )  # fmt: skip
-def test_a_wrong_check_is_an_error_that_says_where(
+def test_invalid_check_error_names_its_location(
     write: Write, content: dict[str, object], text: str
 ) -> None:
     assert text in refusal(write("1.json", content))
 
 
-def test_config_entries_are_read_and_those_that_are_not_built_named(write: Write) -> None:
+def test_config_entries_load_and_unsupported_kinds_warn(write: Write) -> None:
     text = """
         config_entries {
           bootstrap = [
@@ -187,7 +185,7 @@ def test_config_entries_are_read_and_those_that_are_not_built_named(write: Write
     assert any("config_entries.bootstrap[2] is ignored" in one for one in config.warnings)
 
 
-def test_a_sidecar_that_cannot_be_built_is_named(write: Write) -> None:
+def test_unsupported_sidecar_is_rejected(write: Write) -> None:
     proxy = {"mode": "transparent"}
     service = {"name": "web", "connect": {"sidecar_service": {"proxy": proxy}}}
     text = refusal(write("web.json", {"service": service}))

@@ -10,7 +10,7 @@ import pytest
 from tests.svcmesh.config.conftest import Write, load, refusal
 
 
-def test_a_folder_gives_its_json_files_in_alphabetical_order(write: Write, tmp_path: Path) -> None:
+def test_directory_files_load_in_alphabetical_order(write: Write, tmp_path: Path) -> None:
     write("conf/b.json", {"node_name": "b"})
     write("conf/a.json", {"node_name": "a", "datacenter": "east"})
     write("conf/README.md", "not ours")
@@ -18,11 +18,11 @@ def test_a_folder_gives_its_json_files_in_alphabetical_order(write: Write, tmp_p
     assert (config.node_name, config.datacenter) == ("b", "east")
 
 
-def test_keys_are_matched_without_regard_to_case(write: Write) -> None:
+def test_keys_are_case_insensitive(write: Write) -> None:
     assert load(write("1.json", {"Node_Name": "x"})).node_name == "x"
 
 
-def test_null_is_as_good_as_absent(write: Write) -> None:
+def test_null_is_treated_as_absent(write: Write) -> None:
     assert load(write("1.json", {"node_name": None, "ports": {"http": None}})).ports.http == 8500
 
 
@@ -46,7 +46,7 @@ def test_null_is_as_good_as_absent(write: Write) -> None:
         ({"services": [{"name": "a"}, {}]}, "services[1]: Missing service name"),
     ],
 )
-def test_what_is_wrong_in_a_file_names_the_file_and_the_key(
+def test_parse_error_names_the_file_and_the_key(
     write: Write, content: object, problem: str
 ) -> None:
     path = write("unk.json", content)
@@ -55,37 +55,35 @@ def test_what_is_wrong_in_a_file_names_the_file_and_the_key(
     assert problem in text
 
 
-def test_a_file_that_is_missing_is_named_with_the_reason() -> None:
+def test_missing_file_error_names_the_file() -> None:
     assert refusal(Path("nofile.json")) == (
         "config: Open failed on nofile.json. open nofile.json: no such file or directory"
     )  # Consul's
 
 
-def test_a_link_that_points_nowhere_is_named_with_its_target(tmp_path: Path) -> None:
+def test_dangling_symlink_error_names_the_target(tmp_path: Path) -> None:
     tmp_path.joinpath("db.json").symlink_to("/srv/db.json")
     assert "db.json: no such file or directory (it is a link to /srv/db.json)" in refusal(tmp_path)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_files_are_read_as_editors_and_shells_of_windows_save_them(
-    tmp_path: Path, encoding: str
-) -> None:
+def test_windows_encodings_and_line_endings_are_accepted(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "AGENT.JSON"
     path.write_bytes('{\r\n"node_meta": {"town": "Zürich"}\r\n}'.encode(encoding))
     assert load(tmp_path).node_meta == {"town": "Zürich"}
 
 
-def test_a_file_in_an_older_encoding_is_refused_with_the_line(tmp_path: Path) -> None:
+def test_latin1_file_is_rejected_with_the_line_number(tmp_path: Path) -> None:
     path = tmp_path / "agent.hcl"
     path.write_bytes("# Agent\n# in Zürich".encode("latin-1"))
     assert refusal(path) == f"failed to parse {path}: line 2 is not in UTF-8"
 
 
-def test_half_a_surrogate_pair_becomes_a_replacement_mark(write: Write) -> None:
+def test_lone_surrogate_becomes_the_replacement_character(write: Write) -> None:
     assert load(write("a.json", r'{"node_name": "a\ud800b"}')).node_name == "a\ufffdb"
 
 
-def test_hcl_is_told_by_the_extension_or_by_a_flag(write: Write, tmp_path: Path) -> None:
+def test_format_is_selected_by_extension_or_flag(write: Write, tmp_path: Path) -> None:
     write("conf/b.hcl", 'node_name = "b"')
     write("conf/a.json", {"node_name": "a", "datacenter": "east"})
     config = load(tmp_path / "conf")
@@ -104,16 +102,16 @@ def test_fragments_on_the_command_line_win_over_flags() -> None:
     )
 
 
-def test_an_empty_file_says_nothing(write: Write) -> None:
+def test_empty_file_is_valid(write: Write) -> None:
     assert load(write("a.json", "")) == load(write("a.json", {}))  # as in Consul
 
 
-def test_a_group_that_is_given_twice_is_refused(write: Write) -> None:
+def test_repeated_settings_block_is_rejected(write: Write) -> None:
     path = write("a.hcl", "ports { http = 1 }\nports { dns = 2 }")
     assert "ports: expected one object, got 2 objects" in refusal(path)
 
 
-def test_a_service_that_another_one_displaces_in_json_is_warned_of(write: Write) -> None:
+def test_duplicate_json_key_causes_a_warning(write: Write) -> None:
     path = write("a.json", '{"service": {"name": "web"}, "service": {"name": "db", "port": 1}}')
     config = load(path)
     assert [one.name for one in config.services] == ["db"]  # as in Consul
@@ -122,7 +120,7 @@ def test_a_service_that_another_one_displaces_in_json_is_warned_of(write: Write)
     )
 
 
-def test_a_key_that_is_nearly_right_is_pointed_to(write: Write) -> None:
+def test_misspelled_key_gets_a_suggestion(write: Write) -> None:
     text = refusal(write("a.json", {"bnd_addr": "x", "dns_config": {"only_pasing": True}}))
     assert "invalid config key bnd_addr (did you mean bind_addr?)" in text
     assert (
@@ -131,7 +129,7 @@ def test_a_key_that_is_nearly_right_is_pointed_to(write: Write) -> None:
 
 
 @pytest.mark.parametrize("forced", [{}, {"config_format": "json"}])
-def test_what_editors_and_package_managers_leave_is_no_configuration(
+def test_editor_and_package_manager_files_are_skipped(
     write: Write, tmp_path: Path, forced: dict[str, str]
 ) -> None:
     write("conf/web.json", {"service": {"name": "web"}})
@@ -142,7 +140,9 @@ def test_what_editors_and_package_managers_leave_is_no_configuration(
     assert ([one.name for one in config.services], config.warnings) == (["web"], ())
 
 
-def test_a_folders_other_files_are_passed_over_with_a_warning(write: Write, tmp_path: Path) -> None:
+def test_other_files_in_a_directory_are_skipped_with_a_warning(
+    write: Write, tmp_path: Path
+) -> None:
     other = write("conf/README.md", "not ours")
     write("conf/sub/x.json", "{broken")
     assert load(tmp_path / "conf").warnings == (

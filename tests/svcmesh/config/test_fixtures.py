@@ -16,7 +16,7 @@ def load(*names: str, **flags: object) -> AgentConfig:
     return load_config(flags, [FIXTURES / name for name in names], addresses_of_host=lambda: HOST)
 
 
-def test_a_server_as_installation_guides_have_it() -> None:
+def test_typical_server_configuration_loads() -> None:
     config = load("server.hcl")
     assert (config.node_name, config.server, config.bootstrap_expect) == (
         "consul-server-1", True, 3,
@@ -36,7 +36,7 @@ def test_a_server_as_installation_guides_have_it() -> None:
     }  # fmt: skip
 
 
-def test_a_client_with_most_of_what_discovery_has() -> None:
+def test_client_configuration_with_most_discovery_settings_loads() -> None:
     config = load("client.json")
     assert (config.datacenter, config.domain) == ("east-aws", "consul.")
     assert config.http_addrs == ("127.0.0.1", "unix:///var/run/consul.sock")

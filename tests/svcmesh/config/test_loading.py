@@ -14,7 +14,7 @@ KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 # -- defaults ---------------------------------------------------------------------------------
 
 
-def test_dev_needs_nothing_else_and_stays_on_loopback_and_in_memory() -> None:
+def test_dev_mode_defaults_to_loopback_and_memory() -> None:
     config = load_config({"dev": True}, [], host_name=lambda: "host-1")
     assert (config.node_name, config.server, config.data_dir) == ("host-1", True, None)
     assert {config.bind_addr, config.advertise_addr, *config.http_addrs, *config.dns_addrs} == {
@@ -23,14 +23,14 @@ def test_dev_needs_nothing_else_and_stays_on_loopback_and_in_memory() -> None:
     assert config.warnings == ()
 
 
-def test_choices_may_be_in_any_letter_case(write: Write) -> None:
+def test_choices_are_case_insensitive(write: Write) -> None:
     config = load(
         write("a.hcl", 'default_intention_policy = "Allow" acl { default_policy = "DENY" }')
     )
     assert (config.connect.default_policy, config.acl.default_policy) == ("allow", "deny")
 
 
-def test_defaults_are_consuls_but_for_the_domain() -> None:
+def test_defaults_match_consul_except_for_the_domain() -> None:
     config = load()
     assert (config.datacenter, config.server, config.bind_addr) == ("dc1", False, "0.0.0.0")
     ports = config.ports
@@ -46,18 +46,18 @@ def test_defaults_are_consuls_but_for_the_domain() -> None:
 
 
 @pytest.mark.parametrize(("server", "leaves", "skips"), [(True, False, True), (False, True, False)])
-def test_whether_a_signal_means_leaving_depends_on_the_role(
+def test_leave_on_signal_defaults_depend_on_the_role(
     server: bool, leaves: bool, skips: bool
 ) -> None:
     config = load(server=server)
     assert (config.leave_on_terminate, config.skip_leave_on_interrupt) == (leaves, skips)
 
 
-def test_without_dev_a_data_folder_is_required() -> None:
+def test_data_dir_is_required_without_dev() -> None:
     assert refusal(data_dir="") == "data_dir cannot be empty"  # Consul's
 
 
-def test_settings_of_checks(write: Write) -> None:
+def test_check_settings_and_their_defaults(write: Write) -> None:
     config = load(write("1.json", {"check_output_max_size": 100}), enable_script_checks="true")
     assert (config.enable_script_checks, config.check_output_max_size) == (True, 100)
     assert (config.check_update_interval_s, config.discard_check_output) == (300.0, False)
@@ -74,7 +74,7 @@ def test_later_files_win_over_earlier_ones_and_flags_over_all(write: Write) -> N
     assert (config.node_name, config.datacenter, config.log_level) == ("three", "two", "DEBUG")
 
 
-def test_lists_of_all_sources_are_joined_with_those_of_flags_first(write: Write) -> None:
+def test_lists_are_concatenated_with_flags_first(write: Write) -> None:
     first = write("1.json", {"retry_join": ["a"], "node_meta": {"x": "1", "y": "1"}})
     second = write("2.json", {"retry_join": ["b"], "node_meta": {"y": "2"}})
     config = load(first, second, retry_join=("c",))
@@ -82,12 +82,12 @@ def test_lists_of_all_sources_are_joined_with_those_of_flags_first(write: Write)
     assert config.node_meta == {"x": "1", "y": "2"}
 
 
-def test_files_win_over_what_dev_changes(write: Write) -> None:
+def test_files_override_dev_defaults(write: Write) -> None:
     config = load(write("1.json", {"server": False}), dev=True, data_dir=None)
     assert config.server is False
 
 
-def test_older_names_of_a_setting_are_understood(write: Write) -> None:
+def test_legacy_alias_is_accepted(write: Write) -> None:
     config = load(write("1.json", {"recursor": "10.0.0.1", "recursors": ["10.0.0.2"]}))
     assert config.recursors == (("10.0.0.1", 53), ("10.0.0.2", 53))
 
@@ -99,14 +99,14 @@ def test_older_names_of_a_setting_are_understood(write: Write) -> None:
     ("client", "recursor"),
     [("10.0.0.5 127.0.0.1", "127.0.0.1:53"), ("0.0.0.0", "10.0.0.5"), ("::", "[::1]:53")],
 )
-def test_an_agent_is_no_recursor_of_its_own(client: str, recursor: str) -> None:
+def test_own_address_is_removed_from_recursors(client: str, recursor: str) -> None:
     config = load(client=client, dns_port="53", recursor=[recursor, "10.0.0.53", "10.0.0.5:54"])
     assert config.recursors == (("10.0.0.53", 53), ("10.0.0.5", 54))
     [warning] = [one for one in config.warnings if one.startswith("recursors")]
     assert warning.endswith(":53 is this agent itself, and is ignored")
 
 
-def test_links_to_dashboards_are_of_services_and_to_web_pages(write: Write) -> None:
+def test_dashboard_templates_require_the_service_key_and_an_http_url(write: Write) -> None:
     def given(**templates: str) -> Path:
         return write("ui.json", {"ui_config": {"dashboard_url_templates": templates}})
 
@@ -190,64 +190,64 @@ def test_links_to_dashboards_are_of_services_and_to_web_pages(write: Write) -> N
     ],
     ids=lambda value: ",".join(value) if isinstance(value, dict) else "",
 )
-def test_a_wrong_setting_is_refused_by_name(flags: dict[str, object], text: str) -> None:
+def test_invalid_setting_error_names_the_setting(flags: dict[str, object], text: str) -> None:
     assert text in refusal(**flags)
 
 
-def test_contradictions_inside_a_group_are_refused(write: Write) -> None:
+def test_inconsistent_gossip_settings_are_rejected(write: Write) -> None:
     path = write("1.json", {"gossip_lan": {"probe_timeout": "2s"}})
     assert refusal(path).startswith("gossip_lan.probe_timeout")
 
 
-def test_an_expectation_of_one_server_is_bootstrap() -> None:
+def test_bootstrap_expect_of_one_means_bootstrap() -> None:
     config = load(server=True, bootstrap_expect="1")
     assert (config.bootstrap, config.bootstrap_expect) == (True, 0)
 
 
-def test_a_folder_without_files_is_named_when_a_setting_is_missing(tmp_path: Path) -> None:
+def test_missing_setting_error_mentions_an_empty_directory(tmp_path: Path) -> None:
     with pytest.raises(ConfigError) as refused:
         load_config({}, [tmp_path])
     why = f"there is no .hcl or .json file in {tmp_path}"
     assert str(refused.value) == f"data_dir cannot be empty; {why}"
 
 
-def test_an_even_number_of_servers_is_warned_of() -> None:
+def test_even_bootstrap_expect_causes_a_warning() -> None:
     assert load(server=True, bootstrap_expect="3").warnings == ()
     (warning,) = load(server=True, bootstrap_expect="4").warnings
     assert warning == "bootstrap_expect: 4 servers tolerate no more failures than 3"
 
 
-def test_names_are_normalised() -> None:
+def test_names_are_normalized() -> None:
     config = load(datacenter="East-1", domain="Mesh.Example", alt_domain="mesh.example.")
     assert (config.datacenter, config.domain) == ("east-1", "mesh.example.")
     assert config.alt_domain == "", "a duplicate domain is dropped"
 
 
-def test_who_adds_a_domain_is_told_that_consuls_is_gone() -> None:
+def test_overriding_alt_domain_warns_that_consul_names_stop_resolving() -> None:
     assert "names under consul. are not served" in load(alt_domain="corp").warnings[0]
     assert load(alt_domain="corp", domain="consul").warnings == ()
     assert load(alt_domain="").warnings == ()
 
 
-def test_a_name_that_dns_cannot_ask_for_is_a_warning() -> None:
+def test_node_name_that_is_invalid_in_dns_causes_a_warning() -> None:
     assert "will not be discoverable via DNS" in load(node="a b").warnings[0]
 
 
 # -- encryption and ACLs ---------- ------------------------------------------------------------
 
 
-def test_the_key_is_decoded_and_does_not_show() -> None:
+def test_gossip_key_is_decoded_and_hidden_from_repr() -> None:
     config = load(encrypt=KEY)
     assert config.encrypt is not None
     assert len(config.encrypt) == 32
     assert "encrypt=" not in repr(config)
 
 
-def test_a_gossip_key_may_have_line_ends_as_pasted_from_a_file(write: Write) -> None:
+def test_gossip_key_may_end_with_a_newline(write: Write) -> None:
     assert load(write("a.json", {"encrypt": f"{KEY}\r\n"})).encrypt == load(encrypt=KEY).encrypt
 
 
-def test_newer_files_have_tls_in_groups_and_each_purpose_may_have_its_own(write: Write) -> None:
+def test_tls_blocks_override_the_defaults_per_protocol(write: Write) -> None:
     files = {"ca_file": "ca", "cert_file": "c", "key_file": "k"}
     path = write("1.json", {
         "tls": {
@@ -272,15 +272,13 @@ def test_newer_files_have_tls_in_groups_and_each_purpose_may_have_its_own(write:
 
 
 @pytest.mark.parametrize("name", ["https", "grpc_tls"])
-def test_a_port_for_tls_without_a_certificate_is_off_with_a_warning(
-    write: Write, name: str
-) -> None:
+def test_tls_port_without_a_certificate_is_disabled_with_a_warning(write: Write, name: str) -> None:
     config = load(write("1.json", {"ports": {name: 8501}}))
     assert getattr(config.ports, name) == -1
     assert config.warnings == (f"ports.{name} has no effect without cert_file and key_file",)
 
 
-def test_older_and_newer_names_of_tokens_are_read_and_never_shown(write: Write) -> None:
+def test_old_and_new_token_names_are_accepted_and_hidden(write: Write) -> None:
     older = {"acl_master_token": "s-1", "acl_token": "s-2", "acl_agent_master_token": "s-3"}
     newer = {"initial_management": "s-1", "default": "s-2", "agent_recovery": "s-3"}
     for content in (older, {"acl": {"tokens": newer}}):
@@ -290,7 +288,7 @@ def test_older_and_newer_names_of_tokens_are_read_and_never_shown(write: Write) 
         assert "s-" not in repr(tokens)
 
 
-def test_one_secret_for_several_tokens_is_taken_with_a_warning(write: Write) -> None:
+def test_shared_token_secret_causes_a_warning(write: Write) -> None:
     def warnings(**tokens: str) -> list[str]:
         config = load(write("1.json", {"acl": {"enabled": True, "tokens": tokens}}))
         return [one for one in config.warnings if "same secret" in one]
@@ -301,7 +299,7 @@ def test_one_secret_for_several_tokens_is_taken_with_a_warning(write: Write) -> 
     assert not warnings(master="s-1", agent="s-2", default="s-2")
 
 
-def test_down_policy_allow_is_taken_with_a_warning_that_it_lets_nobody_in(write: Write) -> None:
+def test_down_policy_allow_warns_that_it_has_no_effect(write: Write) -> None:
     config = load(write("1.json", {"acl": {"enabled": True, "down_policy": "allow"}}))
     assert any('"allow" has no effect' in warning for warning in config.warnings)
 
@@ -314,7 +312,7 @@ def test_down_policy_allow_is_taken_with_a_warning_that_it_lets_nobody_in(write:
         ({"primary_datacenter": "dc2", "datacenter": "dc2"}, True, "dc2"),
     ],
 )
-def test_the_old_name_of_the_primary_turns_access_control_on(
+def test_acl_datacenter_enables_acls(
     write: Write, newer: dict[str, object], is_enabled: bool, primary: str
 ) -> None:
     for content in ({"acl_datacenter": "dc1", **newer}, {**newer, "acl_datacenter": "dc1"}):
@@ -329,7 +327,7 @@ def test_the_old_name_of_the_primary_turns_access_control_on(
         ({"enable_token_replication": True}, "verify_outgoing must be true"),
     ],
 )
-def test_a_server_must_be_able_to_copy_the_tokens_of_the_primary_data_center(
+def test_secondary_server_requires_token_replication_and_tls(
     write: Write, acl: dict[str, object], problem: str
 ) -> None:
     content = {"server": True, "primary_datacenter": "DC9", "acl": {"enabled": True, **acl}}

@@ -7,7 +7,7 @@ from svcmesh.config.unsupported import FOREIGN
 FILE = Path(__file__).parents[3] / "docs" / "configuration.md"
 
 
-def test_the_reference_in_docs_is_what_the_declarations_say() -> None:
+def test_configuration_page_is_up_to_date() -> None:
     assert FILE.read_text() == reference(), "run `make docs`"
 
 

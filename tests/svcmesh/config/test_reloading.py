@@ -26,23 +26,23 @@ def write(folder: Path, **content: object) -> None:
     (folder / "agent.json").write_text(json.dumps(content))
 
 
-def again(running: AgentConfig) -> Reload:
+def reread(running: AgentConfig) -> Reload:
     return reload_config(running, addresses_of_host=lambda: HOST)
 
 
-def test_the_same_files_again_change_nothing(tmp_path: Path) -> None:
+def test_unchanged_files_change_nothing(tmp_path: Path) -> None:
     write(tmp_path, log_level="debug", service={"name": "web"}, ports={"http": 1})
     running = load(tmp_path)
-    found = again(running)
+    found = reread(running)
     assert (found.applied_lines(), found.restart_lines()) == ([], [])
     assert found.config == running
 
 
-def test_settings_that_can_be_reloaded_take_their_new_values(tmp_path: Path) -> None:
+def test_reloadable_settings_get_their_new_values(tmp_path: Path) -> None:
     write(tmp_path, dns_config={"service_ttl": {"*": "5s"}, "soa": {"refresh": 9}})
     running = load(tmp_path)
     write(tmp_path, log_level="debug", dns_config={"service_ttl": {"*": "6s", "web": "1m"}})
-    found = again(running)
+    found = reread(running)
     assert found.applied_lines() == [
         "dns_config.service_ttl: *=5s -> *=6s, web=1m",
         "dns_config.soa.refresh: 9 -> 3600",
@@ -53,12 +53,12 @@ def test_settings_that_can_be_reloaded_take_their_new_values(tmp_path: Path) -> 
     assert found.config.dns.soa.refresh_s == 3600
 
 
-def test_settings_that_need_a_restart_stay_and_are_named_every_time(tmp_path: Path) -> None:
+def test_settings_that_need_a_restart_are_kept_and_reported_every_time(tmp_path: Path) -> None:
     write(tmp_path)
     running = load(tmp_path)
     write(tmp_path, ports={"http": 8501}, server=True, log_level="warn")
-    first = again(running)
-    second = again(first.config)
+    first = reread(running)
+    second = reread(first.config)
     assert (
         first.restart_lines()
         == second.restart_lines()
@@ -76,14 +76,14 @@ def test_flags_still_win(tmp_path: Path) -> None:
     write(tmp_path)
     running = load(tmp_path, log_level="err")
     write(tmp_path, log_level="debug")
-    assert again(running).config.log_level == "ERR"
+    assert reread(running).config.log_level == "ERR"
 
 
 def test_definitions_are_compared_one_by_one(tmp_path: Path) -> None:
     write(tmp_path, services=[{"name": "a"}, {"name": "b"}, {"name": "c"}])
     running = load(tmp_path)
     write(tmp_path, services=[{"name": "d"}, {"name": "b", "port": 80}, {"name": "c"}])
-    found = again(running)
+    found = reread(running)
     assert found.applied_lines() == [
         "service d: added",
         "service b: changed",
@@ -96,36 +96,36 @@ def test_checks_of_the_node_are_compared_too(tmp_path: Path) -> None:
     write(tmp_path, checks=[{"id": "a", "name": "a", "ttl": "10s"}])
     running = load(tmp_path)
     write(tmp_path, checks=[{"id": "a", "name": "a", "ttl": "20s"}])
-    assert again(running).applied_lines() == ["check a: changed"]
+    assert reread(running).applied_lines() == ["check a: changed"]
 
 
-def test_watches_are_new_when_one_of_them_is(tmp_path: Path) -> None:
+def test_changed_watch_is_reported(tmp_path: Path) -> None:
     watch = {"type": "key", "key": "a", "args": ["/bin/true"]}
     write(tmp_path, enable_local_script_checks=True, watches=[watch])
     running = load(tmp_path)
-    assert again(running).applied_lines() == []
+    assert reread(running).applied_lines() == []
     write(tmp_path, enable_local_script_checks=True, watches=[watch | {"key": "b"}])
-    found = again(running)
+    found = reread(running)
     assert found.applied_lines() == ["watches: changed"]
     assert found.config.watches[0].question.path == "/v1/kv/b"
 
 
-def test_a_bad_file_is_refused_whole(tmp_path: Path) -> None:
+def test_invalid_file_rejects_the_whole_reload(tmp_path: Path) -> None:
     write(tmp_path)
     running = load(tmp_path)
     write(tmp_path, log_level="debug", retry_max=-1)
     with pytest.raises(ConfigError, match="retry_max cannot be -1"):
-        again(running)
+        reread(running)
 
 
 def test_a_secret_is_not_shown(tmp_path: Path) -> None:
     write(tmp_path)
     running = load(tmp_path)
     write(tmp_path, encrypt="pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=")
-    assert again(running).restart_lines() == ["encrypt: (hidden) -> (hidden)"]
+    assert reread(running).restart_lines() == ["encrypt: (hidden) -> (hidden)"]
 
 
-def test_an_address_that_the_host_has_lost_stays_advertised_until_a_restart(
+def test_advertise_address_is_kept_until_a_restart(
     tmp_path: Path,
 ) -> None:
     write(tmp_path)

@@ -35,6 +35,6 @@ def test_server_with_certificates_warns_if_tls_is_optional(text: str, missing: l
         (f"{KEY} encrypt_verify_incoming = false", ["encrypt_verify_incoming"]),
     ],
 )
-def test_unprotected_gossip_is_named(text: str, settings: list[str]) -> None:
+def test_unprotected_gossip_causes_a_warning(text: str, settings: list[str]) -> None:
     gaps = gossip_gaps(configured(text), has_gossip_key=KEY in text)
     assert [one.split()[0] for one in gaps] == settings

@@ -59,12 +59,12 @@ CONSUL_FLAGS = """
 # Flags that choose how the others are read: config-dir config-file config-format dev hcl.
 
 
-def test_every_key_of_consuls_is_known() -> None:
+def test_every_consul_key_is_known() -> None:
     known = {path.split(".")[0] for path in BY_KEY} | {key.path.split(".")[0] for key in FOREIGN}
     assert set(CONSUL_KEYS.split()) - known == set(DEFINITIONS)
 
 
-def test_every_flag_of_consuls_is_known() -> None:
+def test_every_consul_flag_is_known() -> None:
     known = {setting.flag for setting in SETTINGS} | {key.flag for key in FOREIGN}
     assert set(CONSUL_FLAGS.split()) - known == set()
 
@@ -77,7 +77,7 @@ def test_no_key_and_no_flag_is_defined_twice() -> None:
     assert not GROUPS & set(paths)
 
 
-def test_every_default_is_of_its_kind_and_every_setting_explained() -> None:
+def test_every_setting_has_a_correctly_typed_default_and_a_description() -> None:
     types = {
         Kind.STRING: str, Kind.INTEGER: int, Kind.BOOLEAN: bool, Kind.DURATION: float,
         Kind.STRINGS: tuple, Kind.STRING_MAP: dict, Kind.DURATION_MAP: dict,
@@ -88,7 +88,7 @@ def test_every_default_is_of_its_kind_and_every_setting_explained() -> None:
         assert setting.doc.endswith("."), setting
 
 
-def test_every_number_says_what_it_may_be() -> None:
+def test_every_numeric_setting_declares_a_range() -> None:
     numbers = [one for one in SETTINGS if one.kind in {Kind.INTEGER, Kind.DURATION}]
     unbounded = {one.path for one in numbers if one.within is None}
     ports = {one.path for one in settings_of(Ports)}  # validated by `resolve_ports`
@@ -103,7 +103,7 @@ def declared(config: type) -> Iterator[str]:
             yield one.name
 
 
-def test_no_setting_is_taken_without_effect() -> None:
+def test_every_setting_is_read_by_some_code() -> None:
     # The libraries have fields with the same names. `debug_config` only displays settings.
     packages = [Path(package.__file__).parent for package in (dnsserver, gossip, svcmesh)]
     modules = {path for package in packages for path in package.rglob("*.py")}

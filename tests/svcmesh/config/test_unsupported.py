@@ -5,7 +5,7 @@ import pytest
 from tests.svcmesh.config.conftest import Write, load, refusal
 
 
-def test_harmless_keys_of_consuls_are_warnings_that_name_file_and_key(write: Write) -> None:
+def test_ignored_setting_warning_names_the_file_and_key(write: Write) -> None:
     harmless = {
         "ui_dir": "/ui", "ui_config": {"dir": "/ui"}, "telemetry": {"statsd_address": "x"},
         "performance": {"raft_multiplier": 1}, "disable_update_check": True,
@@ -34,7 +34,7 @@ def test_harmless_keys_of_consuls_are_warnings_that_name_file_and_key(write: Wri
     ],
     ids=lambda one: next(iter(one)) if isinstance(one, dict) else "",
 )
-def test_what_an_operator_would_miss_is_refused_with_what_to_write_instead(
+def test_rejected_setting_error_suggests_an_alternative(
     write: Write, content: dict[str, object], instead: str
 ) -> None:
     text = refusal(write("1.json", content))
@@ -42,7 +42,7 @@ def test_what_an_operator_would_miss_is_refused_with_what_to_write_instead(
     assert next(iter(content)) in text
 
 
-def test_flags_of_what_is_not_built_are_judged_like_keys() -> None:
+def test_unsupported_flags_are_handled_like_keys() -> None:
     assert load(ui_dir=("/ui",), raft_protocol=("3",)).warnings == (
         "-ui-dir is ignored: the web UI is built in and always served at /ui/",
         "-raft-protocol is ignored: Raft timing and storage are not configurable",

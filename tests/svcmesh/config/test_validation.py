@@ -3,13 +3,13 @@ from pathlib import Path
 from svcmesh.config.validation import ValidationReport, examine_files
 
 
-def examined(tmp_path: Path, text: str) -> ValidationReport:
+def validate(tmp_path: Path, text: str) -> ValidationReport:
     (tmp_path / "consul.hcl").write_text(f'bind_addr = "127.0.0.1"\n{text}')
     return examine_files([tmp_path], addresses_of_host=list, host_name=lambda: "n1")
 
 
-def test_everything_that_is_wrong_is_said_and_not_the_first_error_only(tmp_path: Path) -> None:
-    found = examined(
+def test_all_errors_are_reported(tmp_path: Path) -> None:
+    found = validate(
         tmp_path,
         """
         data_dir = "/opt/consul"
@@ -27,14 +27,14 @@ def test_everything_that_is_wrong_is_said_and_not_the_first_error_only(tmp_path:
     assert [one.id for one in found.config.services] == ["web"]
 
 
-def test_what_is_ignored_is_a_warning(tmp_path: Path) -> None:
-    found = examined(tmp_path, 'data_dir = "/opt/consul" performance { raft_multiplier = 1 }')
+def test_ignored_setting_is_a_warning(tmp_path: Path) -> None:
+    found = validate(tmp_path, 'data_dir = "/opt/consul" performance { raft_multiplier = 1 }')
     assert found.problems == ()
     assert found.warnings == (
         "performance is ignored: Raft timing and storage are not configurable",
     )
 
 
-def test_without_what_every_agent_needs_there_is_no_configuration(tmp_path: Path) -> None:
-    found = examined(tmp_path, "")
+def test_missing_required_setting_yields_no_configuration(tmp_path: Path) -> None:
+    found = validate(tmp_path, "")
     assert (found.config, found.problems) == (None, ("data_dir cannot be empty",))

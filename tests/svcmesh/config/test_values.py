@@ -22,7 +22,7 @@ def test_files_are_strictly_typed(kind: Kind, raw: object, got: str) -> None:
     assert str(caught.value) == f"some.key: expected {kind}, got {got}"
 
 
-def test_a_list_of_one_stands_for_that_one() -> None:
+def test_single_element_list_is_accepted_for_a_scalar() -> None:
     assert value_from_json(Kind.STRING, ["127.0.0.1"], at="client_addr") == "127.0.0.1"
     with pytest.raises(ValueError, match="client_addr: expected string, got array"):
         value_from_json(Kind.STRING, ["127.0.0.1", "::1"], at="client_addr")
@@ -35,7 +35,7 @@ def test_elements_of_lists_and_objects_are_named_in_errors() -> None:
         value_from_json(Kind.STRING_MAP, {"k": None}, at="node_meta")
 
 
-def test_flags_are_text_and_read_by_kind() -> None:
+def test_flag_strings_are_parsed_by_type() -> None:
     def read(kind: Kind, raw: object) -> object:
         return value_from_flag(kind, raw, flag="f", at="key")
 

@@ -43,9 +43,7 @@ def sink(reader: Reader) -> Iterator[AsyncLogSink]:
     sink.close()
 
 
-def test_lines_arrive_in_order_and_the_last_ones_before_the_end(
-    reader: Reader, sink: AsyncLogSink
-) -> None:
+def test_lines_arrive_in_order_and_are_flushed_on_close(reader: Reader, sink: AsyncLogSink) -> None:
     reader.reads.set()
     for number in range(1000):
         sink.say(str(number))
@@ -53,7 +51,7 @@ def test_lines_arrive_in_order_and_the_last_ones_before_the_end(
     assert reader.lines == [*map(str, range(1000)), "closed"]
 
 
-def test_who_writes_does_not_wait_for_a_reader_that_stops(
+def test_stalled_destination_drops_lines_instead_of_blocking(
     monkeypatch: pytest.MonkeyPatch, reader: Reader, sink: AsyncLogSink
 ) -> None:
     monkeypatch.setattr(log_sinks, "WAITING_MAX", 30)
@@ -69,7 +67,7 @@ def test_who_writes_does_not_wait_for_a_reader_that_stops(
     assert reader.lines == ["first", *["ten digits"] * 3, missing, "later"]
 
 
-def test_lines_that_are_refused_are_counted_where_they_are_missing(
+def test_failed_writes_are_reported_by_the_next_successful_one(
     reader: Reader, sink: AsyncLogSink
 ) -> None:
     reader.reads.set()
@@ -86,7 +84,7 @@ def test_lines_that_are_refused_are_counted_where_they_are_missing(
     ]
 
 
-def test_a_process_ends_though_nobody_reads(
+def test_close_returns_although_the_destination_is_stalled(
     monkeypatch: pytest.MonkeyPatch, sink: AsyncLogSink
 ) -> None:
     monkeypatch.setattr(log_sinks, "FLUSH_S", 0.01)
@@ -95,7 +93,7 @@ def test_a_process_ends_though_nobody_reads(
     sink.close()
 
 
-def test_standard_output_gets_whole_lines_in_any_script(
+def test_standard_output_is_utf8_with_escaped_surrogates(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     with (tmp_path / "out").open("w") as out:

@@ -27,7 +27,7 @@ def never() -> None:
     raise AssertionError("unexpected overflow")
 
 
-async def test_lines_come_as_they_are_written() -> None:
+async def test_lines_are_streamed_as_they_are_logged() -> None:
     stream = LogStreams().open("info", as_json=False, on_overflow=never)
     logger.info("first")
     logger.debug("not this")
@@ -43,7 +43,7 @@ async def test_lines_come_as_they_are_written() -> None:
     logger.info("after the end")
 
 
-async def test_as_json_the_fields_have_consuls_names() -> None:
+async def test_json_stream_uses_consul_field_names() -> None:
     stream = LogStreams().open("INFO", as_json=True, on_overflow=never)
     logger.error("it is %s", "broken")
     (line,) = await stream.lines()
@@ -57,7 +57,7 @@ async def test_as_json_the_fields_have_consuls_names() -> None:
     stream.close()
 
 
-def test_a_stream_may_want_more_than_the_log_itself(capfd: pytest.CaptureFixture[str]) -> None:
+def test_stream_can_be_more_verbose_than_the_agent_log(capfd: pytest.CaptureFixture[str]) -> None:
     async def scenario() -> None:
         console = AsyncLogSink(StandardOutput())
         set_up_logging(load_config({"dev": True, "log-level": "warn"}, []), console)
@@ -81,13 +81,13 @@ def test_a_stream_may_want_more_than_the_log_itself(capfd: pytest.CaptureFixture
     assert capfd.readouterr().out == ""
 
 
-async def test_a_reader_that_does_not_keep_up_is_given_up_and_nobody_waits() -> None:
-    given_up: list[int] = []
-    stream = LogStreams().open("info", as_json=False, on_overflow=lambda: given_up.append(1))
+async def test_slow_reader_overflows_without_blocking_the_logger() -> None:
+    overflows: list[int] = []
+    stream = LogStreams().open("info", as_json=False, on_overflow=lambda: overflows.append(1))
     for number in range(LINES_MAX + 100):
         logger.info("line %d", number)
     await asyncio.sleep(0)
-    assert given_up == [1]
+    assert overflows == [1]
     assert len(await stream.lines()) == LINES_MAX
     stream.close()
 
@@ -100,7 +100,7 @@ async def test_lines_may_come_from_any_thread() -> None:
     stream.close()
 
 
-async def test_an_unknown_level_is_refused() -> None:
+async def test_unknown_level_is_rejected() -> None:
     with pytest.raises(KeyError):
         LogStreams().open("loud", as_json=False, on_overflow=never)
     assert not any(isinstance(h, LogStream) for h in logging.getLogger().handlers)

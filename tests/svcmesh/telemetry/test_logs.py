@@ -65,14 +65,14 @@ def test_a_line_has_time_level_component_and_message(root_logger: logging.Logger
     )
 
 
-def test_lines_below_the_level_are_left_out(root_logger: logging.Logger) -> None:
+def test_lines_below_the_level_are_omitted(root_logger: logging.Logger) -> None:
     out = Lines()
     set_up_logging(config(log_level="warn"), AsyncLogSink(out))
     logging.getLogger("agent").info("quiet")
     assert out.text() == ""
 
 
-def test_control_codes_and_broken_names_of_strangers_are_made_visible(
+def test_control_characters_and_invalid_unicode_are_replaced(
     root_logger: logging.Logger,
 ) -> None:
     out = Lines()
@@ -112,12 +112,12 @@ def test_a_log_file_gets_the_lines_that_standard_output_gets(
     assert path.stat().st_mode & 0o007 == 0
 
 
-def test_a_log_file_that_cannot_be_made_is_refused_by_name(root_logger: logging.Logger) -> None:
+def test_log_file_creation_error_names_the_path(root_logger: logging.Logger) -> None:
     with pytest.raises(ConfigError, match="open /nonexistent/x: No such file"):
         set_up_logging(config(log_file="/nonexistent/x"), AsyncLogSink(Lines()))
 
 
-def test_a_full_file_is_followed_by_another_and_old_ones_go(tmp_path: Path) -> None:
+def test_rotation_by_size_deletes_the_oldest_files(tmp_path: Path) -> None:
     files = LogFiles(f"{tmp_path}/", bytes_max=20, files_max=2)
     (tmp_path / "svcmesh-notes.log").write_text("not ours")
     for number in range(10):
@@ -140,7 +140,7 @@ def test_none_or_all_of_the_old_files_can_be_kept(
     assert len(list(tmp_path.iterdir())) == count
 
 
-def test_a_file_is_followed_by_another_when_it_is_old(tmp_path: Path) -> None:
+def test_file_is_rotated_by_age(tmp_path: Path) -> None:
     files = LogFiles(f"{tmp_path}/a", duration_s=0)
     files.write("x\n")
     files.write("y\n")
@@ -148,9 +148,7 @@ def test_a_file_is_followed_by_another_when_it_is_old(tmp_path: Path) -> None:
     assert sorted(path.read_text() for path in tmp_path.iterdir()) == ["x\n", "y\n"]
 
 
-def test_a_line_that_the_disk_refuses_is_lost_and_the_next_one_is_not(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_write_loses_only_that_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files = LogFiles(f"{tmp_path}/a")
     files.write("first\n")
     with monkeypatch.context() as patch:
@@ -164,7 +162,7 @@ def test_a_line_that_the_disk_refuses_is_lost_and_the_next_one_is_not(
     assert sorted(path.read_text() for path in tmp_path.iterdir()) == ["first\n", "kept\n"]
 
 
-def test_a_file_that_others_take_away_is_followed_by_another(tmp_path: Path) -> None:
+def test_new_file_is_created_after_an_external_rename(tmp_path: Path) -> None:
     files = LogFiles(f"{tmp_path}/a", bytes_max=0)
     files.write("first\n")
     [path] = tmp_path.iterdir()
@@ -175,23 +173,21 @@ def test_a_file_that_others_take_away_is_followed_by_another(tmp_path: Path) -> 
     assert (tmp_path / "rotated").read_text() == "first\n"
 
 
-def test_a_log_file_that_takes_no_lines_is_told_of(
-    root_logger: logging.Logger, tmp_path: Path
-) -> None:
-    folder = tmp_path / "log"
-    folder.mkdir()
-    set_up_logging(config(log_file=f"{folder}/"), AsyncLogSink(Lines()))
-    outlet = root_logger.handlers[-1]
+def test_failing_log_file_is_reported(root_logger: logging.Logger, tmp_path: Path) -> None:
+    directory = tmp_path / "log"
+    directory.mkdir()
+    set_up_logging(config(log_file=f"{directory}/"), AsyncLogSink(Lines()))
+    sink = root_logger.handlers[-1]
     assert log_failures() == {}
-    for path in folder.iterdir():
+    for path in directory.iterdir():
         path.unlink()
-    folder.rmdir()
+    directory.rmdir()
     root_logger.error("lost")
-    outlet.flush()
+    sink.flush()
     assert log_failures() == {"log_file": "lines are lost: no such file or directory"}
-    folder.mkdir()
+    directory.mkdir()
     root_logger.error("kept")
-    outlet.flush()
+    sink.flush()
     assert log_failures() == {}
 
 
@@ -207,7 +203,7 @@ def test_syslog_gets_the_lines_with_the_facility(tmp_path: Path) -> None:
         syslog.close()
 
 
-def test_a_host_without_syslog_is_told_so(
+def test_missing_syslog_is_a_configuration_error(
     root_logger: logging.Logger, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(logs, "SYSLOG_SOCKET", f"{tmp_path}/none")

@@ -14,7 +14,7 @@ def metrics(counters: dict[str, dict[str, int]] | None = None) -> Metrics:
 
 
 @given(st.lists(st.floats(0, 1000), min_size=2, max_size=20))
-def test_a_summary_says_what_a_list_of_the_values_would(values: list[float]) -> None:
+def test_distribution_matches_statistics_of_the_raw_values(values: list[float]) -> None:
     summary = Distribution.of(values[:1]).join(Distribution.of(values[1:]))
     assert (summary.count, summary.least, summary.most) == (
         len(values), min(values), max(values),
@@ -23,7 +23,7 @@ def test_a_summary_says_what_a_list_of_the_values_would(values: list[float]) -> 
     assert summary.deviation == pytest.approx(statistics.stdev(values), abs=0.01)
 
 
-def test_the_last_whole_interval_is_shown_and_until_there_is_one_the_running_one() -> None:
+def test_interval_is_the_last_complete_one_or_initially_the_current_one() -> None:
     subject = metrics()
     subject.count("a")
     assert (subject.interval.began_at_utc, len(subject.interval.counters)) == (100.0, 1)
@@ -38,7 +38,7 @@ def test_the_last_whole_interval_is_shown_and_until_there_is_one_the_running_one
     assert subject.counted[Series("a")] == 2
 
 
-def test_samples_are_the_same_however_many_there_are() -> None:
+def test_samples_beyond_one_batch_are_all_aggregated() -> None:
     subject = metrics()
     for number in range(VALUES_MAX + 10):
         subject.sample("a", number)
@@ -48,7 +48,7 @@ def test_samples_are_the_same_however_many_there_are() -> None:
     assert subject.sampled[Series("a")].most == 1000.0
 
 
-def test_totals_of_components_are_counted_by_what_they_grew() -> None:
+def test_component_totals_are_counted_as_deltas() -> None:
     counters = {"gossip": {"packets_in": 7, "bytes_in": 70, "dropped.checksum": 1}}
     subject = metrics(counters)
     subject.end_interval(now_utc=110.0)
@@ -62,7 +62,7 @@ def test_totals_of_components_are_counted_by_what_they_grew() -> None:
     }
 
 
-def test_series_are_bounded_and_what_is_left_out_is_counted() -> None:
+def test_values_beyond_the_series_limit_are_dropped_and_counted() -> None:
     subject = metrics()
     for number in range(SERIES_MAX + 5):
         subject.count(f"c{number}")
