@@ -1,18 +1,17 @@
-"""What is wrong, in sentences: `why`, `doctor`, `consistency`, and one list of problems for all.
+"""Diagnostics: the list of cluster problems, and the `why`, `doctor` and `consistency` reports.
 
-The list is made in `findings.py`; `root_cause.py` says which problem has brought which about, and what
-one would say on the phone. `svcmesh doctor`, the web page, `why`, metrics and alerts show that, and
-have no opinion of their own. To have it know of another subject:
+`findings.py` builds the list, and `root_cause.py` links each problem to its cause and writes a
+one-line headline. `svcmesh doctor`, the web UI, `why`, metrics and alerts all show this list and
+detect nothing themselves. To add a detector:
 
-1. Write a module in `detectors/`: a frozen `Struct` of plain facts, and a function that takes them
-   and a `ResultFilter`, and yields each `Problem` (`problems.py`) with what to do about it, without I/O.
-   In sentences it calls nodes by `redaction.py`, never by their bare names: who may not read one is
-   not told. Names in the fields `name` and `node` are left out by the list itself.
-2. Give `Facts` a field for it, and `problems_of` a line, both in `findings.py`.
-   A text stays the same as long as its problem does, so it has no ages: pages wait for news.
-3. Gather the facts in `svcmesh/agent/diagnostics.py`, from who has them.
-4. Say in `tests/svcmesh/diagnostics/detectors/` which facts are a problem.
+1. Write a module in `detectors/` with a frozen `Struct` of facts, and a function without I/O
+   that takes the facts and a `ResultFilter` and yields each `Problem` with advice. Format node
+   names in messages with `redaction.py`, which hides nodes that the token cannot read. The
+   `name` and `node` fields are redacted automatically.
+2. In `findings.py`, add a field to `Facts` and a call to `problems_of`. Keep ages out of
+   messages: blocking queries from the web UI return whenever a message changes.
+3. Gather the facts in `svcmesh/agent/diagnostics.py`.
+4. Add tests in `tests/svcmesh/diagnostics/detectors/`.
 
-`Subject` says what has the problem, for alerts and the page; it takes another one only for what is
-neither an agent nor anything else that is listed there.
+`Subject` classifies problems for alerts and the web UI. Add a member only if none fits.
 """

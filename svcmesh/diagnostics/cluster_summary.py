@@ -1,4 +1,4 @@
-"""What is worth a look while nothing is wrong: how many there are of everything, and backups."""
+"""Figures for the cluster overview: instance counts per service, and the last backup time."""
 
 import re
 from collections import Counter
@@ -13,24 +13,24 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.detectors.backups import SERVICE as BACKUPS
 
 STEP: Final = 200
-"""Services that are counted before others get their turn."""
+"""Number of services to count before yielding to the event loop."""
 _FILE: Final = re.compile(r"svcmesh-(\d{4}-\d\d-\d\dT\d{6})Z\.snap")
-"""As `svcmesh snapshot agent` names what it has saved, in the output of its check."""
+"""Matches the snapshot file name in the output of the snapshot agent's check."""
 
 
 class ServiceCount(NamedTuple):
-    """One service."""
+    """The instance counts of one service."""
 
     name: str
     instances: int
     out: int
-    """How many of them are left out of answers."""
+    """Number of instances with a critical service or node check."""
 
 
 def count_services(
     view: CatalogView, sight: ResultFilter
 ) -> Generator[None, None, list[ServiceCount]]:
-    """All services that are seen, by name, in short steps (`lib/loop/time_slicing.py`)."""
+    """Count the instances of each visible service, in time slices (`lib/loop/time_slicing.py`)."""
     out = Counter(row.record.name for row in _out(view))
     found = []
     for number, name in enumerate(sight.by_service(view.service_tags())):
@@ -55,7 +55,7 @@ def _out(view: CatalogView) -> set[ServiceRow]:
 
 
 def last_backup_utc(view: CatalogView, sight: ResultFilter) -> float | None:
-    """When the store was saved last; None: nobody says."""
+    """Return the time of the latest snapshot that a snapshot agent reports, or None."""
     found = [
         datetime.strptime(one[1], "%Y-%m-%dT%H%M%S").replace(tzinfo=UTC).timestamp()
         for row in filter(sight.instances, view.service_rows(BACKUPS))

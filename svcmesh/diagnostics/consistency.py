@@ -1,4 +1,4 @@
-"""Whether this agent's catalog is its peers': what comparisons have shown, with names and ages."""
+"""Reports whether this agent's catalog matches its peers', based on anti-entropy comparisons."""
 
 from collections.abc import Callable
 
@@ -11,10 +11,10 @@ from svcmesh.catalog.view.view import CatalogView
 
 
 class NamedDifference(Struct, frozen=True):
-    """What one peer had otherwise."""
+    """A difference between this agent's and a peer's version of one node's records."""
 
     node: str
-    """Whose records, or, for external ones, who wrote them; an id where the name is not known."""
+    """The node that owns the records, or wrote them if external; its ID if the name is unknown."""
     is_external: bool
     ours: Version
     theirs: Version
@@ -23,34 +23,34 @@ class NamedDifference(Struct, frozen=True):
 
 
 class PeerReport(Struct, frozen=True):
-    """One peer, as it was compared with last."""
+    """The result of the last catalog comparison with one peer."""
 
     name: str
     agrees: bool | None
-    """None: there has been no comparison yet."""
+    """None if no comparison has happened yet."""
     since_s: float
-    """For how long comparisons have come out like that."""
+    """How long comparisons have had this result."""
     compared_s: float
-    """How long ago that was."""
+    """Time since the last comparison."""
     differing_buckets: int
     differences: tuple[NamedDifference, ...]
 
 
 class Report(Struct, frozen=True):
-    """The whole picture. Times are seconds before now."""
+    """Catalog consistency with all peers. Times are in seconds before now."""
 
     agrees: bool | None
-    """Whether all peers agreed when compared last; None: there has been no comparison."""
+    """Whether every peer matched at its last comparison; None if there has been no comparison."""
     since_s: float
     lag_s: float
-    """How long this agent has lacked what a peer was seen to have; 0 when it lacks nothing."""
+    """How long this agent has been missing records that a peer has; 0 if none are missing."""
     fingerprint: int
     is_ready: bool
     peers: tuple[PeerReport, ...]
 
 
 class CatalogConsistency:
-    """Makes reports. `clock` gives monotonic seconds, as the replica is told them."""
+    """Builds catalog consistency reports. `clock` must be the replica's monotonic clock."""
 
     def __init__(self, replica: Replica, view: CatalogView, *, clock: Callable[[], float]) -> None:
         self._replica, self._view, self._clock = replica, view, clock
@@ -58,16 +58,16 @@ class CatalogConsistency:
 
     @property
     def agrees(self) -> bool | None:
-        """Whether all peers agreed when compared last."""
+        """Whether every peer matched at its last comparison; None if there has been none."""
         return self._replica.agrees
 
     @property
     def lag_s(self) -> float:
-        """How long this agent has lacked what a peer was seen to have."""
+        """How long this agent has been missing records that a peer is known to have."""
         return self._replica.lag_s(now=self._clock())
 
     def report(self) -> Report:
-        """What is known now."""
+        """Return the latest catalog comparison results for all peers."""
         now = self._clock()
         compared = self._replica.peers
         agrees = self._replica.agrees
@@ -76,7 +76,7 @@ class CatalogConsistency:
             for peer in compared.values()
             if peer is not None and peer.agrees == agrees
         ]
-        # All agree since the last of them does; one differs since the first of them does.
+        # Agreement starts when the last peer agrees, disagreement when the first peer differs.
         since_at = (max if agrees else min)(changes, default=self._started_at)
         return Report(
             agrees=agrees,

@@ -1,7 +1,8 @@
-"""`svcmesh doctor`: what is wrong with the way to each member of the pool, in sentences.
+"""The network tests of `svcmesh doctor`: checks the path to each member of the gossip pool.
 
-Network faults hide well in a gossip pool: relays and TCP stand in for blocked UDP until they too
-are busy. So everything is tried on its own with every member, a few of them at a time.
+Gossip hides network faults, because indirect probes and the TCP fallback compensate for blocked UDP
+until they are overloaded too. Each transport is therefore tested separately with every member, a
+few members at a time.
 """
 
 import asyncio
@@ -23,76 +24,76 @@ from svcmesh.diagnostics.failure_cause import FailureCause, verdict_of
 from svcmesh.lib.loop.tasks import SharedTasks, end_all
 
 AT_ONCE_MAX: Final = 16
-"""Members that are examined at the same time."""
+"""Number of members that are tested concurrently."""
 TRIED: Final = (MemberStatus.ALIVE, MemberStatus.LEAVING, MemberStatus.FAILED)
-"""A failed one too: that its host refuses, or that it does answer, is what an operator asks for."""
+"""Failed members are tested too, to show whether they refuse connections or in fact respond."""
 
 SLOW_RTT_S: Final = 0.25
-"""Half of the LAN's probe timeout: above it every hiccup is a missed probe."""
+"""Half the LAN probe timeout. Above this, any small delay causes a missed probe."""
 
 PLAIN: Final = "plain text"
 UNKNOWN: Final = "unknown"
 
 
 class MemberReport(Struct, frozen=True):
-    """One member as it was reached."""
+    """The result of the network tests with one member."""
 
     diagnosis: Diagnosis
     is_failed: bool
-    """Whether the pool takes it for failed."""
+    """Whether gossip has declared the member failed."""
     seal: str
-    """The fingerprint of the key that it sends with, or `PLAIN` or `UNKNOWN`."""
+    """Fingerprint of the gossip key that the member encrypts with, or `PLAIN` or `UNKNOWN`."""
     problems: tuple[str, ...]
 
 
 class MemberStatusReport(Struct, frozen=True):
-    """How one member is seen, and what has been said of it."""
+    """A member's current gossip state and its history of suspicions and failures."""
 
     member: Member | None
-    """None if it is not remembered any more."""
+    """None if the member has been reaped."""
     timeline: tuple[tuple[float, StateChange], ...]
     """Oldest first, with wall-clock seconds."""
 
 
 class DoctorReport(Struct, frozen=True):
-    """What an examination found."""
+    """The result of the network tests with all members."""
 
     own: AgentFacts
-    """How this agent does itself."""
+    """The local agent's health measurements."""
     key: str
-    """The fingerprint of our primary key, or `PLAIN` when we send plain text."""
+    """Fingerprint of this agent's primary gossip key, or `PLAIN` if it sends plaintext."""
     members: tuple[MemberReport, ...]
-    """Those with problems first, then by name."""
+    """Members with problems first, then by name."""
 
     @property
     def is_healthy(self) -> bool:
-        """Whether all can be reached as they should."""
+        """Whether no member has a network or encryption problem."""
         return not any(member.problems for member in self.members)
 
 
 def fingerprint(key: bytes | None) -> str:
-    """A short name for a key that gives nothing of it away."""
+    """Return a short hash that identifies a gossip key without revealing it; `PLAIN` for None."""
     return PLAIN if key is None else sha256(key).hexdigest()[:8]
 
 
 def network_problems(found: Diagnosis, *, datagram_bytes: int) -> list[str]:
-    """What is wrong with the way to a member, in sentences."""
+    """Return a message for each problem with the network path to a member."""
     problems = []
     port = found.address.port
     if found.udp_rtt_s is None and found.tcp_rtt_s is None:
         return [f"does not answer at all ({found.tcp_error})"]
     if found.udp_rtt_s is None:
-        problems.append(f"no answer by UDP, but by TCP: is UDP port {port} blocked on the way?")
+        problems.append(f"answers over TCP but not UDP: check whether UDP port {port} is blocked")
     elif found.udp_lost:
         problems.append(f"{found.udp_lost} of {PINGS} UDP pings were lost")
     if found.tcp_rtt_s is None:
-        problems.append(f"no answer by TCP: {found.tcp_error}")
-    # Where small datagrams are lost too, that none of the larger ones arrived says nothing more.
+        problems.append(f"no answer over TCP: {found.tcp_error}")
+    # If small datagrams are lost too, losing all large ones does not indicate a size limit.
     is_measured = found.udp_rtt_s is not None and not (found.udp_lost and not found.datagram_bytes)
     if is_measured and found.datagram_bytes < datagram_bytes:
         problems.append(
             f"datagrams above {found.datagram_bytes} bytes do not arrive: "
-            f"we send up to {datagram_bytes} (udp_buffer_bytes)"
+            f"this agent sends up to {datagram_bytes} (udp_buffer_bytes)"
         )
     if found.udp_rtt_s is not None and found.udp_rtt_s > SLOW_RTT_S:
         problems.append(f"slow: {found.udp_rtt_s * 1000:.0f} ms for a round trip")
@@ -100,54 +101,60 @@ def network_problems(found: Diagnosis, *, datagram_bytes: int) -> list[str]:
 
 
 def failed_problems(found: Diagnosis, problems: list[str]) -> list[str]:
-    """What is wrong with a member that the pool has declared failed, instead of `problems`."""
+    """Return the messages for a member that gossip has declared failed, given its `problems`."""
     if found.udp_rtt_s is None and found.tcp_rtt_s is None:
         return [f"has failed, and does not answer at all ({found.tcp_error})"]
     return ["is listed as failed, but answers this agent", *problems]
 
 
 def seal_problems(seal: str, *, own: str) -> list[str]:
-    """How a member's encryption differs from ours: the pool is on its way, or somebody was left."""
+    """Return a message if a member's gossip key fingerprint differs from this agent's (`own`).
+
+    A difference means that a key rotation is in progress or has missed a member.
+    """
     if seal == own:
         return []
     if seal == PLAIN:
         return ["sends plain text"]
-    return ["encrypts, this agent does not" if own == PLAIN else f"sends with key {seal}"]
+    return ["encrypts, but this agent does not" if own == PLAIN else f"encrypts with key {seal}"]
 
 
 class Doctor:
-    """Says how members are seen, and examines the pool: who asks meanwhile shares the result."""
+    """Explains members' gossip state and tests the network.
+
+    Concurrent callers share one test run.
+    """
 
     def __init__(
         self, pool: GossipPool, config: GossipConfig, own: Callable[[], AgentFacts]
     ) -> None:
-        """`pool` is our member of it, `config` its settings, and `own` tells how we do."""
+        """Create a doctor for `pool`. `own` returns the local agent's health measurements."""
         self._pool, self._own = pool, own
         self._sends_encrypted = config.pool.verify_outgoing
         self._datagram_bytes = config.swim.udp_buffer_bytes
         self._examining = SharedTasks[None, DoctorReport]()
 
     def why(self, name: str) -> MemberStatusReport | None:
-        """How a member is seen and why; None if nothing is known of it."""
+        """Return a member's gossip state and suspicion history, or None if it is unknown."""
         gossip = self._pool.gossip
         member = gossip.member(MemberName(name))
         timeline = tuple(gossip.accusations(MemberName(name)))
         return MemberStatusReport(member, timeline) if member is not None or timeline else None
 
     def verdict(self, name: str, sight: ResultFilter) -> FailureCause:
-        """Why a member was declared failed, as far as `sight` goes."""
+        """Return why a member was declared failed, hiding nodes that the caller cannot read."""
         steps = self._pool.gossip.accusations(MemberName(name))
         return verdict_of([step for _, step in steps], sight)
 
     async def examine(self) -> DoctorReport:
-        """Try every member that has not left.
+        """Test the network path to every other member that has not left.
 
-        That takes seconds where some do not answer, and longer in large pools.
+        This takes seconds if some members do not respond, and longer in large pools.
         """
         return await asyncio.shield(self._examining.begin(None, self._examine))
 
     async def close(self) -> None:
-        """Give up what is under way."""
+        """Cancel the test run in progress, if any."""
         await end_all(self._examining.values())
 
     async def _examine(self) -> DoctorReport:

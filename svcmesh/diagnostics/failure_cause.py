@@ -1,4 +1,4 @@
-"""What became of a member that others accused, and what its host needs."""
+"""Explains why gossip declared a member failed, and what the operator should do."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -12,47 +12,50 @@ from svcmesh.cluster.lan.suspicion_text import sentence
 from svcmesh.diagnostics.redaction import node_called
 
 RETURNS: Final = 2
-"""Who was declared failed and has come back so often will be back: what matters is why he goes."""
+"""A member that has recovered this many times gets advice about flapping, not about being down."""
 
-GONE: Final = "If it is gone for good, run `svcmesh force-leave` for it."
+GONE: Final = "If it is gone permanently, remove it with `svcmesh force-leave`."
 _ADVICE: Final = {
-    Reason.REFUSED: f"Its host answers, and no agent there. Start it again. {GONE}",
+    Reason.REFUSED: f"Its host is up, but the agent is not running. Start the agent. {GONE}",
     Reason.TIMEOUT: (
-        "See whether its host is up, and whether the network lets gossip through (`svcmesh doctor` "
+        "Check that its host is up and that the network allows gossip (run `svcmesh doctor` "
         f"there). {GONE}"
     ),
 }
 UNSTEADY: Final = (
-    "It keeps coming back, so it runs, and packets to it are lost: `svcmesh doctor` there says "
-    "which."
+    "It keeps recovering, so the agent is running but packets are being lost. Run "
+    "`svcmesh doctor` on its host."
 )
 RESTARTED: Final = (
-    "Its agent ends and is started again, as by a service manager: its log there says why it ends."
+    "Its agent keeps exiting and being restarted. Check the agent's log for the reason."
 )
 
 
 class FailureCause(Struct, frozen=True):
-    """Why a member is taken for failed."""
+    """Why a member was declared failed, with advice for the operator."""
 
     text: str
-    advice: str = f"See whether its host is up and its agent runs. {GONE}"
+    advice: str = f"Check that its host is up and its agent is running. {GONE}"
 
 
 def verdict_of(steps: Sequence[StateChange], sight: ResultFilter) -> FailureCause:
-    """By what is remembered of it, the oldest first, told to who sees so much."""
+    """Explain a member's failure from its state changes, given oldest first.
+
+    Nodes that the caller cannot read are hidden in the text.
+    """
     if not steps:
-        return FailureCause("with too many others to remember why")
+        return FailureCause("reason not recorded: too many members failed")
     text = sentence(steps[-1], partial(node_called, sight=sight))
     if sum(one.step is Step.RETURNED for one in steps) >= RETURNS:
         return FailureCause(text, RESTARTED if Reason.REFUSED in _last_reasons(steps) else UNSTEADY)
     reasons = {one.reason for one in steps if one.step is not Step.RETURNED}
-    # Who was refused once knows more than who waited in vain.
+    # A refused connection is more informative than a timeout, so it takes precedence.
     found = next((reason for reason in _ADVICE if reason in reasons), None)
     return FailureCause(text) if found is None else FailureCause(text, _ADVICE[found])
 
 
 def _last_reasons(steps: Sequence[StateChange]) -> set[Reason | None]:
-    """What was said of it when it went last."""
+    """Return the reasons that were reported for the member's most recent failure."""
     reasons = set[Reason | None]()
     for one in reversed(steps):
         if one.step is not Step.RETURNED:

@@ -1,7 +1,7 @@
-"""The one list of problems: what an agent knows of each subject, put together for one reader.
+"""Builds the list of problems from all detectors, filtered by the caller's ACL token.
 
-Facts are gathered once for all readers, and told to each as far as he may see. How to add a subject
-is said in the folder's docstring.
+Facts are gathered once and shared by all callers. The package docstring explains how to add a
+detector.
 """
 
 import asyncio
@@ -39,22 +39,22 @@ from svcmesh.lib.loop.tasks import SharedTasks, end_all
 from svcmesh.lib.loop.time_slicing import in_turns
 
 FRESH_S: Final = 2.0
-"""Facts are this old before they are gathered again: a page asks every second."""
+"""Facts older than this are refreshed in the background. The web UI polls every second."""
 OLD_S: Final = 10.0
-"""Older ones are not told: whoever asks waits for those that are being gathered."""
+"""Facts older than this are not used: the caller waits for the refresh."""
 
 
 class Facts(Struct, frozen=True, kw_only=True):
-    """What one agent knows beside its catalog; a subject without facts has no problems."""
+    """The detectors' input, apart from the catalog. A subject without facts has no problems."""
 
     node: str
     """The name of the agent's own node."""
     at_utc: float = 0.0
-    """When they were gathered."""
+    """When the facts were gathered."""
     census: MemberSummary = MemberSummary()
     store: StoreFacts | None = None
     access: AclFacts | None = None
-    """None: there is no access control."""
+    """None if ACLs are disabled."""
     agent: AgentFacts | None = None
     pool: PoolFacts | None = None
     host: HostFacts | None = None
@@ -63,9 +63,9 @@ class Facts(Struct, frozen=True, kw_only=True):
     config: ConfigFacts | None = None
     hardening: HardeningFacts | None = None
     datacenters: Sequence[DcHealth] = ()
-    """Ours first."""
+    """The local datacenter comes first."""
     failures: Mapping[str, str] = {}
-    """Parts of the agent that do not do what they are to, and why."""
+    """The error of each failing agent component, by component name."""
     agreement: Report | None = None
     mesh: MeshFacts | None = None
     is_snapshot_agent_unregistered: bool = False
@@ -74,9 +74,9 @@ class Facts(Struct, frozen=True, kw_only=True):
 def problems_of(
     facts: Facts, sight: ResultFilter, failures: Callable[[Iterable[str]], list[Cause]]
 ) -> Iterator[Problem]:
-    """All problems but those of services and nodes, in no order, as they are told to one reader.
+    """Yield all problems except those of services and nodes, unordered.
 
-    `failures` gives the causes why nodes are out, as far as they are seen.
+    `failures` returns the causes of the given nodes' failures that the caller is allowed to see.
     """
     if facts.store is not None:
         for one in store_problems(facts.store, sight, failures):
@@ -114,7 +114,10 @@ def problems_of(
 
 
 def _cut_off_in(problem: Problem, facts: Facts) -> tuple[Ref, ...]:
-    """Agents without a way to the servers that a problem of the store comes from."""
+    """Return the agents cut off from the servers that may explain a store problem.
+
+    These are the local agent and any agent that the problem's text mentions.
+    """
     texts = (problem.text, *(cause.text for cause in problem.causes))
     words = {word.strip(",.:;") for text in texts for word in text.split()}
     return tuple(
@@ -125,21 +128,19 @@ def _cut_off_in(problem: Problem, facts: Facts) -> tuple[Ref, ...]:
 
 
 NOT_JUDGED: Final = (
-    "no server can say what your token allows, so this is only what is wrong with the agent itself"
+    "no server is available to resolve your token, so only this agent's problems are shown"
 )
-WAY_OUT: Final = (
-    "acl.tokens.agent_master of the agent's own configuration opens the rest without servers."
-)
+WAY_OUT: Final = "To see the rest without servers, use this agent's acl.tokens.agent_master token."
 
 
 def may_know(
     problem: Problem, sight: ResultFilter, own_name: str, *, in_need: bool = False
 ) -> bool:
-    """Whether somebody is told of a problem that `problems_of` has found.
+    """Return whether the caller is allowed to see a problem that `problems_of` found.
 
-    What nobody can use any more is told to everybody, the rest to who operates the cluster or this
-    agent. While no server can say who that is (`in_need`), what is wrong with this agent is told to
-    whoever asks it. What sentences may name is up to `redaction.py`.
+    Outages are visible to every caller. Other problems require operator:read, or agent:read on this
+    agent. If no server is available to resolve the token (`is_token_unresolved`), this agent's own
+    problems are visible too. `redaction.py` hides node names within messages.
     """
     return (
         problem.severity is Severity.OUTAGE
@@ -150,7 +151,7 @@ def may_know(
 
 
 def _unnamed(problem: Problem, sight: ResultFilter) -> Problem:
-    """The problem without the names beside its sentences that `sight` does not reach."""
+    """Return the problem with unreadable nodes removed from its `name` and `node` fields."""
 
     def called(name: str) -> str:
         return name if name and sight.node(name) else ""
@@ -162,7 +163,7 @@ def _unnamed(problem: Problem, sight: ResultFilter) -> Problem:
 
 
 class Findings:
-    """Makes the list whenever somebody asks, until `close`."""
+    """Builds the list of problems on demand, and caches the facts that it is based on."""
 
     def __init__(
         self,
@@ -170,12 +171,12 @@ class Findings:
         verdict: Callable[[str, ResultFilter], FailureCause],
         gather: Callable[[], Awaitable[Facts]],
     ) -> None:
-        """Prepare.
+        """Create the list without gathering facts yet.
 
         Args:
-            explainer: Has the problems of services and nodes.
-            verdict: Says why the member of some name was declared failed, to who sees so much.
-            gather: Finds out all else. It may take seconds while servers do not answer.
+            explainer: Finds the problems of services and nodes.
+            verdict: Returns why the named member was declared failed.
+            gather: Collects all other facts. It can take seconds if servers do not respond.
         """
         self._explainer, self._verdict, self._gather = explainer, verdict, gather
         self._facts: Facts | None = None
@@ -185,12 +186,12 @@ class Findings:
     async def problems(
         self, sight: ResultFilter, *, age_s_max: float = OLD_S, in_need: bool = False
     ) -> list[Problem]:
-        """What is wrong, the worst first, as far as `sight` goes.
+        """Return the problems that the caller is allowed to see, the most severe first.
 
         Args:
-            sight: The reader's.
-            age_s_max: Facts may be so old.
-            in_need: No server can say who the reader is.
+            result_filter: The caller's ACL permissions.
+            age_s_max: The maximum age of cached facts.
+            is_token_unresolved: True if no server is available to resolve the caller's token.
         """
         facts = await self._latest(age_s_max)
         catalog = self._explainer.problems(self._verdict, sight, now_utc=facts.at_utc)
@@ -206,20 +207,20 @@ class Findings:
         return found
 
     async def all_problems(self, *, age_s_max: float = OLD_S) -> list[Problem]:
-        """The same for who may see everything."""
+        """Return all problems without ACL filtering, the most severe first."""
         return await self.problems(ResultFilter(EVERYTHING), age_s_max=age_s_max)
 
     @property
     def facts(self) -> Facts | None:
-        """What was gathered last; None: nothing yet."""
+        """The most recently gathered facts, or None if none have been gathered yet."""
         return self._facts
 
     async def recent_facts(self) -> Facts:
-        """The same, and not old."""
+        """Return the facts, first refreshing them if they are older than `STALE_S`."""
         return await self._latest(OLD_S)
 
     async def close(self) -> None:
-        """Give up what is under way."""
+        """Cancel the refresh in progress, if any."""
         await end_all(self._renewing.values())
 
     async def _latest(self, age_s_max: float) -> Facts:

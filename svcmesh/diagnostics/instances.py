@@ -1,6 +1,7 @@
-"""Why a service instance is, or is not, in answers: every check of it, with since when and by whom.
+"""Explains why a service instance is included in or excluded from DNS results, check by check.
 
-Answers come from one agent's view and memory (`catalog/view/change_log.py`). No I/O.
+The data comes from one agent's catalog and change log (`catalog/view/change_log.py`). This module
+does no I/O.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,41 +21,41 @@ from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.lib.loop.time_slicing import collect
 
 STEPS_MAX: Final = 10
-"""How many changes of a check are shown."""
+"""The most state changes shown per check."""
 
 
 class CheckKind(StrEnum):
-    """What a check speaks of."""
+    """What a health check applies to."""
 
     MEMBER = "member"
-    """Whether the agent of the node is alive, by gossip."""
+    """The `serfHealth` check: whether the node's agent is alive according to gossip."""
     NODE = "node"
     SERVICE = "service"
     MAINTENANCE = "maintenance"
-    """An operator keeps it out."""
+    """Maintenance mode, enabled by an operator."""
 
 
 class ExplainedCheck(Struct, frozen=True):
-    """One check that has a say."""
+    """A check that affects an instance's health, with its recent history."""
 
     kind: CheckKind
     id: str
     name: str
     status: str
     since_utc: float | None
-    """When it came to be so. None: before `ChangeLog.since_utc`."""
+    """When the check entered this status; None if unknown or before `ChangeLog.since_utc`."""
     seen_by: str
-    """The node whose agent runs it; for a member, who sees it so."""
+    """The node that runs the check. For `serfHealth`, the local node."""
     output: str
-    """What it says, or the reason of a maintenance."""
+    """The check's output, or the reason for maintenance."""
     excludes: bool
-    """Whether it alone keeps the instance out of DNS."""
+    """Whether this check alone excludes the instance from DNS."""
     history: tuple[Change, ...]
-    """The latest first."""
+    """State changes, newest first."""
 
 
 class ExplainedInstance(Struct, frozen=True):
-    """One instance and all that decides on it."""
+    """A service instance with all checks that determine its health."""
 
     node: str
     service_id: str
@@ -63,19 +64,19 @@ class ExplainedInstance(Struct, frozen=True):
     port: int
     is_external: bool
     checks: tuple[ExplainedCheck, ...]
-    """Those that keep it out first."""
+    """Checks that exclude the instance come first."""
 
     @property
     def is_answered(self) -> bool:
-        """Whether DNS answers with it."""
+        """Whether DNS results include the instance."""
         return not any(check.excludes for check in self.checks)
 
 
 class Explainer:
-    """Explains from one agent's view.
+    """Explains service health from one agent's catalog and change log.
 
-    `own_check` gives the latest of the agent's own checks by id, whose output may be newer than
-    what it publishes; `only_passing` gives its setting for DNS.
+    `own_check` returns a local check by ID, whose output may be newer than the catalog's.
+    `only_passing` returns the agent's DNS setting of that name.
     """
 
     def __init__(
@@ -92,7 +93,7 @@ class Explainer:
 
     @property
     def remembers_since_utc(self) -> float:
-        """From when on the agent knows what happened."""
+        """The start of the recorded change history."""
         return self._log.since_utc
 
     def problems(
@@ -102,9 +103,9 @@ class Explainer:
         *,
         now_utc: float,
     ) -> CatalogProblems:
-        """What is wrong now, as far as `sight` goes.
+        """Return a finder for the service and node problems that the caller is allowed to see.
 
-        `verdict` says why the member of some name was declared failed, to who sees so much.
+        `verdict` returns why the named member was declared failed.
         """
         return CatalogProblems(
             self._view,
@@ -116,14 +117,14 @@ class Explainer:
         )
 
     async def instances(self, name: str, sight: ResultFilter) -> list[ExplainedInstance]:
-        """Every instance with this id; if there is none, those of the service of this name.
+        """Explain the instances with service ID `name` or, if none, with service name `name`.
 
-        Those that are not answered come first.
+        Instances that are excluded from DNS come first.
         """
         by_id = [row for node in self._view.nodes() if (row := node.services.get(name))]
         rows: Sequence[ServiceRow] = by_id or self._view.service(name)
         seen = filter(sight.instances, rows)
-        # A node may go while others are explained.
+        # A node can be removed while other instances are being explained.
         found = await collect(self._instance(row) for row in seen if row.node.is_shown)
         return sorted(found, key=lambda one: (one.is_answered, one.node, one.service_id))
 

@@ -1,4 +1,4 @@
-"""What the agents of a pool say of themselves, gone through once for all readers."""
+"""Summarizes the gossip tags of a pool's members, once for all detectors and callers."""
 
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from typing import Final
@@ -9,28 +9,28 @@ from gossip.serf.events import Member, MemberStatus
 from svcmesh.cluster.lan.tags import BACKUPS_DENIED_TAG, CUT_OFF_TAG, ENFORCED_TAG
 
 STEP: Final = 50
-"""Members that are looked at before others get their turn."""
+"""Number of members to scan before yielding to the event loop."""
 
 
 class MemberSummary(Struct, frozen=True, kw_only=True):
-    """Names of agents that are alive."""
+    """Names of the alive agents, grouped by what their gossip tags advertise."""
 
     builds: Mapping[str, Sequence[str]] = {}
-    """Names by the version that they run."""
+    """Agent names by build version."""
     unguarded: Sequence[str] = ()
-    """Without access control."""
+    """Agents with ACLs disabled."""
     guarded: frozenset[str] = frozenset()
-    """With access control."""
+    """Agents with ACLs enabled."""
     lenient: Sequence[str] = ()
-    """Of those, who refuses nobody."""
+    """Agents that have ACLs enabled but do not enforce them."""
     cut_off: Mapping[str, str] = {}
-    """Who says that no server answers, and why, in a word."""
+    """Agents that cannot reach any server, each with a reason code."""
     backups_denied: Sequence[str] = ()
     """Agents that deny the requests of a snapshot agent."""
 
 
 def take_census(members: Iterable[Member]) -> Generator[None, None, MemberSummary]:
-    """Go through a member table in short steps (`lib/loop/time_slicing.py`)."""
+    """Summarize the alive members' tags, in time slices (`lib/loop/time_slicing.py`)."""
     builds: dict[str, list[str]] = {}
     unguarded, guarded, lenient = list[str](), set[str](), list[str]()
     cut_off: dict[str, str] = {}

@@ -1,7 +1,8 @@
-"""What a check's output says, in a line: without what was asked, and of JSON only what is not well.
+"""Reduces a health check's output to one line.
 
-Health endpoints answer in the forms of Spring Boot, ASP.NET, MicroProfile and the IETF's draft
-(application/health+json), which all nest parts that have a status.
+The request line of an HTTP check is dropped, and a JSON body is reduced to its unhealthy
+components. The health formats of Spring Boot, ASP.NET, MicroProfile and the IETF draft
+(application/health+json) are supported. All of them nest components that have a status.
 """
 
 import json
@@ -18,23 +19,23 @@ _PARTS_MAX: Final = 5
 
 _ASKED: Final = re.compile(r"^HTTP \w+ \S+: ")
 _PAGE: Final = re.compile(r"<(?:!doctype|html|head|\?xml).*", re.IGNORECASE)
-"""Of a proxy's error the first line says all."""
+"""Matches an HTML or XML body, such as a proxy's error page, which adds nothing to the status."""
 _SPACE: Final = re.compile(r"\s+")
 _WELL: Final = frozenset({"up", "ok", "pass", "passing", "passed", "healthy", "success", "green"})
 _SAYS: Final = ("error", "message", "description", "output", "reason", "exception", "detail")
-"""Fields that say in words what is wrong, the plainest first."""
+"""JSON fields that hold an error message, in order of preference."""
 _BESIDE: Final = ("details", "data")
-"""Where such fields are, if not in the part itself."""
+"""Nested objects to search for a message if the component itself has none."""
 _PARTS: Final = ("components", "checks", "results", "entries", "details")
 _CUT: Final = re.compile(rf'"(?:{"|".join(_SAYS)})"\s*:\s*"((?:[^"\\]|\\.)+)', re.IGNORECASE)
-"""What can be read of JSON whose end is missing: agents keep the first few kilobytes."""
+"""Finds a message in truncated JSON. Agents store only the first few kilobytes of output."""
 
 _VARYING: Final = re.compile(r"\b(?=[a-f]*\d)[0-9a-f]+(?:[:.-]+[0-9a-f]+)*\b|\d+", re.IGNORECASE)
 
 
 @lru_cache(1024)
 def gist(output: str) -> str:
-    """What it says; empty if nothing."""
+    """Return a one-line summary of a check's output, or an empty string if there is none."""
     text = _ASKED.sub("", output.strip()).replace(" Output: ", ": ", 1)
     begins_at = text.find("{")
     if begins_at >= 0:
@@ -47,7 +48,7 @@ def gist(output: str) -> str:
 
 @lru_cache(2048)
 def alike(text: str) -> str:
-    """The text without digits and addresses: equal for causes that are the same."""
+    """Lowercase the text and mask numbers and addresses, so that equivalent causes are equal."""
     return _VARYING.sub("#", text.lower())
 
 
@@ -61,8 +62,8 @@ def _said_in(text: str) -> str:
     return first_of(parts, _PARTS_MAX, joint="; ")
 
 
-def _ill(part: Any, name: str, depth: int) -> Iterator[str]:  # noqa: ANN401 -- somebody's JSON
-    """The innermost parts that are not well, each with its name."""
+def _ill(part: Any, name: str, depth: int) -> Iterator[str]:  # noqa: ANN401 -- arbitrary JSON
+    """Yield `name: message` for each innermost unhealthy component of a health response."""
     if not isinstance(part, dict) or not depth or _is_well(part):
         return
     inner = [line for key in _PARTS for line in _ill_within(part.get(key), depth - 1)]
@@ -74,7 +75,7 @@ def _ill(part: Any, name: str, depth: int) -> Iterator[str]:  # noqa: ANN401 -- 
         yield ": ".join(filter(None, (name, said or str(_status(part)))))
 
 
-def _ill_within(parts: Any, depth: int) -> Iterator[str]:  # noqa: ANN401 -- somebody's JSON
+def _ill_within(parts: Any, depth: int) -> Iterator[str]:  # noqa: ANN401 -- arbitrary JSON
     match parts:
         case dict():
             named = [(str(name), part) for name, part in parts.items()]
@@ -96,8 +97,8 @@ def _status(part: dict[str, Any]) -> object:
     return _field(part, "status")
 
 
-def _field(part: Any, name: str) -> object:  # noqa: ANN401 -- somebody's JSON
-    """By its name in any letter case."""
+def _field(part: Any, name: str) -> object:  # noqa: ANN401 -- arbitrary JSON
+    """Return the JSON field `name` (given in lowercase), matched case-insensitively, or None."""
     if not isinstance(part, dict):
         return None
     return next((value for key, value in part.items() if str(key).lower() == name), None)

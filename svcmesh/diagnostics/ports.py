@@ -1,4 +1,4 @@
-"""Who has the ports that an agent on this host needs."""
+"""Finds other processes that are using the ports that the agent needs."""
 
 import os
 from collections.abc import Mapping
@@ -7,21 +7,21 @@ from svcmesh.config.settings.listeners import Ports
 
 
 def port_uses(ports: Ports) -> dict[int, str]:
-    """What an agent with these settings listens on, and what for."""
+    """Return the purpose of each enabled port, by port number."""
     uses = {
         ports.dns: "DNS",
         ports.http: "HTTP",
         ports.https: "HTTPS",
         ports.serf_lan: "gossip",
-        ports.serf_wan: "gossip between data centers",
-        ports.server: "calls to servers",
+        ports.serf_wan: "WAN gossip",
+        ports.server: "server RPC",
     }
     return {port: use for port, use in uses.items() if port > 0}
 
 
 def taken_ports(ports: Mapping[int, str]) -> list[str]:
-    """Which of `ports` other programs of this host have, and which; by number, with their use."""
-    # Imported here: an agent that starts well needs it not.
+    """Return a message for each of `ports` that a different process uses, in port order."""
+    # Imported lazily: an agent that starts successfully does not need it.
     import psutil
 
     found: dict[int, str] = {}
@@ -30,7 +30,7 @@ def taken_ports(ports: Mapping[int, str]) -> list[str]:
         port = connection.laddr.port if connection.laddr else 0
         if not is_bound or port not in ports or connection.pid == os.getpid():
             continue
-        holder = "a program of another user"
+        holder = "another user's process"
         if connection.pid is not None:
             try:
                 holder = f"{psutil.Process(connection.pid).name()} (process {connection.pid})"

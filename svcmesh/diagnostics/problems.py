@@ -1,4 +1,4 @@
-"""What a problem is, and how it reads. Which one comes first is `root_cause.py`'s to say."""
+"""The `Problem` type and its text form. `root_cause.py` orders problems."""
 
 from collections.abc import Mapping
 from enum import StrEnum
@@ -8,34 +8,34 @@ from msgspec import Struct
 
 
 class Severity(StrEnum):
-    """How bad it is, the worst first."""
+    """How serious a problem is, from most to least severe."""
 
     OUTAGE = "outage"
-    """Nobody gets an answer: a service has no instance left, or the store no leader."""
+    """Completely unavailable: a service has no healthy instance, or the store has no leader."""
     DEGRADED = "degraded"
-    """A part is missing, the rest works."""
+    """Partly unavailable."""
     FLAPPING = "flapping"
-    """A part comes and goes (`catalog/view/flapping.py`)."""
+    """Alternating between healthy and unhealthy (`catalog/view/flapping.py`)."""
     WARNING = "warning"
-    """Nothing is missing yet."""
+    """Nothing is unavailable yet."""
     MAINTENANCE = "maintenance"
-    """A part is missing because somebody wants it so."""
+    """Unavailable because an operator enabled maintenance mode."""
 
 
 class Subject(StrEnum):
-    """What has the problem; of equally bad ones, the first here come first."""
+    """The type of thing that has a problem. Problems of equal severity sort in this order."""
 
     STORE = "store"
     SERVICE = "service"
     NODE = "node"
-    """As its checks and other agents see it."""
+    """A node, as seen by its checks and by other agents."""
     DNS = "dns"
-    """Of one agent."""
+    """One agent's DNS server."""
     ACCESS = "access"
-    """Access control, of all agents or of one."""
+    """The ACL system, cluster-wide or on one agent."""
     BACKUPS = "backups"
     DATACENTER = "datacenter"
-    """Another one."""
+    """A remote datacenter."""
     AGENT = "agent"
     """One agent, its configuration and its host."""
 
@@ -46,18 +46,18 @@ _CALLED: Final[Mapping[str, str]] = {
     Subject.ACCESS: "access control",
     Subject.BACKUPS: "backups",
 }
-"""Those that need no name."""
+"""Labels for the subjects that a name alone does not identify."""
 
 
 class Ref(NamedTuple):
-    """What has a problem, by its name in lower case."""
+    """Identifies the subject of a problem. `name` is lowercase."""
 
     subject: Subject
     name: str
 
 
 class Cause(Struct, frozen=True):
-    """One check that is not passing, or what else brought a problem about."""
+    """A failing check or other condition that causes a problem."""
 
     text: str
     node: str = ""
@@ -66,55 +66,57 @@ class Cause(Struct, frozen=True):
     check: str = ""
     """The check's name."""
     since_utc: float | None = None
-    """None: longer than is remembered, or nobody knows."""
+    """None if unknown or before the recorded history."""
     count: int = 1
-    """How many checks say the same; node, service and check are those of one of them."""
+    """Number of checks with this cause. `node`, `service` and `check` identify one of them."""
     names: tuple[str, ...] = ()
-    """Services that the text speaks of."""
+    """Services that `text` mentions."""
 
 
 class Problem(Struct, frozen=True):
-    """One thing that is wrong. It reads as a sentence: subject or name, then the text."""
+    """A problem in the cluster. It is displayed as its subject or name, followed by `text`."""
 
     severity: Severity
     subject: Subject
     name: str
-    """Of the service or node, or of the node whose agent, DNS server or access control it is.
+    """The service, node or datacenter name. For an agent, DNS or ACL problem, the node name.
 
-    Empty for what there is one of in a data center."""
+    Empty if the problem concerns the whole local datacenter.
+    """
     text: str
     since_utc: float | None = None
     causes: tuple[Cause, ...] = ()
     more_causes: int = 0
-    """Besides those, and besides what these stand for."""
+    """Number of further causes that `causes` does not list or count."""
     services: tuple[str, ...] = ()
-    """Of a node: those that lack an instance for it."""
+    """For a node problem, the services that have an instance on the node."""
     advice: str = ""
-    """What to do, in whole sentences, where the causes do not say it."""
+    """What to do, in complete sentences. Empty if the causes are self-explanatory."""
     about: Mapping[str, str] = {}
-    """What the service's metadata have for whoever mends it: `ABOUT` in `detectors/services.py`."""
+    """Runbook, dashboard and team from the service's metadata (`ABOUT` in `detectors/services.py`).
+    """
     changes: int = 0
-    """How often what flaps has changed since it was quiet."""
+    """Number of state changes since the flapping started; 0 if nothing is flapping."""
     blames: tuple[Ref, ...] = ()
-    """What may have brought it about, by what its causes say, the likeliest first."""
+    """Candidate root causes, inferred from `causes`, the most likely first."""
     under: Ref | None = None
-    """The problem that has brought this one about (`root_cause.py`)."""
+    """The problem that caused this one (`root_cause.py`)."""
     repeats: bool = False
-    """Its causes are those of the problem before it in the list."""
+    """True if the causes match those of the previous problem in the list."""
 
     @property
     def ref(self) -> Ref:
-        """How others refer to it."""
+        """The key by which other problems refer to this problem's subject."""
         return Ref(self.subject, self.name.lower())
 
     @property
     def cause_count(self) -> int:
-        """How many checks are behind it."""
+        """The total number of failing checks or other causes, listed or not."""
         return sum(cause.count for cause in self.causes) + self.more_causes
 
 
 class _More(TypedDict, total=False):
-    """What else may be said of a problem; see its fields."""
+    """Optional `Problem` fields that `ProblemSource` methods accept as keywords."""
 
     since_utc: float | None
     causes: tuple[Cause, ...]
@@ -122,7 +124,7 @@ class _More(TypedDict, total=False):
 
 
 class ProblemSource(NamedTuple):
-    """Who has a problem, to say of it what is wrong and what to do about that."""
+    """A subject and name, with factory methods for its problems."""
 
     subject: Subject
     name: str = ""
@@ -130,25 +132,25 @@ class ProblemSource(NamedTuple):
     def problem(
         self, severity: Severity, text: str, advice: str = "", **more: Unpack[_More]
     ) -> Problem:
-        """Something is wrong with it."""
+        """Return a problem of this subject with the given severity."""
         return Problem(severity, *self, text, advice=advice, **more)
 
     def degraded(self, text: str, advice: str = "", **more: Unpack[_More]) -> Problem:
-        """A part of it is missing."""
+        """Return a problem of this subject with severity `DEGRADED`."""
         return self.problem(Severity.DEGRADED, text, advice, **more)
 
     def warning(self, text: str, advice: str = "", **more: Unpack[_More]) -> Problem:
-        """Nothing is missing yet."""
+        """Return a problem of this subject with severity `WARNING`."""
         return self.problem(Severity.WARNING, text, advice, **more)
 
 
 def called(subject: str, name: str) -> str:
-    """Who has a problem, in words; empty where its text says that."""
+    """Return a label for a problem's subject, such as `DNS on n1`. It may be empty."""
     return " on ".join(filter(None, (_CALLED.get(subject, ""), name)))
 
 
 def sentence(problem: Problem) -> str:
-    """A problem in one line, as logs and earlier commands show it."""
+    """Format a problem with its causes and advice as one line, for logs and older CLI versions."""
     who = called(problem.subject, problem.name)
     said = [_said(cause) for cause in problem.causes]
     if problem.more_causes:

@@ -1,4 +1,4 @@
-"""How sentences name nodes: only those that whoever reads them may read."""
+"""Formats node names for messages, hiding nodes that the caller's token cannot read."""
 
 from collections.abc import Iterable, Sequence
 from heapq import nsmallest
@@ -8,23 +8,26 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.lib.phrases import first_of
 
 NAMES_SHOWN: Final = 5
-HIDDEN: Final = "a node that you may not see"
+HIDDEN: Final = "a node hidden by ACLs"
 
 
 def node_called(name: str, sight: ResultFilter) -> str:
-    """A node's name, for who may see it."""
+    """Return the node's name, or a placeholder if the caller is not allowed to read the node."""
     return name if sight.node(name) else HIDDEN
 
 
 def nodes_called(names: Iterable[str], sight: ResultFilter) -> str:
-    """Several: the first of those that may be seen, and how many more there are."""
+    """Format the first few node names that the caller can read, and a count of the rest."""
     every = list(names)
     return some_of([name for name in every if sight.node(name)], count=len(every))
 
 
 def some_of(names: Sequence[str], *, count: int | None = None) -> str:
-    """The first of these names in their order, and how many more there are, of `count` in all."""
+    """Format the alphabetically first few `names`, and a count of the rest.
+
+    `count` is the total including hidden names, and defaults to `len(names)`.
+    """
     count = len(names) if count is None else count
     if not names:
-        return f"{count} that you may not see"
+        return f"{count} hidden by ACLs"
     return first_of(nsmallest(NAMES_SHOWN, names), NAMES_SHOWN, count=count)

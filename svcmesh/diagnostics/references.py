@@ -1,4 +1,4 @@
-"""Which services a check's output speaks of: by name, by DNS name, or by address and port."""
+"""Finds the services that a check's output mentions by name, DNS name, or address and port."""
 
 import re
 from collections.abc import Iterator
@@ -13,10 +13,10 @@ from svcmesh.catalog.view.view import CatalogView
 _WORD: Final = re.compile(r"\w[\w.-]*")
 _HOST: Final = re.compile(r"\b\d{1,3}(?:\.\d{1,3}){3}\b|[0-9a-f]*:[0-9a-f]*:[0-9a-f:]+", re.I)
 _PORT: Final = re.compile(r"(?::|\bport[ =:]+)(\d{1,5})\b", re.I)
-"""`10.0.0.5:5432`, and `at "10.0.0.5", port 5432`."""
+"""Matches the port in `10.0.0.5:5432` and in `at "10.0.0.5", port 5432`."""
 _HERE: Final = frozenset({"127.0.0.1", "::1", "localhost"})
 _IN_DNS: Final = "service"
-"""`web.service.consul`, `v1.web.service.dc2.consul`."""
+"""The label after the service name in `web.service.consul` or `v1.web.service.dc2.consul`."""
 
 
 class _Read(Struct, frozen=True):
@@ -26,9 +26,10 @@ class _Read(Struct, frozen=True):
 
 
 def services_named(text: str, view: CatalogView, node: NodeRow) -> list[str]:
-    """Services of the catalog that a text names, in its order, as they are spelled there.
+    """Return the catalog names of the services that `text` mentions.
 
-    `node` is where the check ran that says so: its own addresses are there.
+    Matches by name come first, in text order, then matches by address. Loopback addresses refer to
+    `node`, where the check ran.
     """
     read = _read(text)
     found = dict[str, None]()
@@ -54,7 +55,7 @@ def _read(text: str) -> _Read:
 
 
 def _service_of(word: str) -> str:
-    """The service that a word may stand for; empty: none."""
+    """Return the service name that a bare word or DNS name could refer to, or an empty string."""
     labels = word.rstrip(".-").split(".")
     if len(labels) == 1:
         return labels[0]

@@ -1,7 +1,7 @@
-"""Which problem has brought which about, what comes first, and how one would say it on the phone.
+"""Links problems to their root causes, orders them, and summarizes them in a headline.
 
-A service whose checks miss another one stands below that one, and what ran on a dead node alone
-below the node. No I/O.
+A service whose failing checks mention a second service is nested under that service's problem. A
+service that ran only on a failed node is nested under the node's problem. This module does no I/O.
 """
 
 from collections import defaultdict
@@ -18,32 +18,28 @@ from svcmesh.diagnostics.redaction import HIDDEN
 
 _SUFFERING: Final = (Severity.OUTAGE, Severity.DEGRADED)
 _MISSED_MIN: Final = 2
-"""So many that miss the same service know more than its own checks, which pass."""
-_IS_MISSED: Final = "is missed"
+"""A service with passing checks is reported if at least this many failing services blame it."""
+_IS_MISSED: Final = "is blamed"
 _NAMES_MAX: Final = 2
-_VERBS: Final = frozenset(
-    {
-        *("and", "cannot", "comes", "does", "has", "is", "keeps", "lacks", "may", "reaches"),
-        *("runs", "warns"),
-    }
-)
-"""A text that begins so goes on after the name of its subject."""
+_VERBS: Final = frozenset({"cannot", "does", "has", "is", "keeps", "may", "runs"})
+"""A problem text that starts with one of these words follows its subject without a colon."""
 _ONLY: Final = "its only instance "
 _SOME: Final = " instances "
 
 
 def arranging(problems: Iterable[Problem]) -> Generator[None, None, list[Problem]]:
-    """The worst first, each followed by those that it has brought about (`Problem.under`).
+    """Order problems by severity, each followed by the problems that it caused (`Problem.under`).
 
-    How bad it is counts with all that it brings about; of equal ones what takes most along comes
-    first, then the newest. Services that fail for equal reasons follow each other (`repeats`).
-    There may be thousands, so it takes steps (`lib/loop/time_slicing.py`).
+    A group is as severe as its worst member. Ties go to the group with more outages and
+    degradations, then by subject, then to the newest. Services that fail for the same reasons are
+    adjacent (`repeats`). There may be thousands of problems, so this runs in time slices
+    (`lib/loop/time_slicing.py`).
     """
     known = sorted(problems, key=_order)
     yield
     known += _missed(known)
     yield
-    # One that has several problems is blamed for the worst.
+    # If a subject has several problems, its effects are nested under the worst.
     by_ref = {one.ref: one for one in reversed(known)}
     yield
     under = _causes(by_ref)
@@ -73,7 +69,7 @@ def arranging(problems: Iterable[Problem]) -> Generator[None, None, list[Problem
 
 
 def _together(groups: Iterable[list[Problem]]) -> Iterator[list[Problem]]:
-    """The same in another order: what only repeats an earlier one follows that."""
+    """Reorder the groups so that services with the same causes are adjacent, and mark repeats."""
     alikes: dict[object, list[list[Problem]]] = {}
     for group in groups:
         one, *others = group
@@ -88,7 +84,7 @@ def _together(groups: Iterable[list[Problem]]) -> Iterator[list[Problem]]:
 
 
 def story_of(problems: Sequence[Problem], ref: Ref) -> list[Problem]:
-    """A problem after those that have brought it about, the cause first; none if it is well."""
+    """Return the problems from the root cause down to `ref`; empty if `ref` has no problem."""
     story: list[Problem] = []
     at: Ref | None = ref
     while at is not None:
@@ -116,7 +112,7 @@ def _order(one: Problem) -> tuple[object, ...]:
 
 
 def _causes(problems: Mapping[Ref, Problem]) -> dict[Ref, Ref]:
-    """What each of them stands below; nothing below itself, by however many others."""
+    """Map each subject to the subject that caused its problem. The result has no cycles."""
     hosts = {
         Ref(Subject.SERVICE, name.lower()): ref
         for ref, one in problems.items()
@@ -124,10 +120,10 @@ def _causes(problems: Mapping[Ref, Problem]) -> dict[Ref, Ref]:
         for name in one.services
     }
     under: dict[Ref, Ref] = {}
-    # Of those that blame each other the one that began first is the cause.
+    # If problems blame each other, the one that started first is the cause.
     for ref, one in sorted(problems.items(), key=lambda each: -(each[1].since_utc or 0.0)):
         for blamed in one.blames:
-            # Who lacks only one of several instances has no problem of its own.
+            # A service that lost only some instances to a node failure has no problem of its own.
             cause = blamed if blamed in problems else hosts.get(blamed)
             if cause is not None and not _leads_to(cause, ref, under):
                 under[ref] = cause
@@ -145,7 +141,7 @@ def _leads_to(start: Ref, end: Ref, under: Mapping[Ref, Ref]) -> bool:
 
 
 def _missed(problems: Sequence[Problem]) -> Iterator[Problem]:
-    """Services that others miss, and whose own checks say nothing."""
+    """Yield a problem for each service with passing checks that several failing services blame."""
     listed = {one.ref for one in problems}
     listed |= {
         Ref(Subject.SERVICE, name.lower())
@@ -167,25 +163,25 @@ def _missed(problems: Sequence[Problem]) -> Iterator[Problem]:
             Severity.DEGRADED,
             Subject.SERVICE,
             next((name for name in sorted(spelled) if name.lower() == ref.name), ref.name),
-            f"{_IS_MISSED} by {len(others)} others, though no check of its own fails",
+            f"{_IS_MISSED} by {len(others)} failing services, although its own checks pass",
             since_utc=min(known, default=None),
-            advice="They may ask for something that its checks do not try.",
+            advice="They may depend on something that its checks do not test.",
         )
 
 
 def _is_meant(name: str, one: Problem) -> bool:
-    """Whether a cause has it as an address, and not as a word that may be any."""
+    """Return whether the causes mention service `name` as an address, not as a plain word."""
     texts = [cause.text.lower() for cause in one.causes]
     return any(f"{name}:" in text or f"{name}.service" in text for text in texts) or not any(
         name in text for text in texts
     )
 
 
-# -- in one sentence ----------------------------------------------------------------------------
+# -- headline -----------------------------------------------------------------------------------
 
 
 def headline(problems: Sequence[Problem]) -> str:
-    """What one would say on the phone, of problems as arranged; empty: there are none."""
+    """Summarize the result of `arrange_problems` in one sentence; empty without problems."""
     if not problems:
         return ""
     first = problems[0]
@@ -200,7 +196,7 @@ def headline(problems: Sequence[Problem]) -> str:
 
 
 def _story(problems: Sequence[Problem], same: Sequence[Problem]) -> str:
-    """The first problem with what it has brought about, or with those that are the `same`."""
+    """Describe the first problem with its effects, or with those that have the `same` cause."""
     first = problems[0]
     group = [first]
     for one in problems[1:]:
@@ -215,20 +211,19 @@ def _story(problems: Sequence[Problem], same: Sequence[Problem]) -> str:
     if len(group) == 1 or first.text.startswith(_IS_MISSED):
         return text
     if first.severity is Severity.FLAPPING:
-        return f"{text}, and {_names(group[1:])} with it"
+        return f"{text}, affecting {_names(group[1:])}"
     if not down:
-        return f"{text}, and {_names(group[1:])} {'miss' if len(group) > 2 else 'misses'} it"
+        return f"{text}, affecting {_names(group[1:])}"
     if first.subject is Subject.SERVICE:
-        return f"{text}, and {_names(down)} with it"
-    verb = "is" if len(down) == 1 else "are"
+        return f"{text}, taking down {_names(down)}"
     root, *others = down
     if others and all(one.under == root.ref for one in others):
-        return f"{text}: {root.name} is down, and {_names(others)} with it"
-    return f"{text}, and {_names(down)} {verb} down with it"
+        return f"{text}: {root.name} is down, taking down {_names(others)}"
+    return f"{text}, taking down {_names(down)}"
 
 
 def _said(one: Problem) -> str:
-    """A problem without its reasons."""
+    """Describe a problem in one clause, without its causes."""
     name, text = one.name, one.text
     if one.subject is Subject.SERVICE:
         if one.severity is Severity.OUTAGE:
@@ -244,7 +239,7 @@ def _said(one: Problem) -> str:
 
 
 def _sentence(one: Problem) -> str:
-    """Who has a problem, and what, as one goes on from the other."""
+    """Join a problem's subject and text into a sentence."""
     about, text = called(one.subject, one.name), one.text
     goes_on = text.split(" ", 1)[0] in _VERBS
     if not about and not goes_on:

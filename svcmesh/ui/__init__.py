@@ -1,8 +1,8 @@
-"""The web page: HTML, styles and modules as the browser reads them, and the route that serves them.
+"""The web UI: static HTML, CSS and JavaScript modules, and the route that serves them.
 
-The page is a client of the public API like any other. In `files/` there is one module for each
-screen (`now.js`, `services.js`, ...) and one for each thing that they share: `dom.js` draws,
-`api.js` asks and waits, `router.js` knows which address is which screen.
+The UI is an ordinary client of the public HTTP API. `files/` has one module per page (`now.js`,
+`services.js`, ...) and shared modules: `dom.js` renders elements, `api.js` sends requests and
+blocking queries, and `router.js` maps URLs to pages.
 """
 
 from svcmesh.ui.page import Page

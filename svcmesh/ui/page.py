@@ -1,4 +1,4 @@
-"""Serves the files of the web page. Any other path below `/ui/` is a place in it."""
+"""Serves the web UI's static files. Any other path under `/ui/` returns `index.html`."""
 
 import os
 import re
@@ -13,7 +13,7 @@ from svcmesh.net.http.routing import RequestContext
 
 FILES: Final = Path(__file__).parent / "files"
 ASSETS: Final = "assets/"
-"""Where its files are, as those of Consul's page: no data center's page has this name."""
+"""The path prefix of static files, as in Consul's UI. It is not used as a datacenter name."""
 
 TYPES: Final = {
     ".css": "text/css; charset=utf-8",
@@ -26,29 +26,28 @@ POLICY: Final = "; ".join([
     "default-src 'none'",
     *(f"{kind}-src 'self'" for kind in ("script", "style", "img", "connect")),
     *(f"{what} 'none'" for what in ("base-uri", "form-action", "frame-ancestors")),
-    # No text becomes HTML: the browser itself refuses `innerHTML` and its kin.
+    # Prevent HTML injection: the browser rejects `innerHTML` and similar APIs.
     "require-trusted-types-for 'script'",
     "trusted-types 'none'",
 ])  # fmt: skip
 
 HEADERS: Final = {
     **BASE_HEADERS,
-    "Cache-Control": "no-cache",  # to be asked for again, which the ETag answers
+    "Cache-Control": "no-cache",  # Revalidate with the ETag.
     "X-Content-Type-Options": "nosniff",
 }
 OF_DOCUMENTS: Final = {"Content-Security-Policy": POLICY, "Referrer-Policy": "no-referrer"}
-"""Scripts and styles are under the policy of the page that they are in."""
+"""Headers for HTML and SVG files. Scripts and styles inherit their document's policy."""
 
 ASIDE: Final = re.compile(rb"^\s*(?://.*|/\*[\s\S]*?\*/)\n|^\s+", re.MULTILINE)
-"""What is there for readers of the source, a fifth of what a browser would get: comments that have
-lines of their own, and indentation."""
+"""Matches whole-line comments and indentation, which are stripped to save a fifth of the size."""
 
 
 class Page:
-    """Reads each file when it is asked for the first time: most agents are never looked at.
+    """Serves the web UI's files, loading each on first request because most agents never need them.
 
-    The page names its files below an edition, which changes with them: a browser keeps them and
-    asks only for what it shows. Whoever works on the page only reloads it.
+    Asset URLs contain a version that changes whenever a file does. Browsers can therefore cache
+    assets indefinitely, and a developer only has to reload the page.
     """
 
     def __init__(self) -> None:
@@ -56,10 +55,10 @@ class Page:
         self._answers: dict[tuple[str, str, bool], Response] = {}
 
     def answer(self, call: RequestContext[Any]) -> Response:
-        """One file.
+        """Return the requested asset, or `index.html` for any path outside `assets/`.
 
         Raises:
-            ApiError: 404, there is none of this name.
+            ApiError: 404 if the asset does not exist.
         """
         edition = _edition()
         if edition != self._edition:
@@ -86,10 +85,10 @@ def _edition() -> str:
 
 
 def _read(name: str, edition: str, *, is_kept: bool, is_gzip: bool) -> Response:
-    # By name among those that are there: what is asked for never becomes a path.
+    # Match against the directory listing, so that request data never becomes a path.
     path = next((one for one in FILES.iterdir() if one.name == name), None)
     if path is None or path.suffix not in TYPES:
-        raise ApiError(404, f"The web page has no file {name}")
+        raise ApiError(404, f"The web UI has no file {name}")
     body = path.read_bytes()
     headers = {**HEADERS, "Content-Type": TYPES[path.suffix]}
     if path.suffix in (".css", ".js"):

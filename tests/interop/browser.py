@@ -1,6 +1,6 @@
-"""Chromium as a person uses it, driven through its DevTools protocol over a pipe.
+"""Drives Chromium through the DevTools protocol over a pipe.
 
-Every page takes down what should not be: errors on its console, and requests to another host.
+Each page records console errors and requests to other hosts.
 """
 
 import base64
@@ -24,10 +24,10 @@ class BrowserError(AssertionError):
 
 
 class Browser:
-    """One process; pages are its tabs."""
+    """A Chromium process. Each `Page` is one of its tabs."""
 
     def __init__(self, folder: Path) -> None:
-        # The numbers that Chromium expects may be taken here, so ours are out of the way.
+        # Chromium expects descriptors 3 and 4, so move the pipes to higher numbers first.
         reads, our_writes = (fcntl.fcntl(one, fcntl.F_DUPFD_CLOEXEC, 10) for one in os.pipe())
         our_reads, writes = (fcntl.fcntl(one, fcntl.F_DUPFD_CLOEXEC, 10) for one in os.pipe())
 
@@ -69,7 +69,7 @@ class Browser:
         return page
 
     def call(self, method: str, session: str = "", **params: object) -> dict[str, Any]:
-        """What a method of the protocol answers."""
+        """Call a DevTools method and return its result."""
         self._number += 1
         number = self._number
         message = {"id": number, "method": method, "params": params}
@@ -87,7 +87,7 @@ class Browser:
         return found
 
     def listen(self, within_s: float) -> bool:
-        """Take in what the browser says next; False when it says nothing."""
+        """Process the browser's next messages. Return False if none arrive within `within_s`."""
         ready, _, _ = select.select([self._reads], [], [], max(0.0, within_s))
         if not ready:
             return False
@@ -104,7 +104,7 @@ class Browser:
         return self
 
     def __exit__(self, *_: object) -> None:
-        # Killed, it would leave processes that go on writing to its folder.
+        # Killing Chromium would leave child processes that keep writing to its directory.
         self.call("Browser.close")
         self._process.wait(timeout=PATIENCE_S)
         os.close(self._reads)
@@ -112,16 +112,16 @@ class Browser:
 
 
 class Page:
-    """One tab."""
+    """A browser tab."""
 
     def __init__(self, browser: Browser, session: str, target: str, url: str) -> None:
         self._browser, self._session, self._target = browser, session, target
         self._host = urlsplit(url).netloc
         self.complaints: list[str] = []
-        """What should not be: errors, and requests to other hosts."""
+        """Console errors, exceptions and requests to other hosts."""
         self.requests: list[str] = []
         self.under_way: dict[str, str] = {}
-        """Requests without an answer yet: their addresses by id."""
+        """URLs of the pending requests, by request ID."""
 
     def call(self, method: str, **params: object) -> dict[str, Any]:
         return self._browser.call(method, self._session, **params)
@@ -135,8 +135,7 @@ class Page:
                 self.complaints.append(str(params["args"]))
             case "Log.entryAdded" if params["entry"]["level"] == "error":
                 entry = params["entry"]
-                # That there is no such key, or that a token may not see it, is an answer, which
-                # browsers take down all the same.
+                # A 403 or 404 from the API is a normal response, but browsers log it as an error.
                 is_answer = any(f"status of {one}" in entry["text"] for one in (403, 404))
                 if not is_answer or "/v1/" not in entry.get("url", ""):
                     self.complaints.append(f"{entry['text']} {entry.get('url', '')}")
@@ -166,7 +165,7 @@ class Page:
         self.call("Page.navigate", url=url)
 
     def run(self, script: str) -> Any:  # JSON
-        """The value of an expression; a promise is waited for."""
+        """Evaluate a JavaScript expression and return its value, awaiting a promise."""
         answer = self.call(
             "Runtime.evaluate",
             expression=script, returnByValue=True, awaitPromise=True, userGesture=True,
@@ -176,7 +175,7 @@ class Page:
         return answer["result"].get("value")
 
     def text(self, selector: str = "main") -> str:
-        """What a person reads; nothing while the page is loaded anew."""
+        """Return the element's visible text, or an empty string during navigation."""
         try:
             return str(self.run(f"document.querySelector({json.dumps(selector)})?.innerText ?? ''"))
         except BrowserError as error:
@@ -185,7 +184,7 @@ class Page:
             return ""
 
     def wait_for(self, *texts: str) -> str:
-        """The page's text once all of these are in it."""
+        """Wait until the page contains all of `texts`, and return the page's text."""
         ends_at = time.monotonic() + PATIENCE_S
         while any(text not in (found := self.text()) for text in texts):
             if time.monotonic() > ends_at:
@@ -194,7 +193,7 @@ class Page:
         return found
 
     def click(self, text: str, selector: str = "a, button, summary, label") -> None:
-        """Click on the first thing of this text."""
+        """Click the first element that matches `selector` and has exactly this text."""
         found = self.run(
             f"""(() => {{
                 const all = [...document.querySelectorAll({json.dumps(selector)})];
@@ -204,10 +203,12 @@ class Page:
             }})()"""
         )
         if not found:
-            raise BrowserError(f"nothing to click on says {text!r} in:\n{self.text('body')}")
+            raise BrowserError(
+                f"no clickable element has the text {text!r} in:\n{self.text('body')}"
+            )
 
     def type(self, text: str) -> None:
-        """Write where the focus is."""
+        """Type into the focused element."""
         self.call("Input.insertText", text=text)
 
     def press(self, key: str) -> None:
@@ -219,7 +220,7 @@ class Page:
         self.call("Input.dispatchKeyEvent", type="keyUp", key=key, code=key)
 
     def screenshot(self, path: Path) -> None:
-        """For the images of `docs/page.md`, and to see what a test sees."""
+        """Save a PNG screenshot, for the manual or for debugging a test."""
         found = self.call("Page.captureScreenshot", format="png")
         path.write_bytes(base64.b64decode(found["data"]))
 

@@ -1,6 +1,7 @@
-"""The web page in Chromium, against real agents.
+"""Tests the web UI in Chromium against real agents.
 
-One cluster serves all tests, in order: from the one with five faults on, they are there.
+All tests share one cluster and run in order. The five-fault test leaves its faults in place for the
+tests after it.
 """
 
 import json
@@ -35,7 +36,7 @@ SCREENS = (
 
 
 class Cluster:
-    """n1, a server, and the clients n2 and n3; checks say what a test tells them."""
+    """Server n1 and clients n2 and n3, with TTL checks that the tests control."""
 
     def __init__(self, folder: Path) -> None:
         def start(number: int, *flags: str) -> Svcmesh:
@@ -52,8 +53,8 @@ class Cluster:
     def fill(self) -> None:
         for agent in self.agents:
             agent.wait_until_up()
-        # What is registered before is no news to it: others may have known it.
-        wait_until(lambda: self.n1.http("/v1/agent/overview")["Ready"], what="n1 knows the others")
+        # Registrations before the agent is ready are not logged as changes.
+        wait_until(lambda: self.n1.http("/v1/agent/overview")["Ready"], what="n1 is ready")
         for agent, service in (
             (self.n1, "web"), (self.n2, "web"), (self.n1, "pay"), (self.n2, "mail"),
             (self.n1, "shop"), (self.n2, "shop"), (self.n3, "db"),
@@ -88,7 +89,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def page(browser: Browser, cluster: Cluster) -> Iterator[Page]:
-    """The first screen, of n1; at the end nothing may have gone wrong on the way."""
+    """Open n1's overview page, and assert afterward that the browser logged no errors."""
     found = browser.open(f"http://{cluster.n1.address}:8500/ui/")
     yield found
     assert found.complaints == []
@@ -98,7 +99,7 @@ def page(browser: Browser, cluster: Cluster) -> Iterator[Page]:
 def test_a_change_shows_without_a_reload(cluster: Cluster, page: Page) -> None:
     page.wait_for("All is well")
     cluster.say(cluster.n1, "fail", "pay-1", "no%20database")
-    page.wait_for("pay is down", "pay its only instance is out", "n1 no database")
+    page.wait_for("pay is down", "pay its only instance is down", "n1 no database")
     cluster.say(cluster.n1, "pass", "pay-1", "")
     page.wait_for("All is well")
 
@@ -118,17 +119,17 @@ def test_an_answer_that_breaks_off_is_asked_for_again(cluster: Cluster, page: Pa
             };
         })()"""
     )
-    # The question that waits by now is answered whole, and the next one breaks off.
+    # The pending blocking query completes, and the next one is interrupted.
     cluster.say(cluster.n3, "fail", "db-3", "")
     page.wait_for("db is down")
     cluster.say(cluster.n3, "pass", "db-3", "")
     page.wait_for("All is well")
-    assert "native" in page.run("String(window.fetch)"), "one has broken off"
+    assert "native" in page.run("String(window.fetch)"), "a response was interrupted"
 
 
 def test_one_query_waits_and_none_while_the_tab_is_hidden(cluster: Cluster, page: Page) -> None:
     def is_waiting(*expected: str) -> bool:
-        page.text()  # takes in what the browser has said
+        page.text()  # Processes pending browser events.
         return [url.partition("?")[0].partition("/v1/")[2] for url in page.under_way.values()] == [
             *expected
         ]
@@ -140,12 +141,14 @@ def test_one_query_waits_and_none_while_the_tab_is_hidden(cluster: Cluster, page
         page.run("document.dispatchEvent(new Event('visibilitychange'))")
 
     page.wait_for("All is well")
-    wait_until(lambda: is_waiting("agent/overview"), what=lambda: f"one waits: {page.under_way}")
+    wait_until(
+        lambda: is_waiting("agent/overview"), what=lambda: f"one query blocks: {page.under_way}"
+    )
     hide("true")
-    wait_until(lambda: is_waiting(), what=lambda: f"none waits: {page.under_way}")
+    wait_until(lambda: is_waiting(), what=lambda: f"no query blocks: {page.under_way}")
     cluster.say(cluster.n2, "warn", "mail-2", "slow")
     hide("false")
-    page.wait_for("mail warns")
+    page.wait_for("mail has a warning")
     cluster.say(cluster.n2, "pass", "mail-2", "")
 
 
@@ -159,14 +162,14 @@ def test_a_person_finds_and_walks_by_keys_alone(page: Page) -> None:
     page.wait_for("shop-1 on n1", "shop.service.svcmesh")
     page.press("ArrowDown")
     page.press("Enter")
-    page.wait_for("DNS answers with it")
+    page.wait_for("Included in DNS")
     page.press("Escape")
     page.wait_for("shop-2 on n2")
-    wait_until(lambda: "shop-1 on n1" in page.text(":focus"), what="one is where one came from")
+    wait_until(lambda: "shop-1 on n1" in page.text(":focus"), what="the focus returns to the row")
     page.press("/")
     wait_until(lambda: page.run("document.activeElement.type") == "search", what="a search opens")
     page.type("lock")
-    wait_until(lambda: "Locks" in page.text("dialog"), what="screens are found too")
+    wait_until(lambda: "Locks" in page.text("dialog"), what="pages are found too")
     page.press("ArrowDown")
     page.press("Escape")
     assert "shop-1 on n1" in page.text(":focus")
@@ -178,16 +181,18 @@ def test_things_are_found_by_what_an_alert_has_of_them(cluster: Cluster, page: P
     for text, found in (
         (f"http://{cluster.n2.address}:80/", "Instances\n✓\nweb-2"),
         ("color", "Keys\ncolor\nconfig/"),
-        ("blue", "Nothing has this"),
+        ("blue", "No matches"),
     ):
-        wait_until(lambda: page.run("document.activeElement.type") == "search", what="it is asked")
+        wait_until(
+            lambda: page.run("document.activeElement.type") == "search", what="the field has focus"
+        )
         page.run("document.activeElement.select()")
         page.type(text)
         wait_until(
             lambda found=found: found in page.text("dialog"), what=lambda: page.text("dialog")
         )
     page.press("Enter")
-    wait_until(lambda: "has it in its value" in page.text("dialog"), what="values are looked into")
+    wait_until(lambda: "has it in its value" in page.text("dialog"), what="values are searched")
     page.press("Enter")
     page.wait_for("Revision")
 
@@ -197,7 +202,7 @@ def test_what_has_changed_is_one_click_away_and_its_kind_in_the_address(page: Pa
     page.click("Since yesterday")
     page.wait_for("All changes", "registered", "config/color created")
     page.click("Keys", ".chips a")
-    wait_until(lambda: "registered" not in page.text("main ol"), what="keys alone are listed")
+    wait_until(lambda: "registered" not in page.text("main ol"), what="only keys are listed")
     assert page.run("location.search") == "?about=keys"
     page.press("Escape")
     page.wait_for("All is well")
@@ -219,19 +224,19 @@ def test_an_instance_of_another_agent_is_put_into_maintenance_after_a_question(
     cluster: Cluster, page: Page
 ) -> None:
     page.go(f"http://{cluster.n1.address}:8500/ui/dc1/services/web/instances/n2/web-2")
-    page.wait_for("DNS answers with it")
+    page.wait_for("Included in DNS")
     page.run("document.querySelector('.actions button').focus()")
     page.press("Enter")
-    assert "DNS leaves web-2 out" in page.text("dialog")
+    assert "DNS results will exclude web-2" in page.text("dialog")
     for _ in range(4):
-        page.press("Tab")  # past the end, Cancel and Start, to the field again
+        page.press("Tab")  # Cycle through Duration, Cancel and Start, back to the first field.
     page.type("new disk")
     page.press("Enter")
-    page.wait_for("DNS leaves it out", "new disk")
+    page.wait_for("Excluded from DNS", "new disk")
     wait_until(lambda: page.text(":focus") == "End maintenance", what="the focus is back")
     page.press("Enter")
-    page.press("Enter")  # the question's own button has the focus
-    page.wait_for("DNS answers with it")
+    page.press("Enter")  # The confirm button has the focus.
+    page.wait_for("Included in DNS")
 
 
 def test_a_key_is_written_and_nobody_is_overwritten(cluster: Cluster, page: Page) -> None:
@@ -254,17 +259,17 @@ def test_a_key_is_written_and_nobody_is_overwritten(cluster: Cluster, page: Page
     page.run("document.querySelector('textarea').focus()")
     page.type(" ")
     cluster.n2.http("/v1/kv/jobs/hour", method="PUT", body={"at": 4})
-    page.wait_for("Somebody has saved this key", '- {"at": 4}')
-    page.click("Take theirs")
+    page.wait_for("This key changed while you were editing", '- {"at": 4}')
+    page.click("Use theirs")
     wait_until(lambda: page.run("document.querySelector('textarea').value") == '{"at": 4}',
                what="their value is shown")  # fmt: skip
     page.click("Delete")
-    page.press("Enter")  # is no decision: *Cancel* has the focus
+    page.press("Enter")  # Cancels the dialog, because Cancel has the focus.
     page.click("Delete")
     page.click("Delete", "dialog button")
-    page.wait_for("There is no key here")
+    page.wait_for("There are no keys here")
     page.click("Undo")
-    wait_until(lambda: "1 key put back." in page.text(".told"), what="the key is there again")
+    wait_until(lambda: "1 key restored." in page.text(".told"), what="the key is there again")
     assert cluster.n2.http("/v1/kv/jobs/hour?raw") == {"at": 4}
 
 
@@ -274,10 +279,10 @@ def test_broken_json_is_saved_by_its_own_button_only(cluster: Cluster, page: Pag
     page.run("document.querySelector('textarea').focus()")
     page.type(",")
     page.run("document.querySelector('textarea').form.requestSubmit()")
-    page.wait_for("Not saved. ", "What is saved is valid")
+    page.wait_for("Not saved. ", "The saved value is valid")
     page.go(f"http://{cluster.n1.address}:8500/ui/dc1/kv/jobs/hour/edit")
-    page.wait_for("Save broken JSON")  # a reload loses nothing that was written
-    page.click("Back to what is saved")
+    page.wait_for("Save broken JSON")  # The draft survives a reload.
+    page.click("Discard changes")
     assert cluster.n2.http("/v1/kv/jobs/hour?raw") == {"at": 4}
 
 
@@ -311,20 +316,20 @@ def test_a_key_is_found_whatever_bytes_are_in_its_name(cluster: Cluster, page: P
     assert page.run("document.querySelector('textarea').value") == "0"
     page.click("Delete")
     page.click("Delete", "dialog button")
-    page.wait_for("There is no key here")
+    page.wait_for("There are no keys here")
     page.click("Undo")
-    wait_until(lambda: "1 key put back." in page.text(".told"), what="the key is there again")
+    wait_until(lambda: "1 key restored." in page.text(".told"), what="the key is there again")
     values = [cluster.n2.http(f"/v1/kv/raw/{name}/x?raw") for name in ("caf%E9", "caf%E8")]
     assert values == [0, 1]
 
 
 def test_a_query_is_seen_before_it_is_stored(cluster: Cluster, page: Page) -> None:
     page.go(f"http://{cluster.n1.address}:8500/ui/dc1/queries/create")
-    page.wait_for("Name a service to see it")
+    page.wait_for("Enter a service to see the result")
     for place, text in enumerate(("ask", "web")):
         page.run(f"document.querySelectorAll('form input')[{place}].focus()")
         page.type(text)
-    page.wait_for("2 instances of dc1", "web-1")
+    page.wait_for("2 instances in dc1", "web-1")
     page.click("Save")
     page.wait_for("1 query")
     wait_until(
@@ -335,7 +340,7 @@ def test_a_query_is_seen_before_it_is_stored(cluster: Cluster, page: Page) -> No
     page.wait_for("ask.query.svcmesh")
     page.click("Delete")
     page.click("Delete", "dialog button")
-    page.wait_for("There is no query")
+    page.wait_for("There are no queries")
 
 
 def test_a_session_is_ended_and_its_lock_free(cluster: Cluster, page: Page) -> None:
@@ -351,7 +356,7 @@ def test_a_session_is_ended_and_its_lock_free(cluster: Cluster, page: Page) -> N
     page.wait_for("Holds 1 key")
     page.click("End session")
     page.click("End session", "dialog button")
-    page.wait_for("There is no lock")
+    page.wait_for("There are no locks")
     assert "Session" not in cluster.n1.http("/v1/kv/jobs/a")[0]
 
 
@@ -367,17 +372,17 @@ def test_names_are_text_whatever_is_in_them(cluster: Cluster, page: Page) -> Non
         page.wait_for(f"x on n1\n{HOSTILE}:0")
         page.press("ArrowDown")
         page.press("Enter")
-        page.wait_for("DNS leaves it out", HOSTILE)
+        page.wait_for("Excluded from DNS", HOSTILE)
         assert page.run("document.querySelectorAll('img, main script').length") == 0
         page.click("Deregister")
         page.click("Deregister", "dialog button")
-        page.wait_for("There is no instance")
+        page.wait_for("There are no instances")
         cluster.n2.register(ID="x; reboot", Name="x")
         page.go(f"http://{cluster.n1.address}:8500/ui/dc1/services/x/instances/n2/x%3B%20reboot")
-        page.wait_for("DNS answers with it")
+        page.wait_for("Included in DNS")
         page.click("Start maintenance")
         page.click("Start maintenance", "dialog button")
-        page.wait_for("DNS leaves it out")
+        page.wait_for("Excluded from DNS")
     finally:
         cluster.n2.http("/v1/agent/service/deregister/x%3B%20reboot", method="PUT")
         cluster.n1.http("/v1/agent/service/deregister/x", method="PUT")
@@ -388,7 +393,7 @@ def test_a_long_name_fits_a_phone(cluster: Cluster, page: Page) -> None:
     cluster.n1.register(Name=name)
     page.resize(375)
     try:
-        page.wait_for("All is well", "No second instance", name)
+        page.wait_for("All is well", "Single-instance services", name)
         assert page.run("document.documentElement.scrollWidth") == 375
     finally:
         cluster.n1.http(f"/v1/agent/service/deregister/{name}", method="PUT")
@@ -403,26 +408,26 @@ def test_five_faults_are_told_in_text_the_worst_first(cluster: Cluster, page: Pa
     cluster.n2.http(maintenance, method="PUT")
     cluster.n3.kill()
     text = page.wait_for(
-        "n3 does not answer, and db is down with it",
+        "n3 does not answer, taking down db",
         "Outage 2", "Degraded 2", "Warning 1", "Maintenance 1",
     )  # fmt: skip
     told = text.partition("Latest changes")[0]
     places = [
         told.index(one)
         for one in (
-            "n3 does not answer", "db its only instance is out",
-            "pay its only instance is out", "n1 no database",
-            "web 1 of 2 instances is out", "n2 timeout",
-            "mail warns", "n2 queue is long",
-            "shop 1 of 2 instances is out", "n2 in maintenance: new disk",
+            "n3 does not answer", "db its only instance is down",
+            "pay its only instance is down", "n1 no database",
+            "web 1 of 2 instances is down", "n2 timeout",
+            "mail has a warning", "n2 queue is long",
+            "shop 1 of 2 instances is down", "n2 in maintenance: new disk",
         )
     ]  # fmt: skip
     assert places == sorted(places)
 
 
 def faults_of(page: Page, base: str, screens: Iterable[str], axe: str) -> dict[str, object]:
-    """What an accessibility checker finds serious, and what is too wide, on a phone and a desk."""
-    page.call("Page.setBypassCSP", enabled=True)  # for the checker alone
+    """Return serious accessibility violations and overflow, at desktop and phone widths."""
+    page.call("Page.setBypassCSP", enabled=True)  # Needed only to inject the checker.
     faults: dict[str, object] = {}
     for screen in screens:
         page.go(f"{base}/ui/{screen}")
@@ -451,14 +456,14 @@ def test_every_screen_fits_and_is_accessible(browser: Browser, cluster: Cluster,
 
 @pytest.fixture(scope="module")
 def axe() -> str:
-    """The program of an accessibility checker."""
+    """Return the source of the axe-core accessibility checker."""
     if not AXE.exists():
         pytest.skip("axe-core is not installed: make programs, where there is npm")
     return AXE.read_text()
 
 
 SIGNER = generate_private_key(SECP256R1())
-"""Of somebody who signs logins."""
+"""The identity provider's JWT signing key."""
 
 
 def public_key() -> str:
@@ -472,7 +477,7 @@ def fill(page: Page, field: str, text: str) -> None:
 
 
 def choose(page: Page, title: str, value: str) -> None:
-    """Choose an option of a list, by the list's name."""
+    """Select `value` in the dropdown labeled `title`."""
     page.run(
         f"""(() => {{
             const all = [...document.querySelectorAll("select")];
@@ -486,7 +491,7 @@ def choose(page: Page, title: str, value: str) -> None:
 
 
 def use(page: Page, secret: str) -> None:
-    """Have the tab ask with a token."""
+    """Make the tab use the token with this secret ID."""
     fill(page, "main input", secret)
     page.press("Enter")
     wait_until(lambda: page.run("sessionStorage.token") == secret, what="the tab has it")
@@ -511,9 +516,9 @@ def test_a_token_is_made_and_shows_what_it_may_see(
         see = 'service "web" { policy = "read" } node_prefix "" { policy = "read" }'
 
         page = browser.open(f"http://{agent.address}:8500/ui/")
-        page.wait_for("You may see nothing", "Give a token")
-        page.click("Give a token")
-        wait_until(lambda: page.run("document.activeElement.name") == "secret", what="it is asked")
+        page.wait_for("Your token cannot read anything", "Enter a token")
+        page.click("Enter a token")
+        wait_until(lambda: page.run("document.activeElement.name") == "secret", what="has focus")
         page.type(root)
         page.press("Enter")
         page.wait_for("Outage 2")
@@ -530,10 +535,10 @@ def test_a_token_is_made_and_shows_what_it_may_see(
         page.click("Access")
         page.wait_for("Bootstrap Token")
         page.click("New token")
-        page.wait_for("Lasts")
+        page.wait_for("Expires after")
         choose(page, "Add to Policies", "see")
         page.run("for (const _ of [1, 2]) document.querySelector('button.do').click()")
-        accessor = page.wait_for("Accessor").partition("Accessor\n")[2].partition("\n")[0]
+        accessor = page.wait_for("Accessor ID").partition("Accessor ID\n")[2].partition("\n")[0]
         secret = agent.http(f"/v1/acl/token/{accessor}?token={root}")["SecretID"]
         page.click("Access")
         page.wait_for("Your token", "3 tokens")
@@ -541,7 +546,7 @@ def test_a_token_is_made_and_shows_what_it_may_see(
         page.click("Auth methods")
         page.wait_for("0 auth methods")
         page.click("New auth method")
-        page.wait_for("Whose JWTs it takes")
+        page.wait_for("JWT configuration")
         fill(page, "main input", "people")
         fill(page, "main textarea", "{")
         page.click("Save")
@@ -554,15 +559,15 @@ def test_a_token_is_made_and_shows_what_it_may_see(
         page.click("Binding rules")
         page.wait_for("0 binding rules")
         page.click("New binding rule")
-        page.wait_for("For whom")
+        page.wait_for("Selector")
         choose(page, "Auth method", "people")
         fill(page, "main label:nth-child(3) input", "web")
         page.click("Save")
         page.wait_for("service web\nDelete")
         page.click("Access")
         page.wait_for("3 tokens")
-        page.click("Refused")
-        page.wait_for("Refuse already: n1")
+        page.click("Denied")
+        page.wait_for("Already enforcing: n1")
         places = ("", "/policies", "/tokens/create", "/auth-methods/people", "/refused")
         screens = [f"dc1/acls{place}" for place in places]
         assert faults_of(page, f"http://{agent.address}:8500", screens, axe) == {}
@@ -571,7 +576,7 @@ def test_a_token_is_made_and_shows_what_it_may_see(
         page.wait_for("Your token", "3 tokens")
         use(page, secret)
         page.go(f"http://{agent.address}:8500/ui/")
-        text = page.wait_for("web is down", "web its only instance is out")
+        text = page.wait_for("web is down", "web its only instance is down")
         assert "db" not in text
         page.go(f"http://{agent.address}:8500/ui/dc1/kv/x/edit")
         page.wait_for("lacks permission 'key:read' on \"x\"")
@@ -579,15 +584,15 @@ def test_a_token_is_made_and_shows_what_it_may_see(
         page.wait_for("You are")
         page.click("Log out")
         page.click("Log out", "dialog button")
-        page.wait_for("You see what everybody may see")
+        page.wait_for("You are browsing anonymously")
         page.click("Log in")
         asks = "document.querySelector('dialog [name=method]') !== null"
-        wait_until(lambda: page.run(asks), what="the question who logs in")
+        wait_until(lambda: page.run(asks), what="the login dialog opens")
         claims = {"sub": "ann", "name": "Ann", "exp": time.time() + 600}
         fill(page, "dialog [name=method]", "people")
         fill(page, "dialog [name=jwt]", jwt.encode(claims, SIGNER, algorithm="ES256"))
         page.press("Enter")
-        wait_until(lambda: page.text(".who") == "Ann", what="who is logged in is shown")
+        wait_until(lambda: page.text(".who") == "Ann", what="the user name is shown")
         assert not any(secret in url for url in page.requests)
         assert page.complaints == []
         page.close()
@@ -605,7 +610,7 @@ def test_without_servers_the_page_says_so_and_goes_on(browser: Browser, cluster:
     page = browser.open(f"http://{cluster.n2.address}:8500/ui/")
     page.wait_for("agree with n2")
     cluster.n1.kill()
-    # Whether the server is down or only this agent cut off is what the agent can tell, or not.
+    # The agent may or may not be able to distinguish a failed server from a partition.
     page.wait_for("The store", "sessions", "n1 does not answer")
     page.click("Services")
     page.wait_for("Sort by", "shop")

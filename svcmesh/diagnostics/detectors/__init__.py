@@ -1,1 +1,1 @@
-"""One module for each subject: plain facts in, problems out. How to add one is said one above."""
+"""Problem detectors, one module per subject. See the parent package for how to add one."""

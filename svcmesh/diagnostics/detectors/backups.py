@@ -50,7 +50,10 @@ def backup_problems(
 
 
 def as_backups(problem: Problem) -> Problem:
-    """What the service's problem means, if it is that one's: nobody needs the service itself."""
+    """Reword a problem of the snapshot agent's service as a backup problem.
+
+    Any other problem is returned unchanged.
+    """
     if problem.subject is not Subject.SERVICE or problem.name != SERVICE:
         return problem
     if problem.severity is Severity.MAINTENANCE:
@@ -60,9 +63,9 @@ def as_backups(problem: Problem) -> Problem:
         severity=Severity.DEGRADED,
         subject=Subject.BACKUPS,
         name="",
-        text="are not saved",
+        text="are not being saved",
         advice=(
-            f"`journalctl -u {SERVICE}` on that host says why. If it is not to save any more, run "
+            f"Check `journalctl -u {SERVICE}` on that host. If the snapshot agent was retired, run "
             f"`svcmesh services deregister -id={SERVICE}` there."
         ),
     )

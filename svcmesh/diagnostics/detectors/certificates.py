@@ -1,4 +1,4 @@
-"""Certificates that the agent uses and that end soon, or have ended."""
+"""Detects agent TLS certificates that have expired or expire soon."""
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
@@ -12,19 +12,19 @@ DAYS_MIN: Final = 30
 
 
 class CertificateFacts(Struct, frozen=True):
-    """One certificate."""
+    """The expiration time of a certificate that an agent uses."""
 
     node: str
-    """Whose it is."""
+    """The node whose agent uses the certificate."""
     what: str
-    """`its certificate /etc/cert.pem`."""
+    """How messages refer to the certificate, such as `its certificate /etc/cert.pem`."""
     expires_utc: datetime
 
 
 def certificate_problems(
     certificates: Sequence[CertificateFacts], *, now_utc: float
 ) -> Iterator[Problem]:
-    """Which have to be renewed."""
+    """Yield a problem for each certificate that has expired or expires within `DAYS_MIN` days."""
     now = datetime.fromtimestamp(now_utc, tz=UTC)
     for one in certificates:
         if (one.expires_utc - now).days >= DAYS_MIN:
@@ -32,7 +32,7 @@ def certificate_problems(
         has_ended = one.expires_utc <= now
         yield ProblemSource(Subject.AGENT, one.node).problem(
             Severity.DEGRADED if has_ended else Severity.WARNING,
-            f"{one.what} {'expired' if has_ended else 'ends'} on {one.expires_utc:%Y-%m-%d}",
-            "Put a new one in its place, and run `svcmesh reload` there.",
+            f"{one.what} {'expired' if has_ended else 'expires'} on {one.expires_utc:%Y-%m-%d}",
+            "Replace the certificate and run `svcmesh reload` on that host.",
             since_utc=one.expires_utc.timestamp() if has_ended else None,
         )

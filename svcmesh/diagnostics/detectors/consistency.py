@@ -1,4 +1,4 @@
-"""Agents that know something else than this one."""
+"""Detects peers whose catalog differs from this agent's."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -7,22 +7,22 @@ from svcmesh.diagnostics.consistency import Report
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 
 DISAGREEMENT_S_MIN: Final = 10.0
-"""Agents that differ for less are only waiting for news."""
+"""A difference that has lasted no longer than this is normal replication delay."""
 CAUSES_MAX: Final = 5
 
 
 def disagreements(report: Report, *, now_utc: float) -> Iterator[Problem]:
-    """Those that have differed for longer than news takes."""
+    """Yield a warning for each peer whose catalog has differed for over `DISAGREEMENT_S_MIN`."""
     for peer in report.peers:
         if peer.agrees is not False or peer.since_s <= DISAGREEMENT_S_MIN:
             continue
         causes = [
-            # Whole seconds: the same instant each time that it is worked out.
+            # Round to seconds, so that the timestamp is stable between calls.
             Cause("its records differ", node=one.node, since_utc=round(now_utc - one.age_s))
             for one in peer.differences
         ]
         yield ProblemSource(Subject.AGENT, peer.name).warning(
-            "and this agent do not know the same",
+            "has a catalog that differs from this agent's",
             since_utc=round(now_utc - peer.since_s),
             causes=tuple(causes[:CAUSES_MAX]),
             more_causes=max(0, len(causes) - CAUSES_MAX),

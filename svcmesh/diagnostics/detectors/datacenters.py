@@ -1,4 +1,4 @@
-"""Other data centers that nobody answers for."""
+"""Detects unreachable remote datacenters."""
 
 from collections.abc import Iterator, Sequence
 
@@ -7,15 +7,15 @@ from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 
 
 def datacenter_problems(found: Sequence[DcHealth]) -> Iterator[Problem]:
-    """Those that are lost, as far as this one sees."""
-    for one in found[1:]:  # how ours does is told by its own subjects
+    """Yield a problem for each unreachable remote datacenter. The local one must come first."""
+    for one in found[1:]:  # Other detectors cover the local datacenter.
         if not one.servers or not one.is_lost:
             continue
         failed = "its server has" if one.servers == 1 else f"all {one.servers} servers have"
         yield ProblemSource(Subject.DATACENTER, one.name).degraded(
             "does not answer",
-            "Its keys and services cannot be asked for, and no query fails over to it. Look "
-            "at its servers, and at ports 8300 and 8302 between the two.",
+            "Its KV store and services cannot be queried, and no prepared query fails over to it. "
+            "Check its servers, and ports 8300 and 8302 between the datacenters.",
             since_utc=one.failed_utc,
             causes=(Cause(one.why or f"{failed} failed"),),
         )

@@ -1,4 +1,4 @@
-"""What keeps an agent's DNS server from answering."""
+"""Detects DNS recursors that are unresponsive or cause a forwarding loop."""
 
 from collections.abc import Iterator, Sequence
 
@@ -8,18 +8,18 @@ from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Severity
 
 
 class DnsFacts(Struct, frozen=True):
-    """How the DNS server of one agent does."""
+    """The state of one agent's DNS recursors."""
 
     recursors: int = 0
-    """How many are configured."""
+    """The number of configured recursors."""
     dead_recursors: Sequence[Cause] = ()
-    """Those that do not answer, and why."""
+    """Recursors that do not respond, each with its error."""
     looping_recursors: Sequence[Cause] = ()
     """Recursors that forward queries back to this agent."""
 
 
 def dns_problems(facts: DnsFacts, name: str) -> Iterator[Problem]:
-    """What is wrong with the DNS server of the agent of this name."""
+    """Yield the DNS recursor problems of the agent on node `name`."""
     dead, looping = facts.dead_recursors, facts.looping_recursors
     is_out = len(dead) + len(looping) >= facts.recursors
     if looping:
@@ -35,10 +35,10 @@ def dns_problems(facts: DnsFacts, name: str) -> Iterator[Problem]:
         return
     yield ProblemSource(Subject.DNS, name).problem(
         Severity.DEGRADED if is_out else Severity.WARNING,
-        "no recursor answers, so names outside of its domains fail"
+        "no recursor answers, so names outside the agent's domains do not resolve"
         if is_out
-        else "a recursor does not answer, and others are asked in its place",
-        "Mend those servers, or change `recursors` and run `svcmesh reload`.",
+        else "a recursor does not answer, so queries go to the other recursors",
+        "Fix those DNS servers, or change `recursors` and run `svcmesh reload`.",
         since_utc=max(one.since_utc or 0.0 for one in dead),
         causes=tuple(dead),
     )

@@ -1,4 +1,4 @@
-"""Parts of an agent that do not do what its configuration asks of them."""
+"""Reports configured components of an agent that are failing."""
 
 from collections.abc import Iterator, Mapping
 
@@ -6,6 +6,6 @@ from svcmesh.diagnostics.problems import Problem, ProblemSource, Subject
 
 
 def failure_problems(failures: Mapping[str, str], name: str) -> Iterator[Problem]:
-    """Those of the agent of this name: why, by what the configuration calls each."""
+    """Yield a problem on node `name` for each entry of `failures` (component name to error)."""
     for what, why in failures.items():
         yield ProblemSource(Subject.AGENT, name).degraded(f"{what}: {why}")

@@ -1,6 +1,6 @@
-"""The agent's host: its address, disk and open files.
+"""Detects problems with the agent's host: its bind address, disk and open file limit.
 
-`measure` blocks, and needs no event loop.
+`measure` blocks and does not need an event loop.
 """
 
 import errno
@@ -18,44 +18,44 @@ from svcmesh.diagnostics.problems import Problem, ProblemSource, Subject
 
 FREE_SHARE_MIN: Final = 0.05
 FREE_BYTES_MIN: Final = 256 * 1024 * 1024
-"""A disk with less of either is called full: the store alone may need so much at a time."""
+"""A disk below either minimum counts as full. The Raft store alone may need this much at once."""
 WRITE_S_MAX: Final = 0.1
-"""Every write of a key waits for two disks at least."""
+"""The slowest acceptable fsync. Every KV write waits for at least two servers' disks."""
 WRITES: Final = 3
-"""The quickest of so many counts: others may be busy for a moment."""
+"""Number of test writes. The fastest is used, because the disk may be briefly busy."""
 DESCRIPTORS_MIN: Final = 4096
 DESCRIPTORS_SHARE_MAX: Final = 0.8
 
 
 class DiskFacts(Struct, frozen=True):
-    """The disk of a data directory."""
+    """Free space and write latency of the disk that holds the data directory."""
 
     folder: str
     free_bytes: int = 0
     total_bytes: int = 0
     write_s: float = 0.0
     error: str = ""
-    """Why it cannot be written; the rest is not known then."""
+    """Why the directory is not writable. If set, the sizes and the latency are unknown."""
 
     @property
     def is_full(self) -> bool:
-        """Whether there is too little room for what may come."""
+        """Whether free space is below `FREE_BYTES_MIN` or `FREE_SHARE_MIN`."""
         return self.free_bytes < max(FREE_BYTES_MIN, FREE_SHARE_MIN * self.total_bytes)
 
 
 class HostFacts(Struct, frozen=True):
-    """What this process has of its host."""
+    """The disk, file descriptor and address state of the agent's host."""
 
     disk: DiskFacts | None = None
-    """None: there is no data directory."""
+    """None if the agent has no data directory."""
     files_open: int = 0
     files_max: int = DESCRIPTORS_MIN
     lost_address: str = ""
-    """What the agent is bound to, if the host does not have it any more."""
+    """The agent's bind address if the host no longer has it, otherwise empty."""
 
 
 def measure(data_dir: Path | None, bind_addr: str) -> HostFacts:
-    """Look; this writes to the disk."""
+    """Measure the host's disk, open files and bind address. Blocks on test writes to `data_dir`."""
     files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return HostFacts(
         None if data_dir is None else _measure_disk(data_dir),
@@ -99,40 +99,38 @@ def _write_s(folder: Path) -> float:
 
 
 def host_problems(facts: HostFacts, name: str) -> Iterator[Problem]:
-    """What is wrong with the host of the agent of this name."""
+    """Yield the address, disk and open file problems of the host of node `name`."""
     agent = ProblemSource(Subject.AGENT, name)
     if facts.lost_address:
         yield agent.degraded(
-            f"its host does not have the address {facts.lost_address} any more",
-            "Nobody reaches it there. Set bind_addr to that of now, and restart it.",
+            f"its host no longer has the address {facts.lost_address}",
+            "The agent is unreachable. Set bind_addr to the current address and restart it.",
         )
     if (disk := facts.disk) is not None:
         where = f"data_dir {disk.folder}"
         if disk.error:
             yield agent.degraded(
                 f"{where} cannot be written: {disk.error}",
-                "Nothing can be registered there, and a server takes no part in the store.",
+                "Registrations on this agent fail, and a server cannot take part in Raft.",
             )
         elif disk.is_full:
             yield agent.warning(
                 f"{where}: only {disk.free_bytes // 2**20} MB are free on its disk",
-                "When it is full, nothing can be registered, and a server takes no part in the "
-                "store.",
+                "When the disk is full, registrations fail and a server cannot take part in Raft.",
             )
         if disk.write_s > WRITE_S_MAX:
             yield agent.warning(
                 f"{where}: its disk takes {disk.write_s * 1000:.0f} ms for a write",
-                "Every registration and key waits for it.",
+                "This slows every registration and KV write.",
             )
-    how = "Raise LimitNOFILE in its unit, or `ulimit -Hn`."
+    how = "Raise LimitNOFILE in its systemd unit, or `ulimit -Hn`."
     if facts.files_open > DESCRIPTORS_SHARE_MAX * facts.files_max:
         yield agent.warning(
-            f"{facts.files_open} of {facts.files_max} files that it may open are open, one for "
-            "each connection",
+            f"has {facts.files_open} of at most {facts.files_max} files open (one per connection)",
             how,
         )
     elif facts.files_max < DESCRIPTORS_MIN:
         yield agent.warning(
-            f"may open only {facts.files_max} files, and each client that waits takes one",
+            f"may open only {facts.files_max} files, and each blocking query's connection uses one",
             how,
         )

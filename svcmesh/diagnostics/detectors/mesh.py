@@ -1,4 +1,4 @@
-"""The service mesh: certificates that nobody renews, and decisions by an old copy."""
+"""Detects service mesh problems: expiring certificates, stale intentions and disabled ACLs."""
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
@@ -11,28 +11,28 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subject
 
 OVERDUE_S: Final = 3600.0
-"""A certificate is renewed long before its end: so much later something is wrong."""
+"""A leaf certificate is reported once its renewal is overdue by this long."""
 ROOT_DAYS: Final = 90
 OLD_S: Final = 60.0
-"""A copy that no server has confirmed for so long."""
+"""Local intentions are reported as stale if no server has confirmed them for this long."""
 
 
 class MeshFacts(Struct, frozen=True):
-    """What an agent has of it."""
+    """The state of one agent's mesh certificates and intentions."""
 
     overdue: Sequence[tuple[str, int]] = ()
-    """Services whose certificate should have been renewed, each with its end."""
+    """Services whose leaf certificate is overdue for renewal, each with its expiration time."""
     root_ends_s_utc: int = 0
-    """Of the root that signs; 0: it is replaced by itself, or there is none."""
+    """When the active root certificate expires; 0 if it rotates automatically or there is none."""
     age_s: float = 0.0
     is_open: bool = False
-    """Whether certificates are signed without access control."""
+    """True if certificates are issued while ACLs are disabled."""
 
 
 def mesh_problems(
     facts: MeshFacts, sight: ResultFilter, node: str, *, now_utc: float
 ) -> Iterator[Problem]:
-    """What will end calls, or lets in too many."""
+    """Yield problems with expiring mesh certificates, stale intentions and disabled ACLs."""
     agent = ProblemSource(Subject.AGENT, node)
     for service, ends_s_utc in facts.overdue:
         if not sight.may_read(Resource.SERVICE, service):
@@ -40,22 +40,20 @@ def mesh_problems(
         ends = datetime.fromtimestamp(ends_s_utc, UTC)
         yield agent.problem(
             Severity.DEGRADED if ends_s_utc <= now_utc else Severity.WARNING,
-            f"has a certificate of the service {service} that is not renewed: all its calls fail "
-            f"from {ends:%Y-%m-%d %H:%M} UTC on",
-            "Any server can sign the next one. The log of this agent says why none does.",
+            f"has not renewed the leaf certificate of service {service}: its connections fail "
+            f"after {ends:%Y-%m-%d %H:%M} UTC",
+            "Any server can sign a new certificate. Check this agent's log for the error.",
         )
     if facts.root_ends_s_utc and facts.root_ends_s_utc - now_utc < ROOT_DAYS * 86400:
         ends = datetime.fromtimestamp(facts.root_ends_s_utc, UTC)
         yield ProblemSource(Subject.STORE).warning(
-            f"has a root for the service mesh that ends on {ends:%Y-%m-%d}",
-            "It is a company's own: `svcmesh connect ca set-config` with another one.",
+            f"has a service mesh root certificate that expires on {ends:%Y-%m-%d}",
+            "This root was imported. Replace it with `svcmesh connect ca set-config`.",
         )
     if facts.age_s > OLD_S:
-        yield agent.warning(
-            "decides by old intentions who may call whom: no server has confirmed them lately"
-        )
+        yield agent.warning("is using stale intentions: no server has confirmed them recently")
     if facts.is_open:
         yield ProblemSource(Subject.ACCESS).warning(
-            "is off: whoever reaches an agent can have a certificate of any service",
-            "Turn it on, or let only trusted hosts reach the HTTP API.",
+            "is disabled: any client of an agent can get a certificate for any service",
+            "Enable ACLs, or let only trusted hosts reach the HTTP API.",
         )

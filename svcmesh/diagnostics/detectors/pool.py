@@ -1,4 +1,4 @@
-"""The agent's place among the others: whether it reaches them, and whether its name is its own."""
+"""Detects gossip pool problems: isolation, failed joins, and duplicate node names or IDs."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -11,43 +11,43 @@ from svcmesh.diagnostics.redaction import node_called
 
 
 class DuplicateName(Struct, frozen=True):
-    """Two agents with one name."""
+    """Two agents that use the same node name."""
 
     name: str
     holder: str
-    """Where the first one is, who keeps the name."""
+    """The address of the first agent, which keeps the name."""
     other: str
     since_utc: float
 
 
 class JoinFacts(Struct, frozen=True):
-    """Why those whom the configuration names are not joined."""
+    """A failure to join the addresses in `retry_join` or `retry_join_wan`."""
 
     what: str
-    """Which pool: `the cluster`."""
+    """How messages refer to the pool, such as `the cluster`."""
     why: str
     since_utc: float
 
 
 class PoolFacts(Struct, frozen=True, kw_only=True):
-    """What one agent knows of its place."""
+    """The state of one agent's membership in the gossip pool."""
 
     is_ready: bool = True
-    """It knows what the others know, or is alone."""
+    """True if the agent has synchronized its catalog with its peers, or runs alone."""
     is_alone: bool = False
-    """There should be others, and it reaches none."""
+    """True if the agent expects peers but cannot reach any."""
     since_utc: float = 0.0
-    """Since when the two are so."""
+    """When `is_ready` or `is_alone` last changed."""
     joins: Sequence[JoinFacts] = ()
     namesakes: Sequence[DuplicateName] = ()
     name_is_at: str = ""
-    """Where another agent is that holds our name: this one's services are not shown."""
+    """The address of a different agent that holds this node's name, hiding this node's services."""
     id_is_of: str = ""
-    """The name of another agent that holds our node id; likewise."""
+    """The name of a different agent that holds this node's ID, hiding this node's services."""
 
 
 def pool_problems(facts: PoolFacts, name: str, sight: ResultFilter) -> Iterator[Problem]:
-    """What keeps the agent of this name apart, and what agents have one name."""
+    """Yield the isolation, join and name conflict problems known to the agent on node `name`."""
     agent = ProblemSource(Subject.AGENT, name)
     failures = tuple(
         Cause(f"joining {one.what} fails: {one.why}", since_utc=one.since_utc)
@@ -55,15 +55,14 @@ def pool_problems(facts: PoolFacts, name: str, sight: ResultFilter) -> Iterator[
     )
     if facts.is_alone:
         yield agent.degraded(
-            "reaches no other agent, and answers with what it knows itself",
-            _way_in(facts.joins)
-            or "Look at the network between them, and whether retry_join names one that runs.",
+            "cannot reach any other agent, and serves only its local state",
+            _way_in(facts.joins) or "Check the network, and that retry_join lists a running agent.",
             since_utc=facts.since_utc,
             causes=failures,
         )
     elif not (facts.is_ready or facts.name_is_at or facts.id_is_of):
         yield agent.degraded(
-            "does not know yet what the other agents know: requests to it wait",
+            "has not synchronized its catalog yet: requests to it wait",
             _way_in(facts.joins),
             since_utc=facts.since_utc,
             causes=failures,
@@ -73,15 +72,15 @@ def pool_problems(facts: PoolFacts, name: str, sight: ResultFilter) -> Iterator[
             yield agent.warning(
                 f"cannot join {one.what}", _way_in([one]), since_utc=one.since_utc, causes=(cause,)
             )
-    hidden = "so others neither see its services nor tell it of theirs"
+    hidden = "so its catalog is not replicated in either direction"
     if facts.name_is_at:
         yield agent.degraded(
-            f"the agent at {facts.name_is_at} has its name, {hidden}",
-            "Start one of the two with another node_name.",
+            f"the agent at {facts.name_is_at} has the same node name, {hidden}",
+            "Start one of the two with a different node_name.",
         )
     if facts.id_is_of:
         yield agent.degraded(
-            f"{node_called(facts.id_is_of, sight)} has its node id, {hidden}",
+            f"{node_called(facts.id_is_of, sight)} has the same node ID, {hidden}",
             _COPIED,
         )
     for pair in facts.namesakes:
@@ -90,24 +89,26 @@ def pool_problems(facts: PoolFacts, name: str, sight: ResultFilter) -> Iterator[
         yield ProblemSource(Subject.AGENT).degraded(
             f"two agents have the name {node_called(pair.name, sight)}, at {pair.holder} and at "
             f"{pair.other}: the services of one are hidden",
-            "Start one of them with another node_name.",
+            "Start one of them with a different node_name.",
             since_utc=pair.since_utc,
         )
 
 
-_COPIED: Final = "Was its data_dir copied? Start one of the two without the file node-id in it."
+_COPIED: Final = (
+    "The data_dir may have been copied. Delete node-id from one copy and restart there."
+)
 _WAYS_IN: Final = {
-    "decrypt": "Its gossip key is not that of the others. Set encrypt to theirs, delete "
-    "serf/local.keyring in its data_dir, which counts before that, and start it again.",
-    "not-encrypted": "It has a gossip key, and the others have none: see encrypt.",
+    "decrypt": "Its gossip key differs from the cluster's. Correct encrypt, delete "
+    "serf/local.keyring in its data_dir (which takes precedence), and restart it.",
+    "not-encrypted": "It has a gossip key, but the other agents do not. Check encrypt.",
     "conflicting node ID": _COPIED,
-    "wrong datacenter": "Set datacenter to that of the others. Servers of another one are joined "
-    "by retry_join_wan.",
+    "wrong datacenter": "Set datacenter to match the other agents. To join servers in a different "
+    "datacenter, use retry_join_wan.",
 }
-"""What to do, by a part of the failure."""
+"""Advice for a failed join, keyed by a substring of the error."""
 
 
 def _way_in(joins: Sequence[JoinFacts]) -> str:
-    """What to do about the failures, as far as their words say it."""
+    """Return advice for the first recognized join error, or an empty string."""
     ways = (way for part, way in _WAYS_IN.items() if any(part in one.why for one in joins))
     return next(ways, "")

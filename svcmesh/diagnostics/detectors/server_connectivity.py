@@ -1,4 +1,7 @@
-"""Agents that no server answers, as they tell the others by gossip (`store/server_connectivity.py`)."""
+"""Detects agents that cannot reach any server.
+
+Such agents advertise the reason in a gossip tag (`store/server_connectivity.py`).
+"""
 
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -8,45 +11,48 @@ from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import nodes_called
 from svcmesh.store.server_connectivity import CLOSED, SILENT
 
-_THEIRS: Final = "the certificates that the servers show it are not good"
+_THEIRS: Final = "the servers' certificates fail verification"
 _WHY: Final = {
-    "unknown-authority": "its certificate is of another authority than the servers'",
-    "refused-by-peer": "the servers do not accept its certificate, or want one",
-    "hung-up": "the servers hang up: they may not accept its certificate, or want one",
+    "unknown-authority": "its certificate and the servers' are from different CAs",
+    "refused-by-peer": "the servers reject its certificate, or require one",
+    "hung-up": "the servers close the connection: its certificate may be rejected or missing",
     "own-expired": "its certificate has expired",
-    "no-certificate": "the servers have no certificate, and it wants one",
+    "no-certificate": "the servers have no certificate, but it requires TLS",
     "expired": "by its clock, the servers' certificates have expired",
     "not-yet-valid": "by its clock, the servers' certificates are not valid yet",
     **dict.fromkeys(("wrong-purpose", "wrong-name", "bad-certificate"), _THEIRS),
-    CLOSED: "nothing listens on the servers' port for calls",
-    SILENT: "the servers' port for calls does not answer it",
+    CLOSED: "nothing listens on the servers' RPC port",
+    SILENT: "connections to the servers' RPC port time out",
 }
-"""By the word that an agent says, which may be of another release."""
+"""Text for each reason code. Agents of other versions may advertise codes that are missing here."""
 _TLS: Final = (
-    "Compare ca_file, cert_file and key_file there with those of the servers, and run "
-    "`svcmesh reload` there."
+    "Compare its ca_file, cert_file and key_file with the servers', then run `svcmesh reload` "
+    "on its host."
 )
 _HOW: Final = {
-    **dict.fromkeys((CLOSED, SILENT), "Open port 8300 (ports.server) of the servers to it."),
-    "expired": "Set its clock, if that is wrong, or renew the certificates of the servers.",
-    "not-yet-valid": "Set its clock, if that is wrong: a time service such as chrony does.",
+    **dict.fromkeys((CLOSED, SILENT), "Allow it to reach the servers' port 8300 (ports.server)."),
+    "expired": "Correct its clock, or renew the servers' certificates.",
+    "not-yet-valid": "Check its clock, and synchronize it with a time service such as chrony.",
 }
 _MEANWHILE: Final = (
-    "Until then it uses neither keys nor locks, and with access control it registers nothing."
+    "Until then it cannot use the KV store or locks or, with ACLs, register services."
 )
-_BEFORE: Final = "It needs them as soon as the store has moved from Consul's."
+_BEFORE: Final = "It will need the servers after the store cutover from Consul."
 
 
 def contact_problems(
     cut_off: Mapping[str, str], sight: ResultFilter, *, store_counts: bool = True
 ) -> Iterator[Problem]:
-    """One for each reason, whoever has it. `store_counts`: keys are not with Consul's servers."""
+    """Yield one problem per distinct reason in `cut_off`, which maps node names to reason codes.
+
+    `is_store_authoritative` is False while Consul's servers still hold the KV store.
+    """
     by_reason: dict[str, list[str]] = {}
     for name, reason in cut_off.items():
         by_reason.setdefault(reason, []).append(name)
     for reason, names in by_reason.items():
         is_one = len(names) == 1
-        why = _WHY.get(reason, "it and the servers do not agree on TLS")
+        why = _WHY.get(reason, "its TLS settings do not match the servers'")
         causes = () if is_one else (Cause(why), Cause(nodes_called(names, sight)))
         yield ProblemSource(Subject.AGENT, names[0] if is_one else "").degraded(
             f"is cut off from the servers: {why}"

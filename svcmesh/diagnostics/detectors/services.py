@@ -1,7 +1,8 @@
-"""Services and nodes that are not well, by their checks: with causes, where and since when.
+"""Detects unhealthy services and nodes from their checks, with causes and start times.
 
-A node that fails takes its services along: they are named with the node, and only those that have
-no other instance left are problems of their own. What comes and goes is one steady problem. No I/O.
+The services of a failed node are listed in the node's problem. Such a service gets its own problem
+only if it has no other instance left, or its own checks fail too. A flapping check is reported as
+one continuous problem. This module does no I/O.
 """
 
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
@@ -24,36 +25,36 @@ from svcmesh.diagnostics.references import services_named
 from svcmesh.lib.loop.time_slicing import in_turns
 
 CAUSES_MAX: Final = 5
-"""How many causes of a problem are listed; all are counted."""
+"""The most causes listed per problem. The rest are only counted."""
 ABOUT: Final = ("runbook", "dashboard", "team")
-"""What whoever mends a service looks for first, by its name in the service's metadata."""
+"""Service metadata keys that are shown with a problem, for the on-call operator."""
 STEP: Final = 50
-"""Checks whose reasons are told before others get their turn."""
+"""Number of checks to explain before yielding to the event loop."""
 LOOK_STEP: Final = 500
-"""The same for a look at each."""
+"""Number of checks to scan before yielding to the event loop."""
 SILENT: Final = "does not answer"
 NO_REASON: Final = "its check gives no reason"
 
 
 Against = Sequence[tuple[CheckRow, ServiceRow | None]]
-"""Checks that are not well, each with the instance that it has out, if it is not all of a node."""
+"""Failing checks, each with the instance that it affects, or None for the whole node."""
 
 
 class Reasons(Struct, frozen=True):
-    """Why something is not well."""
+    """The causes of one problem, and when they started."""
 
     causes: tuple[Cause, ...]
-    """Equal ones once: the most frequent first, then the newest."""
+    """Distinct causes, the most frequent first, then the newest."""
     more: int
-    """Checks besides those that the causes stand for."""
+    """Number of failing checks that `causes` does not cover."""
     began_utc: float | None
-    """When the first one failed; None: longer than is remembered."""
+    """When the first check failed; None if any check failed before the recorded history."""
     last_utc: float | None
-    """When the last one did, of those that are remembered."""
+    """The latest known time at which one of the checks started failing."""
 
 
 class CatalogProblems:
-    """Finds what the catalog knows of. The cost is that of the checks that are not passing."""
+    """Finds service and node problems in the catalog. Cost grows with the failing checks only."""
 
     def __init__(
         self,
@@ -65,30 +66,30 @@ class CatalogProblems:
         now_utc: float,
         only_passing: bool = False,
     ) -> None:
-        """Begin; `find` looks at the checks.
+        """Store the inputs. Checks are not scanned until `find` is called.
 
         Args:
-            view: What there is.
-            log: Since when, and what comes and goes.
-            verdict: Says why the member of some name was declared failed.
-            sight: What may be told of.
-            now_utc: By it is judged what flaps.
-            only_passing: DNS leaves out instances that warn.
+            view: The catalog to inspect.
+            log: Provides the start times of failures, and flap detection.
+            verdict: Returns why the named member was declared failed.
+            result_filter: Hides what the caller's token is not allowed to read.
+            now_utc: The current time, for flap detection.
+            only_passing: Whether DNS also excludes instances in the warning state.
         """
         self._view, self._log, self._verdict, self._sight = view, log, verdict, sight
         self._now_utc, self._only_passing = now_utc, only_passing
         self._flaps: dict[CheckRow, Flaps] = {}
         self._node_checks: dict[NodeRow, list[CheckRow]] = {}
-        """Those that take out all of a node."""
+        """Failing checks that exclude a whole node."""
         self._own_checks: dict[ServiceRow, list[CheckRow]] = {}
-        """Those that take out one instance."""
+        """Failing checks that exclude one instance."""
         self._unsteady_nodes: dict[NodeRow, list[CheckRow]] = {}
         self._unsteady_rows: dict[ServiceRow, list[CheckRow]] = {}
-        """Likewise those that do so at times."""
+        """Flapping checks that intermittently exclude one instance."""
         self._warning: list[CheckRow] = []
 
     def _look(self) -> Generator[None, None, None]:
-        """Go through the checks that are not well, or not always."""
+        """Group the failing and flapping checks by the node or instance that they affect."""
         self._flaps = self._find_flaps()
         for status in (HealthStatus.CRITICAL, HealthStatus.WARNING):
             excludes = status is HealthStatus.CRITICAL or self._only_passing
@@ -125,13 +126,13 @@ class CatalogProblems:
         return found
 
     async def find(self) -> list[Problem]:
-        """All problems, in no order."""
+        """Return all service and node problems, unordered."""
         return await in_turns(self._find())
 
     def _find(self) -> Generator[None, None, list[Problem]]:
         yield from self._look()
         missing: dict[str, dict[ServiceRow, None]] = {}
-        """Instances that are left out of answers, always or at times, by service."""
+        """Instances that are excluded from DNS, constantly or intermittently, by service."""
         for node in (*self._node_checks, *self._unsteady_nodes):
             for row in filter(self._sight.instances, node.services.values()):
                 missing.setdefault(row.record.name.lower(), {})[row] = None
@@ -140,7 +141,7 @@ class CatalogProblems:
             missing.setdefault(row.record.name.lower(), {})[row] = None
         found: list[Problem] = []
         for name, rows in missing.items():
-            # Some may go meanwhile.
+            # Instances can be deregistered while this generator is suspended.
             if left := [row for row in rows if row.is_shown]:
                 found += yield from self._service(name, left)
             yield
@@ -148,7 +149,7 @@ class CatalogProblems:
             if node.is_shown:
                 found.append((yield from self._node(node)))
             yield
-        # Who has lost instances does not care that another one warns.
+        # Omit warnings for a service or node that already has a worse problem.
         worse = {
             (one.subject, one.name) for one in found if one.severity is not Severity.MAINTENANCE
         }
@@ -156,7 +157,7 @@ class CatalogProblems:
         return found + [one for one in warnings if (one.subject, one.name) not in worse]
 
     def failures(self, names: Iterable[str]) -> list[Cause]:
-        """Why these nodes are out, where that is known; after `find`."""
+        """Return the known causes of these nodes' failures. Call `find` first."""
         nodes = [node for name in names if (node := self._view.node(name)) is not None]
         return [
             self._cause(check, None)
@@ -170,7 +171,7 @@ class CatalogProblems:
         unsteady = [row for row in rows if row not in self._own_checks and row not in out]
         of_itself = any(row in self._own_checks or row in self._unsteady_rows for row in rows)
         if len(rows) < total and not of_itself:
-            return []  # the nodes' problems say so
+            return []  # Reported in the nodes' problems.
         checks = [(check, row) for row in rows for check in self._checks_against(row)]
         is_wanted = all(is_maintenance(check.record.id) for check, _ in checks)
         is_out = len(out) == total
@@ -186,7 +187,7 @@ class CatalogProblems:
             Subject.SERVICE,
             rows[0].record.name,
             _lacking(len(out), len(unsteady), total),
-            # An outage began when the last instance went, anything else with the first one.
+            # An outage starts when the last instance fails, any other problem with the first.
             since_utc=reasons.last_utc if is_out else reasons.began_utc,
             causes=reasons.causes,
             more_causes=reasons.more,
@@ -197,7 +198,7 @@ class CatalogProblems:
         return [problem]
 
     def _checks_against(self, row: ServiceRow) -> Sequence[CheckRow]:
-        """Those that keep an instance out, or do at times."""
+        """Return the checks that exclude an instance from DNS, constantly or intermittently."""
         return (
             self._own_checks.get(row)
             or self._node_checks.get(row.node)
@@ -206,7 +207,11 @@ class CatalogProblems:
         )
 
     def _blamed(self, causes: Sequence[Cause], rows: Sequence[ServiceRow]) -> tuple[Ref, ...]:
-        """What may have brought it about: the node of all of them, or services that most name."""
+        """Return the likely root causes of a service's problem.
+
+        That is the node, if all `rows` fail only because of the same node. Otherwise it is the
+        other services that the most frequent causes mention.
+        """
         nodes = {row.node for row in rows}
         if len(nodes) == 1 and not any(
             row in self._own_checks or row in self._unsteady_rows for row in rows
@@ -227,7 +232,7 @@ class CatalogProblems:
             text = SILENT
             advice = self._verdict(node.name, self._sight).advice
         if not steady:
-            severity, text = Severity.FLAPPING, "comes and goes"
+            severity, text = Severity.FLAPPING, "is flapping"
         rows = filter(self._sight.instances, node.services.values())
         against = [(check, None) for check in checks]
         reasons = yield from self._reasons(against)
@@ -265,9 +270,8 @@ class CatalogProblems:
         is_steady = any(check not in self._flaps for check, _ in checks)
         total = len(list(filter(self._sight.instances, self._view.service_rows(name))))
         whose = f"{len(rows)} of {total} instances " if rows and total > 1 else ""
-        text = (
-            f"{whose}{'warn' if len(rows) > 1 else 'warns'}{'' if is_steady else ' now and then'}"
-        )
+        verb = "have warnings" if len(rows) > 1 else "has a warning"
+        text = f"{whose}{verb}{'' if is_steady else ' intermittently'}"
         reasons = yield from self._reasons(checks)
         return Problem(
             Severity.WARNING if is_steady else Severity.FLAPPING,
@@ -282,18 +286,18 @@ class CatalogProblems:
         )
 
     def _changes(self, checks: Against) -> int:
-        """How often the least steady of them has changed; 0: all are steady."""
+        """Return the highest state change count among the flapping checks, or 0 if none flaps."""
         return max((self._flaps[one].changes for one, _ in checks if one in self._flaps), default=0)
 
     def _reasons(self, checks: Against) -> Generator[None, None, Reasons]:
-        """Count equal causes; of thousands of instances in short steps."""
+        """Group the checks by cause, yielding to the event loop every `STEP` checks."""
         groups: dict[tuple[str, str], list[tuple[Cause, NodeRow]]] = {}
         known: list[float] = []
         for number, (check, row) in enumerate(checks, 1):
             if number % STEP == 0:
                 yield
             one = self._cause(check, row)
-            # Which nodes are dead is told by name.
+            # Do not merge the causes of failed nodes, so that each node is listed by name.
             node = one.node if one.text.startswith(SILENT) else ""
             groups.setdefault((node, alike(one.text)), []).append((one, check.node))
             if one.since_utc is not None:
@@ -315,7 +319,7 @@ class CatalogProblems:
         )
 
     def _names_in(self, cause: Cause, node: NodeRow) -> tuple[str, ...]:
-        """The services that a cause speaks of."""
+        """Return the visible services that the cause's text mentions."""
         if cause.text.startswith(SILENT):
             return ()
         return tuple(filter(self._sight.service, services_named(cause.text, self._view, node)))
@@ -324,7 +328,7 @@ class CatalogProblems:
         record, node = check.record, check.node
         flaps = self._flaps.get(check)
         if is_member(check) and flaps is not None:
-            text = "fails and returns again and again" if row is None else "comes and goes"
+            text = "fails and recovers repeatedly" if row is None else "is flapping"
         elif is_member(check):
             verdict = self._verdict(node.name, self._sight).text
             text = verdict if row is None else f"{SILENT}: {verdict}"
@@ -333,7 +337,7 @@ class CatalogProblems:
             if row is not None:
                 text = f"in maintenance: {text}"
         else:
-            # What comes and goes says the same when it is well for a moment.
+            # Use the last failure's output for a flapping check, which may be passing right now.
             text = gist(record.output if flaps is None else flaps.text) or NO_REASON
         latest = next(self._log.of(node.owner, record.id), None)
         return Cause(
@@ -351,7 +355,7 @@ def _sort_in(
     of_nodes: dict[NodeRow, list[CheckRow]],
     of_rows: dict[ServiceRow, list[CheckRow]],
 ) -> None:
-    """Add a check to those of its node, or to those of its instance."""
+    """Add a check to the list for its instance, or for its node if it is a node check."""
     row = check.node.services.get(check.record.service_id)
     if row is not None:
         of_rows.setdefault(row, []).append(check)
@@ -360,21 +364,21 @@ def _sort_in(
 
 
 def _lacking(out: int, unsteady: int, total: int) -> str:
-    """How many instances are out, and how many are at times."""
+    """Describe how many of `total` instances are unavailable and how many are flapping."""
     if out == total or unsteady == total:
-        state = ("is out", "are out") if out else ("comes and goes", "come and go")
+        state = ("is down", "are down") if out else ("is flapping", "are flapping")
         if total == 1:
             return f"its only instance {state[0]}"
         return f"{'both' if total == 2 else f'all {total}'} instances {state[1]}"
-    comes = "comes and goes" if unsteady == 1 else "come and go"
+    comes = "is flapping" if unsteady == 1 else "are flapping"
     if not out:
         return f"{unsteady} of {total} instances {comes}"
     more = f", {unsteady} more {comes}" if unsteady else ""
-    return f"{out} of {total} instances {'is' if out == 1 else 'are'} out{more}"
+    return f"{out} of {total} instances {'is' if out == 1 else 'are'} down{more}"
 
 
 def _about(rows: Sequence[ServiceRow]) -> Mapping[str, str]:
-    """What the metadata of these instances say for whoever mends the service."""
+    """Return the first nonempty value of each `ABOUT` key in the instances' metadata."""
     said: dict[str, str] = {}
     for key, value in chain.from_iterable(row.record.meta.items() for row in rows):
         if key.lower() in ABOUT and value:
@@ -383,12 +387,12 @@ def _about(rows: Sequence[ServiceRow]) -> Mapping[str, str]:
 
 
 def known_since(check: CheckRecord, latest: Change | None) -> float | None:
-    """When a check came to be in its state, by the latest change of it; None: nobody knows."""
+    """Return when a check entered its current state, given its latest change; None if unknown."""
     if latest is None or latest.new != check.status or latest.was_there:
         return None
     return latest.at_utc
 
 
 def is_member(check: CheckRow) -> bool:
-    """Whether it says that an agent is alive, by gossip."""
+    """Return whether this is an agent's `serfHealth` check, which reflects gossip liveness."""
     return check.node.is_own and check.record.id == SERF_CHECK_ID

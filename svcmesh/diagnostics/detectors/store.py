@@ -1,4 +1,4 @@
-"""The servers' group, and whether keys, sessions and locks can be used."""
+"""Detects Raft cluster problems that affect the KV store, sessions and locks."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
@@ -14,57 +14,57 @@ from svcmesh.store.server.mismatch_monitor import unfounded
 from svcmesh.store.server.no_leader import NoLeaderDiagnosis
 
 _STORE: Final = ProblemSource(Subject.STORE)
-WAITS: Final = "is Consul's, and cannot move to svcmesh's servers yet: they have no leader"
+WAITS: Final = "cannot be migrated from Consul yet: the svcmesh servers have no leader"
 
 STRANDED: Final = (
-    "was moving from Consul's servers to svcmesh's when these lost their leader: keys, sessions "
-    "and locks cannot be used"
+    "was being migrated from Consul when the svcmesh servers lost their leader: keys, sessions "
+    "and locks are unavailable"
 )
 NONE_LEFT: Final = (
-    "Is none of them left? `svcmesh migrate store -back -force` has Consul's store count again."
+    "If all of them are lost, roll back to Consul with `svcmesh migrate store -back -force`."
 )
 
 
 class LostConsul(Struct, frozen=True):
-    """Consul's servers, which have no leader although their store counts."""
+    """The state of Consul servers that hold the authoritative store but have no leader."""
 
     down: Sequence[str] = ()
-    """Nodes of those that have failed."""
+    """Node names of the failed Consul servers."""
     has_returned: bool = False
-    """Whether svcmesh's store has counted until now, and can do so again."""
+    """True if the svcmesh store was authoritative until a rollback, and can take over again."""
 
 
 class StoreFacts(Struct, frozen=True):
-    """What one agent knows of the servers."""
+    """One agent's view of the servers and the Raft cluster."""
 
     servers: Sequence[KnownServer] = ()
     has_leader: bool = False
     leader: str = ""
-    """Its node; empty: nobody says."""
+    """The leader's node name; empty if unknown."""
     spare: int | None = None
-    """How many more servers may fail; None: nobody says."""
+    """How many more servers can fail without losing quorum; None if unknown."""
     said: Sequence[str] = ()
-    """What the store says by itself, in sentences that name servers."""
+    """Problems that the store itself reports. The messages contain server names."""
     unreached: Mapping[str, str] = {}
-    """Servers that are alive and that this agent does not reach, and why."""
+    """Servers that are alive in gossip but unreachable from this agent, each with its error."""
     outlook: NoLeaderDiagnosis | None = None
-    """Without a leader: why, as far as that is known."""
+    """Why there is no leader; None if there is one or the reason is unknown."""
     counts: bool = True
-    """False: it is not these servers that have the keys, but Consul's."""
+    """False while Consul's servers hold the authoritative KV store."""
     is_missed: bool = True
-    """Whether keys cannot be used without them. Also when Consul's store was moving to them."""
+    """True if the KV store is unavailable without these servers, as it also is during a cutover."""
     lost_consul: LostConsul | None = None
 
 
 def store_problems(
     facts: StoreFacts, sight: ResultFilter, failures: Callable[[Iterable[str]], list[Cause]]
 ) -> Iterator[Problem]:
-    """Go through them; `failures` gives the causes why nodes are out, as far as they are seen."""
+    """Yield the Raft cluster's problems. `failures` returns the causes of node failures."""
     if facts.lost_consul is not None:
         yield _consuls(facts.lost_consul, sight)
     if not facts.servers:
         return
-    # Its sentences name servers, and are not made for each reader.
+    # The store's messages contain server names and are not redacted for each caller.
     may_hear = all(sight.node(one.name) for one in facts.servers)
     if not facts.has_leader:
         problem = _leaderless(facts, sight, failures, may_hear=may_hear)
@@ -75,29 +75,28 @@ def store_problems(
         yield problem
         return
     for text in facts.said if may_hear else ():
-        yield _STORE.degraded("lacks servers", causes=(Cause(text),))
+        yield _STORE.degraded("has missing servers", causes=(Cause(text),))
     for name, why in facts.unreached.items():
         yield _STORE.degraded(
-            f"this agent does not reach {node_called(name, sight)}, which is alive",
-            "Its port 8300 (ports.server) has to be open to this agent, and both have to "
-            "accept each other's certificates. Without the other servers this agent could not use "
-            "the store.",
+            f"this agent cannot reach {node_called(name, sight)}, which is alive",
+            "Its port 8300 (ports.server) must be open to this agent, and each must accept the "
+            "other's certificate. This agent depends on the other servers to use the store.",
             causes=(Cause(why),) if sight.node(name) else (),
         )
 
 
 def _consuls(lost: LostConsul, sight: ResultFilter) -> Problem:
-    """Consul's servers have no leader."""
-    where = f"on {nodes_called(lost.down, sight)}" if lost.down else "there"
+    """Return the outage to report when the Consul servers have no leader."""
+    where = f"on {nodes_called(lost.down, sight)}" if lost.down else "on its servers"
     undo = (
-        " Can they not start? `svcmesh migrate store -force` has svcmesh's store count again."
+        " If it cannot start, switch back to svcmesh with `svcmesh migrate store -force`."
         if lost.has_returned
         else ""
     )
     return _STORE.problem(
         Severity.OUTAGE,
-        "is Consul's, whose servers have no leader: keys, sessions and locks cannot be used",
-        f"Start Consul again {where}: its log says why it ended.{undo}",
+        "is on Consul servers that have no leader: keys, sessions and locks are unavailable",
+        f"Restart Consul {where}, and check its log for why it stopped.{undo}",
     )
 
 
@@ -108,13 +107,13 @@ def _leaderless(
     *,
     may_hear: bool,
 ) -> Problem:
-    """Nobody leads, or nobody who can be reached from here."""
+    """Return the outage to report when there is no leader, or this agent cannot reach it."""
     outlook = facts.outlook
     seen = (Cause(outlook.why),) if outlook is not None and may_hear else ()
     if outlook is not None and outlook.may_be_well_elsewhere:
         return _STORE.problem(
             Severity.OUTAGE,
-            "cannot be used from here: neither keys nor sessions nor locks",
+            "is unreachable from this agent: keys, sessions and locks are unavailable here",
             outlook.advice,
             causes=seen,
         )
@@ -124,7 +123,7 @@ def _leaderless(
     waits_for = unfounded(facts.servers) if may_hear else None
     return _STORE.problem(
         Severity.OUTAGE,
-        "has no leader: keys, sessions and locks cannot be used",
+        "has no leader: keys, sessions and locks are unavailable",
         waits_for or (_advice(facts.servers, failed, sight) if outlook is None else outlook.advice),
         since_utc=max(known, default=None),
         causes=(*seen, *causes),
@@ -133,9 +132,11 @@ def _leaderless(
 
 def _advice(servers: Sequence[KnownServer], failed: Sequence[str], sight: ResultFilter) -> str:
     if all(one.presence is ServerLiveness.ALIVE for one in servers):
-        return "All servers are alive, and elect one within seconds. If not, their logs say why."
-    start = f"Start {nodes_called(failed, sight)} again. " if failed else ""
+        return (
+            "All servers are alive and should elect a leader in seconds. If not, check their logs."
+        )
+    start = f"Restart {nodes_called(failed, sight)}. " if failed else ""
     return (
-        f"It takes a majority of the servers. {start}"
-        "If their disks are lost, run svcmesh operator raft recover on one that is left."
+        f"A quorum (majority) of servers is required. {start}"
+        "If their disks are lost, run svcmesh operator raft recover on a surviving server."
     )

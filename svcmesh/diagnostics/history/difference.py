@@ -1,6 +1,6 @@
-"""What is different now from some time ago, and what was out in between. No I/O.
+"""Computes the net catalog change between two times, and the downtime in between. No I/O.
 
-Who has changed and changed back is not named: that is in the list of all changes (`grouping.py`).
+Changes that were reverted are omitted. They appear in the full list (`grouping.py`).
 """
 
 from collections.abc import Generator, Iterable, Mapping
@@ -14,7 +14,7 @@ from svcmesh.diagnostics.history.inventory import versions_in
 
 
 class Versions(Struct, frozen=True):
-    """How many instances a service has of each version; an empty one: it does not say."""
+    """A service's instance counts by version at two times. An empty version means unspecified."""
 
     service: str
     then: Mapping[str, int]
@@ -22,26 +22,26 @@ class Versions(Struct, frozen=True):
 
 
 class Downtime(Struct):
-    """How long something did not work."""
+    """How long a service or node was critical during the compared period."""
 
     name: str
     is_node: bool
     out_s: float = 0.0
-    """At the instance that was out longest."""
+    """The downtime of the instance that was critical longest."""
     instances: int = 0
     is_out: bool = False
-    """Whether it still is."""
+    """Whether any instance is still critical."""
 
 
 class Difference(Struct):
-    """All of it; names in order."""
+    """The net change between two times. Services and nodes are sorted by name."""
 
     services: list[Versions] = field(default_factory=list)
-    """Those that are new, gone, or have other versions or another number of instances."""
+    """Services that were added or removed, or whose versions or instance counts changed."""
     new_nodes: list[str] = field(default_factory=list)
     gone_nodes: list[str] = field(default_factory=list)
     out: list[Downtime] = field(default_factory=list)
-    """The longest first."""
+    """Longest downtime first."""
 
 
 def compare(
@@ -52,14 +52,14 @@ def compare(
     until_utc: float,
     sight: ResultFilter,
 ) -> Generator[None, None, Difference]:
-    """Compare two times, as far as `sight` goes.
+    """Return the net change and the downtime between `since_utc` and `until_utc`.
 
     Args:
-        changes: All between them, the first one first.
+        changes: All changes in the period, oldest first.
         not_passing: The last change of each check that is not passing now.
-        since_utc: The earlier one.
-        until_utc: The later one.
-        sight: What may be told of.
+        since_utc: The start of the period.
+        until_utc: The end of the period.
+        result_filter: Hides what the caller's token is not allowed to read.
     """
     found, tallies = Difference(), dict[tuple[str, str], tuple[str, str]]()
     outages = _Outages(since_utc, until_utc)
@@ -89,17 +89,17 @@ def compare(
 
 
 class _Outages:
-    """Adds up how long each check was critical. Maintenance is no outage."""
+    """Adds up how long each check was critical. Maintenance does not count as downtime."""
 
     def __init__(self, since_utc: float, until_utc: float) -> None:
         self._since_utc, self._until_utc = since_utc, until_utc
         self._out_s: dict[tuple[str, str, str, str], float] = {}
-        """By node, service, its id, and check."""
+        """Downtime by node, service name, service ID and check ID."""
         self._open: dict[tuple[str, str, str, str], float] = {}
-        """Since when those are critical that are."""
+        """When each check that is still critical became critical."""
 
     def take(self, one: Change) -> None:
-        """Take in the next change of a check."""
+        """Account for a check's state change. Changes must be added oldest first."""
         if is_maintenance(one.check_id):
             return
         key = one.node, one.service, one.service_id, one.check_id
@@ -115,13 +115,13 @@ class _Outages:
             self._out_s[key] = self._out_s.get(key, 0.0) + out_s
 
     def take_old(self, one: Change) -> None:
-        """Take in one that has been critical all the time."""
+        """Account for a check whose last change was before the period, if it is critical."""
         if one.new == HealthStatus.CRITICAL and not is_maintenance(one.check_id):
             key = one.node, one.service, one.service_id, one.check_id
             self._out_s[key], self._open[key] = 0.0, self._since_utc
 
     def find(self) -> Generator[None, None, list[Downtime]]:
-        """By service, and by node for what concerns all of one."""
+        """Return the downtime per service, and per node for node checks, longest first."""
         instances: dict[tuple[str, str, str], float] = {}
         still = set[tuple[str, str, str]]()
         for key, out_s in self._out_s.items():

@@ -1,7 +1,7 @@
-"""What has changed as people tell it: what belongs together is one line. No I/O.
+"""Groups related catalog changes into single history entries. No I/O.
 
-A deployment is one line, however many nodes it was on, and so are all services of agents that have
-started together. An outage has its end with it.
+A deployment is one entry regardless of the number of nodes, and so are the registrations of agents
+that started together. An outage and its recovery are one entry.
 """
 
 import re
@@ -17,14 +17,14 @@ from svcmesh.diagnostics.history.inventory import versions_in
 
 TOGETHER_S: Final = 10.0
 ROLLOUT_S: Final = 1800.0
-"""Between two nodes that get the same version."""
+"""The longest gap between two nodes' upgrades that still counts as one deployment."""
 
 _VARYING: Final = re.compile(r"[\d.:\[\]]+")
-"""What differs between outputs of the same cause: numbers and addresses."""
+"""Matches numbers and addresses, which differ between outputs with the same cause."""
 
 
 class Subject(StrEnum):
-    """What a line is about: people look for one of them."""
+    """The category of a history entry, for filtering."""
 
     HEALTH = "health"
     VERSIONS = "versions"
@@ -34,28 +34,28 @@ class Subject(StrEnum):
 
 
 class ChangeGroup(Struct):
-    """One or more changes of the same."""
+    """A history entry: one change, or several related changes of the same type."""
 
     at_utc: float
-    """When the last of them happened."""
+    """When the last change happened."""
     began_utc: float
     subject: Subject
     what: str
-    """As `ChangeKind` has it."""
+    """A `ChangeKind` value."""
     nodes: dict[str, None] = field(default_factory=dict)
     services: dict[str, None] = field(default_factory=dict)
     service_id: str = ""
-    """Of the only instance."""
+    """Empty unless all changes concern the same service ID."""
     check: str = ""
     old: str = ""
     new: str = ""
     text: str = ""
     count: int = 0
     out_s: float | None = None
-    """Of an outage, how long it was; None: it is still going on."""
+    """The duration of an outage; None if it is ongoing."""
     is_maintenance: bool = False
     was_there: bool = False
-    """It came to be so while the agent was away."""
+    """True if the change happened while the agent was down."""
 
 
 _SUBJECTS: Final = {
@@ -74,10 +74,10 @@ _Check = tuple[str, str]
 
 
 def tell(changes: Sequence[Change]) -> Generator[None, None, list[ChangeGroup]]:
-    """Tell of changes, which come in their order; the lines have the latest first."""
+    """Group `changes`, given oldest first, into history entries, newest first."""
     told: dict[int, Change] = {}
     ended_utc: dict[int, float] = {}
-    """By the number of an outage, when it was over."""
+    """When each outage ended, by the index of the change that started it."""
     not_well: dict[_Check, int] = {}
     for number, one in enumerate(changes):
         yield
@@ -91,7 +91,7 @@ def tell(changes: Sequence[Change]) -> Generator[None, None, list[ChangeGroup]]:
             if one.new != HealthStatus.PASSING:
                 not_well[check] = number
             elif before is not None and one.count == 1:
-                continue  # that it ended is told with it
+                continue  # The recovery is part of the outage's entry.
         told[number] = one
     found: list[ChangeGroup] = []
     together: dict[tuple[object, ...], ChangeGroup] = {}
@@ -110,7 +110,7 @@ def tell(changes: Sequence[Change]) -> Generator[None, None, list[ChangeGroup]]:
 
 
 def _was_missed(one: Change) -> bool:
-    """Whether it is a difference that came to be while the agent was away."""
+    """Return whether this is a node or version change that happened while the agent was down."""
     if one.what is not ChangeKind.TALLY or not one.was_there:
         return False
     return not one.service or versions_in(one.old).keys() != versions_in(one.new).keys()
@@ -150,7 +150,7 @@ def _line(one: Change, ended_utc: float | None) -> ChangeGroup:
 
 
 def _meanwhile(one: Change) -> tuple[Subject, ChangeKind, str, str]:
-    """What a difference says that was found after the agent had been away."""
+    """Return the subject, kind, and old and new versions of a change missed during downtime."""
     if not one.service:
         what = ChangeKind.NODE_JOINED if one.new else ChangeKind.NODE_LEFT
         return Subject.NODES, what, "", ""
@@ -162,7 +162,7 @@ def _meanwhile(one: Change) -> tuple[Subject, ChangeKind, str, str]:
 
 
 def _group(line: ChangeGroup) -> tuple[object, ...]:
-    """Equal for lines that are told together, if they are near enough."""
+    """Return a key that is equal for entries that can be merged if they are close in time."""
     match line.subject:
         case Subject.HEALTH:
             text = _VARYING.sub("", line.text)

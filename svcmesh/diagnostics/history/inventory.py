@@ -1,7 +1,7 @@
-"""What there is, in a few words: of each service how many instances by version, and each node.
+"""A compact catalog inventory: the nodes, and each service's instance counts by version.
 
-Changes of it say what is different now, whatever has happened in between, and also after a time in
-which nobody looked. No I/O.
+Comparing two inventories gives the net change, even across a period when the agent was down. This
+module does no I/O.
 """
 
 from collections.abc import Generator, Iterable, Mapping
@@ -20,11 +20,11 @@ _write: Final = msgspec.json.Encoder(order="sorted").encode
 _read: Final = msgspec.json.Decoder(dict[str, int]).decode
 
 Tallies = Mapping[str, str]
-"""By a letter and a name."""
+"""An inventory. Keys are `n NODE` or `s SERVICE`; a service's value is JSON counts by version."""
 
 
 def count(view: CatalogView) -> Generator[None, None, Tallies]:
-    """Count what is there now, in short steps."""
+    """Take an inventory of the current catalog, yielding to the event loop after each node."""
     versions: dict[str, dict[str, int]] = {}
     found: dict[str, str] = {}
     for node in view.nodes():
@@ -43,7 +43,10 @@ def count(view: CatalogView) -> Generator[None, None, Tallies]:
 def changes_between(
     old: Tallies, new: Tallies, *, at_utc: float, was_there: bool = False
 ) -> list[Change]:
-    """What is different, by name; `was_there`: it came to be so while the agent was away."""
+    """Return a `TALLY` change for each node or service that differs between two inventories.
+
+    `was_there` marks the changes as having happened while the agent was down.
+    """
     return [
         Change(
             at_utc,
@@ -61,7 +64,7 @@ def changes_between(
 
 
 def applied(tallies: Tallies, changes: Iterable[Change]) -> Tallies:
-    """What there was after these changes."""
+    """Return a copy of the inventory with the `TALLY` changes among `changes` applied."""
     found = dict(tallies)
     for one in changes:
         if one.what is ChangeKind.TALLY:
@@ -73,7 +76,10 @@ def applied(tallies: Tallies, changes: Iterable[Change]) -> Tallies:
 
 
 def versions_in(tally: str) -> dict[str, int]:
-    """How many instances a service had of each version; an empty one: it does not say."""
+    """Decode a service's tally into instance counts by version; empty if it is invalid.
+
+    Instances without a version are counted under the empty string.
+    """
     try:
         return _read(tally) if tally else {}
     except msgspec.MsgspecError:

@@ -1,4 +1,4 @@
-"""Keys that have changed, told together where they are in one folder. No I/O."""
+"""Groups KV changes by key prefix for the change history. No I/O."""
 
 from collections.abc import Generator, Iterable
 from typing import Final
@@ -8,29 +8,29 @@ from msgspec import Struct, field
 from svcmesh.store.state.recent_keys import RecentKeys
 
 NAMED_MAX: Final = 5
-"""With more, a folder is told of in place of its keys."""
+"""The most keys listed per group. Larger groups are shown by their prefix."""
 
 
 class KeyGroup(Struct):
-    """Keys of one folder with which the same was done."""
+    """Changes of the same type to keys under one prefix."""
 
     what: str
     folder: str
-    """With its slash; empty: the root."""
+    """The prefix including its trailing slash; empty for the root."""
     changed_ms: int
-    """When the last one was changed."""
+    """When the last key was changed."""
     began_ms: int
     author: str
-    """The accessor of the token; empty: of none, or there were several."""
+    """The accessor ID of the token that made the changes; empty if none or several."""
     keys: list[str] = field(default_factory=list)
-    """The latest, at most `NAMED_MAX`."""
+    """The most recently changed keys, at most `NAMED_MAX`."""
     count: int = 0
 
 
 def in_groups(
     news: Iterable[RecentKeys], *, window_ms: float
 ) -> Generator[None, None, list[KeyGroup]]:
-    """Put keys together whose changes, the latest first, are no more than `window_ms` apart."""
+    """Group KV changes, given newest first, by prefix and type, with gaps of up to `window_ms`."""
     groups: dict[tuple[str, str], KeyGroup] = {}
     found: list[KeyGroup] = []
     for key, what, changed_ms, author, _ in news:

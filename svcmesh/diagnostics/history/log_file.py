@@ -1,8 +1,9 @@
-"""The log of changes on disk: a file that is appended to, and written anew when it is long.
+"""The change log's file: append-only, and compacted when it grows too large.
 
-Its first line has two times that are written over in place: when it began, and until when the agent
-has been there. A line is a change with its checksum; the one that is no list has all tallies. A
-torn end, damaged lines and kinds of later releases are passed over. Blocking.
+The header has two timestamps: when the log started, and when the agent last ran, which is updated
+in place. Every other line is a checksum followed by a change (a JSON array) or a full inventory (a
+JSON object). A torn last line, corrupt lines and change types from newer versions are skipped. All
+methods block.
 """
 
 import logging
@@ -23,9 +24,9 @@ from svcmesh.lib.files import STATE_FILE, read_limited
 logger = logging.getLogger("agent")
 
 FILE_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Before it gets longer the file is written anew, for a moment beside the old one."""
+"""The file is compacted before it exceeds this size. Both copies briefly exist on disk."""
 KEPT_BYTES_MAX: Final = FILE_BYTES_MAX * 3 // 4
-"""So much of it is taken over then, the latest."""
+"""How much of the newest history compaction retains."""
 
 _HEADER: Final = b"svcmesh changes 1 since %010d until %010d\n"
 _SIZE: Final = len(_HEADER % (0, 0))
@@ -38,28 +39,29 @@ _write: Final = msgspec.json.Encoder().encode
 
 
 class Earlier(Struct, frozen=True):
-    """What earlier runs have left."""
+    """The history that previous runs of the agent saved."""
 
     began_utc: float
     until_utc: float
-    """When an agent was there last."""
+    """When the agent last recorded that it was running."""
     changes: list[Change]
     tallies: Tallies
 
 
 class ChangeLogFile:
-    """One agent's file. Whoever writes waits for it to be on disk."""
+    """One agent's change log file. Writes of changes return after they are synced to disk."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._size_bytes = 0
-        """Of what is sound; the next lines go behind it. 0: there is no file to go on with."""
+        """Length of the valid part, where the next lines are written; 0 if there is no usable file.
+        """
 
     def load(self) -> Earlier | None:
-        """Read it; None: there is nothing to read.
+        """Read the saved history. Return None if the file is missing or its header is corrupt.
 
         Raises:
-            OSError: The disk refuses.
+            OSError: The file cannot be read.
         """
         try:
             content = read_limited(self._path, STATE_FILE)
@@ -88,12 +90,12 @@ class ChangeLogFile:
         return Earlier(since_utc, until_utc, changes, applied(tallies, changes[begin:]))
 
     def append(self, changes: Iterable[Change], until_utc: float) -> bool:
-        """Add changes; without any, say only until when the agent has been there.
+        """Append `changes`, if any, and record that the agent was running at `until_utc`.
 
-        False: there is no file, or no room in it. It has to be written anew, with `replace`.
+        Return False if the file is missing or full. The caller must then call `replace`.
 
         Raises:
-            OSError: The disk refuses. The next call writes over what is there by half.
+            OSError: The write failed. The next call overwrites any partial data.
         """
         lines = b"".join(map(_line, changes))
         if not _SIZE <= self._size_bytes <= FILE_BYTES_MAX - len(lines):
@@ -118,10 +120,10 @@ class ChangeLogFile:
     def replace(
         self, changes: Iterable[Change], tallies: Tallies, since_utc: float, until_utc: float
     ) -> None:
-        """Write it anew: the latest of these changes, and all tallies.
+        """Rewrite the file with the newest `changes` that fit, and the full inventory.
 
         Raises:
-            OSError: The disk refuses. The file is as it was.
+            OSError: The write failed. The file is never left partially written.
         """
         last = _line({key: tally for key, tally in tallies.items() if _is_text(key)})
         size_bytes = 0
@@ -138,7 +140,7 @@ class ChangeLogFile:
 
 
 def _line(value: Change | Tallies) -> bytes:
-    """Nothing for what has the name of a node that is no text: gossip carries any bytes."""
+    """Encode a checksummed line, or return no bytes if a node name from gossip is not UTF-8."""
     try:
         text = _write(value)
     except UnicodeEncodeError:

@@ -1,7 +1,7 @@
-"""Keeps the log of changes on disk, and says when the agent was away.
+"""Persists the catalog change log, and records the periods when the agent was down.
 
-What has changed is written together, every few seconds: so much a crash can cost. What came to be
-another way while nobody looked is found out as soon as the agent knows what the others know.
+Changes are written in batches, so a crash can lose up to `WRITE_S` seconds of history. Changes made
+while the agent was down are detected once its catalog is synchronized.
 """
 
 import asyncio
@@ -28,15 +28,15 @@ logger = logging.getLogger("agent")
 
 FILE: Final = "changes"
 WRITE_S: Final = 10.0
-"""Between two writes, however much changes."""
+"""The interval between writes, regardless of the rate of change."""
 KEPT_S: Final = 7 * 86_400.0
 ASLEEP_S: Final = 30.0
-"""An agent that comes by so much too late did not run: its host slept, or stopped it."""
+"""If a timer fires this late, the host was suspended or the process was stopped."""
 REPEAT_LOG_S: Final = 3600.0
 
 
 class HistoryRecorder:
-    """Works from `start` to `close`."""
+    """Periodically writes the change log to disk, between `start` and `close`."""
 
     def __init__(
         self,
@@ -47,21 +47,21 @@ class HistoryRecorder:
         node: str,
         folder: Path | None,
     ) -> None:
-        """Load what earlier runs have seen; blocking. Without a folder nothing is kept."""
+        """Load the saved history (blocking). If `data_dir` is None, nothing is persisted."""
         self._log, self._view, self._readiness, self._node = log, view, readiness, node
         self._diary = None if folder is None else ChangeLogFile(folder / FILE)
         self._saved = 0
         """The number of the last change that is on disk."""
         self._tallies: Tallies | None = None
-        """None: no agent has counted yet."""
+        """The last inventory; None if neither this run nor a previous one has taken any."""
         self._counted_at = -1
-        """The index of the catalog then."""
+        """The catalog index at the last inventory."""
         self._has_looked = False
-        """Whether the agent has been ready, so that it has something to say."""
+        """Whether the catalog has been synchronized in this run. Until then, nothing is written."""
         self._away_since_utc: float | None = None
-        """When the last run ended, until that is said."""
+        """When the previous run stopped; None once that downtime has been logged."""
         self._late_s = 0.0
-        """By how much the last look came too late."""
+        """How late the last timer fired."""
         self._complaints = RepeatSuppressor(REPEAT_LOG_S)
         self._tasks = BackgroundTasks()
         self._load()
@@ -82,11 +82,11 @@ class HistoryRecorder:
         self._tallies, self._away_since_utc = earlier.tallies, earlier.until_utc
 
     def start(self) -> None:
-        """Look and write from now on."""
+        """Start the background task that takes inventories and writes changes."""
         self._tasks.spawn(self._run())
 
     async def close(self) -> None:
-        """Write what is left."""
+        """Stop the background task and write the remaining changes."""
         await self._tasks.end()
         if self._has_looked:
             if self._readiness.is_ready:
@@ -95,7 +95,7 @@ class HistoryRecorder:
 
     async def _run(self) -> None:
         while True:
-            # Before it is ready, what is missing here may exist all the same.
+            # Until the catalog is synchronized, a missing record may still exist.
             if self._readiness.is_ready or await self._readiness.wait(KEPT_S):
                 self._has_looked = True
                 await self._count(was_away=self._note_absence())
@@ -105,7 +105,7 @@ class HistoryRecorder:
             self._late_s = boot_time() - asleep_at - WRITE_S
 
     async def _write(self) -> None:
-        """Have what is new on disk."""
+        """Write unsaved changes to disk, compacting the file if necessary."""
         log, diary, now_utc = self._log, self._diary, time.time()
         through = log.last_number
         if diary is not None:
@@ -123,7 +123,7 @@ class HistoryRecorder:
         log.settle(through=through, now_utc=now_utc, age_s_max=KEPT_S)
 
     def _note_absence(self) -> bool:
-        """Say that the agent was away, if it was; whether that is so."""
+        """Log the period when the agent was down or suspended. Return True if there was one."""
         since_utc = self._away_since_utc
         if since_utc is not None:
             self._away_since_utc, until_utc = None, self._readiness.since_utc
@@ -138,7 +138,7 @@ class HistoryRecorder:
         return True
 
     def _note_recoveries(self, at_utc: float) -> None:
-        """Of what was out when we left: what is well by now, or gone."""
+        """Log the failing checks that changed status or were removed while the agent was down."""
         for last in self._log.not_passing():
             node = self._view.node(last.node)
             check = None if node is None else node.checks.get(last.check_id)
@@ -175,4 +175,6 @@ class HistoryRecorder:
 
     def _complain(self, verb: str, error: OSError) -> None:
         if self._complaints.is_due(verb, now=boot_time()):
-            logger.error("cannot %s what has changed in %s: %s", verb, FILE, error.strerror)
+            logger.error(
+                "cannot %s the change history file %r in data_dir: %s", verb, FILE, error.strerror
+            )

@@ -1,6 +1,6 @@
-"""Finding things by whatever somebody has of them: an address, a port, a tag, a part of a key.
+"""Free-text search by name, address, port, tag or part of a key.
 
-`lib/search_terms.py` reads what is looked for, `lib/ranking.py` keeps the best of what is found, and `catalog.py`
-goes through what each agent knows. What only servers have is found by `store/forwarding/search.py`
-in the same way. A name counts more than an address, and that more than a tag or an output.
+`lib/search_terms.py` parses the query, `lib/ranking.py` keeps the best matches, and `catalog.py`
+searches the agent's catalog. `store/forwarding/search.py` searches the data that only servers have.
+A match in a name ranks above one in an address, which ranks above one in a tag or check output.
 """

@@ -1,4 +1,4 @@
-"""What can be done with what is found: "maintenance app-a1" names a deed and a thing."""
+"""Actions in search queries: "maintenance app-a1" names an action and its target."""
 
 from typing import Final
 
@@ -14,7 +14,7 @@ _BEGUN: Final = "maint"
 
 
 def without_deed(wanted: SearchQuery) -> SearchQuery | None:
-    """What something is to be done with; None: no deed is named, or nothing besides."""
+    """Return the query without its action word, or None if it lacks an action or a target."""
     words = tuple(word for word in wanted.words if not _is_deed(word.text))
     texts = tuple(text for text in wanted.texts if not _is_deed(text))
     return SearchQuery(words, texts) if words and len(words) < len(wanted.words) else None
@@ -25,7 +25,7 @@ def _is_deed(text: str) -> bool:
 
 
 def maintenance_of(match: Match, view: CatalogView) -> Match | None:
-    """What to do about the maintenance of a node or an instance; None: it is neither."""
+    """Return an action that starts or ends maintenance of a matched node or instance, else None."""
     row = view.node(match.node)
     if row is None or match.kind not in ("node", "instance"):
         return None

@@ -1,4 +1,4 @@
-"""Finds nodes, services, instances and prepared queries in what this agent knows. No I/O."""
+"""Searches this agent's catalog for nodes, services, instances and prepared queries. No I/O."""
 
 from collections.abc import Callable, Generator
 from functools import partial
@@ -20,10 +20,10 @@ OF_ADDRESS: Final = 3
 OF_TAG: Final = 6
 OF_CHECK: Final = 9
 OF_HOST: Final = 12
-"""How much worse it is to have a word there than in the name."""
+"""Rank penalties for a match in each field, relative to a match in the name."""
 
 _SERVICE: Final = "service"
-"""Why an instance is found whose service has the word in its name."""
+"""The match reason for an instance whose service name contains the search term."""
 
 _ADDRESS: Final = "its address"
 
@@ -33,41 +33,41 @@ NAMES_PER_STEP: Final = 50
 
 
 class Match(Struct, frozen=True, rename="pascal"):
-    """Something that was found, and why; in JSON as the API shows it."""
+    """A search result, in the API's JSON format."""
 
     kind: str
     name: str
     why: str = ""
-    """What of it has the words; empty: its name."""
+    """Which fields matched; empty if the name matched."""
     id: str = field(default="", name="ID")
-    """By which it is asked for, if that is not the name."""
+    """The ID to look the result up by, if its name is not enough."""
     node: str = ""
     service: str = ""
     address: str = ""
     status: str = ""
     output: str = ""
-    """What a check says that does not pass."""
+    """The output of a failing check."""
 
 
 Hit = tuple[int, str]
-"""How far it is from the best, and why it is one."""
+"""A match's rank (lower is better) and the reason that it matched."""
 
 
 Found = Callable[[], Match | None]
-"""Makes what is shown, of the few that are; None: it has gone meanwhile."""
+"""Builds a result lazily, only if it is shown. Returns None if the object has been removed."""
 
 
 class CatalogSearch:
-    """One search, as far as `sight` goes."""
+    """One catalog search, limited to what the caller's token is allowed to read."""
 
     def __init__(self, view: CatalogView, wanted: SearchQuery, sight: ResultFilter) -> None:
         self._view, self._sight = view, sight
         self._words = wanted.words
         self._plain = tuple(map(SearchTerm, wanted.texts))
-        """As somebody has typed them: names may look like anything."""
+        """The terms exactly as typed, because a name can look like an address or port."""
 
     def find(self, best: TopMatches[Found]) -> Generator[None, None, None]:
-        """Look at everything, in short steps."""
+        """Add every match in the catalog to `best`, yielding to the event loop regularly."""
         view = self._view
         for count, name in enumerate(tuple(view.service_tags())):
             hit = self._judge(partial(_in_name, name))
@@ -93,19 +93,19 @@ class CatalogSearch:
         if hit is not None and self._sight.node(node.name):
             best.add("node", hit[0], node.name, partial(_node, node, hit[1]))
         sees = self._sight.instances
-        # A node without an agent may stand for thousands of services.
+        # An external node can have thousands of services.
         for count, row in enumerate(tuple(node.services.values()), start=1):
             if count % NAMES_PER_STEP == 0:
                 yield
             if not row.is_shown:
                 continue
             hit = self._judge(partial(_in_instance, row))
-            # Who has typed the name of a service is shown that.
+            # If only the service name matches, the service is listed instead of its instances.
             if hit is not None and hit[1] != _SERVICE and (sees is None or sees(row)):
                 best.add("instance", hit[0], row.record.id, partial(_instance, row, hit[1]))
 
     def _judge(self, look: Callable[[SearchTerm], Hit | None]) -> Hit | None:
-        """How well something has all words; None: it does not."""
+        """Return the rank and reason if `match_term` matches every search term, otherwise None."""
         found = _all(self._words, look)
         if found is None and self._plain != self._words:
             return _all(self._plain, look)
@@ -178,7 +178,7 @@ def _in_query(row: QueryRow, word: SearchTerm) -> Hit | None:
     if (hit := _in_id(record.id, word)) is not None:
         return hit
     place = place_in(record.service, word.text)
-    return None if place is None else (OF_TAG + place, f"asks for {record.service}")
+    return None if place is None else (OF_TAG + place, f"for service {record.service}")
 
 
 def _in_id(id_: str, word: SearchTerm) -> Hit | None:
@@ -197,7 +197,7 @@ def _at(address: str, word: SearchTerm, why: str) -> Hit | None:
 def _in_meta(meta: dict[str, str], word: SearchTerm) -> Hit | None:
     has_sign = "=" in word.text
     for key, value in meta.items():
-        # Also as `team=shop`, which is rarely asked for, and costs most.
+        # Also match `team=shop`, but only if needed: it is rare and the most expensive test.
         place = place_in(value, word.text)
         if place is None and (has_sign or word.text in key.lower()):
             place = place_in(f"{key}={value}", word.text)
@@ -214,7 +214,7 @@ def _in_checks(checks: tuple[CheckRow, ...], word: SearchTerm) -> Hit | None:
             place = place_in(record.id, word.text)
         if place is not None:
             return OF_CHECK + place, f"check {record.name or record.id}"
-        # What a check says matters while it does not pass.
+        # Search a check's output and notes only while it is failing.
         if record.status != HealthStatus.PASSING:
             for text in (record.output, record.notes):
                 if place_in(text, word.text) is not None:
@@ -227,7 +227,7 @@ def _line_with(text: str, word: str) -> str:
     return next(lines, text).strip()[:TEXT_LETTERS_MAX]
 
 
-# -- what is shown --------------------------------------------------------------------------------
+# -- results --------------------------------------------------------------------------------------
 
 
 def _service(view: CatalogView, name: str, sight: ResultFilter) -> Match | None:
@@ -277,7 +277,7 @@ def _instance(row: ServiceRow, why: str) -> Match | None:
 
 
 def _output(checks: tuple[CheckRow, ...], status: str) -> str:
-    """The first line of the first check that brings a status about."""
+    """Return the first output line of the first check with this status; empty if it is passing."""
     if status == HealthStatus.PASSING:
         return ""
     found = (check.record for check in checks if check.record.status == status)

@@ -1,15 +1,15 @@
-// Who may do what: tokens, the policies and roles that they have, who may log in and what that gives;
-// and the tokens of this tab and this agent.
+// The ACL pages: lists of tokens, policies, roles, auth methods and binding rules, and forms that set
+// this tab's token and the agent's tokens.
 
 import { get, path, put, token } from "./api.js";
 import { act } from "./actions.js";
-import { called as calledAs, entry } from "./login.js";
+import { displayName as tokenName, entry } from "./login.js";
 import { h } from "./dom.js";
 import { byText, chooser, list } from "./list.js";
 import { failure, heading, since, tools } from "./parts.js";
 import { to } from "./router.js";
 
-/** By their place in the address: the title, and what one is called by the API. */
+/** ACL object types by URL segment: the page title, and the singular name in API paths. */
 export const KINDS = {
   tokens: ["Tokens", "token"],
   policies: ["Policies", "policy"],
@@ -29,13 +29,13 @@ export function sources(context) {
 
 export const idOf = (one) => one.AccessorID ?? one.ID ?? one.Name;
 export const nameOf = (one) =>
-  one.Name ?? (one.AccessorID ? calledAs(one) : `${one.BindType} ${one.BindName}`);
-/** As people say it. */
-export const called = (single) => single.replace("-", " ");
+  one.Name ?? (one.AccessorID ? tokenName(one) : `${one.BindType} ${one.BindName}`);
+/** The display form of an API type name, such as "auth method". */
+export const displayName = (single) => single.replace("-", " ");
 const ORDERS = { "": ["name", (one, other) => byText(nameOf(one), nameOf(other))] };
 const links = (one) => [
   ...[...(one.Policies ?? []), ...(one.Roles ?? [])].map((each) => each.Name),
-  ...(one.AuthMethod ? [`by ${one.AuthMethod}`] : []),
+  ...(one.AuthMethod ? [`via ${one.AuthMethod}`] : []),
 ];
 const identities = (one) => [
   ...(one.ServiceIdentities ?? []).map((each) => `service ${each.ServiceName}`),
@@ -51,8 +51,8 @@ export function view(context, { all }) {
       heading("Access"),
       h(
         "p.note",
-        "Access control is off: whoever reaches an agent may do ",
-        "everything. To turn it on, configure acl { enabled = true }.",
+        "ACLs are disabled: any client that can reach an agent has full ",
+        "access. To enable them, set acl { enabled = true }.",
       ),
     ];
   }
@@ -61,39 +61,45 @@ export function view(context, { all }) {
   const found = choose(all, query);
   return [
     heading("Access", {
-      actions: h("a.button", { href: to(dc, "acls", [kind(context), "create"]) }, `New ${called(single)}`),
+      actions: h(
+        "a.button",
+        { href: to(dc, "acls", [kind(context), "create"]) },
+        `New ${displayName(single)}`,
+      ),
     }),
     tabs(context),
-    kind(context) === "tokens" ? [entry(context), own(), ofAgent(context), whoMay(context, found)] : null,
-    tools(context, ORDERS, found.length, all.length, called(single), plural.toLowerCase()),
+    kind(context) === "tokens"
+      ? [entry(context), tabTokenForm(), agentTokenForm(context), permissionTester(context, found)]
+      : null,
+    tools(context, ORDERS, found.length, all.length, displayName(single), plural.toLowerCase()),
     list(found, plural, (one) => ({
       key: idOf(one),
       href: to(dc, "acls", [kind(context), idOf(one)]),
       cells: [
         verdicts.get(one.AccessorID) ?? h("span.about"),
         h("strong", nameOf(one)),
-        h("span.wide", one.ExpirationTime ? ["ends ", since(one.ExpirationTime)] : null),
+        h("span.wide", one.ExpirationTime ? ["expires ", since(one.ExpirationTime)] : null),
         h("span.more", [...links(one), ...identities(one)].join(", ") || (one.Name && one.Description)),
       ],
     })),
   ];
 }
 
-/** Most often, a token that may not see this. */
-export function trouble(context, error) {
+/** Render a failed request, which usually means that the token lacks permission. */
+export function errorView(context, error) {
   return [
     heading("Access"),
     tabs(context),
     failure(error),
     entry(context),
-    own(),
-    !token.get() && first(context),
+    tabTokenForm(),
+    !token.get() && bootstrapPrompt(context),
   ];
 }
 
-/** To all of this; `refused` has a module of its own. */
+/** Render the tabs of the ACL pages. The `refused` tab is in its own module. */
 export function tabs(context, shown = kind(context)) {
-  const places = [...Object.entries(KINDS).map(([name, [plural]]) => [name, plural]), ["refused", "Refused"]];
+  const places = [...Object.entries(KINDS).map(([name, [plural]]) => [name, plural]), ["refused", "Denied"]];
   return h(
     "nav.tabs",
     { "aria-label": "Access" },
@@ -103,54 +109,54 @@ export function tabs(context, shown = kind(context)) {
   );
 }
 
-/** Makes the first token that may do everything, where there is none yet. */
-function first({ params }) {
+/** Render the button that bootstraps the ACL system by creating the first management token. */
+function bootstrapPrompt({ params }) {
   const ask = () =>
     act({
-      verb: "Make the first token",
+      verb: "Bootstrap ACLs",
       text:
-        "It may do everything, and this tab will use it. This works once: keep its secret, which the " +
-        "page of the token shows.",
+        "This creates the first management token, and this tab will use it. It works only once, so " +
+        "save the secret ID from the token's page.",
       run: () => put("/v1/acl/bootstrap", params),
       then: ({ SecretID: secret }) => {
         token.set(secret);
         location.reload();
       },
     });
-  return h("p", "Is there no token yet? ", h("button", { onclick: ask }, "Make the first token"));
+  return h("p", "No token yet? ", h("button", { onclick: ask }, "Bootstrap ACLs"));
 }
 
-/** Gives this agent a token of its own. */
-function ofAgent({ about }) {
-  const give = async (event) => {
+/** Render the form that sets one of the agent's tokens. */
+function agentTokenForm({ about }) {
+  const submit = async (event) => {
     event.preventDefault();
     const { kind, secret } = Object.fromEntries(new FormData(event.target));
     act({
-      verb: "Give the token",
-      text: `${about.node} uses it from now on${secret.trim() ? "" : ": none, in place of what it has"}.`,
+      verb: "Set agent token",
+      text: `${about.node} will ${secret.trim() ? "use this token" : "clear this token"} immediately.`,
       run: () => put(path`/v1/agent/token/${kind}`, {}, { Token: secret.trim() }),
     });
   };
   const kinds = ["default", "agent", "agent_master", "replication"];
   return h(
     "details",
-    h("summary", "This agent's own tokens"),
+    h("summary", "Agent tokens"),
     h(
       "form",
-      { class: "line", onsubmit: give },
+      { class: "line", onsubmit: submit },
       h(
         "select",
-        { name: "kind", "aria-label": "What for" },
+        { name: "kind", "aria-label": "Token type" },
         kinds.map((one) => h("option", { value: one }, one)),
       ),
       h("input", { name: "secret", type: "password", autocomplete: "off", "aria-label": "Secret" }),
-      h("button", "Give"),
+      h("button", "Set"),
     ),
   );
 }
 
-/** The token that this tab shows to the agent. */
-function own() {
+/** Render the form that sets the token that this tab sends. */
+function tabTokenForm() {
   return h(
     "form",
     {
@@ -173,7 +179,7 @@ function own() {
       }),
     ),
     h("button", "Use"),
-    h("span.about", "It is forgotten when this tab is closed."),
+    h("span.about", "It is stored only until this tab is closed."),
   );
 }
 
@@ -190,14 +196,14 @@ const RESOURCES = [
   "acl",
 ];
 
-/** Whether who has a secret may do something. */
-export async function may(secret, question) {
-  const [answer] = await put("/v1/internal/acl/authorize", {}, [question], "POST", secret);
+/** Return whether the token with this secret ID has the permission `{Resource, Access, Segment}`. */
+export async function isAllowed(secret, permissionForm) {
+  const [answer] = await put("/v1/internal/acl/authorize", {}, [permissionForm], "POST", secret);
   return answer.Allow;
 }
 
-/** A question about rights; `ask({Resource, Access, Segment})` answers it. */
-export function question(ask) {
+/** Render a permission test form. Submitting it calls `ask({Resource, Access, Segment})`. */
+export function permissionForm(ask) {
   const pick = (name, values) =>
     h(
       "select",
@@ -218,29 +224,31 @@ export function question(ask) {
     h("input", {
       name: "Segment",
       "aria-label": "Name",
-      placeholder: "its name",
+      placeholder: "name",
       autocomplete: "off",
     }),
-    h("button", "Ask"),
+    h("button", "Test"),
   );
 }
 
-/** What the last question came to, by token. */
+/** The result of the last permission test, by accessor ID. */
 const verdicts = new Map();
 
-function whoMay({ params, redraw }, tokens) {
+function permissionTester({ params, redraw }, tokens) {
   return h(
     "details",
-    h("summary", "Who may do what?"),
-    question(async (asked) => {
+    h("summary", "Test permissions"),
+    permissionForm(async (asked) => {
       verdicts.clear();
       for (const one of tokens) {
         let verdict;
         try {
           const { SecretID: secret } = (await get(path`/v1/acl/token/${one.AccessorID}`, params)).value;
-          verdict = (await may(secret, asked)) ? h("span.about", "✓ May") : h("span.about", "✕ May not");
+          verdict = (await isAllowed(secret, asked))
+            ? h("span.about", "✓ Allowed")
+            : h("span.about", "✕ Denied");
         } catch (error) {
-          verdict = h("span.about", { title: error.message }, "Not known");
+          verdict = h("span.about", { title: error.message }, "Unknown");
         }
         verdicts.set(one.AccessorID, verdict);
         redraw();

@@ -1,4 +1,4 @@
-// Nothing is changed before a dialog has said what will happen.
+// Confirmation dialogs, notifications, and the maintenance and deregistration actions.
 
 import { path, put } from "./api.js";
 import { draw, h } from "./dom.js";
@@ -6,15 +6,15 @@ import { submitting } from "./form.js";
 import { failure } from "./parts.js";
 
 /**
- * Show a dialog of this name; `content({close, redraw, trouble})` describes what is in it. The focus
- * goes to what has `autofocus` there, or else to the first field or button.
+ * Open a modal dialog. `content({close, redraw, lastError})` returns its elements. The focus goes to
+ * the `autofocus` element, or else to the first field or button.
  */
 export function open(name, content) {
   const dialog = document.createElement("dialog");
   dialog.ariaLabel = name;
   dialog.addEventListener("close", () => {
     dialog.remove();
-    // The browser gives the focus back, unless what had it is gone.
+    // The browser restores the focus unless the focused element has been removed.
     if (document.activeElement === document.body)
       document.getElementById("main").focus({ preventScroll: true });
   });
@@ -23,35 +23,35 @@ export function open(name, content) {
     const stops = [...dialog.querySelectorAll("a, button, input, select, textarea")];
     const [end, start] = event.shiftKey ? [stops[0], stops.at(-1)] : [stops.at(-1), stops[0]];
     if (document.activeElement !== end) return;
-    event.preventDefault(); // or it would go to the browser's own buttons
+    event.preventDefault(); // Otherwise the focus would move to the browser's toolbar.
     start.focus();
   });
   document.body.append(dialog);
   const close = () => dialog.close();
-  const redraw = (trouble) => draw(dialog, content({ close, redraw, trouble }));
+  const redraw = (lastError) => draw(dialog, content({ close, redraw, lastError }));
   redraw(null);
   dialog.showModal();
 }
 
 /**
- * Ask, then do it. `text` says what will happen, `fields` are what is to be given, as `{name: title}`
- * or with more attributes, and `run(given)` does it; a refusal is shown where it was asked for.
+ * Ask for confirmation, then call `run(values)` and show any error in the dialog. `text` describes the
+ * effect. `fields` are the inputs, as `{name: title}` or `{name: {title, ...attributes}}`.
  *
- * The focus is on the first field; without any, it is on *Cancel*, and the button is red, unless
- * `isHarmless`: what is done can be taken back as easily.
+ * The first field gets the focus. Without fields, Cancel gets the focus and the confirm button is red,
+ * unless `isHarmless` says that the action is easy to reverse.
  */
 export function act({ verb, text, fields = {}, run, then, isHarmless = false }) {
   const names = Object.keys(fields);
-  const isGrave = !names.length && !isHarmless;
-  open(verb, ({ close, redraw, trouble }) =>
+  const isDestructive = !names.length && !isHarmless;
+  open(verb, ({ close, redraw, lastError }) =>
     h(
       "form",
       {
         method: "dialog",
-        onsubmit: submitting(async (asked) => {
-          const given = Object.fromEntries(new FormData(asked));
+        onsubmit: submitting(async (form) => {
+          const values = Object.fromEntries(new FormData(form));
           try {
-            const result = await run(given);
+            const result = await run(values);
             close();
             then?.(result);
           } catch (error) {
@@ -65,31 +65,32 @@ export function act({ verb, text, fields = {}, run, then, isHarmless = false }) 
         const { title, ...more } = fields[name].title ? fields[name] : { title: fields[name] };
         return h("label", title, h("input", { ...more, name, autocomplete: "off" }));
       }),
-      trouble ? failure(trouble) : null,
+      lastError ? failure(lastError) : null,
       h(
         "div.actions",
-        h("button", { type: "button", onclick: close, autofocus: isGrave }, "Cancel"),
-        h("button.do", { autofocus: isHarmless, class: isGrave && "grave" }, verb),
+        h("button", { type: "button", onclick: close, autofocus: isDestructive }, "Cancel"),
+        h("button.do", { autofocus: isHarmless, class: isDestructive && "grave" }, verb),
       ),
     ),
   );
 }
 
-/** Say at the foot of the page what was done, with a way back: `undo()` gives what is to be said then. */
-export function tell(text, undo = null) {
+/** Show a notification. If given, `undo()` reverts the action and returns the next message. */
+export function notify(text, undo = null) {
   document.querySelector(".told")?.remove();
   const bar = document.createElement("div");
   bar.className = "told";
   const close = () => bar.remove();
-  const redraw = (trouble) => draw(bar, said, undo && back, trouble && failure(trouble), away);
-  const said = h("p", { role: "status" }, text);
-  const back = h(
+  const redraw = (lastError) =>
+    draw(bar, notice, undo && undoButton, lastError && failure(lastError), closeButton);
+  const notice = h("p", { role: "status" }, text);
+  const undoButton = h(
     "button",
     {
       onclick: async ({ target }) => {
         target.disabled = true;
         try {
-          tell(await undo());
+          notify(await undo());
         } catch (error) {
           target.disabled = false;
           redraw(error);
@@ -98,19 +99,19 @@ export function tell(text, undo = null) {
     },
     "Undo",
   );
-  const away = h("button", { "aria-label": "Close", onclick: close }, "✕");
+  const closeButton = h("button", { "aria-label": "Close", onclick: close }, "✕");
   document.body.append(bar);
   redraw(null);
-  if (!undo) setTimeout(close, SAID_MS);
+  if (!undo) setTimeout(close, NOTICE_MS);
 }
 
-const SAID_MS = 15000;
+const NOTICE_MS = 15000;
 
-/** A word of a command. Others choose the names of services: they stay names in a shell. */
-const shellWord = (text) => (/^[\w.:/-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+/** Quote a shell argument. Service names are untrusted and must not become shell code. */
+const shellQuote = (text) => (/^[\w.:/-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 
-/** Ask the agent of a node for something, by way of ours; where that fails, `command` does it there. */
-async function askAgent(target, params, command) {
+/** Send a request to a node's agent through this agent. If that fails, suggest running `command` there. */
+async function requestOnNode(target, params, command) {
   try {
     await put(target, params);
   } catch (error) {
@@ -119,49 +120,49 @@ async function askAgent(target, params, command) {
   }
 }
 
-/** Ask whether to start or end the maintenance of `what`: a node, or the service of an id on it. */
+/** Confirm, then start or end maintenance of a node or one of its services. `what` is its display name. */
 export function maintain({ params }, node, { isOn, what, service = "" }) {
   const verb = isOn ? "End maintenance" : "Start maintenance";
-  const command = `svcmesh maint -${isOn ? "disable" : "enable"}${service && ` -service=${shellWord(service)}`}`;
+  const command = `svcmesh maint -${isOn ? "disable" : "enable"}${service && ` -service=${shellQuote(service)}`}`;
   act({
     verb,
     isHarmless: isOn,
     text: isOn
-      ? `DNS answers with ${what} again, if the checks pass.`
-      : `DNS leaves ${what} out until maintenance ends. Nothing is stopped.`,
+      ? `DNS results will include ${what} again if the checks pass.`
+      : `DNS results will exclude ${what} until maintenance ends. Nothing is stopped.`,
     fields: isOn
       ? {}
       : {
           reason: "Reason",
           lasts: {
-            title: "Ends by itself after",
-            placeholder: "such as 30m or 2h; empty: when somebody ends it",
+            title: "Duration",
+            placeholder: "such as 30m or 2h; leave empty for no limit",
             pattern: "([0-9.]+(s|m|h))+",
           },
         },
     run: ({ reason, lasts }) => {
       const how = { ...params, enable: String(!isOn), service, reason, for: lasts };
-      return askAgent(path`/v1/node/maintenance/${node}`, how, command);
+      return requestOnNode(path`/v1/node/maintenance/${node}`, how, command);
     },
   });
 }
 
-/** The button for it. */
+/** Render the button that starts or ends maintenance. */
 export function maintenance(context, node, how) {
   const verb = how.isOn ? "End maintenance" : "Start maintenance";
   return h("button", { onclick: () => maintain(context, node, how) }, verb);
 }
 
-/** The button that takes an instance out of the catalog. */
+/** Render the button that deregisters an instance. */
 export function deregistration({ params }, node, service, then) {
-  const command = `svcmesh services deregister -id=${shellWord(service)}`;
+  const command = `svcmesh services deregister -id=${shellQuote(service)}`;
   const ask = () =>
     act({
       verb: "Deregister",
       text:
-        `Nobody finds ${service} any more, and its checks end. The service itself goes on; a restart of it, ` +
-        `or a reload of the agent on ${node}, may register it again.`,
-      run: () => askAgent(path`/v1/node/deregister/${node}`, { ...params, service }, command),
+        `${service} and its checks will be removed from the catalog. It keeps running; restarting it, ` +
+        `or reloading the agent on ${node}, may register it again.`,
+      run: () => requestOnNode(path`/v1/node/deregister/${node}`, { ...params, service }, command),
       then,
     });
   return h("button", { onclick: ask }, "Deregister");

@@ -1,7 +1,7 @@
-// Asks the agent. The token is kept in this tab and sent as a header, never in an address.
+// The HTTP API client. The token is stored per tab and sent in a header, never in a URL.
 
 import { encode } from "./names.js";
-import { learnClock, now } from "./times.js";
+import { syncClock, now } from "./times.js";
 
 const TOKEN = "token";
 
@@ -10,13 +10,13 @@ export const token = {
   set: (value) => (value ? sessionStorage.setItem(TOKEN, value) : sessionStorage.removeItem(TOKEN)),
 };
 
-/** JSON in which flags keep all their 64 bits: those that no number here could hold are text. */
+/** A JSON codec that preserves 64-bit KV flags, as strings if they are too large for a number. */
 export const json = {
   read: (text) => JSON.parse(text.replace(/("[Ff]lags":\s*)(\d{16,})/g, '$1"$2"')),
   write: (value, space) => JSON.stringify(value, null, space).replace(/("[Ff]lags":\s*)"(\d+)"/g, "$1$2"),
 };
 
-/** A request that was refused, or did not arrive: `status` is 0 then. */
+/** A failed request. `status` is 0 if there was no response. */
 export class ApiError extends Error {
   constructor(status, text, index = null) {
     super(text);
@@ -24,27 +24,22 @@ export class ApiError extends Error {
   }
 }
 
-/**
- * A path of the API. Values are escaped; of `params` those that are empty are left out, and `true`
- * stands alone:
- *
- *     path`/v1/kv/${key}`, {recurse: true}
- */
+/** A template tag that builds an API path with escaped values: path`/v1/kv/${key}`. */
 export function path(parts, ...values) {
   return parts.reduce((text, part, place) => text + escaped(values[place - 1]) + part);
 }
 
 function escaped(value) {
-  // A browser takes these for steps in the path, however they are written.
-  if (value === "." || value === "..") throw new ApiError(0, `"${value}" cannot be asked for`);
+  // Browsers resolve these as relative path segments, even if they are escaped.
+  if (value === "." || value === "..") throw new ApiError(0, `"${value}" cannot be used in a URL`);
   return encode(value);
 }
 
 function query(params) {
-  const said = Object.entries(params ?? {})
+  const pairs = Object.entries(params ?? {})
     .filter(([, value]) => value !== undefined && value !== "" && value !== false && value !== null)
     .map(([name, value]) => (value === true ? name : `${name}=${encode(value)}`));
-  return said.length ? `?${said.join("&")}` : "";
+  return pairs.length ? `?${pairs.join("&")}` : "";
 }
 
 async function send(method, target, { body, signal, secret = token.get() } = {}) {
@@ -59,15 +54,15 @@ async function send(method, target, { body, signal, secret = token.get() } = {})
     if (error.name === "AbortError") throw error;
     throw new ApiError(0, "The agent does not answer");
   }
-  learnClock(response.headers.get("Date"));
+  syncClock(response.headers.get("Date"));
   const index = response.headers.get("X-Consul-Index");
   if (!response.ok) throw new ApiError(response.status, text.trim() || response.statusText, index);
   const isJson = response.headers.get("Content-Type")?.startsWith("application/json");
   const value = isJson && text ? json.read(text) : text;
-  return { value, index, letters: text.length, known: knownBy(response.headers) };
+  return { value, index, chars: text.length, known: knownBy(response.headers) };
 }
 
-/** Of an answer without a leader: which server knew it so, and when. */
+/** For a response served without a leader, return the server and its last contact with a leader. */
 function knownBy(headers) {
   const server = headers.get("X-Svcmesh-Server");
   if (!server || headers.get("X-Consul-KnownLeader") !== "false") return null;
@@ -75,23 +70,23 @@ function knownBy(headers) {
   return { server: decodeURIComponent(server), at: new Date(at).toISOString() };
 }
 
-/** The answer to a GET and its index, to wait on. */
+/** Send a GET request. Resolves to the response's value and its index for blocking queries. */
 export function get(target, params, signal) {
   const address = target + query(params);
-  const asked = early.get(address);
+  const prefetched = early.get(address);
   early.delete(address);
-  return asked ?? send("GET", address, { signal });
+  return prefetched ?? send("GET", address, { signal });
 }
 
-/** What the first screen shows is asked for while the other modules are still on their way. */
+/** The overview is prefetched while the other modules are still loading. */
 const early = new Map();
 if (location.pathname === "/ui/") {
   const address = "/v1/agent/overview";
   early.set(address, get(address));
-  early.get(address).catch(() => {}); // whoever takes it sees that it has failed
+  early.get(address).catch(() => {}); // The caller that takes the promise handles the error.
 }
 
-/** Change something; `body` is text, bytes, or a value to be sent as JSON. */
+/** Send a write request. `body` is a string, bytes, or a value to encode as JSON. */
 export async function put(target, params, body, method = "PUT", secret = undefined) {
   const isReady = body === undefined || typeof body === "string" || body instanceof Uint8Array;
   const sent = isReady ? body : json.write(body);

@@ -1,55 +1,55 @@
-// Who has changed something: a token, by its name for who may read tokens. And who has locked a key.
+// Labels for the token that made a change, and for the node that holds a lock.
 
 import { get, path, put, token } from "./api.js";
-import { called } from "./login.js";
+import { displayName } from "./login.js";
 import { at } from "./parts.js";
 
 const ANONYMOUS = "00000000-0000-0000-0000-000000000002";
-/** By accessor; null until somebody asks. */
+/** Token names by accessor ID; null until first needed. */
 let names = null;
 
-async function learn({ params, redraw }) {
+async function load({ params, redraw }) {
   names = new Map();
   try {
-    // First whether it may: a refusal would be noted against it.
-    const question = { Resource: "acl", Access: "read" };
-    const [answer] = await put("/v1/internal/acl/authorize", {}, [question], "POST", token.get());
+    // Check the permission first, because a denied request would be recorded against the token.
+    const permission = { Resource: "acl", Access: "read" };
+    const [answer] = await put("/v1/internal/acl/authorize", {}, [permission], "POST", token.get());
     if (!answer.Allow) return;
     const { value } = await get("/v1/acl/tokens", params);
-    names = new Map(value.map((one) => [one.AccessorID, called(one)]));
+    names = new Map(value.map((one) => [one.AccessorID, displayName(one)]));
     redraw();
   } catch {
-    // Then their accessors have to do.
+    // Fall back to accessor IDs.
   }
 }
 
-/** "by CI deploys"; nothing if nobody knows. */
+/** Return a label such as "by CI deploys", or null if the token is unknown. */
 export function author(context, accessor) {
   if (!accessor) return null;
   if (accessor === ANONYMOUS) return "without a token";
-  if (!names) learn(context);
+  if (!names) load(context);
   return `by ${names.get(accessor) || `token ${accessor.slice(0, 8)}`}`;
 }
 
-/** "18:22:01, by CI deploys", of something with `ChangedAt` and `ChangedBy`; nothing if nobody knows. */
+/** Render `ChangedAt` and `ChangedBy` as "18:22:01, by CI deploys", or null if the time is unknown. */
 export function changed(context, { ChangedAt: instant, ChangedBy: accessor }) {
   if (!instant) return null;
   const who = author(context, accessor);
   return [at(instant), who && `, ${who}`];
 }
 
-/** The nodes of sessions by their ids; empty until it is known, and for who may not see them. */
+/** " by NODE" for each session ID; empty while loading, or if the session is not readable. */
 const holders = new Map();
 
-/** "locked by n2", of the session that has locked a key. */
+/** Return a label such as "locked by n2" for a key locked by session `id`. */
 export function locked({ params, isReadOnly, redraw }, id) {
   if (!holders.has(id)) {
     holders.set(id, "");
-    const learn = ({ value: [session] }) => {
+    const load = ({ value: [session] }) => {
       holders.set(id, session ? ` by ${session.Node}` : "");
       redraw();
     };
-    get(path`/v1/session/info/${id}`, { ...params, stale: isReadOnly }).then(learn, () => {});
+    get(path`/v1/session/info/${id}`, { ...params, stale: isReadOnly }).then(load, () => {});
   }
   return `locked${holders.get(id)}`;
 }

@@ -1,13 +1,13 @@
-// What has changed lately.
+// The list of recent catalog changes.
 
 import { h } from "./dom.js";
-import { gist } from "./gist.js";
+import { summarizeOutput } from "./gist.js";
 import { at, count, isMaintenance, some } from "./parts.js";
 import { to } from "./router.js";
 
 const SHOWN = 30;
 const TOGETHER_MS = 2000;
-/** Checks of one service find out one after the other. */
+/** The checks of one service detect the same failure at slightly different times. */
 const FAILING_MS = 15000;
 const FLAPS_MIN = 4;
 
@@ -19,100 +19,100 @@ export function latest(dc, changes) {
     changes.length
       ? h(
           "ol",
-          together(changes)
+          mergeRelated(changes)
             .slice(0, SHOWN)
-            .map((one) => change(dc, one)),
+            .map((entry) => change(dc, entry)),
         )
-      : h("p.about", "None that this agent remembers."),
+      : h("p.about", "None recorded by this agent."),
   );
 }
 
-const checkOf = (one) => `${one.Node}/${one.ServiceID}/${one.CheckID}`;
-const alike = (text) => gist(text).replace(/[0-9a-f:.]*\d[0-9a-f:.]*/gi, "");
+const checkOf = (entry) => `${entry.Node}/${entry.ServiceID}/${entry.CheckID}`;
+const alike = (text) => summarizeOutput(text).replace(/[0-9a-f:.]*\d[0-9a-f:.]*/gi, "");
 
-/** Those that come and go: so many changes of a check that one line for all of them says more. */
+/** Return the change counts of the flapping checks, each of which is shown as a single line. */
 function flapping(changes) {
   const byCheck = Map.groupBy(
-    changes.filter((one) => one.What === "health" && !isMaintenance(one)),
+    changes.filter((entry) => entry.What === "health" && !isMaintenance(entry)),
     checkOf,
   );
-  const times = (all) => all.reduce((sum, one) => sum + (one.Count ?? 1), 0);
+  const times = (all) => all.reduce((sum, entry) => sum + (entry.Count ?? 1), 0);
   return new Map(
     [...byCheck].map(([key, all]) => [key, times(all)]).filter(([, number]) => number >= FLAPS_MIN),
   );
 }
 
 /**
- * What happens to many at once is one line: an agent that starts registers all its services, and a
- * service loses its database on all its nodes.
+ * Merge related changes into one line, such as a starting agent registering its services, or a service
+ * failing on all of its nodes.
  */
-function together(changes) {
+function mergeRelated(changes) {
   const flaps = flapping(changes);
-  const told = new Set();
+  const listed = new Set();
   const found = [];
-  for (const one of changes) {
-    const times = one.What === "health" ? flaps.get(checkOf(one)) : 0;
+  for (const entry of changes) {
+    const times = entry.What === "health" ? flaps.get(checkOf(entry)) : 0;
     if (times) {
-      if (!told.has(checkOf(one)))
-        found.push({ ...one, times, names: [one.Service].filter(Boolean), nodes: [one.Node] });
-      told.add(checkOf(one));
+      if (!listed.has(checkOf(entry)))
+        found.push({ ...entry, times, names: [entry.Service].filter(Boolean), nodes: [entry.Node] });
+      listed.add(checkOf(entry));
       continue;
     }
-    const isHealth = one.What === "health";
+    const isHealth = entry.What === "health";
     const isAlike = (other) =>
-      other.What === one.What &&
+      other.What === entry.What &&
       !other.times &&
-      one.Service &&
-      Date.parse(other.At) - Date.parse(one.At) < (isHealth ? FAILING_MS : TOGETHER_MS) &&
+      entry.Service &&
+      Date.parse(other.At) - Date.parse(entry.At) < (isHealth ? FAILING_MS : TOGETHER_MS) &&
       (isHealth
-        ? other.Service === one.Service && other.To === one.To && alike(other.Text) === alike(one.Text)
-        : other.Node === one.Node && other === found.at(-1));
+        ? other.Service === entry.Service && other.To === entry.To && alike(other.Text) === alike(entry.Text)
+        : other.Node === entry.Node && other === found.at(-1));
     const last = found.findLast(isAlike);
     if (last) {
-      last.names.push(one.Service);
-      last.nodes.push(one.Node);
-    } else found.push({ ...one, names: one.Service ? [one.Service] : [], nodes: [one.Node] });
+      last.names.push(entry.Service);
+      last.nodes.push(entry.Node);
+    } else found.push({ ...entry, names: entry.Service ? [entry.Service] : [], nodes: [entry.Node] });
   }
   return found;
 }
 
-/** What it was before, what has happened, and as which state that is coloured. */
-function happened(one) {
-  if (one.times) return ["", `flaps, ${one.times} times`, "flapping"];
-  if (isMaintenance(one)) {
-    return ["", one.To === "critical" ? "in maintenance" : "maintenance over", "maintenance"];
+/** Return a change's previous state, its description, and the CSS class for its color. */
+function happened(entry) {
+  if (entry.times) return ["", `flapping, ${entry.times} changes`, "flapping"];
+  if (isMaintenance(entry)) {
+    return ["", entry.To === "critical" ? "in maintenance" : "maintenance ended", "maintenance"];
   }
-  if (one.What === "health") return [one.From, one.To, one.To];
-  if (one.What === "redefined" && one.Version !== one.VersionBefore) {
-    return [one.VersionBefore || "none", one.Version || "none", null];
+  if (entry.What === "health") return [entry.From, entry.To, entry.To];
+  if (entry.What === "redefined" && entry.Version !== entry.VersionBefore) {
+    return [entry.VersionBefore || "none", entry.Version || "none", null];
   }
-  return ["", one.What.replace("node ", ""), one.What === "node failed" ? "critical" : null];
+  return ["", entry.What.replace("node ", ""), entry.What === "node failed" ? "critical" : null];
 }
 
-function change(dc, one) {
-  if (one.What === "agent away") {
-    const key = `${one.At} away`;
-    return h("li", { key }, at(one.At), h("p.about", "This agent was away from ", at(one.Began)));
+function change(dc, entry) {
+  if (entry.What === "agent away") {
+    const key = `${entry.At} away`;
+    return h("li", { key }, at(entry.At), h("p.about", "This agent was down from ", at(entry.Began)));
   }
-  const nodes = [...new Set(one.nodes)];
+  const nodes = [...new Set(entry.nodes)];
   const node =
-    nodes.length > 1 ? count(nodes.length, "node") : h("a", { href: to(dc, "nodes", nodes) }, one.Node);
-  const service = one.names.length
-    ? some([...new Set(one.names)], (name) => h("a", { href: to(dc, "services", [name]) }, name), 3)
+    nodes.length > 1 ? count(nodes.length, "node") : h("a", { href: to(dc, "nodes", nodes) }, entry.Node);
+  const service = entry.names.length
+    ? some([...new Set(entry.names)], (name) => h("a", { href: to(dc, "services", [name]) }, name), 3)
     : null;
-  const [before, what, kind] = happened(one);
+  const [before, what, kind] = happened(entry);
   return h(
     "li",
-    { key: `${one.At}/${one.Node}/${one.ServiceID}/${one.CheckID}/${one.What}` },
-    at(one.At),
+    { key: `${entry.At}/${entry.Node}/${entry.ServiceID}/${entry.CheckID}/${entry.What}` },
+    at(entry.At),
     h(
       "p",
       service ? [service, " on ", node] : node,
       " ",
       before && `${before} → `,
       h("strong", { class: kind }, what),
-      one.Text && !one.times && one.Version === one.VersionBefore
-        ? [" ", h("span.output", { title: one.Text }, gist(one.Text))]
+      entry.Text && !entry.times && entry.Version === entry.VersionBefore
+        ? [" ", h("span.output", { title: entry.Text }, summarizeOutput(entry.Text))]
         : null,
     ),
   );

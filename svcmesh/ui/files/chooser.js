@@ -1,12 +1,12 @@
-// The choice of a data center, in the header, with a sign how each does.
+// The datacenter selector in the header, with each datacenter's health.
 
 import { h } from "./dom.js";
 import { to } from "./router.js";
 
-/** What has the same name in every data center: a service, a key. Of others the list is shown. */
+/** How many path segments to keep when switching datacenters. Other pages fall back to their list. */
 const EVERYWHERE = { services: 1, kv: Infinity };
 
-/** The same screen elsewhere, with its filter. */
+/** Return the URL of the current page, including its filter, in datacenter `dc`. */
 const there = (dc, { screen, rest }) =>
   to(dc, screen) +
   rest
@@ -15,8 +15,8 @@ const there = (dc, { screen, rest }) =>
     .join("") +
   location.search;
 
-/** How a data center does, by its servers; of Consul's nobody knows. */
-export function standing({ Servers: servers, Alive: alive, Lost: isLost }) {
+/** Return a datacenter's health from its server counts, which are unknown for a Consul datacenter. */
+export function healthOf({ Servers: servers, Alive: alive, Lost: isLost }) {
   if (!servers) return "unknown";
   return isLost ? "outage" : alive < servers ? "degraded" : "healthy";
 }
@@ -24,7 +24,7 @@ export function standing({ Servers: servers, Alive: alive, Lost: isLost }) {
 const SIGNS = { healthy: "●", degraded: "▲", outage: "✕", unknown: "○" };
 
 export function sign(one) {
-  return h("span", { class: `sign ${standing(one)}`, title: serversOf(one) }, SIGNS[standing(one)]);
+  return h("span", { class: `sign ${healthOf(one)}`, title: serversOf(one) }, SIGNS[healthOf(one)]);
 }
 
 export const serversOf = ({ Servers: servers, Alive: alive }) =>
@@ -45,7 +45,7 @@ export function datacenters(at, dc, about) {
       onfocusout: (event) =>
         event.currentTarget.contains(event.relatedTarget) || (event.currentTarget.open = false),
     },
-    h("summary", { "aria-label": `Data center ${dc}: choose another` }, name, " ▾"),
+    h("summary", { "aria-label": `Datacenter ${dc}: switch datacenter` }, name, " ▾"),
     h(
       "ul",
       all.map((one) =>

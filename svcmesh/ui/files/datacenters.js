@@ -1,8 +1,8 @@
-// The services of all data centers side by side, those that differ first, and what fails over to where.
+// Compares the services of all datacenters, differences first, and lists prepared query failover.
 
 import { serversOf, sign } from "./chooser.js";
 import { h } from "./dom.js";
-import { byText, chooser, remembered } from "./list.js";
+import { byText, chooser, memoize } from "./list.js";
 import { count, heading, mark, tools } from "./parts.js";
 import { failover } from "./queries.js";
 import { show, to } from "./router.js";
@@ -10,7 +10,7 @@ import { show, to } from "./router.js";
 export const title = (_, values) =>
   values?.datacenters.length === 2
     ? `Services in ${values.datacenters.map((one) => one.Name).join(" and ")}`
-    : "Data centers";
+    : "Datacenters";
 
 export function sources() {
   return {
@@ -22,8 +22,8 @@ export function sources() {
 
 const SHOWN = 200;
 
-/** Services with a place for each data center, whether they differ, and how bad that is. */
-const rows = remembered((services, names) =>
+/** One row per service, with a cell per datacenter, whether they differ, and a severity rank. */
+const rows = memoize((services, names) =>
   services.map(({ Service: name, Datacenters: places }) => {
     const cells = names.map((dc) => places.find((one) => one.Datacenter === dc));
     const there = cells.filter(Boolean);
@@ -65,10 +65,10 @@ export function view(context, { datacenters, services, queries }) {
   const failing = queries.filter(failover);
   if (names.length < 2) {
     return [
-      heading("Data centers"),
+      heading("Datacenters"),
       h(
         "p.well",
-        `There is ${dc} alone. Another one joins with `,
+        `${dc} is the only datacenter. To join another, set `,
         h("code", "retry_join_wan"),
         " in its configuration.",
       ),
@@ -136,7 +136,7 @@ export function view(context, { datacenters, services, queries }) {
     found.length > SHOWN
       ? h("p.about", `and ${count(found.length - SHOWN, "service")} more: filter them by name`)
       : null,
-    h("h2", "What fails over to where"),
+    h("h2", "Failover"),
     failing.length
       ? h(
           "ul.rows",
@@ -155,6 +155,6 @@ export function view(context, { datacenters, services, queries }) {
             ),
           ),
         )
-      : h("p.about", "Nothing: no prepared query names other data centers."),
+      : h("p.about", "No prepared query fails over to another datacenter."),
   ];
 }

@@ -1,11 +1,11 @@
-// Two texts, line by line.
+// A line-by-line diff of two texts.
 
 import { h } from "./dom.js";
 
-/** Comparing takes the product of both lengths; of longer texts, only what lies between equal ends. */
+/** The algorithm is quadratic. A longer changed section is shown as wholly removed and added. */
 const LINES_MAX = 1500;
 
-/** What differs, with some lines `around` it. */
+/** Render the differences, with `around` lines of context. */
 export function diff(before, after, around = 3) {
   const [old, now] = [before.split("\n"), after.split("\n")];
   let start = 0;
@@ -27,7 +27,7 @@ function compare(old, now) {
   const gone = (line) => h("del", `- ${line}`);
   const come = (line) => h("ins", `+ ${line}`);
   if (old.length > LINES_MAX || now.length > LINES_MAX) return [old.map(gone), now.map(come)];
-  // The length of the longest common part, of all that follows each pair of lines.
+  // longest[i][j] is the length of the longest common subsequence of old[i:] and now[j:].
   const longest = Array.from({ length: old.length + 1 }, () => new Uint16Array(now.length + 1));
   for (let i = old.length - 1; i >= 0; i -= 1) {
     for (let j = now.length - 1; j >= 0; j -= 1) {

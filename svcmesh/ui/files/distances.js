@@ -1,8 +1,8 @@
-// How far things are from each other, as they measure it, and a map of the data centers by that.
+// Round-trip time estimates from network coordinates, and a map of the datacenters based on them.
 
 import { h } from "./dom.js";
 
-/** Milliseconds between two coordinates (Vivaldi), as Consul reckons them. */
+/** Estimate the round-trip time between two Vivaldi coordinates in milliseconds, as Consul does. */
 export function roundTripMs(one, other) {
   const plain = Math.hypot(...one.Vec.map((x, place) => x - other.Vec[place])) + one.Height + other.Height;
   const adjusted = plain + one.Adjustment + other.Adjustment;
@@ -11,13 +11,13 @@ export function roundTripMs(one, other) {
 
 const [WIDTH_MAX, HEIGHT, MARGIN] = [720, 320, 60];
 
-/** The shortest round trip between servers of two data centers, in milliseconds; null if unknown. */
+/** Return the shortest round trip between two datacenters' servers in milliseconds; null if unknown. */
 function between(one, other) {
   const all = one.Coordinates.flatMap((a) => other.Coordinates.map((b) => roundTripMs(a.Coord, b.Coord)));
   return all.length ? Math.min(...all) : null;
 }
 
-/** Points in a plane whose distances are as near to `wanted(i, j)` as they get, by pulling at each pair. */
+/** Return points in a plane whose distances approximate `wanted(i, j)`, using spring relaxation. */
 function arranged(number, wanted) {
   const points = Array.from({ length: number }, (_, i) => [Math.cos(2 * i), Math.sin(2 * i)]);
   for (let step = 0; step < 300; step += 1) {
@@ -34,9 +34,9 @@ function arranged(number, wanted) {
   return points;
 }
 
-/** `places` are those of `/v1/coordinate/datacenters`. */
+/** Render the map. `places` is the response of `/v1/coordinate/datacenters`. */
 export function map(places) {
-  // By the root: those nearby stay apart beside one at the other end of the world.
+  // The square root keeps nearby datacenters apart when another one is very distant.
   const points = arranged(places.length, (i, j) => Math.sqrt(between(places[i], places[j]) ?? 1) + 0.5);
   const [xs, ys] = [points.map(([x]) => x), points.map(([, y]) => y)];
   const width = Math.min(WIDTH_MAX, document.getElementById("main").clientWidth - 32);
@@ -55,7 +55,7 @@ export function map(places) {
     {
       viewBox: `0 0 ${width} ${HEIGHT}`,
       role: "img",
-      "aria-label": "Map by round trip; the list below says the same",
+      "aria-label": "Map of datacenters by round-trip time",
     },
     pairs.map(([i, j]) => h("line", { x1: at[i][0], y1: at[i][1], x2: at[j][0], y2: at[j][1] })),
     pairs.map(([i, j, ms]) =>

@@ -1,4 +1,4 @@
-// What this agent finds when it examines itself, the network and what its peers know.
+// The diagnostics dialog: the agent's problems, network tests and catalog consistency.
 
 import { get } from "./api.js";
 import { open } from "./actions.js";
@@ -7,7 +7,7 @@ import { count, failure } from "./parts.js";
 
 export function examine() {
   let found = null;
-  open("Examination", ({ close, redraw, trouble }) => {
+  open("Diagnostics", ({ close, redraw, lastError }) => {
     const start = async () => {
       try {
         const [doctor, consistency] = await Promise.all([
@@ -22,48 +22,48 @@ export function examine() {
     };
     return h(
       "form",
-      { method: "dialog", made: start },
-      h("h2", "As this agent finds it"),
+      { method: "dialog", created: start },
+      h("h2", "Diagnostics from this agent"),
       found
         ? report(found)
-        : trouble
-          ? failure(trouble)
-          : h("p.about", { role: "status" }, "It tries every member, which takes some seconds."),
+        : lastError
+          ? failure(lastError)
+          : h("p.about", { role: "status" }, "Testing every member. This takes a few seconds."),
       h("div.actions", h("button", { onclick: close }, "Close")),
     );
   });
 }
 
 function report({ doctor, peers }) {
-  const ill = doctor.Members.filter((one) => one.Problems.length);
+  const unhealthy = doctor.Members.filter((one) => one.Problems.length);
   const times = doctor.Members.map((one) => one.UdpRttMs).filter((ms) => ms !== null);
   return [
-    h("h3", "What is wrong"),
+    h("h3", "Problems"),
     doctor.Problems.length
       ? h(
           "ul",
           doctor.Problems.map((text) => h("li", text)),
         )
-      : h("p.about", `Nothing, as ${doctor.Node} sees it.`),
-    h("h3", "The way to the others"),
-    ill.length
+      : h("p.about", `None found by ${doctor.Node}.`),
+    h("h3", "Network"),
+    unhealthy.length
       ? h(
           "ul",
-          ill.map((one) => h("li", h("strong", one.Node), ` ${one.Problems.join("; ")}`)),
+          unhealthy.map((one) => h("li", h("strong", one.Node), ` ${one.Problems.join("; ")}`)),
         )
       : null,
     h(
       "p.about",
       times.length
         ? `${count(times.length, "member")} answered, the slowest after ${Math.max(...times)} ms.`
-        : "Nobody answered.",
+        : "No member answered.",
     ),
-    h("h3", "What they know"),
+    h("h3", "Catalog consistency"),
     agreement(peers),
   ];
 }
 
-/** One square for each peer. */
+/** Render one square per peer, colored by whether its catalog matches. */
 function agreement(peers) {
   const differing = peers.filter((one) => one.Agrees === false);
   const kind = (one) => (one.Agrees === null ? "unknown" : one.Agrees ? "healthy" : "outage");
@@ -77,8 +77,8 @@ function agreement(peers) {
     h(
       "figcaption",
       differing.length
-        ? `${differing.map((one) => one.Node).join(", ")}: other records than here`
-        : `${count(peers.length, "peer")} compared, none with other records than here`,
+        ? `${differing.map((one) => one.Node).join(", ")}: catalog differs from this agent's`
+        : `${count(peers.length, "peer")} compared, no differences`,
     ),
   );
 }

@@ -1,18 +1,19 @@
-// Draws the page. What comes from data only ever becomes text: nothing in here takes HTML.
+// A minimal virtual DOM. Data only ever becomes text: no function here accepts HTML.
 //
-// A screen describes what it shows with `h`, all of it and every time; `draw` changes what differs
-// and leaves the rest alone, so focus, scrolling and selected text stay where they are.
+// A page describes all of its content with `h` on every render. `draw` updates only what changed, which
+// preserves the focus, scroll position and text selection.
 
 const SVG = "http://www.w3.org/2000/svg";
 const PROPERTIES = new Set(["checked", "disabled", "selected", "value"]);
 const SAFE_LINK = /^(\/|#|\?|https?:\/\/)/i;
 
 /**
- * Describe an element: `h("p.about", {title: "..."}, "text", h("a", ...))`. What is behind a dot is its
- * class. The second argument may be left out; its names are attributes, but for:
- * `key`, by which an element among its siblings is known again; `on...`, a function for an event;
- * `css`, an object of style properties; `made`, a function that is given the new element.
- * Children are text or elements, or lists of them; what is null or false has its place, but no text.
+ * Describe an element: `h("p.about", {title: "..."}, "text", h("a", ...))`. The part after the dot is
+ * its class. The optional second argument holds attributes, and these special properties: `key`
+ * identifies the element among its siblings; `on...` is an event handler; `css` is an object of style
+ * properties; `created` is called with the new DOM element.
+ *
+ * Children are strings, elements or arrays of them. null and false render as empty placeholders.
  */
 export function h(name, ...given) {
   const [tag, kind] = name.split(".");
@@ -22,11 +23,11 @@ export function h(name, ...given) {
   return { tag, props, children: given.flat(Infinity) };
 }
 
-/** Make these the children of an element of the page. Who had the focus and is still there keeps it. */
+/** Update the DOM children of `parent` to match `children`, preserving the focus where possible. */
 export function draw(parent, ...children) {
   const focused = document.activeElement;
   reconcile(parent, children.flat(Infinity), parent.namespaceURI);
-  // Being moved takes the focus away.
+  // Moving an element removes its focus.
   if (focused !== document.activeElement && parent.contains(focused)) focused.focus({ preventScroll: true });
 }
 
@@ -36,7 +37,7 @@ function reconcile(parent, wanted, space) {
     if (node.key !== undefined) keyed.set(node.key, node);
   }
   if (keyed.size) {
-    // Those that go, go first: what stays then stays in place.
+    // Remove obsolete nodes first, so that the remaining ones do not have to move.
     const keys = new Set(wanted.map((child) => child?.props?.key));
     for (const [key, node] of keyed) if (!keys.has(key)) node.remove();
   }
@@ -65,7 +66,7 @@ function make(child, space) {
   const node = document.createElementNS(child.tag === "svg" ? SVG : space, child.tag);
   node.key = child.props.key;
   node.given = {};
-  child.props.made?.(node);
+  child.props.created?.(node);
   return node;
 }
 
@@ -76,7 +77,7 @@ function update(node, child) {
     return;
   }
   const { props } = child;
-  // Children first: a select has the options by then that its value is one of.
+  // Update the children first: a select needs its options before its value can be set.
   reconcile(node, child.children, node.namespaceURI);
   for (const name of Object.keys({ ...node.given, ...props })) {
     if (node.given[name] !== props[name]) set(node, name, props[name]);
@@ -85,7 +86,7 @@ function update(node, child) {
 }
 
 function set(node, name, value) {
-  if (name === "key" || name === "made") return;
+  if (name === "key" || name === "created") return;
   if (name.startsWith("on")) {
     node[name] = value ?? null;
   } else if (name === "css") {
@@ -97,7 +98,7 @@ function set(node, name, value) {
   } else if (value === null || value === undefined || value === false) {
     node.removeAttribute(name);
   } else if (name === "href" && !SAFE_LINK.test(value)) {
-    node.removeAttribute(name); // a link that is a program, such as javascript:
+    node.removeAttribute(name); // Block unsafe schemes such as javascript:.
   } else {
     node.setAttribute(name, value === true ? "" : value);
   }

@@ -1,22 +1,21 @@
-// What is being written and not saved yet. It is there for who comes back, and after a reload of the
-// tab; it ends with the tab, as the token does.
+// Unsaved form input. Drafts survive navigation and reloads, and are discarded with the tab.
 
 const known = new Map();
 
-/** What was begun at a place, or an empty one. */
+/** Return the draft stored under `place`, or an empty draft. */
 export function draftAt(place) {
   if (!known.has(place)) known.set(place, JSON.parse(sessionStorage.getItem(`draft:${place}`) ?? "{}"));
   return known.get(place);
 }
 
-/** Keep what is to be there again; with null, forget it. */
-export function keep(place, draft) {
+/** Store a draft, or delete it if `draft` is null. */
+export function saveDraft(place, draft) {
   known.set(place, draft ?? {});
   try {
     if (draft) sessionStorage.setItem(`draft:${place}`, JSON.stringify(draft));
     else sessionStorage.removeItem(`draft:${place}`);
   } catch {
-    // More than a tab may keep: the browser asks before it is gone.
+    // The draft exceeds the storage quota, so the browser will ask before leaving the page.
     sessionStorage.removeItem(`draft:${place}`);
     tooLarge.add(place);
     return;

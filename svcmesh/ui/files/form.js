@@ -1,7 +1,7 @@
-// Fields of a record that is being written.
+// Form fields for editing a record.
 
 import { h } from "./dom.js";
-import { keep } from "./drafts.js";
+import { saveDraft } from "./drafts.js";
 
 const TEXT = { read: (value) => value ?? "", write: (text) => text.trim() };
 const OF_TYPE = {
@@ -9,7 +9,7 @@ const OF_TYPE = {
   number: { read: (value) => value || "", write: Number },
 };
 
-/** A list in one line, with spaces or commas between. `read` and `write` are for one of it. */
+/** A codec for a list in one input, separated by spaces or commas. `read` and `write` convert an item. */
 export const words = (read = (one) => one, write = (word) => word) => ({
   read: (list) => (list ?? []).map(read).join(" "),
   write: (text) =>
@@ -20,10 +20,10 @@ export const words = (read = (one) => one, write = (word) => word) => ({
 });
 
 /**
- * Inputs for a record; `fields` are `{title, hint, at, as, ...}`. `at` says where in the record it is,
- * such as `Service.Near`, and `as` how an input shows it (`read`) and what is kept of that (`write`).
- * What else they have are attributes of the input. With `options` one of these is chosen; with `choices`
- * any number, of records that are called so. `changed()` is called after every change.
+ * Render inputs for `record`. Each field is `{title, hint, at, as, ...attributes}`. `at` is its path in
+ * the record, such as `Service.Near`. `as` converts the value to the input (`read`) and back (`write`).
+ * `options` makes it a single choice, and `choices` a multiple choice of named records. `changed()` is
+ * called after every edit.
  */
 export function form(record, fields, changed) {
   return h(
@@ -91,21 +91,21 @@ function chosen(title, holder, name, choices, changed) {
   );
 }
 
-/** The button that goes back to what is saved. */
-export const dropping = (place) =>
+/** Render the button that discards a draft. */
+export const discardButton = (place) =>
   h(
     "button",
     {
       type: "button",
       onclick: () => {
-        keep(place, null);
+        saveDraft(place, null);
         location.reload();
       },
     },
     "Discard changes",
   );
 
-/** What submitting a form does. Its button waits for `work(form)`: two clicks make one token. */
+/** Return a submit handler that disables its button during `work(form)`, to prevent double submission. */
 export const submitting = (work) => async (event) => {
   event.preventDefault();
   const button = event.submitter;

@@ -1,11 +1,11 @@
-// One token, policy, role, auth method or binding rule: a form, and what comes of deleting it.
+// The form that creates, edits or deletes a token, policy, role, auth method or binding rule.
 
 import { path, put, remove } from "./api.js";
-import { KINDS, called, idOf, may, nameOf, question } from "./access.js";
-import { act, tell } from "./actions.js";
+import { KINDS, displayName, idOf, isAllowed, nameOf, permissionForm } from "./access.js";
+import { act, notify } from "./actions.js";
 import { h } from "./dom.js";
-import { draftAt, keep } from "./drafts.js";
-import { dropping, form, submitting, words } from "./form.js";
+import { draftAt, saveDraft } from "./drafts.js";
+import { discardButton, form, submitting, words } from "./form.js";
 import { decode } from "./names.js";
 import { at, copyable, facts, failure, heading, since } from "./parts.js";
 import { move, to } from "./router.js";
@@ -22,7 +22,7 @@ const subject = ({ rest: [kind, id] }) => ({
 
 export const title = (context) => {
   const { single, isNew } = subject(context);
-  return isNew ? `New ${called(single)}` : draft.record ? nameOf(draft.record) : called(single);
+  return isNew ? `New ${displayName(single)}` : draft.record ? nameOf(draft.record) : displayName(single);
 };
 
 export function sources(context) {
@@ -44,16 +44,16 @@ const byName = (key) =>
   );
 const NAME = { title: "Name", at: "Name" };
 const DESCRIPTION = { title: "Description", at: "Description" };
-const HELD = [
+const LINK_FIELDS = [
   { title: "Policies", at: "Policies", among: "policies" },
   {
-    title: "For services",
+    title: "Service identities",
     at: "ServiceIdentities",
     as: byName("ServiceName"),
-    hint: "May register them, and find all others",
+    hint: "Allows registering these services and discovering all others",
   },
   {
-    title: "For nodes",
+    title: "Node identities",
     at: "NodeIdentities",
     as: words(
       (one) => `${one.NodeName}:${one.Datacenter}`,
@@ -62,34 +62,34 @@ const HELD = [
         return { NodeName, Datacenter };
       },
     ),
-    hint: "As NAME:DATACENTER; may register them, and find all services",
+    hint: "NAME:DATACENTER; allows registering these nodes and discovering all services",
   },
 ];
 const FIELDS = {
-  tokens: [DESCRIPTION, { title: "Roles", at: "Roles", among: "roles" }, ...HELD],
+  tokens: [DESCRIPTION, { title: "Roles", at: "Roles", among: "roles" }, ...LINK_FIELDS],
   policies: [NAME, DESCRIPTION],
-  roles: [NAME, DESCRIPTION, ...HELD],
+  roles: [NAME, DESCRIPTION, ...LINK_FIELDS],
   "auth-methods": [
     NAME,
     DESCRIPTION,
-    { title: "Logins last", at: "MaxTokenTTL", hint: "Such as 8h; empty: until they log out" },
+    { title: "Token TTL", at: "MaxTokenTTL", hint: "Such as 8h; leave empty for no expiration" },
   ],
   "binding-rules": [
     { title: "Auth method", at: "AuthMethod", among: "auth-methods", isOne: true },
-    { title: "Gives", at: "BindType", options: ["service", "node", "role"] },
-    { title: "Its name", at: "BindName", hint: "${value.NAME} is what a claim says" },
-    { title: "For whom", at: "Selector", hint: "Such as value.team == ops; empty: everybody" },
+    { title: "Bind type", at: "BindType", options: ["service", "node", "role"] },
+    { title: "Bind name", at: "BindName", hint: "${value.NAME} is replaced by a JWT claim" },
+    { title: "Selector", at: "Selector", hint: "Such as value.team == ops; leave empty to match all logins" },
     DESCRIPTION,
   ],
 };
-/** What only a new one is told. */
-const AT_FIRST = {
+/** Fields that can be set only at creation. */
+const CREATE_ONLY = {
   tokens: [
-    { title: "Lasts", at: "ExpirationTTL", hint: "Such as 8h; empty: until it is deleted" },
-    { title: "In this data center only", at: "Local", type: "checkbox" },
+    { title: "Expires after", at: "ExpirationTTL", hint: "Such as 8h; leave empty for no expiration" },
+    { title: "Local to this datacenter", at: "Local", type: "checkbox" },
   ],
 };
-/** Longer texts: their title, an example, and how they are read and written. */
+/** Multiline fields: the title, an example, and how to read and write the value. */
 const TEXTS = {
   policies: {
     title: "Rules",
@@ -100,7 +100,7 @@ const TEXTS = {
     },
   },
   "auth-methods": {
-    title: "Whose JWTs it takes, as JSON",
+    title: "JWT configuration (JSON)",
     placeholder: '{"JWTValidationPubKeys": ["-----BEGIN PUBLIC KEY-----..."]}',
     read: (one) => JSON.stringify(one.Config ?? {}, null, 2),
     write: (one, value) => {
@@ -109,14 +109,14 @@ const TEXTS = {
   },
 };
 const NEW = { "auth-methods": { Type: "jwt" }, "binding-rules": { BindType: "service" } };
-const FATES = {
-  tokens: "Whoever uses it is refused from now on.",
-  "auth-methods": "Its binding rules go too, and the tokens of its logins.",
-  "binding-rules": "Who logs in from now on does not get this.",
+const DELETE_EFFECTS = {
+  tokens: "Requests that use it will be denied.",
+  "auth-methods": "So will its binding rules and login tokens.",
+  "binding-rules": "It will not apply to future logins.",
 };
 
-/** A field whose values are chosen among what there is. */
-function offering({ among, isOne, ...field }, lists) {
+/** Fill a field's options or choices with the names of the existing objects. */
+function withOptions({ among, isOne, ...field }, lists) {
   if (!among) return field;
   const names = lists[among].map(nameOf);
   return isOne ? { ...field, options: ["", ...names] } : { ...field, choices: names };
@@ -126,40 +126,40 @@ export function view(context, { record, ...lists }) {
   const { dc, redraw } = context;
   const { kind, isNew } = subject(context);
   if (!draft.record) {
-    const { record: begun, long } = draftAt(place);
-    const isBegun = Boolean(begun);
+    const { record: storedDraft, long } = draftAt(place);
+    const isEdited = Boolean(storedDraft);
     Object.assign(draft, {
       before: structuredClone(record),
-      record: { ...structuredClone(record ?? NEW[kind] ?? {}), ...begun },
+      record: { ...structuredClone(record ?? NEW[kind] ?? {}), ...storedDraft },
       long,
-      isBegun,
+      isEdited,
     });
   }
   const long = TEXTS[kind];
   const written = draft.record;
   const changed = () => {
-    Object.assign(draft, { said: "", isBegun: true });
-    // The secret of somebody else's token has no place in this tab's memory.
+    Object.assign(draft, { statusText: "", isEdited: true });
+    // Never store another token's secret ID in the draft.
     const { SecretID: _, ...kept } = written;
-    keep(place, { record: kept, long: draft.long });
+    saveDraft(place, { record: kept, long: draft.long });
     redraw();
   };
   return [
     heading(title(context), {
       up: [KINDS[kind][0], to(dc, "acls", [kind])],
-      actions: isNew ? null : h("button", { onclick: () => erase(context) }, "Delete"),
+      actions: isNew ? null : h("button", { onclick: () => confirmDelete(context) }, "Delete"),
     }),
     kind === "tokens" && !isNew
       ? facts([
-          ["Accessor", copyable(written.AccessorID)],
+          ["Accessor ID", copyable(written.AccessorID)],
           [
-            "Secret",
+            "Secret ID",
             written.SecretID === "<hidden>"
               ? "Hidden from your token"
               : copyable(written.SecretID, "copy it"),
           ],
           [
-            "Ends",
+            "Expires",
             written.ExpirationTime && [at(written.ExpirationTime), ", ", since(written.ExpirationTime)],
           ],
         ])
@@ -171,7 +171,7 @@ export function view(context, { record, ...lists }) {
       },
       form(
         written,
-        [...FIELDS[kind], ...((isNew && AT_FIRST[kind]) || [])].map((one) => offering(one, lists)),
+        [...FIELDS[kind], ...((isNew && CREATE_ONLY[kind]) || [])].map((one) => withOptions(one, lists)),
         changed,
       ),
       long
@@ -190,20 +190,20 @@ export function view(context, { record, ...lists }) {
             }),
           )
         : null,
-      draft.trouble ? failure(draft.trouble) : null,
+      draft.lastError ? failure(draft.lastError) : null,
       h(
         "div.below",
-        h("output", draft.isBegun ? "Not saved yet." : draft.said),
-        draft.isBegun && dropping(place),
+        h("output", draft.isEdited ? "Not saved yet." : draft.statusText),
+        draft.isEdited && discardButton(place),
         h("button.do", "Save"),
       ),
     ),
     kind === "tokens" && !isNew && written.SecretID !== "<hidden>"
       ? [
-          h("h2", "May it do that?"),
-          question(async (asked) => {
+          h("h2", "Test permissions"),
+          permissionForm(async (asked) => {
             try {
-              draft.answer = (await may(written.SecretID, asked)) ? "✓ Yes" : "✕ No";
+              draft.answer = (await isAllowed(written.SecretID, asked)) ? "✓ Allowed" : "✕ Denied";
             } catch (error) {
               draft.answer = error.message;
             }
@@ -226,34 +226,34 @@ async function save(context) {
       draft.record,
     );
     if (isNew) move(to(dc, "acls", [kind, idOf(saved)]));
-    keep(place, null);
+    saveDraft(place, null);
     if (!isNew) offerUndo(context, draft.before);
     Object.assign(draft, {
       before: structuredClone(saved),
       record: saved,
-      trouble: null,
-      said: "Saved",
-      isBegun: false,
+      lastError: null,
+      statusText: "Saved",
+      isEdited: false,
     });
   } catch (error) {
-    Object.assign(draft, { trouble: error, said: "" });
+    Object.assign(draft, { lastError: error, statusText: "" });
   }
   redraw();
 }
 
 function offerUndo(context, before) {
   const { single } = subject(context);
-  tell(`${nameOf(before)} is saved.`, async () => {
+  notify(`${nameOf(before)} was saved.`, async () => {
     await put(path`/v1/acl/` + single + path`/${idOf(before)}`, context.params, before);
     location.reload();
   });
 }
 
-function erase(context) {
+function confirmDelete(context) {
   const { kind, single, id } = subject(context);
   act({
     verb: "Delete",
-    text: `${nameOf(draft.record)} is deleted. ${FATES[kind] ?? "Tokens that have it lose what it allows."}`,
+    text: `${nameOf(draft.record)} will be deleted. ${DELETE_EFFECTS[kind] ?? "Linked tokens will lose its permissions."}`,
     run: () => remove(path`/v1/acl/` + single + path`/${id}`, context.params),
     then: () => move(to(context.dc, "acls", [kind])),
   });

@@ -1,9 +1,9 @@
-// What is different since yesterday, and all that has changed. Time and kinds are in the address.
+// The change history page: the net difference and all changes in a period. Filters are in the URL.
 
 import { author } from "./authors.js";
 import { h } from "./dom.js";
 import { keyPlace } from "./keys.js";
-import { gist } from "./gist.js";
+import { summarizeOutput } from "./gist.js";
 import { at, count, facts, heading, some } from "./parts.js";
 import { move, to } from "./router.js";
 import { clock, now, span } from "./times.js";
@@ -67,13 +67,13 @@ export function view(context, { history }) {
       ),
       range(history, link),
     ),
-    isShort && h("p.note", "This agent remembers what has changed since ", at(history.KnownSince), "."),
-    missing && h("p.note", `Not known of ${missing}.`),
-    found.some(([, value]) => value.length) ? facts(found) : h("p.well", "Nothing is different."),
+    isShort && h("p.note", "This agent's history starts at ", at(history.KnownSince), "."),
+    missing && h("p.note", `No history is available for ${missing}.`),
+    found.some(([, value]) => value.length) ? facts(found) : h("p.well", "No net changes."),
     h("h2", "All changes"),
     h(
       "div.chips",
-      { role: "group", "aria-label": "Changes of" },
+      { role: "group", "aria-label": "Change type" },
       Object.entries(ABOUT).map(([about, text]) => chip("about", about, text)),
     ),
     h(
@@ -93,7 +93,7 @@ export function view(context, { history }) {
   ];
 }
 
-/** Two fields for any other time. */
+/** Render the form for a custom time range. */
 function range({ Since: since, Until: until }, link) {
   const local = (instant) => {
     const there = new Date(instant);
@@ -167,15 +167,15 @@ function rows(context, found) {
           : node(one),
       ),
     ],
-    ["Gone", list([...gone, ...found.GoneNodes], (one) => (one.Service ? one.Service : `node ${one}`))],
+    ["Removed", list([...gone, ...found.GoneNodes], (one) => (one.Service ? one.Service : `node ${one}`))],
     ["Keys", list(found.Keys, (one) => keys(context, one))],
     [
-      "Were out",
+      "Downtime",
       list(found.Out, (one) => [
         one.IsNode ? node(one.Name) : service(one.Name),
         ` ${span(one.Seconds * 1000, Math.round)}`,
         one.Instances > 1 ? ` on one of ${one.Instances}` : "",
-        one.IsOut ? h("strong", { class: "critical" }, " and still") : "",
+        one.IsOut ? h("strong", { class: "critical" }, ", ongoing") : "",
       ]),
     ],
   ];
@@ -187,7 +187,7 @@ function keys(context, { Folder: folder, Keys: all, Count: total, What: what, Ch
   const who = author(context, accessor);
   return [
     total > 2
-      ? [`${count(total, "key")} in `, h("a", { href: place(folder) }, folder || "the first folder")]
+      ? [`${count(total, "key")} in `, h("a", { href: place(folder) }, folder || "the root folder")]
       : some(all, link),
     " ",
     h("strong", what),
@@ -204,7 +204,7 @@ function line(context, one) {
   const { dc } = context;
   if (one.About === "keys") return keys(context, one);
   if (one.About === "agent") {
-    return h("span.about", "This agent was away from ", at(one.Began), " to ", at(one.At));
+    return h("span.about", "This agent was down from ", at(one.Began), " to ", at(one.At));
   }
   const named = (all, total, what, screen) =>
     total > all.length || total > 5
@@ -216,8 +216,9 @@ function line(context, one) {
     services ? [services, nodes && [" on ", nodes]] : nodes,
     " ",
     happened(one),
-    one.WhileAway ? " while this agent was away" : "",
-    one.Text && one.About !== "versions" && [" ", h("span.output", { title: one.Text }, gist(one.Text))],
+    one.WhileAway ? " while this agent was down" : "",
+    one.Text &&
+      one.About !== "versions" && [" ", h("span.output", { title: one.Text }, summarizeOutput(one.Text))],
   ];
 }
 
@@ -226,13 +227,13 @@ function happened(one) {
   const strong = (text, kind = null) => h("strong", { class: kind }, text);
   if (one.About === "versions") return [`${one.From || "none"} → `, strong(one.To || "none")];
   if (one.Maintenance) {
-    return [strong(one.To === "critical" ? "in maintenance" : "maintenance over", "maintenance"), lasted];
+    return [strong(one.To === "critical" ? "in maintenance" : "maintenance ended", "maintenance"), lasted];
   }
   if (one.What !== "health") {
     return [strong(one.What.replace("node ", ""), one.What === "node failed" ? "critical" : null), lasted];
   }
   if (one.Count > Math.max(one.NodeCount, one.ServiceCount)) {
-    return [strong(`changed ${one.Count} times`, "warning"), lasted && `, out ${lasted.slice(6)}`];
+    return [strong(`changed ${one.Count} times`, "warning"), lasted && `, down ${lasted.slice(6)}`];
   }
   return [one.From && `${one.From} → `, strong(one.To, one.To), lasted];
 }

@@ -1,7 +1,7 @@
-// How a service was through the last hour.
+// A chart of a service's availability over the last hour.
 
 import { h } from "./dom.js";
-import { remembered } from "./list.js";
+import { memoize } from "./list.js";
 import { count } from "./parts.js";
 import { now } from "./times.js";
 
@@ -9,10 +9,10 @@ const MINUTES = 60;
 const MINUTE_MS = 60000;
 
 /**
- * How many instances were out in each of the last minutes, at worst: from those that are out now,
- * back through the changes. `instances` are `{node, id, isOut}`.
+ * Return the peak number of unavailable instances in each minute of the last hour, by replaying the
+ * changes backward from the current state. `instances` are `{node, id, isOut}`.
  */
-const worstByMinute = remembered((instances, changes, minuteNow) => {
+const worstByMinute = memoize((instances, changes, minuteNow) => {
   const name = (one) => `${one.node}/${one.id}`;
   const out = new Set(instances.filter((one) => one.isOut).map(name));
   const byNode = Map.groupBy(instances, (one) => one.node);
@@ -23,13 +23,15 @@ const worstByMinute = remembered((instances, changes, minuteNow) => {
     if (minute < MINUTES) worst[minute] = Math.max(worst[minute], out.size);
   };
   for (const one of changes) {
-    // What happens to a node happens to all instances there.
-    const those = one.ServiceID ? [`${one.Node}/${one.ServiceID}`] : (byNode.get(one.Node) ?? []).map(name);
+    // A node's change affects all of its instances.
+    const affected = one.ServiceID
+      ? [`${one.Node}/${one.ServiceID}`]
+      : (byNode.get(one.Node) ?? []).map(name);
     fill(Math.min(MINUTES, minuteNow - Math.floor(Date.parse(one.At) / MINUTE_MS)));
     if (["node failed", "registered"].includes(one.What) || one.To === "critical") {
-      those.forEach((each) => out.delete(each));
+      affected.forEach((each) => out.delete(each));
     } else if (one.What === "node returned" || one.From === "critical") {
-      those.forEach((each) => out.add(each));
+      affected.forEach((each) => out.add(each));
     }
     fill(minute);
   }
@@ -37,7 +39,7 @@ const worstByMinute = remembered((instances, changes, minuteNow) => {
   return worst.reverse();
 });
 
-/** As far as the agent has seen it: `overview` says from when on, and when it was away. */
+/** Render the chart. Minutes before the agent's history starts, or when it was down, are unknown. */
 export function lastHour(instances, changes, overview) {
   const minuteNow = Math.floor(now() / MINUTE_MS);
   const minuteOf = (instant) => MINUTES - 1 - minuteNow + Math.floor(Date.parse(instant) / MINUTE_MS);
@@ -46,7 +48,7 @@ export function lastHour(instances, changes, overview) {
   const isKnown = worst.map(
     (_, place) =>
       place >= minuteOf(overview.ChangesSince) &&
-      // A restart within a minute hides nothing.
+      // A restart that takes less than a minute leaves no gap.
       !away.some((one) => place > minuteOf(one.Began) && place < minuteOf(one.At)),
   );
   const seen = worst.filter((_, place) => isKnown[place]);
@@ -55,7 +57,7 @@ export function lastHour(instances, changes, overview) {
   const minutes = seen.filter(Boolean).length;
   const period =
     seen.length < MINUTES
-      ? `In the ${count(seen.length, "minute")} of the last hour that this agent has seen`
+      ? `In the ${count(seen.length, "minute")} of the last hour that this agent recorded`
       : "In the last hour";
   return h(
     "figure",
@@ -72,8 +74,8 @@ export function lastHour(instances, changes, overview) {
     h(
       "figcaption",
       most
-        ? `${period}, up to ${most} of ${count(total, "instance")} out, for ${minutes} min`
-        : `${period}, no instance was out`,
+        ? `${period}, up to ${most} of ${count(total, "instance")} down, for ${minutes} min`
+        : `${period}, no instance was down`,
     ),
   );
 }

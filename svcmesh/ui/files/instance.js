@@ -1,12 +1,12 @@
-// One instance of a service: whether DNS answers with it, and each check that has a say.
+// The page of one service instance: whether DNS includes it, and the checks that determine that.
 
 import { path } from "./api.js";
-import { deregistration, maintenance, tell } from "./actions.js";
+import { deregistration, maintenance, notify } from "./actions.js";
 import { h } from "./dom.js";
 import { decode } from "./names.js";
-import { at, calledAt, copyable, facts, heading, isMaintenance, lasting, some, state } from "./parts.js";
+import { at, addressOf, copyable, facts, heading, isMaintenance, lasting, some, state } from "./parts.js";
 import { move, to } from "./router.js";
-import { namesOf, standing } from "./service.js";
+import { namesOf, healthOf } from "./service.js";
 
 const things = ({ rest }) => {
   const [service, , node, id] = rest.map(decode);
@@ -19,7 +19,7 @@ export function sources(context) {
   const { node, id } = things(context);
   return {
     node: { at: path`/v1/internal/ui/node/${node}`, params: context.params, wait: true },
-    // An agent speaks of its own data center.
+    // The why endpoint covers only the agent's own datacenter.
     why: context.isHere && { at: path`/v1/agent/why/service/${id}`, or: null },
   };
 }
@@ -29,13 +29,13 @@ export function view(context, { node, why }) {
   const { service, id } = things(context);
   const record = node.Services.find((one) => one.ID === id);
   const up = [service, to(dc, "services", [service])];
-  if (!record) return heading(id, { up, about: `It is not registered on ${node.Node} any more.` });
+  if (!record) return heading(id, { up, about: `It is no longer registered on ${node.Node}.` });
   const known = why?.Instances.find((one) => one.Node === node.Node && one.ServiceID === id);
   const own = node.Checks.filter((one) => !one.ServiceID || one.ServiceID === id);
   const plain = new Map(own.map((one) => [one.CheckID, { ...one, Excludes: one.Status === "critical" }]));
   const checks = known?.Checks.map((one) => ({ ...plain.get(one.CheckID), ...one })) ?? [...plain.values()];
   const excluding = checks.filter((one) => one.Excludes);
-  const [status, reason] = standing(excluding.length ? excluding : checks);
+  const [status, reason] = healthOf(excluding.length ? excluding : checks);
   const host = h("a", { href: to(dc, "nodes", [node.Node]) }, node.Node);
   return [
     heading(id, {
@@ -44,7 +44,7 @@ export function view(context, { node, why }) {
         state(status),
         " On ",
         host,
-        excluding.length ? `. DNS leaves it out: ${reason}` : ". DNS answers with it",
+        excluding.length ? `. Excluded from DNS: ${reason}` : ". Included in DNS",
       ],
       actions: actions(context, checks),
     }),
@@ -52,28 +52,28 @@ export function view(context, { node, why }) {
     checkList(checks, why?.RemembersSince),
     h("h2", "Registration"),
     facts([
-      ["Address", copyable(calledAt(node, record))],
-      ["Found as", namesOf(service, record.Tags ?? [], dc, about).map((one) => [copyable(one), " "])],
+      ["Address", copyable(addressOf(node, record))],
+      ["DNS names", namesOf(service, record.Tags ?? [], dc, about).map((one) => [copyable(one), " "])],
       [
         "Tags",
         some(record.Tags ?? [], (tag) => h("a", { href: `${up[1]}?filter=${encodeURIComponent(tag)}` }, tag)),
       ],
       [
         "Queries",
-        // Agents of an earlier release do not say.
+        // Older agents omit this field.
         some(known?.Queries ?? [], (one) => h("a", { href: to(dc, "queries", [one.ID]) }, one.Name)),
       ],
-      ["Weights", `${record.Weights.Passing}, while it warns ${record.Weights.Warning}`],
+      ["Weights", `${record.Weights.Passing} if passing, ${record.Weights.Warning} if warning`],
       ...Object.entries(record.Meta ?? {}),
     ]),
   ];
 }
 
-/** How a check comes to know: its kind, how often, and how long it may take. */
+/** Describe a check's type, interval and timeout. */
 function how({ Type: type, Interval: interval, Timeout: timeout }) {
   if (!type || type === "maintenance") return "";
-  if (type === "ttl") return ` the service reports, at least every ${interval}`;
-  return ` ${type}${interval ? `, every ${interval}, for at most ${timeout}` : ""}`;
+  if (type === "ttl") return ` TTL ${interval}`;
+  return ` ${type}${interval ? `, every ${interval}, timeout ${timeout}` : ""}`;
 }
 
 export function checkList(checks, remembersSince) {
@@ -92,12 +92,12 @@ export function checkList(checks, remembersSince) {
             ? h(
                 "ol.history",
                 one.History.map((step) =>
-                  h("li", at(step.At), ` ${step.From || "new"} → ${step.To || "gone"}`),
+                  h("li", at(step.At), ` ${step.From || "new"} → ${step.To || "removed"}`),
                 ),
               )
             : null,
         ),
-        // Of what has always passed nobody remembers when it began.
+        // A check that has always passed has no recorded start time.
         lasting(one.Since, one.Status !== "passing" && remembersSince),
       ),
     ),
@@ -114,7 +114,7 @@ function actions(context, checks) {
     }),
     deregistration(context, node, id, () => {
       move(to(context.dc, "services", [service]));
-      tell(`${id} on ${node} deregistered.`);
+      notify(`${id} on ${node} deregistered.`);
     }),
   ];
 }

@@ -1,19 +1,19 @@
-// One key: its value, its earlier ones, and a save that overwrites nobody's.
+// The page of one KV entry: its value and history. Saves use check-and-set.
 
 import { ApiError, get, path, put, remove } from "./api.js";
-import { act, tell } from "./actions.js";
+import { act, notify } from "./actions.js";
 import { changed, locked } from "./authors.js";
 import { diff } from "./diff.js";
 import { h } from "./dom.js";
-import { draftAt, keep } from "./drafts.js";
+import { draftAt, saveDraft } from "./drafts.js";
 import { form } from "./form.js";
 import { folderOf, keyPlace, trailTo } from "./keys.js";
 import { decode } from "./names.js";
 import { count, failure, heading } from "./parts.js";
 import { move, to } from "./router.js";
-import { bytesOf, download, putBack } from "./tree.js";
+import { bytesOf, download, restoreEntries } from "./tree.js";
 
-/** What is being written here; `base` is the index of what it began with. */
+/** The unsaved edit. `base` is the ModifyIndex that it started from. */
 let draft = {};
 let place = "";
 
@@ -39,7 +39,7 @@ export function sources(context) {
   };
 }
 
-/** The text of a value; null if it is none. */
+/** Decode a base64 value as text, or return null if it is binary. */
 function textOf(value) {
   try {
     const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytesOf(value));
@@ -58,7 +58,7 @@ function jsonProblem(text) {
   }
 }
 
-/** JSON over several lines. Only the space changes: a parser would round long numbers. */
+/** Pretty-print JSON by changing only whitespace, because parsing would round large numbers. */
 function indented(text) {
   const tokens = text.match(/"(?:\\.|[^"\\])*"|[[\]{},:]|[^\s"[\]{},:]+/g);
   let depth = 0;
@@ -92,14 +92,14 @@ export function view(context, { entries = [], history = [] }) {
   }
   if (!entry) {
     return [
-      heading(nameOf(key), { trail, about: "This key does not exist, or not any more." }),
-      earlier(context, key, null, history),
+      heading(nameOf(key), { trail, about: "This key does not exist." }),
+      revisionList(context, key, null, history),
     ];
   }
   const text = textOf(entry.Value);
   const isClean = draft.text === undefined || draft.text === draft.original;
   if (isClean) Object.assign(draft, { text, original: text });
-  // What is there is what we began with, or have just saved: there is no conflict.
+  // There is no conflict if the stored value is the one that the edit started from, or has just saved.
   if (text === draft.original) draft.base = entry.ModifyIndex;
   const bytes = bytesOf(entry.Value);
   return [
@@ -115,8 +115,8 @@ export function view(context, { entries = [], history = [] }) {
       ],
       actions: [
         h("button", { onclick: () => download(nameOf(key), bytes) }, "Download"),
-        h("button", { disabled: isReadOnly, onclick: () => replace(context, entry) }, "Replace by a file"),
-        h("button", { disabled: isReadOnly, onclick: () => erase(context, entry) }, "Delete"),
+        h("button", { disabled: isReadOnly, onclick: () => replace(context, entry) }, "Replace with file"),
+        h("button", { disabled: isReadOnly, onclick: () => confirmDelete(context, entry) }, "Delete"),
       ],
     }),
     h(
@@ -125,10 +125,10 @@ export function view(context, { entries = [], history = [] }) {
         "div",
         hasConflict(entry) ? conflict(context, entry, text) : null,
         text === null
-          ? h("p.well", `The value is no text, but ${count(bytes.length, "byte")}.`)
+          ? h("p.well", `The value is binary (${count(bytes.length, "byte")}).`)
           : editor(context, entry, text),
       ),
-      earlier(context, key, entry, history),
+      revisionList(context, key, entry, history),
     ),
   ];
 }
@@ -139,25 +139,25 @@ const NAME = {
   title: "Name, with / between folders",
   required: true,
   at: "name",
-  as: { read: (name) => name, write: (text) => text }, // with spaces around it, if somebody wants them
+  as: { read: (name) => name, write: (text) => text }, // Do not trim: spaces are valid in keys.
 };
 
-/** Change what is being written, and keep it. */
+/** Apply `changes` to the draft and store it. */
 function rewrite({ redraw }, changes) {
-  Object.assign(draft, { isSaved: false, isHeld: false, trouble: null }, changes);
+  Object.assign(draft, { isSaved: false, isHeld: false, lastError: null }, changes);
   const { text, original, base, name } = draft;
-  keep(place, text === original ? null : { text, original, base, name });
+  saveDraft(place, text === original ? null : { text, original, base, name });
   redraw();
 }
 
-/** Go back to what is saved; what was written is there again on request. */
+/** Revert to the saved value, and offer to undo that. */
 function discard(context, changes) {
   const [before, here] = [draft.text, place];
   rewrite(context, changes);
-  tell("What you wrote is discarded.", async () => {
+  notify("Your changes were discarded.", async () => {
     if (here !== place) throw new Error("Open the key again first");
     rewrite(context, { text: before });
-    return "It is there again, and not saved.";
+    return "Your changes are restored, but not saved.";
   });
 }
 
@@ -166,12 +166,12 @@ function conflict(context, entry, text) {
   return h(
     "div.note",
     { role: "alert" },
-    h("p", "Somebody has saved this key since you began. From theirs to yours:"),
+    h("p", "This key changed while you were editing. Your version differs as follows:"),
     diff(text ?? "", draft.text),
     h(
       "div.actions",
-      h("button", { onclick: () => discard(context, { ...theirs, text }) }, "Take theirs"),
-      h("button", { onclick: () => rewrite(context, theirs) }, "Go on with mine"),
+      h("button", { onclick: () => discard(context, { ...theirs, text }) }, "Use theirs"),
+      h("button", { onclick: () => rewrite(context, theirs) }, "Keep mine"),
     ),
   );
 }
@@ -180,7 +180,8 @@ function editor(context, entry, text) {
   const { redraw, isReadOnly } = context;
   const problem = looksLikeJson(draft.text) || isJson(text) ? jsonProblem(draft.text) : undefined;
   const isChanged = draft.text !== text || !entry;
-  // Programs would read it at once. What was no JSON before, such as a template, is nobody's mistake.
+  // Applications would read broken JSON immediately. A value that was not JSON before, such as a
+  // template, is exempt.
   const isBroken = Boolean(problem) && isChanged && (!entry || isJson(text));
   const stays = isReadOnly || !isChanged || hasConflict(entry);
   const saveAnyway = ({ target }) => target.form.reportValidity() && save(context, entry);
@@ -189,7 +190,7 @@ function editor(context, entry, text) {
     {
       onsubmit: (event) => {
         event.preventDefault();
-        // By the keyboard, without the button that says so.
+        // The keyboard shortcut must not bypass the "Save broken JSON" button.
         if (isBroken) rewrite(context, { isHeld: true });
         else if (!stays) save(context, entry);
       },
@@ -206,7 +207,7 @@ function editor(context, entry, text) {
         if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) event.target.form.requestSubmit();
       },
     }),
-    draft.trouble && !hasConflict(entry) ? failure(draft.trouble) : null,
+    draft.lastError && !hasConflict(entry) ? failure(draft.lastError) : null,
     h(
       "div.below",
       h(
@@ -215,7 +216,7 @@ function editor(context, entry, text) {
         draft.isSaved && !isChanged ? "Saved. " : "",
         isChanged && entry && !draft.isHeld ? "Not saved yet. " : "",
         problem === undefined ? "" : problem === null ? "✓ Valid JSON" : `✕ Not valid JSON: ${problem}`,
-        isBroken && entry ? ". What is saved is valid." : "",
+        isBroken && entry ? ". The saved value is valid." : "",
       ),
       problem === null
         ? h(
@@ -225,7 +226,7 @@ function editor(context, entry, text) {
           )
         : null,
       entry && isChanged && !hasConflict(entry)
-        ? h("button", { type: "button", onclick: () => discard(context, { text }) }, "Back to what is saved")
+        ? h("button", { type: "button", onclick: () => discard(context, { text }) }, "Discard changes")
         : null,
       isBroken
         ? h(
@@ -241,10 +242,10 @@ function editor(context, entry, text) {
 async function save(context, entry) {
   const { dc, params, redraw } = context;
   const [mine, here] = [draft, place];
-  if (mine.isSaving) return; // a second click would be refused for what the first has written
+  if (mine.isSaving) return; // A second click would conflict with the first one's write.
   mine.isSaving = true;
   const key = entry?.Key ?? mine.name;
-  // A text field has no other line ends than these.
+  // A textarea normalizes line endings to LF, so restore CRLF if the original had it.
   const written = mine.text;
   const sent = mine.original?.includes("\r\n") ? written.replace(/\r?\n/g, "\r\n") : written;
   try {
@@ -254,19 +255,19 @@ async function save(context, entry) {
       throw new ApiError(
         409,
         entry
-          ? "Somebody else has just saved this key. Nothing was written."
-          : "There is such a key already. Nothing was written.",
+          ? "Another client just changed this key. Nothing was written."
+          : "This key already exists. Nothing was written.",
       );
     }
     if (mine.text === written) mine.text = sent;
-    Object.assign(mine, { original: sent, trouble: null, isSaved: true });
-    keep(here, null);
+    Object.assign(mine, { original: sent, lastError: null, isSaved: true });
+    saveDraft(here, null);
     if (!entry) {
       Object.assign(mine, { name: undefined, text: undefined });
       move(keyPlace(dc, key, "edit"));
     }
   } catch (error) {
-    mine.trouble = error;
+    mine.lastError = error;
   }
   mine.isSaving = false;
   redraw();
@@ -275,55 +276,55 @@ async function save(context, entry) {
 async function putBytes({ params }, entry, bytes) {
   const how = { ...params, cas: entry.ModifyIndex ?? 0, flags: entry.Flags };
   if (!(await put(path`/v1/kv/${entry.Key}`, how, bytes))) {
-    throw new ApiError(409, "Somebody else has just saved this key. Nothing was written.");
+    throw new ApiError(409, "Another client just changed this key. Nothing was written.");
   }
 }
 
 function replace(context, entry) {
   act({
     verb: "Replace",
-    text: `${entry.Key} gets what is in the file. Its present value stays among the earlier ones.`,
+    text: `${entry.Key} will be set to the file's content. The current value stays in its history.`,
     fields: { file: { title: "File", type: "file", required: true } },
     run: async ({ file }) => putBytes(context, entry, new Uint8Array(await file.arrayBuffer())),
   });
 }
 
-function erase(context, entry) {
+function confirmDelete(context, entry) {
   const { dc, params } = context;
   act({
     verb: "Delete",
-    text: `${entry.Key} is deleted, unless somebody changes it before.`,
+    text: `${entry.Key} will be deleted, unless it has changed in the meantime.`,
     run: async () => {
       if (!(await remove(path`/v1/kv/${entry.Key}`, { ...params, cas: entry.ModifyIndex }))) {
-        throw new ApiError(409, "Somebody else has just saved this key. It is still there.");
+        throw new ApiError(409, "Another client just changed this key. It was not deleted.");
       }
     },
     then: () => {
       move(keyPlace(dc, folderOf(entry.Key)));
-      tell(`${entry.Key} deleted.`, () => putBack(context, [entry]));
+      notify(`${entry.Key} deleted.`, () => restoreEntries(context, [entry]));
     },
   });
 }
 
-/** A value as it is compared: JSON by its lines. */
+/** Pretty-print JSON values so that they can be compared line by line. */
 const lined = (text) => (isJson(text) ? indented(text) : text);
 
-/** What was changed by a revision, `before` being the one before it, if that is known. */
+/** Render what a revision changed. `before` is the previous revision, if known. */
 function difference(one, before) {
   if (one.Deleted) return h("p", "Deleted");
   const text = textOf(one.Value);
   const size = count(bytesOf(one.Value).length, "byte");
   if (!before) return h("p.about", one.CreateIndex === one.Index ? `New, ${size}` : size);
   if (before.Deleted) return h("p.about", `New, ${size}`);
-  if (before.Value === one.Value) return h("p.about", "The same value");
+  if (before.Value === one.Value) return h("p.about", "Value unchanged");
   const old = textOf(before.Value);
   return text === null || old === null ? h("p.about", size) : diff(lined(old), lined(text), 0);
 }
 
-/** What the servers remember of a key, the latest first. */
-function earlier(context, key, entry, history) {
+/** Render the key's revisions that the servers have retained, newest first. */
+function revisionList(context, key, entry, history) {
   const { isReadOnly } = context;
-  const take = (one) => async () => {
+  const restore = (one) => async () => {
     const text = textOf(one.Value);
     if (entry && text !== null && textOf(entry.Value) !== null) {
       rewrite(context, { text });
@@ -333,7 +334,7 @@ function earlier(context, key, entry, history) {
     try {
       await putBytes(context, entry ?? { Key: key, Flags: one.Flags }, bytesOf(one.Value));
     } catch (error) {
-      tell(error.message);
+      notify(error.message);
     }
   };
   return h(
@@ -349,15 +350,15 @@ function earlier(context, key, entry, history) {
               h(
                 "p",
                 h("strong", changed(context, one) ?? `Revision ${one.Index}`),
-                !number && entry && " in force",
+                !number && entry && " (current)",
               ),
               difference(one, history[number + 1]),
               one.Deleted || (!number && entry)
                 ? null
-                : h("button", { disabled: isReadOnly, onclick: take(one) }, "Take this one"),
+                : h("button", { disabled: isReadOnly, onclick: restore(one) }, "Use this value"),
             ),
           ),
         )
-      : h("p.about", "None are remembered."),
+      : h("p.about", "None recorded."),
   );
 }

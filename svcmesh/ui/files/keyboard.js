@@ -1,11 +1,11 @@
-// What keys do: `/` searches, arrows walk through lists, Escape goes back.
+// Keyboard shortcuts: `/` searches, the arrow keys move through lists, and Escape goes back.
 
 import { move } from "./router.js";
 
-/** The path where something was written and not sent: Escape does not lead away from there. */
+/** The path of a page with unsubmitted input. Escape does not navigate away from it. */
 let writtenAt = "";
 
-/** Act on keys from now on; `find()` opens the search. */
+/** Install the keyboard handlers. `find()` opens the search dialog. */
 export function follow(find) {
   document.addEventListener("keydown", (event) => onKey(event, find));
   document.addEventListener("input", onWrite);
@@ -24,12 +24,12 @@ function onKey(event, find) {
   const dialog = document.querySelector("dialog[open]");
   if (key === "ArrowDown" || key === "ArrowUp") {
     if (isTyping) return;
-    const next = neighbour(dialog ?? document.getElementById("main"), key === "ArrowDown" ? 1 : -1);
+    const next = neighbor(dialog ?? document.getElementById("main"), key === "ArrowDown" ? 1 : -1);
     if (!next) return;
     event.preventDefault();
     next.focus();
   } else if (key === "Enter" && event.repeat && target.matches("button")) {
-    event.preventDefault(); // a key held down does not answer the question that it has asked
+    event.preventDefault(); // A held key must not confirm the dialog that it just opened.
   } else if (dialog) {
     return;
   } else if (key === "Escape" && target.closest("details.dc[open]")) {
@@ -40,7 +40,7 @@ function onKey(event, find) {
     event.preventDefault();
     find();
   } else if (key === "Escape" && (isTyping || isFilter)) {
-    // Out of the field; but the browser empties a filter first.
+    // Leave the field, but let the browser clear a nonempty filter first.
     if (isTyping || !target.value) document.getElementById("main").focus();
   } else if (key === "Escape" && writtenAt !== location.pathname) {
     const up = document.querySelector("a.up");
@@ -48,8 +48,8 @@ function onKey(event, find) {
   }
 }
 
-/** What the arrows lead to: links of lists, and the filter above them. */
-function neighbour(around, step) {
+/** Return the next or previous target of the arrow keys: a link in a list, or the filter field. */
+function neighbor(around, step) {
   const stops = [...around.querySelectorAll("[type=search], .rows a, .problems a, .changes a")];
   const place = stops.indexOf(document.activeElement);
   return stops[(place < 0 ? stops.findIndex((one) => one.href) - 1 : place) + step];

@@ -1,20 +1,20 @@
-// Long lists: of thousands of rows only those are drawn that are seen.
+// Sorting, filtering and virtual scrolling: long lists render only their visible rows.
 
 import { h } from "./dom.js";
 
-/** A shorter list is there as a whole, for the browser's own search. */
-const WHOLE_MAX = 60;
-const SPARE = 10;
+/** Lists up to this length are rendered in full, so that the browser's find command works. */
+const FULL_RENDER_MAX = 60;
+const OVERSCAN_ROWS = 10;
 
-/** A list of links; `row(item)` gives `{key, href, cells}`. All rows are equally high. */
+/** Render a list of links. `row(item)` returns `{key, href, cells}`. All rows have the same height. */
 export function list(items, label, row) {
   let [from, until, height] = [0, items.length, 0];
-  if (items.length > WHOLE_MAX) {
+  if (items.length > FULL_RENDER_MAX) {
     const node = document.querySelector(".rows");
     height = node?.firstElementChild?.offsetHeight || 41;
     const above = node ? -node.getBoundingClientRect().top : 0;
-    from = Math.min(Math.max(0, Math.floor(above / height) - SPARE), items.length - 1);
-    until = Math.min(items.length, from + Math.ceil(innerHeight / height) + 2 * SPARE);
+    from = Math.min(Math.max(0, Math.floor(above / height) - OVERSCAN_ROWS), items.length - 1);
+    until = Math.min(items.length, from + Math.ceil(innerHeight / height) + 2 * OVERSCAN_ROWS);
   }
   const css = {
     "padding-top": `${from * height}px`,
@@ -34,8 +34,8 @@ export function list(items, label, row) {
   );
 }
 
-/** A function that works only when it is given something else than the last time. */
-export function remembered(work) {
+/** Wrap `work` so that it runs again only when its arguments differ from the last call's. */
+export function memoize(work) {
   let [given, result] = [[], undefined];
   return (...now) => {
     if (now.length !== given.length || now.some((one, place) => one !== given[place])) {
@@ -46,7 +46,7 @@ export function remembered(work) {
   };
 }
 
-/** Compares as people sort: n2 before n10. Ten times as quick as `localeCompare`. */
+/** Compare in natural order (n2 before n10). Ten times as fast as `localeCompare`. */
 export function byText(one, other) {
   collator ??= new Intl.Collator(undefined, { numeric: true });
   return collator.compare(one, other);
@@ -54,18 +54,17 @@ export function byText(one, other) {
 
 let collator = null;
 
-/** Sorts items as a query says, and chooses those whose `text` has every word of its filter. */
+/** Return a function that sorts items and keeps those whose `text` has every word of the filter. */
 export function chooser(orders, text) {
-  // In order first, which letters in the filter do not change.
-  const sorted = remembered((items, order) =>
+  // Sort first, so that typing in the filter does not sort again.
+  const sorted = memoize((items, order) =>
     items.toSorted(order).map((item) => ({ item, text: text(item).toLowerCase() })),
   );
-  const chosen = remembered((items, filter, order) => {
+  const chosen = memoize((items, filter, order) => {
     const words = filter.toLowerCase().split(/\s+/).filter(Boolean);
     return sorted(items, order)
       .filter((one) => words.every((word) => one.text.includes(word)))
       .map((one) => one.item);
   });
-  return (items, { filter = "", sort = "" }) =>
-    chosen(items, filter, (orders[sort] ?? orders[""])[1]);
+  return (items, { filter = "", sort = "" }) => chosen(items, filter, (orders[sort] ?? orders[""])[1]);
 }

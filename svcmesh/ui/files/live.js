@@ -1,74 +1,73 @@
-// Keeps what a screen shows up to date: one waiting query for a tab, and none while it is hidden.
+// Keeps a page's data up to date, with one blocking query per tab and none while the tab is hidden.
 
 import { ApiError, get } from "./api.js";
 
 const WAIT = "60s";
-/** Between two answers: a change shows within a second, however many there are. */
+/** The pause between queries. A change appears within a second, regardless of the change rate. */
 const PACE_MS = 700;
 const PACE_MS_MAX = 10000;
-/** A long answer takes the agent some work: after each we pause, longer by a second for a megabyte. */
-const LETTERS_PER_MS = 1000;
-/** An agent that ends lets everybody go at once. */
+/** Large responses are expensive for the agent, so pause an extra second per megabyte. */
+const CHARS_PER_MS = 1000;
+/** The pause after an unchanged response. A stopping agent returns all blocking queries immediately. */
 const SAME_MS = 200;
 const RETRY_MS = [500, 1000, 2000, 5000];
-/** Who waits longer for a leader is shown meanwhile what the servers have known last. */
+/** After this long without a response, show stale data if the servers have no leader. */
 const LATE_MS = 700;
 
 /**
- * Ask for all of `sources`, and again whenever the one that says `wait` has changed, until `signal`
- * ends it. `sources` is an object of `{at, params, wait, or}`, where `or` stands in for what is
- * refused, or false for what is not to be asked for here.
+ * Fetch all `sources`, and again whenever the one with `wait` changes, until `signal` is aborted. Each
+ * source is `{at, params, wait, or}`, or false to skip it. `or` is the fallback for an HTTP error.
  *
- * `onNews(values, known)` is told of the answers by name; while no server leads, these are what one of
- * them has known last, and `known` says which, and when. `onTrouble(error)`: there are none.
+ * `onUpdate(values, known)` receives the responses by name. Without a leader the values are stale, and
+ * `known` has the server and time that they are from. `onError(error)` is called if there is no data.
  */
-export async function follow(sources, signal, onNews, onTrouble) {
+export async function follow(sources, signal, onUpdate, onError) {
   const names = Object.keys(sources).filter((name) => sources[name]);
   const waited = names.find((name) => sources[name].wait);
   const values = {};
   let index = null;
-  let letters = 0;
+  let chars = 0;
   let failures = 0;
   let isFresh = false;
   let ending = endOrHidden(signal);
 
-  async function ask(name, ending, more) {
+  async function fetchSource(name, ending, more) {
     const { at, params, or } = sources[name];
     try {
       return await get(at, { ...params, ...more }, ending);
     } catch (error) {
-      // Of what is waited for, only that there is nothing is an answer.
+      // For the blocking source, only a 404 uses the fallback.
       const isAnswer = error.status === 404 || (error.status && name !== waited);
       if (or === undefined || !isAnswer) throw error;
-      return { value: or, index: error.index, letters: 0 };
+      return { value: or, index: error.index, chars: 0 };
     }
   }
 
-  async function take(name, ending, more) {
-    const found = await ask(name, ending, more);
+  async function fetchAndStore(name, ending, more) {
+    const found = await fetchSource(name, ending, more);
     values[name] = found.value;
-    letters += found.letters;
+    chars += found.chars;
     return name === waited ? found.index : null;
   }
 
-  /** Tell what is known without a leader; whether anything is. */
-  async function recall() {
+  /** Report stale data if there is no leader. Return whether any was reported. */
+  async function reportStale() {
     try {
-      const found = await Promise.all(names.map((name) => ask(name, signal, { stale: true })));
+      const found = await Promise.all(names.map((name) => fetchSource(name, signal, { stale: true })));
       const known = found.find((one) => one.known)?.known;
       if (!known || isFresh || signal.aborted) return false;
-      onNews(Object.fromEntries(names.map((name, place) => [name, found[place].value])), known);
+      onUpdate(Object.fromEntries(names.map((name, place) => [name, found[place].value])), known);
       return true;
     } catch {
       return false;
     }
   }
 
-  async function askAll(ending) {
+  async function fetchAll(ending) {
     isFresh = false;
-    const late = setTimeout(recall, LATE_MS);
+    const late = setTimeout(reportStale, LATE_MS);
     try {
-      const found = await Promise.all(names.map((name) => take(name, ending)));
+      const found = await Promise.all(names.map((name) => fetchAndStore(name, ending)));
       return found.find((one) => one) ?? null;
     } finally {
       clearTimeout(late);
@@ -76,34 +75,34 @@ export async function follow(sources, signal, onNews, onTrouble) {
   }
 
   while (!signal.aborted) {
-    if (document.hidden) await untilSeen(signal);
+    if (document.hidden) await untilVisible(signal);
     if (ending.aborted) ending = endOrHidden(signal);
     try {
       if (index === null) {
-        index = await askAll(ending);
+        index = await fetchAll(ending);
       } else {
-        const next = await take(waited, ending, { index, wait: WAIT });
+        const next = await fetchAndStore(waited, ending, { index, wait: WAIT });
         if (next === index) {
           await pause(SAME_MS);
           continue;
         }
         index = next;
-        await Promise.all(names.filter((name) => name !== waited).map((name) => take(name, ending)));
+        await Promise.all(names.filter((name) => name !== waited).map((name) => fetchAndStore(name, ending)));
       }
       failures = 0;
       isFresh = true;
-      onNews(values);
+      onUpdate(values);
       if (index === null) return;
-      await pause(Math.min(PACE_MS + letters / LETTERS_PER_MS, PACE_MS_MAX));
-      letters = 0;
+      await pause(Math.min(PACE_MS + chars / CHARS_PER_MS, PACE_MS_MAX));
+      chars = 0;
     } catch (error) {
       if (signal.aborted) return;
       index = null;
       if (ending.aborted) continue;
       if (!(error instanceof ApiError)) throw error;
       isFresh = false;
-      if (error.status < 500 || !(await recall())) onTrouble(error);
-      if (error.status >= 400 && error.status < 500) return; // it will say the same again
+      if (error.status < 500 || !(await reportStale())) onError(error);
+      if (error.status >= 400 && error.status < 500) return; // A retry would fail the same way.
       await pause(RETRY_MS[Math.min(failures++, RETRY_MS.length - 1)]);
     }
   }
@@ -117,7 +116,7 @@ function endOrHidden(signal) {
   return ending.signal;
 }
 
-function untilSeen(signal) {
+function untilVisible(signal) {
   return new Promise((resolve) => {
     document.addEventListener("visibilitychange", resolve, { once: true, signal });
     signal.addEventListener("abort", resolve, { once: true });

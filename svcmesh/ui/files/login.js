@@ -1,4 +1,4 @@
-// Who uses this tab: nobody known, or who has a token, given by hand or by a login.
+// This tab's identity: anonymous, a token entered manually, or a token from a JWT login.
 
 import { get, put, token } from "./api.js";
 import { act } from "./actions.js";
@@ -6,19 +6,19 @@ import { h } from "./dom.js";
 import { since } from "./parts.js";
 import { to } from "./router.js";
 
-/** What people call a token: its description, and of a login whose it was. */
-export function called({ Description: text, AccessorID: accessor }) {
+/** Return a token's display name: the user for a login token, otherwise its description. */
+export function displayName({ Description: text, AccessorID: accessor }) {
   const [, meta] = /^token created via login: (.*)$/.exec(text ?? "") ?? [];
   try {
     if (meta) return Object.values(JSON.parse(meta)).join(", ");
   } catch {
-    // Somebody else has written it.
+    // The description only resembles that of a login token.
   }
   return text || `token ${accessor.slice(0, 8)}`;
 }
 
-/** The token of this tab, null without one; one that nobody knows any more has an `error`. */
-export async function learnWho() {
+/** Fetch this tab's token. Return null if there is none, or `{error}` if it cannot be resolved. */
+export async function fetchIdentity() {
   if (!token.get()) return null;
   try {
     return (await get("/v1/acl/token/self")).value;
@@ -27,30 +27,30 @@ export async function learnWho() {
   }
 }
 
-/** For the top of the page. */
-export function whoIsIt({ dc, who, hasAccess }) {
+/** Render the identity link in the header. */
+export function identityLink({ dc, who, hasAccess }) {
   if (!who || !hasAccess) return null;
-  return h("a.who", { href: to(dc, "acls") }, who.error ? "Unknown token" : called(who));
+  return h("a.who", { href: to(dc, "acls") }, who.error ? "Unknown token" : displayName(who));
 }
 
-/** Who it is, and the way in or out. */
+/** Render the current identity with a logout button, or a login button. */
 export function entry({ about: { who } }) {
   if (who && !who.error) {
     return h(
       "p.line",
       "You are ",
-      h("strong", called(who)),
-      who.ExpirationTime ? ["whose login ends ", since(who.ExpirationTime)] : null,
+      h("strong", displayName(who)),
+      who.ExpirationTime ? ["login expires ", since(who.ExpirationTime)] : null,
       h("button", { onclick: () => logOut(who) }, "Log out"),
     );
   }
   return h("p.line", h("button", { onclick: logIn }, "Log in with a JWT"));
 }
 
-export function giveToken() {
+export function promptForToken() {
   act({
     verb: "Use token",
-    text: "This tab sends it with all that it asks, and forgets it when it is closed.",
+    text: "This tab sends the token with every request, and discards it when closed.",
     fields: { secret: { title: "Token", type: "password" } },
     run: ({ secret }) => {
       token.set(secret.trim());
@@ -59,12 +59,12 @@ export function giveToken() {
   });
 }
 
-/** How a JWT calls its owner. That is for people to read: rights come from what servers find in it. */
+/** Return the user name in a JWT. It is unverified and only for display; servers grant permissions. */
 function ownerOf(jwt) {
   try {
     const bytes = atob(jwt.split(".")[1].replaceAll("-", "+").replaceAll("_", "/"));
-    const letters = Uint8Array.from(bytes, (letter) => letter.charCodeAt(0));
-    const claims = JSON.parse(new TextDecoder().decode(letters));
+    const chars = Uint8Array.from(bytes, (letter) => letter.charCodeAt(0));
+    const claims = JSON.parse(new TextDecoder().decode(chars));
     return claims.name ?? claims.preferred_username ?? claims.email ?? claims.sub;
   } catch {
     return undefined;
@@ -76,22 +76,22 @@ const METHOD = "login-method";
 export function logIn() {
   act({
     verb: "Log in",
-    text: "A JWT of your identity provider is traded for a token, which this tab uses until it is closed.",
+    text: "A JWT from your identity provider is exchanged for a token, which this tab uses until it is closed.",
     fields: {
       method: { title: "Auth method", required: true, value: localStorage.getItem(METHOD) ?? "" },
       jwt: { title: "JWT", type: "password", required: true },
     },
     run: async ({ method, jwt }) => {
-      const [name, shown] = [method.trim(), jwt.trim()];
-      const owner = ownerOf(shown);
+      const [name, bearerToken] = [method.trim(), jwt.trim()];
+      const owner = ownerOf(bearerToken);
       const Meta = owner ? { user: String(owner) } : {};
-      const body = { AuthMethod: name, BearerToken: shown, Meta };
-      const made = await put("/v1/acl/login", {}, body, "POST", "").catch((error) => {
+      const body = { AuthMethod: name, BearerToken: bearerToken, Meta };
+      const issued = await put("/v1/acl/login", {}, body, "POST", "").catch((error) => {
         if (error.message !== "ACL not found") throw error;
         throw new Error(`There is no auth method ${name}.`);
       });
       localStorage.setItem(METHOD, name);
-      token.set(made.SecretID);
+      token.set(issued.SecretID);
       location.reload();
     },
   });
@@ -102,10 +102,10 @@ function logOut(who) {
   act({
     verb: "Log out",
     isHarmless: true,
-    text: `${isLogin ? "The token of this login ends." : "This tab forgets the token, which stays valid."} Text that was not saved is forgotten too.`,
+    text: `${isLogin ? "The login token will be deleted." : "This tab will stop using the token, which stays valid."} Unsaved edits will be lost.`,
     run: async () => {
       if (isLogin) await put("/v1/acl/logout", {}, undefined, "POST");
-      // Who comes next is to find nothing here.
+      // Leave nothing behind for the next user.
       sessionStorage.clear();
       location.assign("/ui/");
     },

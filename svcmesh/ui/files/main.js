@@ -1,4 +1,4 @@
-// The shell around all screens: where we are, and what is drawn.
+// The application shell: routing, the header, and rendering of the current page.
 
 import { get, token } from "./api.js";
 import { datacenters } from "./chooser.js";
@@ -9,11 +9,11 @@ import { failure, heading, at as when } from "./parts.js";
 import { complete, follow as followPlace, place, to } from "./router.js";
 import { exact } from "./times.js";
 
-/** Keys, as Consul's page has them: a folder ends in a slash, a key in `/edit`. */
+/** KV URLs follow Consul's UI: a folder ends in a slash, and a key in `/edit`. */
 const ofKeys = (rest) =>
   ["edit", "create"].includes(rest.at(-1)) ? import("./key.js") : import("./keys.js");
 
-/** By their place in the address: the title, and the module for what follows that. */
+/** Pages by URL segment: the title, and a function that loads the module for the rest of the path. */
 const SCREENS = {
   now: ["Now", (rest) => (rest[0] ? import("./history.js") : import("./now.js"))],
   services: [
@@ -27,7 +27,7 @@ const SCREENS = {
   kv: ["Keys", ofKeys],
   sessions: ["Locks", () => import("./sessions.js")],
   queries: ["Queries", (rest) => (rest[0] ? import("./query.js") : import("./queries.js"))],
-  datacenters: ["Data centers", () => import("./datacenters.js")],
+  datacenters: ["Datacenters", () => import("./datacenters.js")],
   acls: [
     "Access",
     (rest) => {
@@ -37,16 +37,17 @@ const SCREENS = {
   ],
 };
 
-/** Not among the links above all screens: the choice of a data center leads there. */
-const BESIDE = "datacenters";
+/** This page is linked from the datacenter selector instead of the navigation bar. */
+const UNLISTED = "datacenters";
 
+/** How long the previous page stays visible before a loading message replaces it. */
 const LATE_MS = 100;
-/** Until then the former screen stays, and afterwards the new one says who is waited for. */
+/** The delay before the other pages' modules are preloaded. */
 const SOON_MS = 500;
-/** Refreshes "4 min ago", and how data centers do. */
+/** How often relative times and datacenter health are refreshed. */
 const CLOCK_MS = 10000;
 
-/** What this agent says of itself. */
+/** Information about the agent that serves the UI. */
 const about = {
   dc: "",
   datacenters: [],
@@ -56,16 +57,16 @@ const about = {
   hasAccess: null,
   who: null,
 };
-/** Who uses this tab; loaded only where there is access control. */
-let whoIsIt = null;
-/** What is on the screen: its module, where it is, what was last known, what ends its questions. */
+/** Renders the identity link. It is loaded only if ACLs are enabled. */
+let identityLink = null;
+/** The current page: its module, route, latest data, and the controller that aborts its requests. */
 let current = { ending: new AbortController() };
 
 function shell() {
   const { screen } = current.at;
   const dc = current.at.dc || about.dc;
   const links = Object.entries(SCREENS)
-    .filter(([name]) => name !== BESIDE)
+    .filter(([name]) => name !== UNLISTED)
     .map(([name, [title]]) =>
       h(
         "a",
@@ -79,13 +80,13 @@ function shell() {
   return [
     h("a.brand", { href: "/ui/" }, "svcmesh"),
     datacenters(current.at, dc, about),
-    h("nav", { "aria-label": "Screens" }, links),
-    whoIsIt?.(about),
+    h("nav", { "aria-label": "Pages" }, links),
+    identityLink?.(about),
     h("button.find", { onclick: find, "aria-keyshortcuts": "/" }, "Search ", h("kbd", "/")),
   ];
 }
 
-/** What a screen is given: where it is, what to send with every request, and how to draw anew. */
+/** Return a page's context: its route, the parameters for every request, and a redraw function. */
 function contextOf(at) {
   const dc = at.dc || about.dc;
   const isHere = dc === about.dc;
@@ -93,85 +94,92 @@ function contextOf(at) {
   return { ...at, dc, isHere, isReadOnly, params: isHere ? {} : { dc }, about, redraw };
 }
 
-/** The title as long as there is no answer that says more. */
+/** Render the heading that is shown until the page's data arrives. */
 function named({ screen, rest }, dc, title) {
   const [name] = SCREENS[screen] ?? SCREENS.now;
   return heading(title, { up: rest[0] && [name, to(dc, screen)] });
 }
 
 function redraw() {
-  const { module, at, values, known, trouble } = current;
+  const { module, at, values, known, lastError } = current;
   const context = contextOf(at);
   draw(document.getElementById("top"), shell());
   const main = document.getElementById("main");
   const title = module?.title(context, values) ?? (SCREENS[at.screen] ?? SCREENS.now)[0];
   document.title = `${title} · svcmesh`;
-  main.setAttribute("aria-busy", String(!values && !trouble));
-  const other = h("button", { onclick: giveToken }, token.get() ? "Use another token" : "Give a token");
-  const isStranger = about.hasAccess && !token.get() && at.screen !== "acls";
+  main.setAttribute("aria-busy", String(!values && !lastError));
+  const other = h("button", { onclick: promptForToken }, token.get() ? "Use another token" : "Enter a token");
+  const isAnonymous = about.hasAccess && !token.get() && at.screen !== "acls";
   const hadFocus = main.contains(document.activeElement);
   draw(
     main,
-    isStranger &&
-      h("p.note", "You see what everybody may see. ", h("button", { onclick: logIn }, "Log in"), " ", other),
-    trouble &&
-      (module?.trouble?.(context, trouble) ?? [
+    isAnonymous &&
+      h("p.note", "You are browsing anonymously. ", h("button", { onclick: logIn }, "Log in"), " ", other),
+    lastError &&
+      (module?.errorView?.(context, lastError) ?? [
         !values && named(at, context.dc, title),
         failure(
-          trouble,
-          (trouble.status || 500) >= 500 && " This page asks again by itself.",
-          values && " Below is what was known last.",
+          lastError,
+          (lastError.status || 500) >= 500 && " Retrying automatically.",
+          values && " Showing the last known data.",
         ),
-        trouble.status === 403 && !isStranger && other,
+        lastError.status === 403 && !isAnonymous && other,
       ]),
     known &&
       h(
         "p.note",
         { role: "status" },
-        h("strong", `As ${known.server} knew it at `, when(known.at), "."),
-        " No server leads, so nothing can be saved. ",
+        h("strong", `Stale data from ${known.server}, as of `, when(known.at), "."),
+        " There is no leader, so nothing can be saved. ",
         h("a", { href: "/ui/" }, "See why"),
       ),
     values
       ? module.view(context, values)
-      : !trouble && [
+      : !lastError && [
           named(at, context.dc, title),
-          h("p.waiting", { role: "status" }, `Asking ${context.dc || "the agent"} …`),
+          h("p.waiting", { role: "status" }, `Waiting for ${context.dc || "the agent"} …`),
         ],
   );
-  // What had it may be gone, such as the button of what was done.
+  // The focused element may have been removed, such as the button of a completed action.
   if (hadFocus && document.activeElement === document.body) main.focus({ preventScroll: true });
 }
 
 async function onMove() {
-  if (about.dc) complete(about.dc); // the link may be from before
+  if (about.dc) complete(about.dc); // The link may predate knowing the datacenter.
   const at = place();
   const [, load] = SCREENS[at.screen] ?? SCREENS.now;
   current.ending.abort();
   const ending = new AbortController();
   const { path: cameFrom } = current;
-  const mine = (current = { at, ending, module: null, values: null, trouble: null, path: location.pathname });
-  const show = (news) => {
-    const isFirst = !mine.values && !mine.trouble;
-    Object.assign(mine, { trouble: null }, news);
+  const mine = (current = {
+    at,
+    ending,
+    module: null,
+    values: null,
+    lastError: null,
+    path: location.pathname,
+  });
+  const show = (update) => {
+    const isFirst = !mine.values && !mine.lastError;
+    Object.assign(mine, { lastError: null }, update);
     redraw();
     if (isFirst) begin(cameFrom, history.state?.scrolled);
-    setTimeout(prepare, SOON_MS); // when this has been painted
+    setTimeout(prepare, SOON_MS); // After the page has been painted.
   };
-  // What comes at once is drawn once.
-  setTimeout(() => current === mine && !mine.values && !mine.trouble && redraw(), LATE_MS);
-  // The address may name another data center than ours.
+  // Delay the loading message, so that a fast response causes only one render.
+  setTimeout(() => current === mine && !mine.values && !mine.lastError && redraw(), LATE_MS);
+  // If the URL names a datacenter, wait until the local one is known.
   [mine.module] = await Promise.all([load(at.rest), at.dc && known]);
   if (current !== mine) return;
   keepUpToDate(
     mine.module.sources(contextOf(at)),
     ending.signal,
     (values, known) => show({ values, known }),
-    (trouble) => show({ trouble }),
+    (lastError) => show({ lastError }),
   );
 }
 
-/** The focus begins in a new thing's form, or in a list where one came from. */
+/** Restore the scroll position, and focus a new object's form or the row that the user came from. */
 function begin(cameFrom, scrolled = 0) {
   document.querySelector("nav [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
   scrollTo(0, scrolled);
@@ -184,37 +192,37 @@ function begin(cameFrom, scrolled = 0) {
   else if (cameFrom) main.focus({ preventScroll: true });
 }
 
-const giveToken = async () => (await import("./login.js")).giveToken();
+const promptForToken = async () => (await import("./login.js")).promptForToken();
 const logIn = async () => (await import("./login.js")).logIn();
 
 const value = (answer) => answer.value;
 
-async function learnDatacenters() {
+async function fetchDatacenters() {
   about.datacenters = await get("/v1/agent/datacenters").then(value, () => about.datacenters);
   redraw();
 }
 
-async function learnAbout() {
+async function fetchAgentInfo() {
   const self = await get("/v1/agent/self").then(value, () => null);
   const { Config: here, DebugConfig: config } = self ?? {};
   about.dc = here?.Datacenter ?? (await get("/v1/catalog/datacenters").then(value, () => []))[0] ?? "dc1";
   about.node = here?.NodeName ?? "";
-  // Who may not see this agent is refused by access control.
+  // If the request failed, assume that ACLs denied it.
   about.hasAccess = config?.ACLsEnabled ?? true;
   about.domain = config?.DNSDomain?.replace(/\.$/, "") || about.domain;
   about.dashboards = config?.UIConfig?.DashboardURLTemplates ?? {};
   complete(about.dc);
-  learnDatacenters();
+  fetchDatacenters();
   if (!token.get() || !about.hasAccess) return;
   const login = await import("./login.js");
-  whoIsIt = login.whoIsIt;
-  about.who = await login.learnWho();
+  identityLink = login.identityLink;
+  about.who = await login.fetchIdentity();
   redraw();
 }
 
 let searching = null;
 
-/** Load what any click or key needs: it answers at once, even when the agent has just died. */
+/** Preload the page modules, so that navigation is instant and works even if the agent stops. */
 function prepare() {
   if (searching) return;
   searching = import("./search.js");
@@ -239,7 +247,7 @@ function redrawSoon() {
   });
 }
 
-/** What a list cuts off, the pointer shows; and of every time, the whole instant. */
+/** Show a tooltip with the full text of a truncated cell, or the exact timestamp of a time. */
 function onPointer({ target }) {
   if (target.dateTime) target.title = exact(target.dateTime);
   const cell = target.closest(".rows a > *, .changes a");
@@ -250,6 +258,6 @@ followKeys(find);
 document.addEventListener("mouseover", onPointer);
 addEventListener("scroll", redrawSoon, { passive: true });
 addEventListener("resize", redrawSoon);
-const known = learnAbout();
-setInterval(() => document.hidden || learnDatacenters(), CLOCK_MS);
+const known = fetchAgentInfo();
+setInterval(() => document.hidden || fetchDatacenters(), CLOCK_MS);
 followPlace(onMove);

@@ -1,12 +1,12 @@
-// Names as they stand in addresses. They may have bytes that are no UTF-8: here each of these is half
-// of a surrogate pair, and so it comes from the API, which is asked for `exact` names.
+// Escapes names for URLs. Names can contain bytes that are not UTF-8. Each such byte is represented as
+// a lone surrogate, as the API returns it with the `exact` parameter.
 
 const RAW = 0xdc00;
 
-/** Whether a name has such bytes. With `u`, halves of whole pairs do not count. */
+/** Return whether a name has non-UTF-8 bytes. With the `u` flag, complete surrogate pairs do not match. */
 export const isRaw = (name) => /[\uDC80-\uDCFF]/u.test(name);
 
-/** A name with everything escaped that means something in an address. */
+/** Percent-encode a name, including its non-UTF-8 bytes. */
 export function encode(name) {
   const parts = String(name).split(/([\uDC80-\uDCFF])/u);
   return parts
@@ -16,12 +16,12 @@ export function encode(name) {
 
 const hex = (byte) => `%${byte.toString(16).toUpperCase()}`;
 
-/** The name that was escaped. */
+/** Decode a percent-encoded name. This is the inverse of `encode`. */
 export function decode(text) {
   return text.replace(/(?:%[0-9A-F]{2})+/gi, (run) => {
     let name = "";
     for (let at = 0; at < run.length;) {
-      const [letter, length] = letterAt(run, at);
+      const [letter, length] = characterAt(run, at);
       name += letter;
       at += length;
     }
@@ -29,13 +29,13 @@ export function decode(text) {
   });
 }
 
-/** The letter whose bytes begin here, and how long they are when they are escaped. */
-function letterAt(run, at) {
+/** Return the character that starts at `at`, and the length of its escaped form. */
+function characterAt(run, at) {
   for (const length of [3, 6, 9, 12]) {
     try {
       return [decodeURIComponent(run.slice(at, at + length)), length];
     } catch {
-      // More bytes may make one.
+      // Try a longer UTF-8 sequence.
     }
   }
   return [String.fromCharCode(RAW + Number.parseInt(run.slice(at + 1, at + 3), 16)), 3];

@@ -1,4 +1,4 @@
-// One node: whether it answers, who says so, its checks, and what runs there.
+// The page of one node: its gossip state and history, checks and services.
 
 import { path, put } from "./api.js";
 import { latest } from "./changes.js";
@@ -8,7 +8,7 @@ import { checkList } from "./instance.js";
 import { decode } from "./names.js";
 import { at, copyable, facts, heading, state } from "./parts.js";
 import { move, to } from "./router.js";
-import { standing } from "./service.js";
+import { healthOf } from "./service.js";
 
 const name = ({ rest }) => decode(rest[0]);
 
@@ -17,7 +17,7 @@ export const title = name;
 export function sources(context) {
   return {
     node: { at: path`/v1/internal/ui/node/${name(context)}`, params: context.params, wait: true },
-    // An agent speaks of its own data center.
+    // The why endpoint covers only the agent's own datacenter.
     why: context.isHere && { at: path`/v1/agent/why/${name(context)}`, or: null },
     members: context.isHere && { at: "/v1/agent/members", or: [] },
     changes: { at: "/v1/agent/changes", params: { ...context.params, node: name(context) }, or: [] },
@@ -27,7 +27,7 @@ export function sources(context) {
 export function view(context, { node, why, members = [], changes }) {
   const { dc } = context;
   const checks = node.Checks.filter((one) => !one.ServiceID);
-  const [status, text] = standing(checks);
+  const [status, text] = healthOf(checks);
   const tags = members.find((one) => one.Name === node.Node)?.Tags;
   return [
     heading(node.Node, {
@@ -35,7 +35,7 @@ export function view(context, { node, why, members = [], changes }) {
       about: [
         state(status),
         " ",
-        status === "passing" ? "It answers, and its checks pass" : text,
+        status === "passing" ? "The node's checks pass" : text,
         status === "failed" && why?.Timeline.length ? `: ${why.Timeline.at(-1).Text}` : null,
       ],
       actions: actions(context, checks, why),
@@ -46,7 +46,7 @@ export function view(context, { node, why, members = [], changes }) {
         "div",
         why?.Timeline.length
           ? [
-              h("h2", "What the others said of it"),
+              h("h2", "Gossip history"),
               h(
                 "ol.history",
                 why.Timeline.map((step) => h("li", at(step.At), " ", step.Text)),
@@ -58,7 +58,7 @@ export function view(context, { node, why, members = [], changes }) {
           ? h(
               "ul.rows",
               node.Services.map((one) => {
-                const [health, reason] = standing(
+                const [health, reason] = healthOf(
                   node.Checks.filter((check) => !check.ServiceID || check.ServiceID === one.ID),
                 );
                 return h(
@@ -76,7 +76,7 @@ export function view(context, { node, why, members = [], changes }) {
               }),
             )
           : h("p.about", "None."),
-        h("h2", "Checks of the node"),
+        h("h2", "Node checks"),
         checkList(checks),
         h("h2", "About"),
         facts([
@@ -86,7 +86,7 @@ export function view(context, { node, why, members = [], changes }) {
             tags &&
               `${tags.role === "consul" ? "server" : "client"}, ${tags.svcmesh ? `svcmesh ${tags.svcmesh}` : `build ${tags.build}`}`,
           ],
-          ["Id", node.ID],
+          ["ID", node.ID],
           ...Object.entries(node.Meta ?? {}),
         ]),
       ),
@@ -100,12 +100,12 @@ function actions(context, checks, why) {
   const forget = () =>
     act({
       verb: "Force leave",
-      text: `All agents forget ${node} and its services now instead of in three days. If it comes back, it joins again.`,
+      text: `All agents remove ${node} and its services now instead of in three days. If it comes back, it rejoins.`,
       run: () => put(path`/v1/agent/force-leave/${node}`),
       then: () => move(to(context.dc, "nodes")),
     });
   if (why?.Status === "failed") return h("button", { onclick: forget }, "Force leave");
-  if (standing(checks)[0] === "failed") return null; // no agent is there that could do it
+  if (healthOf(checks)[0] === "failed") return null; // No agent is running to enable maintenance.
   return maintenance(context, node, {
     isOn: checks.some((one) => one.CheckID === "_node_maintenance"),
     what: `all services of ${node}`,

@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { map, roundTripMs } from "./distances.js";
-import { byText, chooser, list, remembered } from "./list.js";
+import { byText, chooser, list, memoize } from "./list.js";
 import { RANKS, heading, state, tools } from "./parts.js";
 import { to } from "./router.js";
 
@@ -28,11 +28,11 @@ const ORDERS = {
   ],
 };
 
-/** The members of another data center; always the same list, for what is remembered. */
+/** Used for a remote datacenter's members. A constant, so that memoization works. */
 const NONE = [];
 
-const rows = remembered((overview, nodes, members, places) => {
-  // An agent may have several: the worst is told.
+const rows = memoize((overview, nodes, members, places) => {
+  // If an agent has several problems, show the worst.
   const problems = new Map(
     overview.Problems.filter((one) => ["node", "agent"].includes(one.Subject))
       .reverse()
@@ -44,10 +44,10 @@ const rows = remembered((overview, nodes, members, places) => {
   return nodes.map((node) => {
     const problem = problems.get(node.Node);
     const tags = member.get(node.Node)?.Tags;
-    // A node has no outages: it has failed, or a check of it has.
+    // Show an unhealthy node as failed (gossip) or critical (a check), not as degraded.
     const word = problem?.Text === "does not answer" ? "failed" : "critical";
-    const isIll = problem?.Subject === "node" && problem.Severity === "degraded";
-    const severity = isIll ? word : (problem?.Severity ?? "healthy");
+    const isUnhealthy = problem?.Subject === "node" && problem.Severity === "degraded";
+    const severity = isUnhealthy ? word : (problem?.Severity ?? "healthy");
     const there = where.get(node.Node);
     return {
       name: node.Node,
@@ -74,9 +74,9 @@ export function view(context, { overview, nodes, members = NONE, places, far }) 
     heading("Nodes", {
       actions:
         context.isHere &&
-        h("button", { onclick: async () => (await import("./doctor.js")).examine() }, "Examine"),
+        h("button", { onclick: async () => (await import("./doctor.js")).examine() }, "Diagnose"),
     }),
-    far.length > 1 ? h("details", h("summary", "Distances between data centers"), map(far)) : null,
+    far.length > 1 ? h("details", h("summary", "Distances between datacenters"), map(far)) : null,
     tools(context, ORDERS, found.length, all.length, "node"),
     list(found, "Nodes", (one) => ({
       key: one.name,

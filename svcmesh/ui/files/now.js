@@ -1,9 +1,9 @@
-// What is wrong, the cause first and what it takes along below it; or that all is well.
+// The overview page: current problems with their effects nested under the root cause, or a summary.
 
 import { latest } from "./changes.js";
 import { sign } from "./chooser.js";
 import { h } from "./dom.js";
-import { remembered } from "./list.js";
+import { memoize } from "./list.js";
 import { at, count, heading, linked, mark, since, some, state } from "./parts.js";
 import { show, to } from "./router.js";
 import { steady } from "./steady.js";
@@ -17,8 +17,8 @@ export function sources({ params }) {
 
 const hold = steady();
 
-/** With all that agents of an earlier release do not say, in another data center perhaps. */
-const whole = remembered((overview) => ({
+/** Fill in the fields that older agents omit, such as those in a remote datacenter. */
+const withDefaults = memoize((overview) => ({
   ...{ Datacenters: [], Each: [], Single: [], SingleCount: 0 },
   ...overview,
   Problems: overview.Problems.map((one) => ({
@@ -29,24 +29,24 @@ const whole = remembered((overview) => ({
 
 export function view(context, values) {
   const { dc, query, redraw } = context;
-  const overview = whole(values.overview);
+  const overview = withDefaults(values.overview);
   const isAll = overview.Problems.length === totalOf(overview);
   const problems = hold.problems(overview.Problems, dc, redraw, isAll);
-  const isCalm = !problems.length;
+  const isHealthy = !problems.length;
   return [
     h(
       "div",
       { class: "first", css: hold.height("first") },
       heading(h("span", { "aria-live": "polite" }, summary(overview))),
-      cluster(context, overview, isCalm),
-      isCalm ? null : chips(overview.Counts, query, redraw),
+      cluster(context, overview, isHealthy),
+      isHealthy ? null : chips(overview.Counts, query, redraw),
     ),
     h(
       "div.sides",
       h(
         "div",
-        isCalm ? null : list(dc, overview, problems, query),
-        isCalm || overview.Each.length ? calm(dc, overview) : null,
+        isHealthy ? null : list(dc, overview, problems, query),
+        isHealthy || overview.Each.length ? serviceTiles(dc, overview) : null,
       ),
       latest(dc, overview.Changes),
     ),
@@ -58,12 +58,12 @@ const totalOf = ({ Counts: counts }) => Object.values(counts).reduce((sum, one) 
 function summary({ Summary: text, Problems: [first], SeesAll: seesAll, Nodes: nodes, Services: services }) {
   if (text || first) return text || `${first.Name} ${first.Text}`;
   if (seesAll) return "All is well";
-  return nodes + services ? "Nothing is wrong in what you may see" : "You may see nothing";
+  return nodes + services ? "No problems are visible to your token" : "Your token cannot read anything";
 }
 
-// -- the cluster in a line -------------------------------------------------------------------------
+// -- cluster status line ---------------------------------------------------------------------------
 
-function cluster({ isHere, about }, overview, isCalm) {
+function cluster({ isHere, about }, overview, isHealthy) {
   const { Problems: problems, Store: store, BackupAt: backup, CertificatesEnd: end } = overview;
   const first = problems[0];
   const [, ...others] = overview.Datacenters;
@@ -73,7 +73,7 @@ function cluster({ isHere, about }, overview, isCalm) {
   };
   return h(
     "div.cluster",
-    isCalm
+    isHealthy
       ? h(
           "span",
           [
@@ -83,47 +83,47 @@ function cluster({ isHere, about }, overview, isCalm) {
           ].join(", "),
         )
       : first?.Since && h("span", "since ", at(first.Since), ", ", since(first.Since)),
-    store && h("span", "Store ", dots(store.Alive, store.Servers - store.Alive), " ", led(store)),
-    isCalm && backup && h("span", "Last backup ", since(backup)),
-    isCalm && end && h("span", "Certificates until ", date(end)),
+    store && h("span", "Store ", dots(store.Alive, store.Servers - store.Alive), " ", leaderStatus(store)),
+    isHealthy && backup && h("span", "Last backup ", since(backup)),
+    isHealthy && end && h("span", "Certificates valid until ", date(end)),
     others.map((one) => h("span", { key: one.Name }, `${one.Name} `, sign(one), away(one))),
     h("span", agreement(overview)),
-    overview.SeesAll ? null : h("span", "Your token may not see all"),
+    overview.SeesAll ? null : h("span", "Filtered by ACLs"),
   );
 }
 
-function led({ HasLeader: hasLeader, Unreached: isUnreached, Leader: leader, Spare: spare }) {
-  if (!hasLeader) return isUnreached ? "not reached from here" : "nobody leads";
-  const may = spare ? `${spare} more ${spare === 1 ? "server" : "servers"} may fail` : "no server may fail";
-  return [leader && `${leader} leads`, spare !== null && may].filter(Boolean).join(", ");
+function leaderStatus({ HasLeader: hasLeader, Unreached: isUnreached, Leader: leader, Spare: spare }) {
+  if (!hasLeader) return isUnreached ? "unreachable from this agent" : "no leader";
+  const isAllowed = spare
+    ? `${spare} more ${spare === 1 ? "server" : "servers"} can fail`
+    : "no failure tolerance";
+  return [leader && `leader ${leader}`, spare !== null && isAllowed].filter(Boolean).join(", ");
 }
 
 function agreement({ Ready: isReady, Agrees: agrees, Node: node }) {
-  if (!isReady) return `${node || "This agent"} has just started, and does not know everything yet`;
-  const here = node || "this one";
-  return agrees === false
-    ? `Others may know more than ${here} at the moment`
-    : `All agents agree with ${here}`;
+  if (!isReady) return `${node || "This agent"} has just started and is still synchronizing`;
+  const here = node || "this agent";
+  return agrees === false ? `The catalog on ${here} may be out of date` : `All agents agree with ${here}`;
 }
 
 const DOTS_MAX = 8;
 
-/** A dot for each; numbers where they are many. */
-function dots(well, out) {
-  if (well + out > DOTS_MAX) return out ? `${well} of ${well + out}` : String(well);
-  return h("span.dots", { title: out ? `${out} out` : null }, "●".repeat(well), "○".repeat(out));
+/** Render a dot per healthy and unavailable item, or numbers if there are too many. */
+function dots(healthy, out) {
+  if (healthy + out > DOTS_MAX) return out ? `${healthy} of ${healthy + out}` : String(healthy);
+  return h("span.dots", { title: out ? `${out} down` : null }, "●".repeat(healthy), "○".repeat(out));
 }
 
-// -- while all is well -----------------------------------------------------------------------------
+// -- healthy state ---------------------------------------------------------------------------------
 
-function calm(dc, { Single: single, SingleCount: singles, Each: each, Services: services }) {
+function serviceTiles(dc, { Single: single, SingleCount: singles, Each: each, Services: services }) {
   const link = (name) => h("a", { href: to(dc, "services", [name]) }, name);
-  if (!services) return h("p.well", "There is no service yet.");
+  if (!services) return h("p.well", "There are no services yet.");
   return h(
     "div.calm",
     singles
       ? [
-          h("div.title", h("h2", "No second instance")),
+          h("div.title", h("h2", "Single-instance services")),
           h(
             "p",
             some(single, link, single.length),
@@ -148,11 +148,11 @@ function calm(dc, { Single: single, SingleCount: singles, Each: each, Services: 
   );
 }
 
-// -- what is wrong ---------------------------------------------------------------------------------
+// -- problems --------------------------------------------------------------------------------------
 
 const nameOf = ({ Subject: subject, Name: name }) => `${subject}/${name}`.toLowerCase();
 
-/** Only what is as bad as one wants to see. */
+/** Render the severity filter buttons. */
 function chips(counts, query, redraw) {
   const choose = (severity) => () => {
     show({ severity });
@@ -179,7 +179,7 @@ function chips(counts, query, redraw) {
   );
 }
 
-/** Each with those that have the same causes, and with what it has brought about. */
+/** Group the problems into entries, each with its repeats (`all`) and its effects (`then`). */
 function entries(problems) {
   const roots = [];
   const byName = new Map();
@@ -189,7 +189,7 @@ function entries(problems) {
     let entry = one.Repeats && siblings.at(-1);
     if (entry) entry.all.push(one);
     else siblings.push((entry = { one, all: [one], then: [] }));
-    // What is further below stands beside it.
+    // Indirect effects are listed alongside direct ones.
     if (!byName.has(nameOf(one))) byName.set(nameOf(one), cause ?? entry);
   }
   return roots;
@@ -201,7 +201,7 @@ function list(dc, overview, problems, { severity }) {
   const shown = entries(problems).filter((one) => !severity || isWanted(one));
   return h(
     "ol.problems",
-    { "aria-label": "Problems, the cause first", onpointerenter: hold.begin, onpointerleave: hold.end },
+    { "aria-label": "Problems, root cause first", onpointerenter: hold.begin, onpointerleave: hold.end },
     shown.map((one) => problem(dc, one, overview.RemembersSince)),
     total > overview.Problems.length
       ? h("li.about", { key: "more" }, `and ${total - overview.Problems.length} more`)
@@ -219,7 +219,7 @@ function problem(dc, entry, remembersSince) {
     h(
       "div.what",
       state(severityOf(one)),
-      h("h2", subjects(dc, entry), " ", h("span", said(entry))),
+      h("h2", subjects(dc, entry), " ", h("span", problemText(entry))),
       lasting(one, remembersSince),
     ),
     details(dc, entry),
@@ -230,7 +230,14 @@ function problem(dc, entry, remembersSince) {
             h(
               "li",
               { key: each.one.key, class: severityOf(each.one) },
-              h("p", mark(severityOf(each.one)), " ", h("strong", subjects(dc, each)), " ", said(each)),
+              h(
+                "p",
+                mark(severityOf(each.one)),
+                " ",
+                h("strong", subjects(dc, each)),
+                " ",
+                problemText(each),
+              ),
               details(dc, each),
             ),
           ),
@@ -241,7 +248,7 @@ function problem(dc, entry, remembersSince) {
 
 const subjects = (dc, { all }) => some(all, (one) => subject(dc, one));
 
-function said({ one, all }) {
+function problemText({ one, all }) {
   if (all.length < 2) return one.Text;
   return one.Severity === "outage" ? "are down" : `each: ${one.Text}`;
 }
@@ -256,7 +263,7 @@ function lasting({ Since: began, Changes: changes, Causes: causes }, remembersSi
   return h("span.since", causes[0]?.Check && remembersSince && ["before ", at(remembersSince)]);
 }
 
-/** Why, what to do, and where to read on. */
+/** Render a problem's causes, advice and links. */
 function details(dc, { one, all }) {
   const rest = one.CauseCount - one.Causes.reduce((sum, cause) => sum + cause.Count, 0);
   return [
@@ -284,17 +291,17 @@ function details(dc, { one, all }) {
   ];
 }
 
-/** A runbook or dashboard, as a link where it is an address. */
+/** Render a runbook, dashboard or team, as a link if it is a URL. */
 function about([name, value]) {
   const word = name[0].toUpperCase() + name.slice(1);
   const link = linked(value, word);
   return h("span", link === value ? `${name} ${value}` : link);
 }
 
-/** What stands between `backticks` is to be typed. */
+/** Render text in `backticks` as code. */
 const withCode = (text) => text.split("`").map((part, place) => (place % 2 ? h("code", part) : part));
 
-/** What there is one of in a data center, or on an agent. */
+/** Labels for the subjects that a name alone does not identify. */
 const PARTS = { store: "The store", dns: "DNS", access: "Access control", backups: "Backups" };
 
 function subject(dc, { Subject: about, Name: name }) {
@@ -319,7 +326,7 @@ function reason(dc, { Subject: about }, cause, number) {
   );
 }
 
-/** A text in which services are links; those that it has by their address follow it. */
+/** Link the service names in `text`, and append the services that it mentions only by address. */
 function withNames(dc, text, names) {
   const link = (name) => h("a", { href: to(dc, "services", [name]) }, name);
   let parts = [text];

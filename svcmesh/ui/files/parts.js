@@ -1,10 +1,10 @@
-// What several screens show in the same way.
+// Components shared by several pages.
 
 import { h } from "./dom.js";
 import { show } from "./router.js";
 import { ago, clock, now, span } from "./times.js";
 
-/** Every state has a word and a sign: colour only helps. */
+/** Each state has a symbol and a label, so that it does not depend on color. */
 const STATES = {
   outage: ["✕", "Outage"],
   degraded: ["▲", "Degraded"],
@@ -15,10 +15,10 @@ const STATES = {
   maintenance: ["‖", "Maintenance"],
   healthy: ["✓", "Healthy"],
   passing: ["✓", "Passing"],
-  over: ["✓", "Over"],
+  over: ["✓", "Resolved"],
   unknown: ["?", "Unknown"],
 };
-/** The worst first. */
+/** State names, the most severe first. */
 export const RANKS = Object.keys(STATES);
 
 export function state(name) {
@@ -32,7 +32,7 @@ export function state(name) {
   );
 }
 
-/** The sign alone, before a name. */
+/** Render a state's symbol without its label. */
 export function mark(name) {
   const [sign, word] = STATES[name] ?? ["?", name];
   return h(
@@ -57,7 +57,7 @@ export function at(instant) {
   return h("time", { datetime: instant }, clock(instant));
 }
 
-/** "since 03:12:04, 4 min ago"; of what is older than the agent's memory, how long that is. */
+/** Render "since 03:12:04, 4 min ago", or "since before" the start of the history if it is older. */
 export function lasting(instant, remembersSince) {
   if (instant) return h("span.since", "since ", at(instant), ", ", since(instant));
   return h("span.since", remembersSince && ["since before ", at(remembersSince)]);
@@ -70,45 +70,45 @@ export function count(number, one, many = `${one}s`) {
   return `${written(number)} ${number === 1 ? one : many}`;
 }
 
-/** Where an instance is called; an IPv6 address has brackets before a port. */
-export function calledAt(node, service) {
+/** Return an instance's host:port, with brackets around an IPv6 address. */
+export function addressOf(node, service) {
   const host = service.Address || node.Address;
   return `${host.includes(":") ? `[${host}]` : host}:${service.Port}`;
 }
 
-/** Links to some of many names. */
+/** Render links to the first `most` names, and a count of the rest. */
 export function some(names, link, most = 8) {
   const shown = names.slice(0, most).flatMap((name, place) => (place ? [", ", link(name)] : [link(name)]));
   return names.length > most ? [shown, ` and ${names.length - most} more`] : shown;
 }
 
-/** Whether a check is an operator's maintenance mode. */
+/** Return whether a check represents maintenance mode. */
 export const isMaintenance = (check) => /^_(node|service)_maintenance/.test(check.CheckID);
 
-/** What the API says shortly, as it looks to whoever reads it here. */
-const SAID = {
-  "ACL not found": "Nobody knows your token: it has ended, was deleted, or is mistyped.",
-  "No path to datacenter": "No server of this data center answers, or there is none of this name.",
+/** Explanations that replace terse API errors. */
+const ERROR_TEXTS = {
+  "ACL not found": "Your token was not found: it has expired, was deleted, or is mistyped.",
+  "No path to datacenter": "This datacenter's servers are unreachable, or it does not exist.",
   "No cluster leader":
-    "No server leads, or this agent does not reach it: see Now for the reason. Discovery goes on without.",
+    "There is no leader, or it is unreachable: see the Now page. Service discovery still works.",
 };
 
-/** Why there is nothing, or nothing newer; `more` is what comes of that. */
+/** Render a request error. `more` is appended to describe the consequences. */
 export function failure({ status, message }, ...more) {
   const byStatus = {
     0: "The agent does not answer.",
     403: `Not allowed: ${message.replace("Permission denied: ", "")}`,
-    404: "Not found: it is gone, the name is wrong, or you may not see it.",
+    404: "Not found: it was removed, the name is wrong, or your token cannot read it.",
   };
-  return h("p.failure", { role: "alert" }, SAID[message] ?? byStatus[status] ?? message, more);
+  return h("p.failure", { role: "alert" }, ERROR_TEXTS[message] ?? byStatus[status] ?? message, more);
 }
 
-/** That a list is empty. With access control, there may be more than is shown: `what` has no full stop. */
-export function nothing({ about }, what) {
-  return h("p.well", what, about.hasAccess ? " that you may see." : ".");
+/** Render an empty-list message, noting that ACLs may hide items. `what` has no final period. */
+export function emptyMessage({ about }, what) {
+  return h("p.well", what, about.hasAccess ? " that your token can read." : ".");
 }
 
-/** The title of a screen; `up` is the link that Escape takes, or `trail` a way of several, the last. */
+/** Render a page heading. Escape follows the `up` link, or the last breadcrumb in `trail`. */
 export function heading(title, { up, trail, about, actions } = {}) {
   return h(
     "div.heading",
@@ -128,7 +128,7 @@ export function heading(title, { up, trail, about, actions } = {}) {
   );
 }
 
-/** A value that is to be used elsewhere: a click copies it; with a `name` it is not shown itself. */
+/** Render a button that copies `text`. If `name` is given, it is shown instead of the text. */
 export function copyable(text, name = text) {
   const onclick = async ({ currentTarget: button }) => {
     await copy(text, button);
@@ -137,7 +137,7 @@ export function copyable(text, name = text) {
   };
   return h(
     "span",
-    // In a dialog, a button of no type would close that.
+    // Without a type, the button would submit and close a dialog.
     h("button.copy", { type: "button", title: "Copy", onclick }, name),
     h("span.copied", { role: "status" }),
   );
@@ -147,7 +147,7 @@ async function copy(text, button) {
   try {
     await navigator.clipboard.writeText(text);
   } catch {
-    // Over plain HTTP, from another machine, there is only the old way.
+    // The clipboard API is unavailable over plain HTTP, except on localhost.
     const field = document.createElement("textarea");
     field.value = text;
     button.after(field);
@@ -158,14 +158,14 @@ async function copy(text, button) {
   }
 }
 
-/** Text from data; an address in it can be followed. */
+/** Render `text` as a link if it is an HTTP URL. */
 export function linked(text, name = text) {
   return typeof text === "string" && /^https?:\/\/\S+$/i.test(text)
     ? h("a", { href: text, target: "_blank", rel: "noreferrer" }, name)
     : text;
 }
 
-/** Names and values. */
+/** Render [name, value] pairs as a description list, omitting empty values. */
 export function facts(entries) {
   return h(
     "dl",
@@ -175,10 +175,10 @@ export function facts(entries) {
   );
 }
 
-/** Tags in a row of a list: a click on one filters the list by it. */
+/** Render the tags of a list row. Clicking a tag filters the list by it. */
 export function tags({ query, redraw }, names) {
   const filter = (name) => (event) => {
-    event.preventDefault(); // the row is a link
+    event.preventDefault(); // The row is a link.
     event.stopPropagation();
     show({ filter: name });
     query.filter = name;
@@ -190,7 +190,7 @@ export function tags({ query, redraw }, names) {
   ]);
 }
 
-/** Filter and order of a list; both are in the address. `orders` is `{name: [title, compare]}`. */
+/** Render a list's filter and sort controls, stored in the URL. `orders` is `{name: [title, compare]}`. */
 export function tools({ query, redraw }, orders, shown, total, what, all = `${what}s`) {
   const change =
     (name) =>

@@ -1,8 +1,8 @@
-// Prepared queries: what clients ask for by name.
+// The list of prepared queries.
 
 import { h } from "./dom.js";
 import { byText, chooser, list } from "./list.js";
-import { heading, nothing, tools } from "./parts.js";
+import { heading, emptyMessage, tools } from "./parts.js";
 import { to } from "./router.js";
 
 export const title = () => "Queries";
@@ -11,18 +11,18 @@ export function sources({ params }) {
   return { queries: { at: "/v1/query", params, wait: true } };
 }
 
-/** Where a query looks when there is no instance here. */
+/** Describe the datacenters that a query fails over to. */
 export function failover({
   Service: {
     Failover: { NearestN: nearest, Datacenters: names, Targets: targets },
   },
 }) {
-  const told = targets ? targets.map((one) => one.Datacenter) : (names ?? []);
-  return [nearest ? `the ${nearest} nearest` : null, ...told].filter(Boolean).join(", then ");
+  const listed = targets ? targets.map((item) => item.Datacenter) : (names ?? []);
+  return [nearest ? `the ${nearest} nearest` : null, ...listed].filter(Boolean).join(", then ");
 }
 
-const ORDERS = { "": ["name", (one, other) => byText(one.Name, other.Name)] };
-const choose = chooser(ORDERS, (one) => `${one.Name} ${one.Service.Service} ${failover(one)} ${one.ID}`);
+const ORDERS = { "": ["name", (item, other) => byText(item.Name, other.Name)] };
+const choose = chooser(ORDERS, (item) => `${item.Name} ${item.Service.Service} ${failover(item)} ${item.ID}`);
 
 export function view(context, { queries }) {
   const { dc, query } = context;
@@ -30,24 +30,24 @@ export function view(context, { queries }) {
   return [
     heading("Queries", { actions: h("a.button", { href: to(dc, "queries", ["create"]) }, "New query") }),
     tools(context, ORDERS, found.length, queries.length, "query", "queries"),
-    list(found, "Queries", (one) => ({
-      key: one.ID,
-      href: to(dc, "queries", [one.ID]),
+    list(found, "Queries", (item) => ({
+      key: item.ID,
+      href: to(dc, "queries", [item.ID]),
       cells: [
-        h("span.about", one.Template.Type ? "Template" : "Query"),
-        h("strong", one.Name || one.ID),
-        h("span.wide", one.Service.Service),
-        h("span.more", failover(one) && `fails over to ${failover(one)}`),
+        h("span.about", item.Template.Type ? "Template" : "Query"),
+        h("strong", item.Name || item.ID),
+        h("span.wide", item.Service.Service),
+        h("span.more", failover(item) && `fails over to ${failover(item)}`),
       ],
     })),
     queries.length
       ? null
       : [
-          nothing(context, "There is no query"),
+          emptyMessage(context, "There are no queries"),
           h(
             "p.about",
             "A query gives clients a name for a service that you can point elsewhere later, ",
-            "or that another data center answers for when this one cannot.",
+            "or fail over to another datacenter.",
           ),
         ],
   ];

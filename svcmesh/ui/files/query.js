@@ -1,16 +1,16 @@
-// One prepared query: a form beside the answer that it would give now.
+// The form for one prepared query, with a live preview of its result.
 
 import { path, put, remove } from "./api.js";
 import { act } from "./actions.js";
 import { h } from "./dom.js";
-import { draftAt, keep } from "./drafts.js";
-import { dropping, form, submitting, words } from "./form.js";
+import { draftAt, saveDraft } from "./drafts.js";
+import { discardButton, form, submitting, words } from "./form.js";
 import { decode } from "./names.js";
-import { calledAt, copyable, count, failure, heading, state } from "./parts.js";
+import { addressOf, copyable, count, failure, heading, state } from "./parts.js";
 import { move, to } from "./router.js";
-import { standing } from "./service.js";
+import { healthOf } from "./service.js";
 
-/** The definition as it is being written, the answer to it, and what went wrong. */
+/** The definition being edited, its preview result, and any error. */
 let draft = {};
 let place = "";
 
@@ -27,42 +27,47 @@ export function sources(context) {
 
 const EMPTY = { Name: "", Service: { Service: "", Failover: {} }, Template: {}, DNS: {} };
 const FIELDS = [
-  { title: "Name", at: "Name", hint: "What clients ask for" },
+  { title: "Name", at: "Name", hint: "The name that clients look up" },
   { title: "Service", at: "Service.Service", required: true },
-  { title: "Tags", at: "Service.Tags", as: words(), hint: "All of these; with ! in front, none of them" },
-  { title: "Near", at: "Service.Near", hint: "A node, or _agent, or _ip: its nearest come first" },
   {
-    title: "Other data centers",
+    title: "Tags",
+    at: "Service.Tags",
+    as: words(),
+    hint: "Required tags; prefix a tag with ! to exclude it",
+  },
+  { title: "Near", at: "Service.Near", hint: "Sort by distance from a node, _agent or _ip" },
+  {
+    title: "Nearest datacenters",
     at: "Service.Failover.NearestN",
-    hint: "How many of the nearest to ask when there is no instance here",
+    hint: "How many to fail over to if there is no healthy local instance",
     type: "number",
     min: 0,
   },
   {
-    title: "Then these",
+    title: "Failover datacenters",
     at: "Service.Failover.Datacenters",
     as: words(),
-    hint: "Names of data centers, in this order",
+    hint: "Tried in order, after the nearest",
   },
-  { title: "TTL in DNS", at: "DNS.TTL", hint: "Such as 10s" },
-  { title: "Leave out instances that warn", at: "Service.OnlyPassing", type: "checkbox" },
+  { title: "DNS TTL", at: "DNS.TTL", hint: "Such as 10s" },
+  { title: "Exclude instances with warnings", at: "Service.OnlyPassing", type: "checkbox" },
 ];
 
 export function view(context, { queries }) {
   const { about, dc, redraw } = context;
   if (!draft.query) {
-    const begun = draftAt(place).query;
-    draft.query = structuredClone(begun ?? queries?.[0] ?? EMPTY);
-    draft.isBegun = Boolean(begun);
+    const storedDraft = draftAt(place).query;
+    draft.query = structuredClone(storedDraft ?? queries?.[0] ?? EMPTY);
+    draft.isEdited = Boolean(storedDraft);
     preview(context);
   }
-  const { query, trouble } = draft;
+  const { query, lastError } = draft;
   const isStored = !isNew(context);
   return [
     heading(title(context), {
       up: ["Queries", to(dc, "queries")],
       about: isStored && query.Name ? copyable(`${query.Name}.query.${about.domain}`) : null,
-      actions: isStored ? h("button", { onclick: () => erase(context) }, "Delete") : null,
+      actions: isStored ? h("button", { onclick: () => confirmDelete(context) }, "Delete") : null,
     }),
     h(
       "form",
@@ -70,33 +75,33 @@ export function view(context, { queries }) {
         onsubmit: submitting(() => save(context)),
       },
       form(query, FIELDS, () => {
-        draft.isBegun = true;
-        keep(place, { query });
+        draft.isEdited = true;
+        saveDraft(place, { query });
         preview(context);
         redraw();
       }),
-      trouble ? failure(trouble) : null,
+      lastError ? failure(lastError) : null,
       h(
         "div.below",
-        h("output", draft.isBegun && "Not saved yet."),
-        draft.isBegun && dropping(place),
+        h("output", draft.isEdited && "Not saved yet."),
+        draft.isEdited && discardButton(place),
         h("button.do", "Save"),
       ),
     ),
-    h("h2", "The answer as it would be now"),
+    h("h2", "Result preview"),
     answer(draft),
   ];
 }
 
 function answer({ found, problem }) {
   if (problem) return h("p.about", problem);
-  if (!found) return h("p.about", "Name a service to see it.");
-  if (!found.Nodes.length) return h("p.about", "No instance, here or elsewhere.");
+  if (!found) return h("p.about", "Enter a service to see the result.");
+  if (!found.Nodes.length) return h("p.about", "No instances found.");
   return [
     h(
       "p.about",
-      `${count(found.Nodes.length, "instance")} of ${found.Datacenter}`,
-      found.Failovers ? ", since there is none here" : "",
+      `${count(found.Nodes.length, "instance")} in ${found.Datacenter}`,
+      found.Failovers ? " (failover)" : "",
     ),
     h(
       "ol.rows",
@@ -106,9 +111,9 @@ function answer({ found, problem }) {
           h(
             "a",
             { href: to(found.Datacenter, "services", [service.Service, "instances", node.Node, service.ID]) },
-            state(standing(checks)[0]),
+            state(healthOf(checks)[0]),
             h("strong", service.ID),
-            h("span.wide", calledAt(node, service)),
+            h("span.wide", addressOf(node, service)),
             h("span.more", `on ${node.Node}`),
           ),
         ),
@@ -117,18 +122,18 @@ function answer({ found, problem }) {
   ];
 }
 
-let asked = 0;
+let requestCount = 0;
 
 async function preview({ params, redraw }) {
   const { query } = draft;
   const mine = draft;
-  const number = (asked += 1);
+  const number = (requestCount += 1);
   if (!query.Service.Service) return Object.assign(draft, { found: null, problem: null });
   try {
     const found = await put("/v1/query", { ...params, preview: query.Name || true }, query, "POST");
-    if (number === asked) Object.assign(mine, { found, problem: null });
+    if (number === requestCount) Object.assign(mine, { found, problem: null });
   } catch (error) {
-    if (number === asked) Object.assign(mine, { found: null, problem: error.message });
+    if (number === requestCount) Object.assign(mine, { found: null, problem: error.message });
   }
   return redraw();
 }
@@ -139,19 +144,19 @@ async function save(context) {
   try {
     if (isNew(context)) await put("/v1/query", params, query, "POST");
     else await put(path`/v1/query/${query.ID}`, params, query);
-    keep(place, null);
+    saveDraft(place, null);
     move(to(dc, "queries"));
   } catch (error) {
-    draft.trouble = error;
+    draft.lastError = error;
     redraw();
   }
 }
 
-function erase({ dc, params }) {
+function confirmDelete({ dc, params }) {
   const { ID: id, Name: name } = draft.query;
   act({
     verb: "Delete",
-    text: `Clients that ask for ${name || id} find nothing any more.`,
+    text: `Lookups of ${name || id} will no longer return results.`,
     run: () => remove(path`/v1/query/${id}`, params),
     then: () => move(to(dc, "queries")),
   });

@@ -1,11 +1,11 @@
-// What access control refuses, or would if it were enforced: by token, with the rules that it lacks.
+// Requests that ACLs denied, or would deny if enforced, by token and with the missing rules.
 
 import { tabs } from "./access.js";
 import { h } from "./dom.js";
-import { copyable, count, heading, nothing, since, some } from "./parts.js";
+import { copyable, count, heading, emptyMessage, since, some } from "./parts.js";
 import { to } from "./router.js";
 
-export const title = () => "Refused";
+export const title = () => "Denied";
 
 export function sources({ about, params }) {
   if (about.hasAccess === false) return {};
@@ -27,8 +27,8 @@ export function view(context, { denied }) {
   return [
     heading("Access"),
     tabs(context, "refused"),
-    h("p.note", "Agents with acl { enforce = false } let these through, and only note what is missing."),
-    tokens.length ? null : nothing(context, "Nobody was refused, or would have been"),
+    h("p.note", "Agents with acl { enforce = false } allow these requests and only record them."),
+    tokens.length ? null : emptyMessage(context, "There are no denied requests"),
     tokens.map((token) =>
       h(
         "section.refused",
@@ -46,9 +46,9 @@ export function view(context, { denied }) {
         h("p", copyable(token.Rules.join("\n"), "Copy these rules for a policy")),
       ),
     ),
-    enforced.length ? h("p", "Refuse already: ", nodes(enforced)) : null,
+    enforced.length ? h("p", "Already enforcing: ", nodes(enforced)) : null,
     unknown.length
-      ? h("p", "Not known of ", nodes(unknown), ": older, cut off, or without a token for their node")
+      ? h("p", "No data from ", nodes(unknown), ": older version, unreachable, or no token for their node")
       : null,
   ];
 }

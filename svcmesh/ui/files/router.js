@@ -1,24 +1,24 @@
-// Which address is which place. Those of Consul's page are ours: /ui/DATACENTER/SCREEN/THING.
+// Maps URLs to pages, using the same scheme as Consul's UI: /ui/DATACENTER/PAGE/ITEM.
 //
-// What a screen shows of its thing (filter, order) is in the query, so any view can be sent as a link.
+// View state such as the filter and sort order is in the query string, so any view can be linked.
 
 import { decode, encode } from "./names.js";
 
 const ROOT = "/ui/";
 
-/** Where we are: `{dc, screen, rest, query}`; `rest` is what follows the screen, as it is escaped. */
+/** Return the current route, `{dc, screen, rest, query}`. `rest` has the remaining segments, escaped. */
 export function place() {
   const [dc = "", screen = "now", ...rest] = location.pathname.slice(ROOT.length).split("/");
   const query = Object.fromEntries(new URLSearchParams(location.search));
   return { dc: decode(dc), screen: screen || "now", rest, query };
 }
 
-/** The address of a place. */
+/** Return the URL of a page. */
 export function to(dc, screen, things = []) {
   return ROOT + [dc, screen, ...things].map(encode).join("/");
 }
 
-/** Complete an address from before our data center was known: a reload would take it for another. */
+/** Add the datacenter to a URL built before it was known, which a reload would misinterpret. */
 export function complete(dc) {
   const rest = location.pathname.slice(ROOT.length);
   if (rest.startsWith("/")) {
@@ -28,7 +28,7 @@ export function complete(dc) {
 
 let go = () => {};
 
-/** Call `onMove` at every change of place, now and from now on. */
+/** Call `onMove` now and after every navigation. */
 export function follow(onMove) {
   go = onMove;
   addEventListener("popstate", () => go());
@@ -44,14 +44,14 @@ export function follow(onMove) {
   go();
 }
 
-/** Go to an address. */
+/** Navigate to a URL. */
 export function move(address) {
   history.replaceState({ scrolled: scrollY }, "");
   history.pushState(null, "", address);
   go();
 }
 
-/** Change what is shown of this place; it is no step that one goes back. */
+/** Update the query string without adding a browser history entry. */
 export function show(changes) {
   const query = new URLSearchParams(location.search);
   for (const [name, value] of Object.entries(changes)) {

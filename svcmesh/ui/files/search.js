@@ -1,4 +1,4 @@
-// Finds anything by whatever is known of it, as an alert would name it.
+// The search dialog, which finds objects by name, address, port, tag or key.
 
 import { get } from "./api.js";
 import { maintain, open } from "./actions.js";
@@ -7,13 +7,13 @@ import { keyPlace } from "./keys.js";
 import { count, failure, mark } from "./parts.js";
 import { move, to } from "./router.js";
 
-/** So long after a letter the next one may follow. */
+/** The debounce delay after a keystroke. */
 const SOON_MS = 80;
 const MANY = 200;
 
-/** What a kind is called above its things, and where one of them is. */
+/** For each result type, its heading and a function that returns a result's URL. */
 const KINDS = {
-  screen: ["Screens", (one) => one.href],
+  screen: ["Pages", (one) => one.href],
   node: ["Nodes", (one, dc) => to(dc, "nodes", [one.Node])],
   service: ["Services", (one, dc) => to(dc, "services", [one.Name])],
   instance: ["Instances", instanceAt],
@@ -25,18 +25,18 @@ const KINDS = {
   token: ["Tokens", (one, dc) => to(dc, "acls", ["tokens", one.ID])],
   "auth-method": ["Auth methods", (one, dc) => to(dc, "acls", ["auth-methods", one.ID])],
   "binding-rule": ["Binding rules", (one, dc) => to(dc, "acls", ["binding-rules", one.ID])],
-  datacenter: ["Data centers", (one) => one.href],
-  action: ["Do", (one, dc) => (one.Service ? instanceAt(one, dc) : to(dc, "nodes", [one.Node]))],
+  datacenter: ["Datacenters", (one) => one.href],
+  action: ["Actions", (one, dc) => (one.Service ? instanceAt(one, dc) : to(dc, "nodes", [one.Node]))],
 };
 
 function instanceAt(one, dc) {
   return to(dc, "services", [one.Service, "instances", one.Node, one.ID]);
 }
 
-/** Where to look: each answers for itself, and the servers may take longer. */
+/** Searched in separate requests, because the servers may respond more slowly than the catalog. */
 const PLACES = ["catalog", "store"];
 
-/** `screens` are their titles by place. */
+/** Open the search dialog. `screens` maps URL segments to page titles. */
 export function search({ dc, about }, screens) {
   const params = dc === about.dc ? {} : { dc };
   const places = [...Object.entries(screens), ["now", "Changes", ["changes"]]];
@@ -51,11 +51,11 @@ export function search({ dc, about }, screens) {
   let text = "";
   let limit;
   let inValues = false;
-  /** By place, what was found last; it may be of fewer letters. */
+  /** The latest results from each source, possibly for an earlier search text. */
   let answers = {};
-  let asking = new AbortController();
+  let controller = new AbortController();
   let waiting = 0;
-  /** Whether Enter was faster than the answer. */
+  /** Whether Enter was pressed before the results arrived. */
   let isWanted = false;
 
   open("Search", ({ close, redraw }) => {
@@ -70,7 +70,7 @@ export function search({ dc, about }, screens) {
     };
 
     const ask = async (place) => {
-      const { signal } = asking;
+      const { signal } = controller;
       waiting += 1;
       try {
         const { value } = await get(
@@ -78,7 +78,7 @@ export function search({ dc, about }, screens) {
           { ...params, text, limit, in: place, exact: true },
           signal,
         );
-        // A later release of another data center may find more than we can show.
+        // A newer agent in a remote datacenter may return unknown result types.
         answers[place] = { ...value, Found: value.Found.filter((one) => one.Kind in KINDS), text };
       } catch (error) {
         if (signal.aborted) return;
@@ -94,9 +94,9 @@ export function search({ dc, about }, screens) {
       redraw();
     };
 
-    const askAll = () => {
-      asking.abort();
-      asking = new AbortController();
+    const fetchAll = () => {
+      controller.abort();
+      controller = new AbortController();
       waiting = 0;
       if (text.trim()) [PLACES[0], inValues ? "values" : PLACES[1]].forEach(ask);
     };
@@ -104,36 +104,36 @@ export function search({ dc, about }, screens) {
     const type = ({ target }) => {
       text = target.value;
       [limit, inValues, isWanted] = [undefined, false, false];
-      asking.abort();
-      asking = new AbortController();
-      const { signal } = asking;
+      controller.abort();
+      controller = new AbortController();
+      const { signal } = controller;
       waiting = text.trim() ? 1 : 0;
-      setTimeout(() => signal.aborted || askAll(), SOON_MS);
+      setTimeout(() => signal.aborted || fetchAll(), SOON_MS);
       redraw();
     };
 
-    const look = (changes) => () => {
+    const searchWith = (changes) => () => {
       ({ limit = limit, inValues = inValues } = changes);
-      askAll();
+      fetchAll();
       redraw();
       document.querySelector(".search input").focus();
     };
 
-    /** Until an answer for these letters is there, what of the last one has them too. */
+    /** Return the results to show. Outdated results are filtered by the current text. */
     const shown = () => {
       const words = text.toLowerCase().split(/\s+/).filter(Boolean);
       if (!words.length) return [];
-      const has = (one) => {
-        const said = Object.values({ ...one, href: "" })
+      const matches = (one) => {
+        const statusText = Object.values({ ...one, href: "" })
           .join(" ")
           .toLowerCase();
-        return words.every((word) => said.includes(word));
+        return words.every((word) => statusText.includes(word));
       };
       const found = Object.values(answers).flatMap((one) =>
-        one.text === text ? one.Found : one.Found.filter(has),
+        one.text === text ? one.Found : one.Found.filter(matches),
       );
       const begins = (one) => one.Name.toLowerCase().startsWith(words[0]);
-      const fitting = all.filter(has);
+      const fitting = all.filter(matches);
       return [...fitting.filter(begins), ...found, ...fitting.filter((one) => !begins(one))];
     };
 
@@ -142,7 +142,7 @@ export function search({ dc, about }, screens) {
     const now = Object.values(answers).filter((one) => one.text === text);
     const total = Object.assign({}, ...now.map((one) => one.Totals));
     const missing = now.map((one) => one.Missing).find(Boolean);
-    const trouble = now.find((one) => one.error)?.error;
+    const lastError = now.find((one) => one.error)?.error;
     return h(
       "form.search",
       {
@@ -151,14 +151,14 @@ export function search({ dc, about }, screens) {
           event.preventDefault();
           if (found.length) go(found[0]);
           else if (waiting) isWanted = true;
-          else if (text.trim() && !inValues) look({ inValues: true })();
+          else if (text.trim() && !inValues) searchWith({ inValues: true })();
         },
         onkeydown: (event) => {
           if (event.key === "Escape") {
-            event.preventDefault(); // the browser would empty the field first
+            event.preventDefault(); // The browser would only clear the field.
             close();
           }
-          // Whoever has walked into the list and types on goes on with the text.
+          // Typing while a result has the focus continues in the search field.
           if (event.key.length === 1 || event.key === "Backspace") event.currentTarget.elements[0].focus();
         },
       },
@@ -180,7 +180,7 @@ export function search({ dc, about }, screens) {
             things.map((one) =>
               row(one, dc, (event) => {
                 if (one.Kind !== "action") return close();
-                event.preventDefault(); // the link is for another tab
+                event.preventDefault(); // The link is only for opening a new tab.
                 event.stopPropagation();
                 go(one);
               }),
@@ -193,21 +193,21 @@ export function search({ dc, about }, screens) {
                 key: `${kind} more`,
                 type: "button",
                 disabled: limit === MANY,
-                onclick: look({ limit: MANY }),
+                onclick: searchWith({ limit: MANY }),
               },
               `and ${count(total[kind] - things.length, "more", "more")}`,
             ),
         ]),
       ),
-      trouble && failure(trouble),
-      missing && h("p.about", `Not looked for among ${missing}.`),
+      lastError && failure(lastError),
+      missing && h("p.about", `Not searched: ${missing}.`),
       h(
         "div.below",
-        h("output.about", said(text, found, waiting, inValues)),
+        h("output.about", statusText(text, found, waiting, inValues)),
         text.trim() &&
           !inValues &&
           !missing &&
-          h("button", { type: "button", onclick: look({ inValues: true }) }, "Look into values of keys"),
+          h("button", { type: "button", onclick: searchWith({ inValues: true }) }, "Search KV values"),
       ),
     );
   });
@@ -215,11 +215,11 @@ export function search({ dc, about }, screens) {
 
 const placeOf = (one, dc) => KINDS[one.Kind][1](one, dc);
 
-function said(text, found, waiting, inValues) {
-  if (!text.trim()) return "Enter opens the first, the arrows walk through them.";
+function statusText(text, found, waiting, inValues) {
+  if (!text.trim()) return "Press Enter to open the first result, or use the arrow keys.";
   if (found.length) return "";
-  if (waiting) return "Looking ...";
-  return inValues ? "Nothing has this, no value of a key either." : "Nothing has this.";
+  if (waiting) return "Searching ...";
+  return inValues ? "No matches, including in KV values." : "No matches.";
 }
 
 function row(one, dc, onclick) {
@@ -238,7 +238,7 @@ function row(one, dc, onclick) {
         [
           folder ? one.Name.slice(0, folder) : one.Address,
           one.Kind === "instance" && `on ${one.Node}`,
-          // What somebody has typed says why; else how it is.
+          // Show why it matched, or the check output if the match is already visible.
           /^its /.test(one.Why) ? one.Output : one.Why || one.Output,
         ]
           .filter(Boolean)

@@ -1,28 +1,28 @@
-// One service: the names to ask for, and its instances, those that are out first.
+// The page of one service: its DNS names and instances, unavailable instances first.
 
 import { path } from "./api.js";
 import { latest } from "./changes.js";
 import { h } from "./dom.js";
 import { lastHour } from "./hours.js";
-import { gist } from "./gist.js";
-import { byText, chooser, list, remembered } from "./list.js";
+import { summarizeOutput } from "./gist.js";
+import { byText, chooser, list, memoize } from "./list.js";
 import { decode } from "./names.js";
 import {
   RANKS,
-  calledAt,
+  addressOf,
   copyable,
   count,
   facts,
   heading,
   isMaintenance,
-  nothing,
+  emptyMessage,
   some,
   state,
   tags,
   tools,
 } from "./parts.js";
 import { to } from "./router.js";
-import { troubles } from "./services.js";
+import { serviceProblems } from "./services.js";
 
 const TAGS_SHOWN = 3;
 
@@ -40,15 +40,16 @@ export function sources(context) {
   };
 }
 
-/** How an instance is, by its checks, and the check that says so. */
-export function standing(checks) {
+/** Return the health status that results from `checks`, and the reason. */
+export function healthOf(checks) {
   const critical = checks.filter((one) => one.Status === "critical");
-  const isSaid = (one) => isMaintenance(one) || one.CheckID === "serfHealth";
-  const worst = critical.find(isSaid) ?? critical[0] ?? checks.find((one) => one.Status === "warning");
+  const takesPrecedence = (one) => isMaintenance(one) || one.CheckID === "serfHealth";
+  const worst =
+    critical.find(takesPrecedence) ?? critical[0] ?? checks.find((one) => one.Status === "warning");
   if (!worst) return ["passing", ""];
   if (isMaintenance(worst)) return ["maintenance", worst.Notes];
   if (worst.CheckID === "serfHealth") return ["failed", "the node does not answer"];
-  return [worst.Status, worst.Output ? gist(worst.Output) : worst.Name];
+  return [worst.Status, worst.Output ? summarizeOutput(worst.Output) : worst.Name];
 }
 
 const byId = (one, other) => byText(one.id, other.id) || byText(one.node, other.node);
@@ -58,9 +59,9 @@ const ORDERS = {
   node: ["node", (one, other) => byText(one.node, other.node) || byId(one, other)],
 };
 
-const rows = remembered((instances) =>
+const rows = memoize((instances) =>
   instances.map(({ Node: node, Service: service, Checks: checks }) => {
-    const [status, text] = standing(checks);
+    const [status, text] = healthOf(checks);
     return {
       id: service.ID,
       node: node.Node,
@@ -69,21 +70,21 @@ const rows = remembered((instances) =>
       text,
       rank: RANKS.indexOf(status),
       isOut: ["maintenance", "failed", "critical"].includes(status),
-      address: calledAt(node, service),
+      address: addressOf(node, service),
     };
   }),
 );
 
-/** Whether it can be a part of a DNS name. */
+/** Return whether `text` is a valid DNS label. */
 const isLabel = (text) => /^[\w-]{1,63}$/.test(text);
 
-/** The DNS names of a service, and of those of its instances that have a tag; none if it can have none. */
+/** Return a service's DNS names, with one per tag; empty if its name is not a valid DNS label. */
 export function namesOf(service, tags, dc, about) {
   const domain = `${service}.service.${dc === about.dc ? "" : `${dc}.`}${about.domain}`;
   return isLabel(service) ? [domain, ...tags.filter(isLabel).map((one) => `${one}.${domain}`)] : [];
 }
 
-const tagsOf = remembered((all) => [...new Set(all.flatMap((one) => one.tags))].filter(isLabel));
+const tagsOf = memoize((all) => [...new Set(all.flatMap((one) => one.tags))].filter(isLabel));
 
 const choose = chooser(ORDERS, (one) =>
   [one.id, one.node, one.address, one.status, one.text, ...one.tags].join(" "),
@@ -94,7 +95,7 @@ export function view(context, { instances, overview, changes, everywhere }) {
   const service = name(context);
   const all = rows(instances);
   const found = choose(all, query);
-  const [severity, text] = troubles(overview).get(service) ?? [
+  const [severity, text] = serviceProblems(overview).get(service) ?? [
     "healthy",
     `${count(all.length, "instance")} in use`,
   ];
@@ -117,10 +118,10 @@ export function view(context, { instances, overview, changes, everywhere }) {
         "DNS names",
         names.length
           ? names.map((one) => [copyable(one), " "])
-          : "None: it would need a name of at most 63 letters (a to z), digits and hyphens",
+          : "None: a DNS label allows at most 63 letters (a to z), digits and hyphens",
       ],
       [
-        "Elsewhere",
+        "Other datacenters",
         some(others, (one) =>
           h(
             "a",
@@ -146,7 +147,7 @@ export function view(context, { instances, overview, changes, everywhere }) {
             h("span.more", one.text || tags(context, one.tags)),
           ],
         })),
-        all.length ? null : nothing(context, "There is no instance"),
+        all.length ? null : emptyMessage(context, "There are no instances"),
       ),
       latest(dc, changes),
     ),

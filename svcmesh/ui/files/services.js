@@ -1,9 +1,9 @@
 // All services, those with problems first.
 
 import { h } from "./dom.js";
-import { gist } from "./gist.js";
-import { byText, chooser, list, remembered } from "./list.js";
-import { RANKS, count, heading, nothing, state, tags, tools } from "./parts.js";
+import { summarizeOutput } from "./gist.js";
+import { byText, chooser, list, memoize } from "./list.js";
+import { RANKS, count, heading, emptyMessage, state, tags, tools } from "./parts.js";
 import { to } from "./router.js";
 
 export const title = () => "Services";
@@ -22,26 +22,26 @@ const ORDERS = {
   instances: ["instances", (one, other) => other.instances - one.instances || byName(one, other)],
 };
 
-/** By service, how bad it is and why: by itself, or for a node that it runs on. */
-export const troubles = remembered((overview) => {
+/** Map each service with a problem, its own or its node's, to the severity and description. */
+export const serviceProblems = memoize((overview) => {
   const found = new Map();
   const note = (name, one, text) => found.has(name) || found.set(name, [one.Severity, text]);
   const problems = overview?.Problems ?? [];
   for (const one of problems.filter(({ Subject }) => Subject === "service")) {
     const [cause] = one.Causes;
-    note(one.Name, one, cause ? `${one.Text}: ${cause.Node} ${gist(cause.Text)}` : one.Text);
+    note(one.Name, one, cause ? `${one.Text}: ${cause.Node} ${summarizeOutput(cause.Text)}` : one.Text);
   }
   for (const one of problems) one.Services.forEach((name) => note(name, one, `${one.Name} ${one.Text}`));
   return found;
 });
 
-const rows = remembered((services, overview) =>
+const rows = memoize((services, overview) =>
   services.map((one) => {
-    // The overview may be refused, and has only the worst: then the checks have to tell.
+    // Fall back to the check counts: the overview may be denied, and lists only the worst problems.
     const checks = one.ChecksCritical ? "degraded" : one.ChecksWarning ? "warning" : "healthy";
-    // Who may not see a service's nodes sees no instance.
+    // A token that cannot read the service's nodes sees no instances.
     const seen = one.InstanceCount ? checks : "unknown";
-    const [severity, text] = troubles(overview).get(one.Name) ?? [seen, ""];
+    const [severity, text] = serviceProblems(overview).get(one.Name) ?? [seen, ""];
     const [name, tags, instances] = [one.Name, one.Tags ?? [], one.InstanceCount];
     return { name, tags, instances, severity, text, rank: RANKS.indexOf(severity) };
   }),
@@ -66,6 +66,6 @@ export function view(context, { services, overview }) {
         h("span.more", one.text || tags(context, one.tags)),
       ],
     })),
-    all.length ? null : nothing(context, "There is no service"),
+    all.length ? null : emptyMessage(context, "There are no services"),
   ];
 }

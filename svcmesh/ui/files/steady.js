@@ -1,18 +1,18 @@
-// Keeps a list of problems still: what is over keeps its place for a minute, and under the pointer
-// nothing moves at all, so that a click goes where it was meant to.
+// Keeps the problem list stable. A resolved problem stays in place for a minute, and nothing moves
+// while the pointer is over the list, so that clicks hit their target.
 
 const OVER_MS = 60000;
-/** The page draws itself more often than that. */
+/** A longer gap between renders means that the user left the page. */
 const AWAY_MS = 15000;
 
 const keyOf = ({ Subject: subject, Name: name, Text: text }) =>
-  // An agent may have several, a service or a node has one.
+  // An agent can have several problems; a service or node has only one.
   `${subject}/${name}${["service", "node"].includes(subject) ? "" : `/${text}`}`;
 
-/** The memory of one list; its elements have `css: height(key)`. */
+/** Create the state for one list. Its elements must set `css: height(key)`. */
 export function steady() {
   let last = { scope: "", at: 0, shown: [] };
-  /** Heights by key, while the pointer is on the list. */
+  /** Frozen element heights by key, while the pointer is over the list. */
   let held = null;
   let redraw = () => {};
 
@@ -25,7 +25,7 @@ export function steady() {
     const isKnown = new Set(kept.map((one) => one.key));
     if (held) return [...kept, ...[...wanted.values()].filter((one) => !isKnown.has(one.key))];
     if (!wanted.size) return [];
-    // In the order that was given; what is over follows what it has followed so far.
+    // Use the given order, and keep each resolved problem after its previous predecessor.
     const shown = [...wanted.values()];
     kept.forEach((one, place) => {
       if (!one.isOver) return;
@@ -37,19 +37,19 @@ export function steady() {
 
   return {
     /**
-     * What to show of `given`; `scope` is what the list is about, and `isAll` whether there are no
-     * others: of those that are not listed any more nobody knows then that they are over.
+     * Return the problems to show. `scope` identifies the list. `isAll` says whether `given` is
+     * complete; if it is not, a missing problem cannot be assumed to be resolved.
      */
     problems(given, scope, draw, isAll) {
       redraw = draw;
-      // Whoever comes back sees a new list.
+      // Start afresh when the user returns to the page.
       if (scope !== last.scope || Date.now() - last.at > AWAY_MS || !isAll) last.shown = [];
       if (!document.querySelector(".problems:hover")) held = null;
       last = { scope, at: Date.now(), shown: merged(given) };
       return last.shown;
     },
     begin({ currentTarget: list, pointerType }) {
-      if (pointerType !== "mouse") return; // a finger is nowhere between two taps
+      if (pointerType !== "mouse") return; // Touch input has no hover state.
       held = new Map([["first", document.querySelector(".first").offsetHeight]]);
       for (const one of list.children) held.set(one.key, one.offsetHeight);
       redraw();

@@ -1,4 +1,4 @@
-"""Reports of replicas in the simulator."""
+"""Tests catalog consistency reports with simulated replicas."""
 
 import pytest
 
@@ -28,7 +28,7 @@ def test_peers_are_listed_by_name_with_how_long_they_have_agreed() -> None:
     cluster = Cluster(1)
     one, *_ = cluster.start_many(3, service("web"))
     converge(cluster, limit_s=5.0)
-    # Quiet peers compare every few seconds, each time with another one.
+    # Idle peers compare every few seconds, each time with a different peer.
     cluster.run(30.0)
     before = consistency(cluster, one).report()
     cluster.run(30.0)

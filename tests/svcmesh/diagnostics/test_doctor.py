@@ -1,4 +1,4 @@
-"""What `svcmesh doctor` calls wrong, and in which words."""
+"""Tests the messages of the `svcmesh doctor` network tests."""
 
 import pytest
 
@@ -39,10 +39,10 @@ def found(
     ("diagnosis", "words"),
     [
         (found(), []),
-        (found(udp_rtt_s=None, udp_lost=PINGS, datagram_bytes=0), ["is UDP port 8301 blocked"]),
+        (found(udp_rtt_s=None, udp_lost=PINGS, datagram_bytes=0), ["UDP port 8301 is blocked"]),
         (found(udp_lost=1), ["1 of 3 UDP pings were lost"]),
         (found(udp_lost=2, datagram_bytes=0), ["2 of 3 UDP pings were lost"]),
-        (found(tcp_rtt_s=None, tcp_error="connection refused"), ["no answer by TCP: connection"]),
+        (found(tcp_rtt_s=None, tcp_error="connection refused"), ["no answer over TCP: connection"]),
         (
             found(udp_rtt_s=None, tcp_rtt_s=None, tcp_error="i/o timeout", datagram_bytes=0),
             ["does not answer at all (i/o timeout)"],
@@ -76,8 +76,8 @@ def test_a_failed_member_is_named_also_when_it_answers() -> None:
         ("aa", "aa", []),
         (PLAIN, PLAIN, []),
         (PLAIN, "aa", ["sends plain text"]),
-        ("aa", PLAIN, ["encrypts, this agent does not"]),
-        ("bb", "aa", ["sends with key bb"]),
+        ("aa", PLAIN, ["encrypts, but this agent does not"]),
+        ("bb", "aa", ["encrypts with key bb"]),
     ],
 )
 def test_a_member_that_seals_otherwise_than_we_do_is_named(

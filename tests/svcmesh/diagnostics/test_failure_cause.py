@@ -1,4 +1,4 @@
-"""What is advised for a member that was declared failed."""
+"""Tests the advice for a member that was declared failed."""
 
 import pytest
 
@@ -15,12 +15,12 @@ FAILED, RETURNED = (Step.FAILED, Reason.TIMEOUT), (Step.RETURNED, None)
 @pytest.mark.parametrize(
     ("steps", "advice"),
     [
-        ([], "host is up and its agent runs"),
-        ([SILENT, FAILED], "whether its host is up"),
-        ([SILENT, REFUSED, FAILED], "Start it again"),
-        ([SILENT, FAILED, RETURNED, FAILED, RETURNED, FAILED], "packets to it are lost"),
-        ([REFUSED, FAILED, RETURNED, FAILED, RETURNED], "packets to it are lost"),
-        ([SILENT, FAILED, RETURNED, REFUSED, FAILED, RETURNED], "its log there says why it ends"),
+        ([], "host is up and its agent is running"),
+        ([SILENT, FAILED], "host is up and that the network allows gossip"),
+        ([SILENT, REFUSED, FAILED], "Start the agent"),
+        ([SILENT, FAILED, RETURNED, FAILED, RETURNED, FAILED], "packets are being lost"),
+        ([REFUSED, FAILED, RETURNED, FAILED, RETURNED], "packets are being lost"),
+        ([SILENT, FAILED, RETURNED, REFUSED, FAILED, RETURNED], "keeps exiting"),
     ],
 )
 def test_it_fits_what_others_have_seen(

@@ -1,4 +1,4 @@
-"""The one list: who is told what of it, and how old it may be."""
+"""Tests ACL filtering of the problem list, and caching of its facts."""
 
 import asyncio
 
@@ -83,12 +83,12 @@ def test_a_problem_is_one_line() -> None:
         Severity.OUTAGE,
         Subject.SERVICE,
         "web",
-        "is out",
+        "is down",
         causes=causes,
         more_causes=2,
         advice="Go.",
     )
-    assert sentence(problem) == "web: is out (n1: refused; slow; and 2 more). Go."
+    assert sentence(problem) == "web: is down (n1: refused; slow; and 2 more). Go."
     assert sentence(Problem(Severity.WARNING, Subject.DNS, "n1", "is slow")) == (
         "DNS on n1: is slow"
     )

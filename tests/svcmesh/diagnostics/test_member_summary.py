@@ -1,5 +1,3 @@
-"""What agents say of themselves."""
-
 from collections.abc import Iterable
 
 from gossip.serf.events import Member, MemberStatus
@@ -8,7 +6,7 @@ from tests.svcmesh.api.fakes import member
 
 
 def census(members: Iterable[Member]) -> MemberSummary:
-    """All steps of it at once."""
+    """Run `summarize_members` to completion."""
     steps = take_census(members)
     while True:
         try:

@@ -1,5 +1,3 @@
-"""Who has the ports that an agent needs."""
-
 import socket
 
 import pytest
@@ -10,7 +8,7 @@ from svcmesh.diagnostics import ports
 def test_who_has_a_port_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
-        assert ports.taken_ports({port: "HTTP"}) == []  # it is ours
+        assert ports.taken_ports({port: "HTTP"}) == []  # The current process is ignored.
         monkeypatch.setattr(ports.os, "getpid", lambda: 0)
         (found,) = ports.taken_ports({port: "HTTP"})
     assert found.startswith(f"port {port} (HTTP) is taken by ")

@@ -1,4 +1,4 @@
-"""What comes first, what stands below it, and the sentence for the phone."""
+"""Tests the ordering and nesting of problems, and the headline."""
 
 import pytest
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ def service(
     name: str, *blames: Ref, severity: Severity = Severity.OUTAGE, at: float = 1
 ) -> Problem:
     return Problem(
-        severity, Subject.SERVICE, name, "its only instance is out", since_utc=at, blames=blames
+        severity, Subject.SERVICE, name, "its only instance is down", since_utc=at, blames=blames
     )
 
 
@@ -54,7 +54,7 @@ def test_who_misses_a_service_that_has_lost_one_instance_stands_below_its_node()
 def test_what_several_miss_is_a_problem_though_its_checks_pass() -> None:
     found = arranged([service("web", DB), service("pay", DB)])
     assert [one.name for one in found] == ["db", "pay", "web"]
-    assert headline(found) == ("db is missed by 2 others, though no check of its own fails")
+    assert headline(found) == "db is blamed by 2 failing services, although its own checks pass"
     assert names(service("web", DB)) == ["web"]
 
 
@@ -63,14 +63,14 @@ def test_what_several_miss_is_a_problem_though_its_checks_pass() -> None:
     [
         ([], ""),
         ([service("db")], "db is down"),
-        ([service("db"), service("orders", DB)], "db is down, and orders with it"),
+        ([service("db"), service("orders", DB)], "db is down, taking down orders"),
         (
             [service("db"), *(service(f"s{number}", DB) for number in range(5))],
-            "db is down, and 5 services with it",
+            "db is down, taking down 5 services",
         ),
         (
             [service("db", at=2), service("orders", DB), service("mail")],
-            "db is down, and orders with it; mail is down too",
+            "db is down, taking down orders; mail is down too",
         ),
         (
             [service("db", at=9), *(service(f"s{number}") for number in range(5))],
@@ -79,11 +79,11 @@ def test_what_several_miss_is_a_problem_though_its_checks_pass() -> None:
         ([node("n2", "db")], "n2 does not answer"),
         (
             [node("n2", "db"), service("db", Ref(Subject.NODE, "n2"))],
-            "n2 does not answer, and db is down with it",
+            "n2 does not answer, taking down db",
         ),
         (
             [node("n2", "db"), service("db", Ref(Subject.NODE, "n2")), service("web", DB)],
-            "n2 does not answer: db is down, and web with it",
+            "n2 does not answer: db is down, taking down web",
         ),
         (
             [Problem(Severity.OUTAGE, Subject.STORE, "", "has no leader: keys cannot be used")],
@@ -99,8 +99,8 @@ def test_what_several_miss_is_a_problem_though_its_checks_pass() -> None:
             "n1 is cut off from the servers",
         ),
         (
-            [Problem(Severity.DEGRADED, Subject.SERVICE, "web", "1 of 4 instances is out")],
-            "1 of 4 instances of web is out",
+            [Problem(Severity.DEGRADED, Subject.SERVICE, "web", "1 of 4 instances is down")],
+            "1 of 4 instances of web is down",
         ),
         (
             [Problem(Severity.WARNING, Subject.AGENT, "n1", "its clock is 5 s ahead")],
@@ -127,7 +127,7 @@ def test_the_story_of_a_problem_begins_with_its_cause() -> None:
 
 def test_a_node_that_the_reader_may_not_see_has_no_name() -> None:
     hidden = Problem(Severity.DEGRADED, Subject.AGENT, "", "is cut off from the servers")
-    assert headline([hidden]) == "A node that you may not see is cut off from the servers"
+    assert headline([hidden]) == "A node hidden by ACLs is cut off from the servers"
 
 
 def test_services_that_fail_for_equal_reasons_follow_each_other_and_are_one_sentence() -> None:

@@ -1,4 +1,4 @@
-"""A catalog of two nodes, told what happens as in an agent."""
+"""A two-node catalog for diagnostics tests."""
 
 import asyncio
 
@@ -22,7 +22,7 @@ N1, N2 = OwnNode(NodeId("id-1")), OwnNode(NodeId("id-2"))
 
 
 class World:
-    """A view and a log that are told the same, as in an agent."""
+    """A catalog view and a change log that receive the same changes, as in an agent."""
 
     def __init__(self, *, only_passing: bool = False) -> None:
         self.view = CatalogView(local_node_id=N1.node_id, datacenter="dc1", index_start=0)

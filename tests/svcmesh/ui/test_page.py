@@ -1,4 +1,4 @@
-"""What is served below `/ui/`; what it does in a browser is tested in `tests/interop/`."""
+"""Tests the files served under `/ui/`. Browser tests are in `tests/interop/`."""
 
 import gzip
 import re
@@ -42,7 +42,7 @@ def test_a_file_that_a_browser_has_is_not_sent_again() -> None:
 def test_the_page_names_files_that_a_browser_may_keep() -> None:
     (script,) = re.findall(r'src="/ui/(assets/\w+/main.js)"', get("").body.decode())
     assert "immutable" in get(script).headers["Cache-Control"]
-    # A page of before an update is still served.
+    # Asset URLs from before an upgrade still work.
     old = get("assets/0123456789abcdef/main.js")
     assert (old.body, old.headers["Cache-Control"]) == (get(script).body, "no-cache")
 
@@ -68,6 +68,6 @@ def test_comments_and_indentation_are_not_sent_and_no_text_has_any() -> None:
     assert not re.search(r"^\s|^//|^/\*", sent, re.MULTILINE)
     assert "function redraw() {" in sent
     for path in FILES.glob("*.js"):
-        # A text over several lines would lose its indentation.
+        # A multiline template literal would lose its indentation.
         code = re.sub(r"\$\{[^{}]*\}|\"`\"", "", path.read_text())
         assert all(line.count("`") % 2 == 0 for line in code.splitlines()), path.name

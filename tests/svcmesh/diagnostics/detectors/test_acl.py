@@ -1,5 +1,3 @@
-"""What an agent says of access control that is weaker than it looks."""
-
 import asyncio
 from typing import Any
 
@@ -56,27 +54,27 @@ def test_agents_and_tokens_that_weaken_it_are_named() -> None:
 def test_one_agent_that_refuses_nobody_is_named_and_so_is_a_start_without_end() -> None:
     both = MemberSummary(guarded=frozenset("ab"))
     (one,) = found(AclFacts(census=both, lenient={"b", "gone"}))
-    assert one.text.endswith("refuse nobody: b")
+    assert one.text.endswith("do not enforce ACLs: b")
     (every,) = found(AclFacts(census=both, lenient={"a", "b"}))
-    assert "nobody is refused" in every.text
+    assert "no request is denied" in every.text
 
 
 def test_copying_that_has_stopped_is_told_with_its_reason() -> None:
     stopped = CopyFacts("dc1", "ACL not found", 7.0)
     (one,) = found(AclFacts(failing_copy=stopped))
     assert (one.severity, one.since_utc) == (Severity.DEGRADED, 7.0)
-    assert one.text.endswith("not copied any more: ACL not found")
+    assert one.text.endswith("has stopped: ACL not found")
     (own,) = found(AclFacts(failing_copy=replace(stopped, is_copied=True)))
     assert (own.severity, own.name) == (Severity.WARNING, "n1")
 
 
 def test_those_that_the_reader_may_not_see_are_only_counted() -> None:
     said = {one.text.rpartition(": ")[2] for one in found(WEAK, Authorizer(()))}
-    assert said == {"1 that you may not see"}
+    assert said == {"1 hidden by ACLs"}
 
 
 class Source:
-    """Knows of each secret how long it goes on; no server can be asked about any other."""
+    """A token source with fixed remaining lifetimes. Other secrets raise `AclUnavailableError`."""
 
     def __init__(self, left_s: dict[str, float | None]) -> None:
         self._left_s = left_s
@@ -94,10 +92,13 @@ class Source:
     ("own", "words"),
     [
         ({}, []),
-        ({TokenKind.DEFAULT: "lasting", TokenKind.AGENT: "nobody can say"}, []),
-        ({TokenKind.AGENT: "ending"}, ["its token acl.tokens.agent ends at 1970-01-01 01:30 UTC"]),
-        ({TokenKind.DEFAULT: "gone"}, ["its token acl.tokens.default has ended or was deleted"]),
-        ({TokenKind.REPLICATION: "gone"}, []),  # it may be of another data center
+        ({TokenKind.DEFAULT: "lasting", TokenKind.AGENT: "unresolvable"}, []),
+        (
+            {TokenKind.AGENT: "ending"},
+            ["its token acl.tokens.agent expires at 1970-01-01 01:30 UTC"],
+        ),
+        ({TokenKind.DEFAULT: "gone"}, ["its token acl.tokens.default has expired or was deleted"]),
+        ({TokenKind.REPLICATION: "gone"}, []),  # It may belong to a different datacenter.
     ],
 )
 def test_own_tokens_that_end_are_named(own: dict[TokenKind, str], words: list[str]) -> None:

@@ -1,5 +1,3 @@
-"""What is wrong with an agent itself."""
-
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.agent import (
@@ -13,9 +11,9 @@ from svcmesh.diagnostics.detectors.agent import (
 def test_an_agent_that_is_off_time_or_stays_late_or_doubted_is_named() -> None:
     assert list(agent_problems(AgentFacts(9.0, 0.5, 3, late_minutes=1), "n1")) == []
     late, clock, doubted = agent_problems(AgentFacts(1.5, -3.0, 2, 5, 5), "n1")
-    assert "late with its work" in late.text
+    assert "event loop lag" in late.text
     assert "3 s behind" in clock.text
-    assert "missing answers" in doubted.text
+    assert "missing gossip probe acks" in doubted.text
 
 
 def test_only_minutes_in_a_row_count() -> None:

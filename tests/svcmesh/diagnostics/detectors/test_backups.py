@@ -1,5 +1,3 @@
-"""Backups that fail."""
-
 from pathlib import Path
 
 import pytest
@@ -15,7 +13,7 @@ from svcmesh.diagnostics.problems import Problem, Severity, Subject
 
 
 def test_the_service_that_tells_of_backups_is_no_service_to_anybody_else() -> None:
-    other = Problem(Severity.OUTAGE, Subject.SERVICE, "web", "its only instance is out")
+    other = Problem(Severity.OUTAGE, Subject.SERVICE, "web", "its only instance is down")
     assert as_backups(other) is other
     found = as_backups(Problem(Severity.OUTAGE, Subject.SERVICE, SERVICE, "its only instance"))
     assert (found.severity, found.subject, found.name) == (

@@ -1,5 +1,3 @@
-"""Certificates that end."""
-
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -13,7 +11,7 @@ NOW = datetime(2026, 1, 1, tzinfo=UTC)
 @pytest.mark.parametrize(
     ("left", "severity", "words"),
     [
-        (12, Severity.WARNING, "ends on 2026-01-13"),
+        (12, Severity.WARNING, "expires on 2026-01-13"),
         (-3, Severity.DEGRADED, "expired on 2025-12-29"),
     ],
 )

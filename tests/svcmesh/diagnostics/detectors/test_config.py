@@ -1,5 +1,3 @@
-"""A configuration that is not what its files say."""
-
 from svcmesh.diagnostics.detectors.config import ConfigFacts, config_problems
 
 

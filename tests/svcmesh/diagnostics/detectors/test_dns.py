@@ -1,5 +1,3 @@
-"""What is wrong with an agent's DNS server."""
-
 from svcmesh.diagnostics.detectors.dns import DnsFacts, dns_problems
 from svcmesh.diagnostics.problems import Cause, Severity
 

@@ -1,5 +1,3 @@
-"""Parts of an agent that do not do what they are to."""
-
 from svcmesh.diagnostics.detectors.failures import failure_problems
 from svcmesh.diagnostics.problems import sentence
 

@@ -1,5 +1,3 @@
-"""What is wrong with an agent's host."""
-
 from pathlib import Path
 
 import pytest
@@ -15,9 +13,9 @@ from svcmesh.diagnostics.detectors.host import DiskFacts, HostFacts, host_proble
         (HostFacts(DiskFacts("/d", 2**25, 2**40, 0.01), 10, 65536), ["only 32 MB are free"]),
         (HostFacts(DiskFacts("/d", 2**40, 2**40, 0.3), 10, 65536), ["takes 300 ms for a write"]),
         (HostFacts(DiskFacts("/d", error="No such file"), 10, 65536), ["cannot be written: No"]),
-        (HostFacts(None, 60000, 65536), ["60000 of 65536 files"]),
+        (HostFacts(None, 60000, 65536), ["60000 of at most 65536 files"]),
         (HostFacts(None, 10, 1024), ["may open only 1024 files"]),
-        (HostFacts(None, 10, 65536, "10.0.0.2"), ["does not have the address 10.0.0.2 any more"]),
+        (HostFacts(None, 10, 65536, "10.0.0.2"), ["no longer has the address 10.0.0.2"]),
     ],
 )
 def test_a_disk_or_limit_that_is_in_the_way_is_named(facts: HostFacts, words: list[str]) -> None:

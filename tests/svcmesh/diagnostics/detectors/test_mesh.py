@@ -1,5 +1,3 @@
-"""What of the service mesh is a problem."""
-
 import pytest
 
 from svcmesh.acl.authorizer import EVERYTHING
@@ -12,10 +10,13 @@ NOW = 1_800_000_000.0
 @pytest.mark.parametrize(
     ("facts", "words"),
     [
-        (MeshFacts(overdue=[("web", int(NOW) + 7200)]), "service web that is not renewed"),
-        (MeshFacts(root_ends_s_utc=int(NOW) + 86400), "root for the service mesh that ends on"),
-        (MeshFacts(age_s=61), "old intentions"),
-        (MeshFacts(is_open=True), "certificate of any service"),
+        (
+            MeshFacts(overdue=[("web", int(NOW) + 7200)]),
+            "not renewed the leaf certificate of service web",
+        ),
+        (MeshFacts(root_ends_s_utc=int(NOW) + 86400), "root certificate that expires on"),
+        (MeshFacts(age_s=61), "stale intentions"),
+        (MeshFacts(is_open=True), "certificate for any service"),
     ],
 )
 def test_what_is_wrong_is_named(facts, words):

@@ -1,5 +1,3 @@
-"""An agent's place among the others, as a list of problems."""
-
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts, pool_problems
@@ -21,11 +19,11 @@ def test_an_agent_in_its_pool_has_no_problem() -> None:
 def test_who_is_alone_is_said_to_be_so_with_the_reason() -> None:
     (text,) = said(PoolFacts(is_alone=True, joins=[OTHER_KEY]))
     advice = (
-        "Its gossip key is not that of the others. Set encrypt to theirs, delete "
-        "serf/local.keyring in its data_dir, which counts before that, and start it again."
+        "Its gossip key differs from the cluster's. Correct encrypt, delete "
+        "serf/local.keyring in its data_dir (which takes precedence), and restart it."
     )
     assert text == (
-        "n1: reaches no other agent, and answers with what it knows itself (joining the cluster "
+        "n1: cannot reach any other agent, and serves only its local state (joining the cluster "
         f"fails: 10.0.0.1: decrypt-failed). {advice}"
     )
     (text,) = said(PoolFacts(is_ready=False, joins=[OTHER_KEY]))
@@ -41,7 +39,7 @@ def test_a_join_that_fails_is_told_whether_others_are_there_or_not() -> None:
 def test_a_copy_of_a_machine_that_is_not_let_in_is_told_why() -> None:
     why = "10.0.0.1: Member 'c1' has conflicting node ID '6238b4cf-47ae-457b-b8eb-a2cda246f50c'"
     (text,) = said(PoolFacts(is_alone=True, joins=[JoinFacts("the cluster", why, 100.0)]))
-    assert text.endswith("Start one of the two without the file node-id in it.")
+    assert text.endswith("Delete node-id from one copy and restart there.")
 
 
 def test_two_agents_with_one_name_are_told_with_their_addresses() -> None:
@@ -53,6 +51,6 @@ def test_the_one_that_lost_its_name_says_who_has_it() -> None:
     own = DuplicateName("n1", "10.0.0.1:8301", "10.0.0.3:8301", 100.0)
     facts = PoolFacts(is_ready=False, namesakes=[own], name_is_at="10.0.0.3:8301")
     (text,) = said(facts)
-    assert text.startswith("n1: the agent at 10.0.0.3:8301 has its name")
+    assert text.startswith("n1: the agent at 10.0.0.3:8301 has the same node name")
     (text,) = said(PoolFacts(is_ready=False, id_is_of="n3"))
-    assert text.startswith("n1: n3 has its node id")
+    assert text.startswith("n1: n3 has the same node ID")

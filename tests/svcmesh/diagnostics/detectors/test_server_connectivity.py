@@ -8,16 +8,17 @@ ALL = ResultFilter(EVERYTHING)
 def test_an_agent_that_no_server_lets_in_is_named_with_the_reason() -> None:
     (problem,) = contact_problems({"batch": "unknown-authority"}, ALL)
     assert problem.name == "batch"
-    assert problem.text.startswith("is cut off from the servers: its certificate is of another")
-    assert "uses neither keys nor locks" in problem.advice
+    assert problem.text.startswith("is cut off from the servers: its certificate and the servers'")
+    assert problem.text.endswith("are from different CAs")
+    assert "cannot use the KV store or locks" in problem.advice
     (early,) = contact_problems({"batch": "unknown-authority"}, ALL, store_counts=False)
-    assert "as soon as the store has moved" in early.advice
+    assert "after the store cutover" in early.advice
 
 
 def test_a_clock_that_is_wrong_is_looked_at_before_the_certificates() -> None:
     (problem,) = contact_problems({"batch": "not-yet-valid"}, ALL)
     assert "by its clock, the servers' certificates are not valid yet" in problem.text
-    assert problem.advice.startswith("Set its clock")
+    assert problem.advice.startswith("Check its clock")
 
 
 def test_many_with_one_reason_are_one_problem_that_names_who_may_be_seen() -> None:

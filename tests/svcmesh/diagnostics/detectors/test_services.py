@@ -24,7 +24,7 @@ def check(status: str, service_id: str, check_id: str = "", **more: str) -> Chec
 
 @pytest.fixture
 def world() -> World:
-    """`web` runs on both nodes, `db` on the second one alone."""
+    """Return a catalog in which `web` runs on both nodes and `db` only on n2."""
     made = World()
     for owner, service_id, name in ((N1, "web-1", "web"), (N2, "web-2", "web"), (N2, "db", "db")):
         made.put(owner, ServiceRecord(service_id, name, port=80))
@@ -53,15 +53,15 @@ def test_a_service_without_one_of_its_instances_is_degraded_and_without_all_is_o
     world: World,
 ) -> None:
     world.put(N1, check("critical", "web-1", output="refused"))
-    assert lines(world) == ["degraded service web: 1 of 2 instances is out"]
+    assert lines(world) == ["degraded service web: 1 of 2 instances is down"]
     world.put(N2, check("critical", "web-2", output="timeout"))
     (problem,) = found(world)
-    assert (problem.severity, problem.text) == ("outage", "both instances are out")
+    assert (problem.severity, problem.text) == ("outage", "both instances are down")
     assert [(one.node, one.text) for one in problem.causes] == [
         ("n2", "timeout"),
         ("n1", "refused"),
     ]
-    assert problem.since_utc == world.now_utc - 1  # when the last one went
+    assert problem.since_utc == world.now_utc - 1  # When the last instance failed.
 
 
 def test_instances_that_the_caller_may_not_see_do_not_count(world: World) -> None:
@@ -70,14 +70,14 @@ def test_instances_that_the_caller_may_not_see_do_not_count(world: World) -> Non
         'service_prefix "" { policy = "read" } node "n1" { policy = "read" }'
     ).rules
     (problem,) = found(world, Authorizer(rules))
-    assert problem.text == "its only instance is out"
+    assert problem.text == "its only instance is down"
 
 
 def test_a_failed_node_is_one_problem_and_what_ran_there_alone_is_another(world: World) -> None:
     world.tell(NodeHealthChanged(N2.node_id, is_alive=False))
     assert lines(world) == [
         "degraded node n2: does not answer",
-        "outage service db: its only instance is out",
+        "outage service db: its only instance is down",
     ]
     node, service = found(world)
     assert service.under == node.ref
@@ -91,13 +91,13 @@ def test_what_somebody_wants_comes_last_also_when_nothing_is_left(world: World) 
     world.put(N2, check("warning", "web-2", output="slow"))
     world.put(N2, check("warning", "db", output="slow"))
     assert lines(world) == [
-        "warning service db: warns",
-        "warning service web: 1 of 2 instances warns",
-        "maintenance service web: 1 of 2 instances is out",
+        "warning service db: has a warning",
+        "warning service web: 1 of 2 instances has a warning",
+        "maintenance service web: 1 of 2 instances is down",
     ]
     assert found(world)[2].causes[0].text == "in maintenance: disk"
     world.put(N2, check("critical", "web-2", "_service_maintenance:web-2"))
-    assert lines(world)[-1] == "maintenance service web: both instances are out"
+    assert lines(world)[-1] == "maintenance service web: both instances are down"
 
 
 def test_a_maintenance_beside_a_failure_is_no_excuse(world: World) -> None:
@@ -105,7 +105,7 @@ def test_a_maintenance_beside_a_failure_is_no_excuse(world: World) -> None:
     world.put(N1, check("critical", "web-1", "_service_maintenance:web-1"))
     world.put(N1, check("warning", "web-3"))
     world.tell(NodeHealthChanged(N2.node_id, is_alive=False))
-    assert "degraded service web: 2 of 3 instances are out" in lines(world)
+    assert "degraded service web: 2 of 3 instances are down" in lines(world)
     assert not any(line.startswith("warning") for line in lines(world))
 
 
@@ -113,7 +113,7 @@ def test_with_only_passing_a_warning_keeps_an_instance_out() -> None:
     world = World(only_passing=True)
     world.put(N1, ServiceRecord("web-1", "web", port=80))
     world.put(N1, check("warning", "web-1"))
-    assert lines(world) == ["outage service web: its only instance is out"]
+    assert lines(world) == ["outage service web: its only instance is down"]
 
 
 def test_what_was_so_before_the_agent_started_has_no_since(world: World) -> None:
@@ -123,7 +123,7 @@ def test_what_was_so_before_the_agent_started_has_no_since(world: World) -> None
 
 
 def flap(world: World, *checks: CheckRecord) -> None:
-    """Three more changes."""
+    """Apply three more state changes to each check."""
     for status in ("passing", "critical", "passing"):
         for one in checks:
             record = replace(one, status=status, output="refused" if status == "critical" else "ok")
@@ -135,7 +135,7 @@ def test_what_comes_and_goes_is_one_problem_that_stays_the_same(world: World) ->
     world.put(N1, record, old=check("passing", "web-1"))
     flap(world, record)
     (problem,) = found(world)
-    assert (problem.severity, problem.text) == ("flapping", "1 of 2 instances comes and goes")
+    assert (problem.severity, problem.text) == ("flapping", "1 of 2 instances is flapping")
     assert (problem.causes[0].text, problem.changes) == ("refused", 4)
     world.put(N1, record, old=check("passing", "web-1"))
     assert found(world) == [replace(problem, changes=5)]
@@ -151,15 +151,15 @@ def test_what_flapped_and_stays_out_is_out_and_what_stays_well_is_forgotten(worl
     world.now_utc = is_well
     world.put(N1, record, old=check("passing", "web-1"))
     world.now_utc += STEADY_S
-    assert lines(world) == ["degraded service web: 1 of 2 instances is out"]
+    assert lines(world) == ["degraded service web: 1 of 2 instances is down"]
 
 
 def test_a_host_that_comes_and_goes_takes_along_what_runs_there_alone(world: World) -> None:
     for is_alive in (False, True) * 2:
         world.tell(NodeHealthChanged(N2.node_id, is_alive=is_alive))
     assert lines(world) == [
-        "flapping node n2: comes and goes",
-        "flapping service db: its only instance comes and goes",
+        "flapping node n2: is flapping",
+        "flapping service db: its only instance is flapping",
     ]
     now = found(world)
     world.tell(NodeHealthChanged(N2.node_id, is_alive=False))

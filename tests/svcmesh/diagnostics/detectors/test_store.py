@@ -1,5 +1,3 @@
-"""What is told of the servers: the true cause, as far as it is known."""
-
 import pytest
 
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
@@ -35,7 +33,7 @@ def test_while_the_store_is_consuls_nobody_misses_a_leader_of_our_servers() -> N
     )
     (problem,) = store_problems(facts, ResultFilter(EVERYTHING), lambda _: [])
     assert problem.severity is Severity.WARNING
-    assert "is Consul's" in problem.text
+    assert "cannot be migrated from Consul yet" in problem.text
 
 
 def test_a_store_that_was_moving_when_our_servers_were_lost_is_nobodys() -> None:
@@ -44,7 +42,7 @@ def test_a_store_that_was_moving_when_our_servers_were_lost_is_nobodys() -> None
     )
     (problem,) = store_problems(facts, ResultFilter(EVERYTHING), lambda _: [])
     assert problem.severity is Severity.OUTAGE
-    assert "was moving from Consul's servers" in problem.text
+    assert "was being migrated from Consul" in problem.text
     assert "Start n1." in problem.advice
     assert "`svcmesh migrate store -back -force`" in problem.advice
 
@@ -58,15 +56,15 @@ def test_that_consuls_servers_are_lost_is_an_outage_also_without_a_server_of_our
         StoreFacts(lost_consul=lost), ResultFilter(EVERYTHING), lambda _: []
     )
     assert problem.severity is Severity.OUTAGE
-    assert "whose servers have no leader" in problem.text
-    assert "Start Consul again on s2, s3: " in problem.advice
+    assert "Consul servers that have no leader" in problem.text
+    assert "Restart Consul on s2, s3, " in problem.advice
     assert ("`svcmesh migrate store -force`" in problem.advice) is has_returned
 
 
 def test_nobody_is_told_to_give_up_disks_of_servers_that_are_alive() -> None:
     failed = KnownServer("b", "n2", ("10.0.0.2", 8300), 3, ServerLiveness.FAILED)
-    assert "elect one within seconds" in told(StoreFacts(SERVERS))[0]
-    assert "Start n2 again. If their disks are lost" in told(StoreFacts([*SERVERS, failed]))[0]
+    assert "elect a leader in seconds" in told(StoreFacts(SERVERS))[0]
+    assert "Restart n2. If their disks are lost" in told(StoreFacts([*SERVERS, failed]))[0]
 
 
 def test_who_may_not_see_a_server_is_not_told_its_name() -> None:
@@ -83,4 +81,4 @@ def test_a_server_whose_port_is_closed_to_this_agent_is_a_problem_before_it_is_n
     facts = StoreFacts(SERVERS, has_leader=True, unreached={"n1": "no answer"})
     (problem,) = store_problems(facts, ResultFilter(EVERYTHING), lambda _: [])
     assert problem.severity is Severity.DEGRADED
-    assert "does not reach n1" in problem.text
+    assert "cannot reach n1" in problem.text

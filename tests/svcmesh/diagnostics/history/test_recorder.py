@@ -1,4 +1,4 @@
-"""Two runs of an agent, with what happened to the cluster in between."""
+"""Tests change history across agent restarts."""
 
 import time
 from itertools import count
@@ -24,7 +24,7 @@ PASSING = replace(FAILING, status="passing", output="")
 
 
 class Run:
-    """One run of the agent of n1, which sees n2 too."""
+    """One run of the agent on n1, whose catalog also contains n2."""
 
     def __init__(self, folder: Path | None) -> None:
         self.view = CatalogView(local_node_id=N1, datacenter="dc1", index_start=1)
