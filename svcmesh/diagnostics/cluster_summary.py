@@ -31,19 +31,19 @@ def count_services(
     view: CatalogView, sight: ResultFilter
 ) -> Generator[None, None, list[ServiceCount]]:
     """Count the instances of each visible service, in time slices (`lib/loop/time_slicing.py`)."""
-    out = Counter(row.record.name for row in _out(view))
+    out = Counter(row.record.name for row in _critical_instances(view))
     found = []
     for number, name in enumerate(sight.by_service(view.service_tags())):
         if number % STEP == 0:
             yield
         rows = view.service_rows(name)
-        seen = len(rows) if sight.instances is None else sum(map(sight.instances, rows))
-        if seen:
-            found.append(ServiceCount(name, seen, min(seen, out[name])))
+        visible = len(rows) if sight.instances is None else sum(map(sight.instances, rows))
+        if visible:
+            found.append(ServiceCount(name, visible, min(visible, out[name])))
     return found
 
 
-def _out(view: CatalogView) -> set[ServiceRow]:
+def _critical_instances(view: CatalogView) -> set[ServiceRow]:
     rows = set[ServiceRow]()
     for check in view.checks_in_state(HealthStatus.CRITICAL):
         services = check.node.services

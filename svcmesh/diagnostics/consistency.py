@@ -96,7 +96,7 @@ class CatalogConsistency:
             now - peer.since_at,
             now - peer.compared_at,
             peer.differing_buckets,
-            tuple(self._named(one, now) for one in peer.differences.values()),
+            tuple(self._named(difference, now) for difference in peer.differences.values()),
         )
 
     def _named(self, difference: Difference, now: float) -> NamedDifference:

@@ -23,9 +23,9 @@ from svcmesh.diagnostics.detectors.agent import AgentFacts
 from svcmesh.diagnostics.failure_cause import FailureCause, verdict_of
 from svcmesh.lib.loop.tasks import SharedTasks, end_all
 
-AT_ONCE_MAX: Final = 16
+CONCURRENCY_MAX: Final = 16
 """Number of members that are tested concurrently."""
-TRIED: Final = (MemberStatus.ALIVE, MemberStatus.LEAVING, MemberStatus.FAILED)
+TESTED_STATUSES: Final = (MemberStatus.ALIVE, MemberStatus.LEAVING, MemberStatus.FAILED)
 """Failed members are tested too, to show whether they refuse connections or in fact respond."""
 
 SLOW_RTT_S: Final = 0.25
@@ -107,16 +107,16 @@ def failed_problems(found: Diagnosis, problems: list[str]) -> list[str]:
     return ["is listed as failed, but answers this agent", *problems]
 
 
-def seal_problems(seal: str, *, own: str) -> list[str]:
+def seal_problems(key: str, *, own: str) -> list[str]:
     """Return a message if a member's gossip key fingerprint differs from this agent's (`own`).
 
     A difference means that a key rotation is in progress or has missed a member.
     """
-    if seal == own:
+    if key == own:
         return []
-    if seal == PLAIN:
+    if key == PLAIN:
         return ["sends plain text"]
-    return ["encrypts, but this agent does not" if own == PLAIN else f"encrypts with key {seal}"]
+    return ["encrypts, but this agent does not" if own == PLAIN else f"encrypts with key {key}"]
 
 
 class Doctor:
@@ -159,11 +159,15 @@ class Doctor:
 
     async def _examine(self) -> DoctorReport:
         gossip = self._pool.gossip
-        others = [m for m in gossip.members() if m.status in TRIED and m.name != gossip.local.name]
-        turns = asyncio.Semaphore(AT_ONCE_MAX)
+        others = [
+            m
+            for m in gossip.members()
+            if m.status in TESTED_STATUSES and m.name != gossip.local.name
+        ]
+        slots = asyncio.Semaphore(CONCURRENCY_MAX)
 
         async def examine(member: Member) -> MemberReport:
-            async with turns:
+            async with slots:
                 diagnosis = await gossip.diagnose(member.name)
             return self._report(diagnosis, is_failed=member.status is MemberStatus.FAILED)
 
@@ -180,12 +184,12 @@ class Doctor:
         return keys.primary if keys is not None and self._sends_encrypted else None
 
     def _report(self, diagnosis: Diagnosis, *, is_failed: bool) -> MemberReport:
-        seal = UNKNOWN
+        key = UNKNOWN
         if diagnosis.udp_rtt_s is not None:
-            seal = fingerprint(self._pool.gossip.seal_key(diagnosis.address))
+            key = fingerprint(self._pool.gossip.seal_key(diagnosis.address))
         problems = network_problems(diagnosis, datagram_bytes=self._datagram_bytes)
-        if self._pool.keys is not None and seal != UNKNOWN:
-            problems += seal_problems(seal, own=fingerprint(self._own_key))
+        if self._pool.keys is not None and key != UNKNOWN:
+            problems += seal_problems(key, own=fingerprint(self._own_key))
         if is_failed:
             problems = failed_problems(diagnosis, problems)
-        return MemberReport(diagnosis, is_failed, seal, tuple(problems))
+        return MemberReport(diagnosis, is_failed, key, tuple(problems))

@@ -11,22 +11,22 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.lan.suspicion_text import sentence
 from svcmesh.diagnostics.redaction import node_called
 
-RETURNS: Final = 2
+RECOVERIES_MIN: Final = 2
 """A member that has recovered this many times gets advice about flapping, not about being down."""
 
-GONE: Final = "If it is gone permanently, remove it with `svcmesh force-leave`."
+FORCE_LEAVE_ADVICE: Final = "If it is gone permanently, remove it with `svcmesh force-leave`."
 _ADVICE: Final = {
-    Reason.REFUSED: f"Its host is up, but the agent is not running. Start the agent. {GONE}",
+    Reason.REFUSED: f"Its host is up, but its agent is not. Start the agent. {FORCE_LEAVE_ADVICE}",
     Reason.TIMEOUT: (
         "Check that its host is up and that the network allows gossip (run `svcmesh doctor` "
-        f"there). {GONE}"
+        f"there). {FORCE_LEAVE_ADVICE}"
     ),
 }
-UNSTEADY: Final = (
+PACKET_LOSS_ADVICE: Final = (
     "It keeps recovering, so the agent is running but packets are being lost. Run "
     "`svcmesh doctor` on its host."
 )
-RESTARTED: Final = (
+RESTART_LOOP_ADVICE: Final = (
     "Its agent keeps exiting and being restarted. Check the agent's log for the reason."
 )
 
@@ -35,7 +35,7 @@ class FailureCause(Struct, frozen=True):
     """Why a member was declared failed, with advice for the operator."""
 
     text: str
-    advice: str = f"Check that its host is up and its agent is running. {GONE}"
+    advice: str = f"Check that its host is up and its agent is running. {FORCE_LEAVE_ADVICE}"
 
 
 def verdict_of(steps: Sequence[StateChange], sight: ResultFilter) -> FailureCause:
@@ -46,8 +46,11 @@ def verdict_of(steps: Sequence[StateChange], sight: ResultFilter) -> FailureCaus
     if not steps:
         return FailureCause("reason not recorded: too many members failed")
     text = sentence(steps[-1], partial(node_called, sight=sight))
-    if sum(one.step is Step.RETURNED for one in steps) >= RETURNS:
-        return FailureCause(text, RESTARTED if Reason.REFUSED in _last_reasons(steps) else UNSTEADY)
+    if sum(one.step is Step.RETURNED for one in steps) >= RECOVERIES_MIN:
+        return FailureCause(
+            text,
+            RESTART_LOOP_ADVICE if Reason.REFUSED in _last_reasons(steps) else PACKET_LOSS_ADVICE,
+        )
     reasons = {one.reason for one in steps if one.step is not Step.RETURNED}
     # A refused connection is more informative than a timeout, so it takes precedence.
     found = next((reason for reason in _ADVICE if reason in reasons), None)
@@ -57,9 +60,9 @@ def verdict_of(steps: Sequence[StateChange], sight: ResultFilter) -> FailureCaus
 def _last_reasons(steps: Sequence[StateChange]) -> set[Reason | None]:
     """Return the reasons that were reported for the member's most recent failure."""
     reasons = set[Reason | None]()
-    for one in reversed(steps):
-        if one.step is not Step.RETURNED:
-            reasons.add(one.reason)
+    for change in reversed(steps):
+        if change.step is not Step.RETURNED:
+            reasons.add(change.reason)
         elif reasons:
             break
     return reasons

@@ -40,7 +40,7 @@ from svcmesh.lib.loop.time_slicing import in_turns
 
 FRESH_S: Final = 2.0
 """Facts older than this are refreshed in the background. The web UI polls every second."""
-OLD_S: Final = 10.0
+STALE_S: Final = 10.0
 """Facts older than this are not used: the caller waits for the refresh."""
 
 
@@ -79,10 +79,10 @@ def problems_of(
     `failures` returns the causes of the given nodes' failures that the caller is allowed to see.
     """
     if facts.store is not None:
-        for one in store_problems(facts.store, sight, failures):
-            yield replace(one, blames=_cut_off_in(one, facts))
-    store_counts = facts.store is None or facts.store.counts
-    yield from contact_problems(facts.census.cut_off, sight, store_counts=store_counts)
+        for problem in store_problems(facts.store, sight, failures):
+            yield replace(problem, blames=_cut_off_in(problem, facts))
+    is_store_authoritative = facts.store is None or facts.store.counts
+    yield from contact_problems(facts.census.cut_off, sight, store_counts=is_store_authoritative)
     yield from backup_problems(
         facts.census.backups_denied,
         sight,
@@ -127,13 +127,15 @@ def _cut_off_in(problem: Problem, facts: Facts) -> tuple[Ref, ...]:
     )
 
 
-NOT_JUDGED: Final = (
+PARTIAL_LIST_WARNING: Final = (
     "no server is available to resolve your token, so only this agent's problems are shown"
 )
-WAY_OUT: Final = "To see the rest without servers, use this agent's acl.tokens.agent_master token."
+AGENT_MASTER_ADVICE: Final = (
+    "To see the rest without servers, use this agent's acl.tokens.agent_master token."
+)
 
 
-def may_know(
+def is_visible(
     problem: Problem, sight: ResultFilter, own_name: str, *, in_need: bool = False
 ) -> bool:
     """Return whether the caller is allowed to see a problem that `problems_of` found.
@@ -150,16 +152,16 @@ def may_know(
     )
 
 
-def _unnamed(problem: Problem, sight: ResultFilter) -> Problem:
+def _redact(problem: Problem, sight: ResultFilter) -> Problem:
     """Return the problem with unreadable nodes removed from its `name` and `node` fields."""
 
-    def called(name: str) -> str:
+    def visible_name(name: str) -> str:
         return name if name and sight.node(name) else ""
 
     if problem.subject is Subject.DATACENTER:
         return problem
-    causes = tuple(replace(one, node=called(one.node)) for one in problem.causes)
-    return replace(problem, name=called(problem.name), causes=causes)
+    causes = tuple(replace(one, node=visible_name(one.node)) for one in problem.causes)
+    return replace(problem, name=visible_name(problem.name), causes=causes)
 
 
 class Findings:
@@ -184,29 +186,35 @@ class Findings:
         self._renewing = SharedTasks[None, None]()
 
     async def problems(
-        self, sight: ResultFilter, *, age_s_max: float = OLD_S, in_need: bool = False
+        self, sight: ResultFilter, *, age_s_max: float = STALE_S, in_need: bool = False
     ) -> list[Problem]:
         """Return the problems that the caller is allowed to see, the most severe first.
 
-        Args:
-            result_filter: The caller's ACL permissions.
-            age_s_max: The maximum age of cached facts.
-            is_token_unresolved: True if no server is available to resolve the caller's token.
+        Cached facts are used if they are at most `age_s_max` old. `is_token_unresolved` means
+        that no server is available to resolve the caller's token.
         """
         facts = await self._latest(age_s_max)
         catalog = self._explainer.problems(self._verdict, sight, now_utc=facts.at_utc)
         found = [as_backups(one) for one in await catalog.find()]
         found += [
-            one if in_need else _unnamed(one, sight)
+            one if in_need else _redact(one, sight)
             for one in problems_of(facts, sight, catalog.failures)
-            if may_know(one, sight, facts.node, in_need=in_need)
+            if is_visible(one, sight, facts.node, in_need=in_need)
         ]
         found = await in_turns(arranging(found))
         if in_need:
-            found.append(Problem(Severity.WARNING, Subject.ACCESS, "", NOT_JUDGED, advice=WAY_OUT))
+            found.append(
+                Problem(
+                    Severity.WARNING,
+                    Subject.ACCESS,
+                    "",
+                    PARTIAL_LIST_WARNING,
+                    advice=AGENT_MASTER_ADVICE,
+                )
+            )
         return found
 
-    async def all_problems(self, *, age_s_max: float = OLD_S) -> list[Problem]:
+    async def all_problems(self, *, age_s_max: float = STALE_S) -> list[Problem]:
         """Return all problems without ACL filtering, the most severe first."""
         return await self.problems(ResultFilter(EVERYTHING), age_s_max=age_s_max)
 
@@ -217,7 +225,7 @@ class Findings:
 
     async def recent_facts(self) -> Facts:
         """Return the facts, first refreshing them if they are older than `STALE_S`."""
-        return await self._latest(OLD_S)
+        return await self._latest(STALE_S)
 
     async def close(self) -> None:
         """Cancel the refresh in progress, if any."""

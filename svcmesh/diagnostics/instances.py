@@ -123,16 +123,16 @@ class Explainer:
         """
         by_id = [row for node in self._view.nodes() if (row := node.services.get(name))]
         rows: Sequence[ServiceRow] = by_id or self._view.service(name)
-        seen = filter(sight.instances, rows)
+        visible = filter(sight.instances, rows)
         # A node can be removed while other instances are being explained.
-        found = await collect(self._instance(row) for row in seen if row.node.is_shown)
+        found = await collect(self._instance(row) for row in visible if row.node.is_shown)
         return sorted(found, key=lambda one: (one.is_answered, one.node, one.service_id))
 
     def _instance(self, row: ServiceRow) -> ExplainedInstance:
         node, record = row.node, row.record
         checks = [self._check(check) for check in (*node.node_checks, *row.checks)]
         order = list(CheckKind)
-        checks.sort(key=lambda one: (not one.excludes, order.index(one.kind), one.id))
+        checks.sort(key=lambda check: (not check.excludes, order.index(check.kind), check.id))
         return ExplainedInstance(
             node=node.name,
             service_id=record.id,

@@ -32,7 +32,7 @@ class MemberSummary(Struct, frozen=True, kw_only=True):
 def take_census(members: Iterable[Member]) -> Generator[None, None, MemberSummary]:
     """Summarize the alive members' tags, in time slices (`lib/loop/time_slicing.py`)."""
     builds: dict[str, list[str]] = {}
-    unguarded, guarded, lenient = list[str](), set[str](), list[str]()
+    acls_disabled, acls_enabled, not_enforcing = list[str](), set[str](), list[str]()
     cut_off: dict[str, str] = {}
     backups_denied: list[str] = []
     for number, member in enumerate(members):
@@ -43,21 +43,21 @@ def take_census(members: Iterable[Member]) -> Generator[None, None, MemberSummar
         name, tags = member.name, member.tags
         if "svcmesh" in tags:
             builds.setdefault(tags.get("build", ""), []).append(name)
-        if why := tags.get(CUT_OFF_TAG):
-            cut_off[name] = why
+        if reason := tags.get(CUT_OFF_TAG):
+            cut_off[name] = reason
         if BACKUPS_DENIED_TAG in tags:
             backups_denied.append(name)
-        if (guard := tags.get("acls")) == "0":
-            unguarded.append(name)
-        elif guard == "1":
-            guarded.add(name)
+        if (acls := tags.get("acls")) == "0":
+            acls_disabled.append(name)
+        elif acls == "1":
+            acls_enabled.add(name)
             if tags.get(ENFORCED_TAG) == "0":
-                lenient.append(name)
+                not_enforcing.append(name)
     return MemberSummary(
         builds=builds,
-        unguarded=unguarded,
-        guarded=frozenset(guarded),
-        lenient=lenient,
+        unguarded=acls_disabled,
+        guarded=frozenset(acls_enabled),
+        lenient=not_enforcing,
         cut_off=cut_off,
         backups_denied=backups_denied,
     )

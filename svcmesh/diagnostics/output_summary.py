@@ -17,17 +17,29 @@ GIST_LETTERS_MAX: Final = 300
 _DEPTH_MAX: Final = 8
 _PARTS_MAX: Final = 5
 
-_ASKED: Final = re.compile(r"^HTTP \w+ \S+: ")
-_PAGE: Final = re.compile(r"<(?:!doctype|html|head|\?xml).*", re.IGNORECASE)
+_REQUEST_LINE: Final = re.compile(r"^HTTP \w+ \S+: ")
+_MARKUP: Final = re.compile(r"<(?:!doctype|html|head|\?xml).*", re.IGNORECASE)
 """Matches an HTML or XML body, such as a proxy's error page, which adds nothing to the status."""
 _SPACE: Final = re.compile(r"\s+")
-_WELL: Final = frozenset({"up", "ok", "pass", "passing", "passed", "healthy", "success", "green"})
-_SAYS: Final = ("error", "message", "description", "output", "reason", "exception", "detail")
+_HEALTHY_STATUSES: Final = frozenset(
+    {"up", "ok", "pass", "passing", "passed", "healthy", "success", "green"}
+)
+_MESSAGE_FIELDS: Final = (
+    "error",
+    "message",
+    "description",
+    "output",
+    "reason",
+    "exception",
+    "detail",
+)
 """JSON fields that hold an error message, in order of preference."""
-_BESIDE: Final = ("details", "data")
+_DETAIL_FIELDS: Final = ("details", "data")
 """Nested objects to search for a message if the component itself has none."""
-_PARTS: Final = ("components", "checks", "results", "entries", "details")
-_CUT: Final = re.compile(rf'"(?:{"|".join(_SAYS)})"\s*:\s*"((?:[^"\\]|\\.)+)', re.IGNORECASE)
+_COMPONENT_FIELDS: Final = ("components", "checks", "results", "entries", "details")
+_TRUNCATED_MESSAGE: Final = re.compile(
+    rf'"(?:{"|".join(_MESSAGE_FIELDS)})"\s*:\s*"((?:[^"\\]|\\.)+)', re.IGNORECASE
+)
 """Finds a message in truncated JSON. Agents store only the first few kilobytes of output."""
 
 _VARYING: Final = re.compile(r"\b(?=[a-f]*\d)[0-9a-f]+(?:[:.-]+[0-9a-f]+)*\b|\d+", re.IGNORECASE)
@@ -36,13 +48,13 @@ _VARYING: Final = re.compile(r"\b(?=[a-f]*\d)[0-9a-f]+(?:[:.-]+[0-9a-f]+)*\b|\d+
 @lru_cache(1024)
 def gist(output: str) -> str:
     """Return a one-line summary of a check's output, or an empty string if there is none."""
-    text = _ASKED.sub("", output.strip()).replace(" Output: ", ": ", 1)
-    begins_at = text.find("{")
-    if begins_at >= 0:
-        said = _said_in(text[begins_at:])
-        head = text[:begins_at].rstrip(": \n")
-        text = ": ".join(filter(None, (head, said))) if said else text
-    text = _PAGE.sub("", _SPACE.sub(" ", text)).strip(": ")
+    text = _REQUEST_LINE.sub("", output.strip()).replace(" Output: ", ": ", 1)
+    json_start = text.find("{")
+    if json_start >= 0:
+        summary = _summarize_json(text[json_start:])
+        head = text[:json_start].rstrip(": \n")
+        text = ": ".join(filter(None, (head, summary))) if summary else text
+    text = _MARKUP.sub("", _SPACE.sub(" ", text)).strip(": ")
     return text if len(text) <= GIST_LETTERS_MAX else f"{text[: GIST_LETTERS_MAX - 1]}…"
 
 
@@ -52,30 +64,32 @@ def alike(text: str) -> str:
     return _VARYING.sub("#", text.lower())
 
 
-def _said_in(text: str) -> str:
+def _summarize_json(text: str) -> str:
     try:
         value, _ = json.JSONDecoder().raw_decode(text)
     except (ValueError, RecursionError):
-        found = _CUT.search(text)
+        found = _TRUNCATED_MESSAGE.search(text)
         return "" if found is None else found[1].replace('\\"', '"')
-    parts = list(dict.fromkeys(_ill(value, "", _DEPTH_MAX)))
+    parts = list(dict.fromkeys(_unhealthy_components(value, "", _DEPTH_MAX)))
     return first_of(parts, _PARTS_MAX, joint="; ")
 
 
-def _ill(part: Any, name: str, depth: int) -> Iterator[str]:  # noqa: ANN401 -- arbitrary JSON
+def _unhealthy_components(part: Any, name: str, depth: int) -> Iterator[str]:  # noqa: ANN401 -- arbitrary JSON
     """Yield `name: message` for each innermost unhealthy component of a health response."""
-    if not isinstance(part, dict) or not depth or _is_well(part):
+    if not isinstance(part, dict) or not depth or _is_healthy(part):
         return
-    inner = [line for key in _PARTS for line in _ill_within(part.get(key), depth - 1)]
+    inner = [
+        line for key in _COMPONENT_FIELDS for line in _unhealthy_children(part.get(key), depth - 1)
+    ]
     if inner:
         yield from inner
         return
-    said = _words(part)
-    if said or name:
-        yield ": ".join(filter(None, (name, said or str(_status(part)))))
+    message = _error_message(part)
+    if message or name:
+        yield ": ".join(filter(None, (name, message or str(_status(part)))))
 
 
-def _ill_within(parts: Any, depth: int) -> Iterator[str]:  # noqa: ANN401 -- arbitrary JSON
+def _unhealthy_children(parts: Any, depth: int) -> Iterator[str]:  # noqa: ANN401 -- arbitrary JSON
     match parts:
         case dict():
             named = [(str(name), part) for name, part in parts.items()]
@@ -84,13 +98,13 @@ def _ill_within(parts: Any, depth: int) -> Iterator[str]:  # noqa: ANN401 -- arb
         case _:
             return
     for name, part in named:
-        for one in part if isinstance(part, list) else (part,):
-            if isinstance(one, dict) and _status(one) is not None:
-                yield from _ill(one, name, depth)
+        for component in part if isinstance(part, list) else (part,):
+            if isinstance(component, dict) and _status(component) is not None:
+                yield from _unhealthy_components(component, name, depth)
 
 
-def _is_well(part: dict[str, Any]) -> bool:
-    return str(_status(part)).lower() in _WELL
+def _is_healthy(part: dict[str, Any]) -> bool:
+    return str(_status(part)).lower() in _HEALTHY_STATUSES
 
 
 def _status(part: dict[str, Any]) -> object:
@@ -104,9 +118,9 @@ def _field(part: Any, name: str) -> object:  # noqa: ANN401 -- arbitrary JSON
     return next((value for key, value in part.items() if str(key).lower() == name), None)
 
 
-def _words(part: dict[str, Any]) -> str:
-    for place in (part, *(_field(part, name) for name in _BESIDE)):
-        for name in _SAYS:
+def _error_message(part: dict[str, Any]) -> str:
+    for place in (part, *(_field(part, name) for name in _DETAIL_FIELDS)):
+        for name in _MESSAGE_FIELDS:
             value = _field(place, name)
             if isinstance(value, dict):
                 value = _field(value, "message")

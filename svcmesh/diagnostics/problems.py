@@ -40,7 +40,7 @@ class Subject(StrEnum):
     """One agent, its configuration and its host."""
 
 
-_CALLED: Final[Mapping[str, str]] = {
+_SUBJECT_LABELS: Final[Mapping[str, str]] = {
     Subject.STORE: "the store",
     Subject.DNS: "DNS",
     Subject.ACCESS: "access control",
@@ -115,7 +115,7 @@ class Problem(Struct, frozen=True):
         return sum(cause.count for cause in self.causes) + self.more_causes
 
 
-class _More(TypedDict, total=False):
+class _ProblemDetails(TypedDict, total=False):
     """Optional `Problem` fields that `ProblemSource` methods accept as keywords."""
 
     since_utc: float | None
@@ -130,37 +130,37 @@ class ProblemSource(NamedTuple):
     name: str = ""
 
     def problem(
-        self, severity: Severity, text: str, advice: str = "", **more: Unpack[_More]
+        self, severity: Severity, text: str, advice: str = "", **more: Unpack[_ProblemDetails]
     ) -> Problem:
         """Return a problem of this subject with the given severity."""
         return Problem(severity, *self, text, advice=advice, **more)
 
-    def degraded(self, text: str, advice: str = "", **more: Unpack[_More]) -> Problem:
+    def degraded(self, text: str, advice: str = "", **more: Unpack[_ProblemDetails]) -> Problem:
         """Return a problem of this subject with severity `DEGRADED`."""
         return self.problem(Severity.DEGRADED, text, advice, **more)
 
-    def warning(self, text: str, advice: str = "", **more: Unpack[_More]) -> Problem:
+    def warning(self, text: str, advice: str = "", **more: Unpack[_ProblemDetails]) -> Problem:
         """Return a problem of this subject with severity `WARNING`."""
         return self.problem(Severity.WARNING, text, advice, **more)
 
 
 def called(subject: str, name: str) -> str:
     """Return a label for a problem's subject, such as `DNS on n1`. It may be empty."""
-    return " on ".join(filter(None, (_CALLED.get(subject, ""), name)))
+    return " on ".join(filter(None, (_SUBJECT_LABELS.get(subject, ""), name)))
 
 
 def sentence(problem: Problem) -> str:
     """Format a problem with its causes and advice as one line, for logs and older CLI versions."""
-    who = called(problem.subject, problem.name)
-    said = [_said(cause) for cause in problem.causes]
+    label = called(problem.subject, problem.name)
+    causes = [_format_cause(cause) for cause in problem.causes]
     if problem.more_causes:
-        said.append(f"and {problem.more_causes} more")
-    text = f"{who}: {problem.text}" if who else problem.text
-    text += f" ({'; '.join(said)})" if said else ""
+        causes.append(f"and {problem.more_causes} more")
+    text = f"{label}: {problem.text}" if label else problem.text
+    text += f" ({'; '.join(causes)})" if causes else ""
     return f"{text}. {problem.advice}" if problem.advice else text
 
 
-def _said(cause: Cause) -> str:
+def _format_cause(cause: Cause) -> str:
     line, *_ = cause.text.splitlines() or [""]
     if cause.count > 1:
         return f"{cause.count}x {line}"

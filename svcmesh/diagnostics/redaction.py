@@ -18,8 +18,8 @@ def node_called(name: str, sight: ResultFilter) -> str:
 
 def nodes_called(names: Iterable[str], sight: ResultFilter) -> str:
     """Format the first few node names that the caller can read, and a count of the rest."""
-    every = list(names)
-    return some_of([name for name in every if sight.node(name)], count=len(every))
+    all_names = list(names)
+    return some_of([name for name in all_names if sight.node(name)], count=len(all_names))
 
 
 def some_of(names: Sequence[str], *, count: int | None = None) -> str:

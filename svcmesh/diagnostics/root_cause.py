@@ -16,10 +16,10 @@ from svcmesh.diagnostics.output_summary import alike
 from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, called
 from svcmesh.diagnostics.redaction import HIDDEN
 
-_SUFFERING: Final = (Severity.OUTAGE, Severity.DEGRADED)
-_MISSED_MIN: Final = 2
+_UNAVAILABLE: Final = (Severity.OUTAGE, Severity.DEGRADED)
+_DEPENDENTS_MIN: Final = 2
 """A service with passing checks is reported if at least this many failing services blame it."""
-_IS_MISSED: Final = "is blamed"
+_IS_BLAMED: Final = "is blamed"
 _NAMES_MAX: Final = 2
 _VERBS: Final = frozenset({"cannot", "does", "has", "is", "keeps", "may", "runs"})
 """A problem text that starts with one of these words follows its subject without a colon."""
@@ -37,7 +37,7 @@ def arranging(problems: Iterable[Problem]) -> Generator[None, None, list[Problem
     """
     known = sorted(problems, key=_order)
     yield
-    known += _missed(known)
+    known += _blamed_healthy_services(known)
     yield
     # If a subject has several problems, its effects are nested under the worst.
     by_ref = {one.ref: one for one in reversed(known)}
@@ -45,19 +45,19 @@ def arranging(problems: Iterable[Problem]) -> Generator[None, None, list[Problem
     under = _causes(by_ref)
     yield
     groups: list[list[Problem]] = []
-    below = defaultdict[Ref, list[Problem]](list)
-    for one in known:
-        cause = under.get(one.ref) if by_ref[one.ref] is one else None
+    effects = defaultdict[Ref, list[Problem]](list)
+    for problem in known:
+        cause = under.get(problem.ref) if by_ref[problem.ref] is problem else None
         if cause is None:
-            groups.append([one])
+            groups.append([problem])
         else:
-            below[cause].append(one)
+            effects[cause].append(problem)
 
     def group(one: Problem) -> Iterator[Problem]:
         yield one
         if by_ref[one.ref] is one:
-            inner = [list(group(each)) for each in below[one.ref]]
-            for each in _together(inner):
+            inner = [list(group(each)) for each in effects[one.ref]]
+            for each in _group_repeats(inner):
                 yield from (replace(each[0], under=one.ref), *each[1:])
 
     yield
@@ -65,41 +65,43 @@ def arranging(problems: Iterable[Problem]) -> Generator[None, None, list[Problem
     yield
     groups.sort(key=_group_order)
     yield
-    return [one for each in _together(groups) for one in each]
+    return [one for each in _group_repeats(groups) for one in each]
 
 
-def _together(groups: Iterable[list[Problem]]) -> Iterator[list[Problem]]:
+def _group_repeats(groups: Iterable[list[Problem]]) -> Iterator[list[Problem]]:
     """Reorder the groups so that services with the same causes are adjacent, and mark repeats."""
-    alikes: dict[object, list[list[Problem]]] = {}
+    by_reasons: dict[object, list[list[Problem]]] = {}
     for group in groups:
-        one, *others = group
-        reasons = tuple(alike(cause.text) for cause in one.causes)
-        is_known = one.subject is Subject.SERVICE and reasons and alike(NO_REASON) not in reasons
-        what = "" if one.severity is Severity.OUTAGE else one.text
-        key = (one.severity, what, reasons) if is_known and not others else id(group)
-        alikes.setdefault(key, []).append(group)
-    for same in alikes.values():
+        problem, *others = group
+        reasons = tuple(alike(cause.text) for cause in problem.causes)
+        is_known = (
+            problem.subject is Subject.SERVICE and reasons and alike(NO_REASON) not in reasons
+        )
+        what = "" if problem.severity is Severity.OUTAGE else problem.text
+        key = (problem.severity, what, reasons) if is_known and not others else id(group)
+        by_reasons.setdefault(key, []).append(group)
+    for same in by_reasons.values():
         yield same[0]
         yield from ([replace(group[0], repeats=True)] for group in same[1:])
 
 
 def story_of(problems: Sequence[Problem], ref: Ref) -> list[Problem]:
     """Return the problems from the root cause down to `ref`; empty if `ref` has no problem."""
-    story: list[Problem] = []
+    chain: list[Problem] = []
     at: Ref | None = ref
     while at is not None:
         found = next((one for one in problems if one.ref == at), None)
         if found is None:
             break
-        story.insert(0, found)
+        chain.insert(0, found)
         at = found.under
-    return story
+    return chain
 
 
 def _group_order(group: Sequence[Problem]) -> tuple[object, ...]:
-    severity = min(_SEVERITIES[one.severity] for one in group)
-    suffering = sum(one.severity in _SUFFERING for one in group[1:])
-    return severity, -suffering, *_order(group[0])
+    severity = min(_SEVERITIES[problem.severity] for problem in group)
+    affected = sum(one.severity in _UNAVAILABLE for one in group[1:])
+    return severity, -affected, *_order(group[0])
 
 
 _SEVERITIES: Final = {severity: rank for rank, severity in enumerate(Severity)}
@@ -121,8 +123,8 @@ def _causes(problems: Mapping[Ref, Problem]) -> dict[Ref, Ref]:
     }
     under: dict[Ref, Ref] = {}
     # If problems blame each other, the one that started first is the cause.
-    for ref, one in sorted(problems.items(), key=lambda each: -(each[1].since_utc or 0.0)):
-        for blamed in one.blames:
+    for ref, problem in sorted(problems.items(), key=lambda each: -(each[1].since_utc or 0.0)):
+        for blamed in problem.blames:
             # A service that lost only some instances to a node failure has no problem of its own.
             cause = blamed if blamed in problems else hosts.get(blamed)
             if cause is not None and not _leads_to(cause, ref, under):
@@ -140,22 +142,22 @@ def _leads_to(start: Ref, end: Ref, under: Mapping[Ref, Ref]) -> bool:
     return False
 
 
-def _missed(problems: Sequence[Problem]) -> Iterator[Problem]:
+def _blamed_healthy_services(problems: Sequence[Problem]) -> Iterator[Problem]:
     """Yield a problem for each service with passing checks that several failing services blame."""
-    listed = {one.ref for one in problems}
+    listed = {problem.ref for problem in problems}
     listed |= {
         Ref(Subject.SERVICE, name.lower())
         for one in problems
         if one.subject is Subject.NODE
         for name in one.services
     }
-    missing = defaultdict[Ref, list[Problem]](list)
+    dependents = defaultdict[Ref, list[Problem]](list)
     for one in problems:
-        if one.severity in _SUFFERING and not listed.intersection(one.blames):
-            for ref in filter(lambda ref: _is_meant(ref.name, one), one.blames[:1]):
-                missing[ref].append(one)
-    for ref, others in missing.items():
-        if len(others) < _MISSED_MIN:
+        if one.severity in _UNAVAILABLE and not listed.intersection(one.blames):
+            for ref in filter(lambda ref: _is_mentioned_as_address(ref.name, one), one.blames[:1]):
+                dependents[ref].append(one)
+    for ref, others in dependents.items():
+        if len(others) < _DEPENDENTS_MIN:
             continue
         spelled = {name for one in others for cause in one.causes for name in cause.names}
         known = [one.since_utc for one in others if one.since_utc is not None]
@@ -163,13 +165,13 @@ def _missed(problems: Sequence[Problem]) -> Iterator[Problem]:
             Severity.DEGRADED,
             Subject.SERVICE,
             next((name for name in sorted(spelled) if name.lower() == ref.name), ref.name),
-            f"{_IS_MISSED} by {len(others)} failing services, although its own checks pass",
+            f"{_IS_BLAMED} by {len(others)} failing services, although its own checks pass",
             since_utc=min(known, default=None),
             advice="They may depend on something that its checks do not test.",
         )
 
 
-def _is_meant(name: str, one: Problem) -> bool:
+def _is_mentioned_as_address(name: str, one: Problem) -> bool:
     """Return whether the causes mention service `name` as an address, not as a plain word."""
     texts = [cause.text.lower() for cause in one.causes]
     return any(f"{name}:" in text or f"{name}.service" in text for text in texts) or not any(
@@ -188,27 +190,27 @@ def headline(problems: Sequence[Problem]) -> str:
     if first.severity is Severity.MAINTENANCE:
         return _in_maintenance(problems)
     same = [first, *takewhile(lambda one: one.repeats and one.under is None, problems[1:])]
-    text = _story(problems, same)
+    text = _describe_first(problems, same)
     outages = (one for one in problems if one.severity is Severity.OUTAGE and one.under is None)
     if others := [*islice(outages, len(same) if first.severity is Severity.OUTAGE else 0, None)]:
         text += f"; {_names(others)} {'is' if len(others) == 1 else 'are'} down too"
     return text
 
 
-def _story(problems: Sequence[Problem], same: Sequence[Problem]) -> str:
+def _describe_first(problems: Sequence[Problem], same: Sequence[Problem]) -> str:
     """Describe the first problem with its effects, or with those that have the `same` cause."""
     first = problems[0]
     group = [first]
-    for one in problems[1:]:
-        if one.under is None:
+    for problem in problems[1:]:
+        if problem.under is None:
             break
-        if one.subject is Subject.SERVICE:
-            group.append(one)
+        if problem.subject is Subject.SERVICE:
+            group.append(problem)
     if len(same) > 1 and first.severity is Severity.OUTAGE:
         return f"{_names(same)} are down: {first.causes[0].text}"
-    text = _said(first)
+    text = _describe(first)
     down = [one for one in group[1:] if one.severity is Severity.OUTAGE]
-    if len(group) == 1 or first.text.startswith(_IS_MISSED):
+    if len(group) == 1 or first.text.startswith(_IS_BLAMED):
         return text
     if first.severity is Severity.FLAPPING:
         return f"{text}, affecting {_names(group[1:])}"
@@ -222,7 +224,7 @@ def _story(problems: Sequence[Problem], same: Sequence[Problem]) -> str:
     return f"{text}, taking down {_names(down)}"
 
 
-def _said(one: Problem) -> str:
+def _describe(one: Problem) -> str:
     """Describe a problem in one clause, without its causes."""
     name, text = one.name, one.text
     if one.subject is Subject.SERVICE:
@@ -235,32 +237,32 @@ def _said(one: Problem) -> str:
     if one.subject is Subject.STORE:
         text, *_ = text.split(": ")
         return f"The store {text}" if text.split(" ")[0] in _VERBS else text
-    return _sentence(one)
+    return _with_subject(one)
 
 
-def _sentence(one: Problem) -> str:
+def _with_subject(one: Problem) -> str:
     """Join a problem's subject and text into a sentence."""
-    about, text = called(one.subject, one.name), one.text
-    goes_on = text.split(" ", 1)[0] in _VERBS
-    if not about and not goes_on:
+    label, text = called(one.subject, one.name), one.text
+    starts_with_verb = text.split(" ", 1)[0] in _VERBS
+    if not label and not starts_with_verb:
         return text[:1].upper() + text[1:]
-    about, joint = about or HIDDEN, " " if goes_on else ": "
-    if not one.name or not about.startswith(one.name):
-        about = about[:1].upper() + about[1:]
-    return f"{about}{joint}{text}"
+    label, separator = label or HIDDEN, " " if starts_with_verb else ": "
+    if not one.name or not label.startswith(one.name):
+        label = label[:1].upper() + label[1:]
+    return f"{label}{separator}{text}"
 
 
 def _in_maintenance(problems: Sequence[Problem]) -> str:
-    names = _names([one for one in problems if one.under is None])
+    names = _names([problem for problem in problems if problem.under is None])
     return f"All is well, with {names} in maintenance"
 
 
 def _names(problems: Sequence[Problem]) -> str:
-    names = list(dict.fromkeys(one.name or called(one.subject, "") for one in problems))
+    names = list(dict.fromkeys(problem.name or called(problem.subject, "") for problem in problems))
     if len(names) <= _NAMES_MAX:
         return " and ".join(names)
     return f"{len(names)} {'services' if _are_services(problems) else 'others'}"
 
 
 def _are_services(problems: Sequence[Problem]) -> bool:
-    return all(one.subject is Subject.SERVICE for one in problems)
+    return all(problem.subject is Subject.SERVICE for problem in problems)

@@ -36,10 +36,10 @@ HEADERS: Final = {
     "Cache-Control": "no-cache",  # Revalidate with the ETag.
     "X-Content-Type-Options": "nosniff",
 }
-OF_DOCUMENTS: Final = {"Content-Security-Policy": POLICY, "Referrer-Policy": "no-referrer"}
+DOCUMENT_HEADERS: Final = {"Content-Security-Policy": POLICY, "Referrer-Policy": "no-referrer"}
 """Headers for HTML and SVG files. Scripts and styles inherit their document's policy."""
 
-ASIDE: Final = re.compile(rb"^\s*(?://.*|/\*[\s\S]*?\*/)\n|^\s+", re.MULTILINE)
+COMMENTS_AND_INDENTATION: Final = re.compile(rb"^\s*(?://.*|/\*[\s\S]*?\*/)\n|^\s+", re.MULTILINE)
 """Matches whole-line comments and indentation, which are stripped to save a fifth of the size."""
 
 
@@ -51,8 +51,8 @@ class Page:
     """
 
     def __init__(self) -> None:
-        self._edition = ""
-        self._answers: dict[tuple[str, str, bool], Response] = {}
+        self._version = ""
+        self._responses: dict[tuple[str, str, bool], Response] = {}
 
     def answer(self, call: RequestContext[Any]) -> Response:
         """Return the requested asset, or `index.html` for any path outside `assets/`.
@@ -60,25 +60,25 @@ class Page:
         Raises:
             ApiError: 404 if the asset does not exist.
         """
-        edition = _edition()
-        if edition != self._edition:
-            self._edition = edition
-            self._answers.clear()
-        asked, name = "", "index.html"
+        version = _asset_version()
+        if version != self._version:
+            self._version = version
+            self._responses.clear()
+        requested_version, name = "", "index.html"
         if call.rest.startswith(ASSETS):
-            asked, _, name = call.rest.removeprefix(ASSETS).rpartition("/")
-        key = (name, asked, call.request.takes_gzip)
-        found = self._answers.get(key)
+            requested_version, _, name = call.rest.removeprefix(ASSETS).rpartition("/")
+        key = (name, requested_version, call.request.takes_gzip)
+        found = self._responses.get(key)
         if found is None:
-            found = _read(name, edition, is_kept=asked == edition, is_gzip=key[2])
-            if asked in ("", edition):
-                self._answers[key] = found
+            found = _read(name, version, is_kept=requested_version == version, is_gzip=key[2])
+            if requested_version in ("", version):
+                self._responses[key] = found
         if call.request.headers.get("if-none-match") == found.headers["ETag"]:
             return Response(headers=found.headers, status=304)
         return found
 
 
-def _edition() -> str:
+def _asset_version() -> str:
     with os.scandir(FILES) as files:
         times = sorted((file.name, file.stat().st_mtime_ns) for file in files)
     return sha256(repr(times).encode()).hexdigest()[:16]
@@ -86,15 +86,15 @@ def _edition() -> str:
 
 def _read(name: str, edition: str, *, is_kept: bool, is_gzip: bool) -> Response:
     # Match against the directory listing, so that request data never becomes a path.
-    path = next((one for one in FILES.iterdir() if one.name == name), None)
+    path = next((file for file in FILES.iterdir() if file.name == name), None)
     if path is None or path.suffix not in TYPES:
         raise ApiError(404, f"The web UI has no file {name}")
     body = path.read_bytes()
     headers = {**HEADERS, "Content-Type": TYPES[path.suffix]}
     if path.suffix in (".css", ".js"):
-        body = ASIDE.sub(b"", body)
+        body = COMMENTS_AND_INDENTATION.sub(b"", body)
     else:
-        headers |= OF_DOCUMENTS
+        headers |= DOCUMENT_HEADERS
     if path.suffix == ".html":
         body = body.replace(b"/ui/assets/", f"/ui/assets/{edition}/".encode())
     tag = f'W/"{sha256(body).hexdigest()[:16]}"'

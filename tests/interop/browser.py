@@ -54,7 +54,7 @@ class Browser:
         self._reads, self._writes = our_reads, our_writes
         self._rest = b""
         self._number = 0
-        self._answers: dict[int, dict[str, Any]] = {}
+        self._responses: dict[int, dict[str, Any]] = {}
         self.pages: dict[str, Page] = {}
 
     def open(self, url: str) -> "Page":
@@ -76,14 +76,14 @@ class Browser:
         if session:
             message["sessionId"] = session
         os.write(self._writes, json.dumps(message).encode() + b"\0")
-        ends_at = time.monotonic() + PATIENCE_S
-        while number not in self._answers:
-            if not self.listen(ends_at - time.monotonic()):
+        deadline_at = time.monotonic() + PATIENCE_S
+        while number not in self._responses:
+            if not self.listen(deadline_at - time.monotonic()):
                 raise BrowserError(f"no answer to {method}")
-        answer = self._answers.pop(number)
-        if "error" in answer:
-            raise BrowserError(f"{method}: {answer['error']['message']}")
-        found: dict[str, Any] = answer["result"]
+        response = self._responses.pop(number)
+        if "error" in response:
+            raise BrowserError(f"{method}: {response['error']['message']}")
+        found: dict[str, Any] = response["result"]
         return found
 
     def listen(self, within_s: float) -> bool:
@@ -95,7 +95,7 @@ class Browser:
         for text in messages:
             message = json.loads(text)
             if "id" in message:
-                self._answers[message["id"]] = message
+                self._responses[message["id"]] = message
             elif page := self.pages.get(message.get("sessionId", "")):
                 page.note(message["method"], message["params"])
         return True
@@ -136,8 +136,8 @@ class Page:
             case "Log.entryAdded" if params["entry"]["level"] == "error":
                 entry = params["entry"]
                 # A 403 or 404 from the API is a normal response, but browsers log it as an error.
-                is_answer = any(f"status of {one}" in entry["text"] for one in (403, 404))
-                if not is_answer or "/v1/" not in entry.get("url", ""):
+                is_expected = any(f"status of {one}" in entry["text"] for one in (403, 404))
+                if not is_expected or "/v1/" not in entry.get("url", ""):
                     self.complaints.append(f"{entry['text']} {entry.get('url', '')}")
             case "Network.requestWillBeSent":
                 url = params["request"]["url"]
@@ -185,9 +185,9 @@ class Page:
 
     def wait_for(self, *texts: str) -> str:
         """Wait until the page contains all of `texts`, and return the page's text."""
-        ends_at = time.monotonic() + PATIENCE_S
+        deadline_at = time.monotonic() + PATIENCE_S
         while any(text not in (found := self.text()) for text in texts):
-            if time.monotonic() > ends_at:
+            if time.monotonic() > deadline_at:
                 raise BrowserError(f"{texts} not within {PATIENCE_S} s in:\n{found}")
             time.sleep(0.02)
         return found

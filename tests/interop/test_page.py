@@ -75,28 +75,28 @@ class Cluster:
 
 @pytest.fixture(scope="module")
 def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
-    with Browser(tmp_path_factory.mktemp("browser")) as made:
-        yield made
+    with Browser(tmp_path_factory.mktemp("browser")) as browser:
+        yield browser
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    made = Cluster(tmp_path_factory.mktemp("agents"))
-    with ended_afterwards(*made.agents):
-        made.fill()
-        yield made
+    cluster = Cluster(tmp_path_factory.mktemp("agents"))
+    with ended_afterwards(*cluster.agents):
+        cluster.fill()
+        yield cluster
 
 
 @pytest.fixture
 def page(browser: Browser, cluster: Cluster) -> Iterator[Page]:
     """Open n1's overview page, and assert afterward that the browser logged no errors."""
-    found = browser.open(f"http://{cluster.n1.address}:8500/ui/")
-    yield found
-    assert found.complaints == []
-    found.close()
+    page = browser.open(f"http://{cluster.n1.address}:8500/ui/")
+    yield page
+    assert page.complaints == []
+    page.close()
 
 
-def test_a_change_shows_without_a_reload(cluster: Cluster, page: Page) -> None:
+def test_change_appears_without_reload(cluster: Cluster, page: Page) -> None:
     page.wait_for("All is well")
     cluster.say(cluster.n1, "fail", "pay-1", "no%20database")
     page.wait_for("pay is down", "pay its only instance is down", "n1 no database")
@@ -104,7 +104,7 @@ def test_a_change_shows_without_a_reload(cluster: Cluster, page: Page) -> None:
     page.wait_for("All is well")
 
 
-def test_an_answer_that_breaks_off_is_asked_for_again(cluster: Cluster, page: Page) -> None:
+def test_interrupted_response_is_retried(cluster: Cluster, page: Page) -> None:
     page.wait_for("All is well")
     page.run(
         """(() => {
@@ -127,7 +127,7 @@ def test_an_answer_that_breaks_off_is_asked_for_again(cluster: Cluster, page: Pa
     assert "native" in page.run("String(window.fetch)"), "a response was interrupted"
 
 
-def test_one_query_waits_and_none_while_the_tab_is_hidden(cluster: Cluster, page: Page) -> None:
+def test_one_blocking_query_per_tab_and_none_while_hidden(cluster: Cluster, page: Page) -> None:
     def is_waiting(*expected: str) -> bool:
         page.text()  # Processes pending browser events.
         return [url.partition("?")[0].partition("/v1/")[2] for url in page.under_way.values()] == [
@@ -152,7 +152,7 @@ def test_one_query_waits_and_none_while_the_tab_is_hidden(cluster: Cluster, page
     cluster.say(cluster.n2, "pass", "mail-2", "")
 
 
-def test_a_person_finds_and_walks_by_keys_alone(page: Page) -> None:
+def test_search_and_navigation_work_with_keyboard_only(page: Page) -> None:
     page.wait_for("All is well")
     page.press("/")
     wait_until(lambda: page.run("document.activeElement.type") == "search", what="a search opens")
@@ -175,7 +175,7 @@ def test_a_person_finds_and_walks_by_keys_alone(page: Page) -> None:
     assert "shop-1 on n1" in page.text(":focus")
 
 
-def test_things_are_found_by_what_an_alert_has_of_them(cluster: Cluster, page: Page) -> None:
+def test_search_finds_by_url_key_and_value(cluster: Cluster, page: Page) -> None:
     page.wait_for("All is well")
     page.press("/")
     for text, found in (
@@ -197,7 +197,7 @@ def test_things_are_found_by_what_an_alert_has_of_them(cluster: Cluster, page: P
     page.wait_for("Revision")
 
 
-def test_what_has_changed_is_one_click_away_and_its_kind_in_the_address(page: Page) -> None:
+def test_history_is_linked_from_overview_and_filter_is_in_url(page: Page) -> None:
     page.wait_for("All is well")
     page.click("Since yesterday")
     page.wait_for("All changes", "registered", "config/color created")
@@ -208,7 +208,7 @@ def test_what_has_changed_is_one_click_away_and_its_kind_in_the_address(page: Pa
     page.wait_for("All is well")
 
 
-def test_a_filter_is_in_the_address(page: Page) -> None:
+def test_list_filter_is_stored_in_url(page: Page) -> None:
     page.wait_for("All is well")
     page.click("Services")
     page.wait_for("Sort by", "6 services")
@@ -220,9 +220,7 @@ def test_a_filter_is_in_the_address(page: Page) -> None:
     page.wait_for("1 of 6 services")
 
 
-def test_an_instance_of_another_agent_is_put_into_maintenance_after_a_question(
-    cluster: Cluster, page: Page
-) -> None:
+def test_maintenance_of_remote_instance_requires_confirmation(cluster: Cluster, page: Page) -> None:
     page.go(f"http://{cluster.n1.address}:8500/ui/dc1/services/web/instances/n2/web-2")
     page.wait_for("Included in DNS")
     page.run("document.querySelector('.actions button').focus()")
@@ -239,7 +237,7 @@ def test_an_instance_of_another_agent_is_put_into_maintenance_after_a_question(
     page.wait_for("Included in DNS")
 
 
-def test_a_key_is_written_and_nobody_is_overwritten(cluster: Cluster, page: Page) -> None:
+def test_key_editor_saves_once_and_detects_conflicts(cluster: Cluster, page: Page) -> None:
     page.wait_for("All is well")
     page.click("Keys")
     page.wait_for("config/")
@@ -273,7 +271,7 @@ def test_a_key_is_written_and_nobody_is_overwritten(cluster: Cluster, page: Page
     assert cluster.n2.http("/v1/kv/jobs/hour?raw") == {"at": 4}
 
 
-def test_broken_json_is_saved_by_its_own_button_only(cluster: Cluster, page: Page) -> None:
+def test_invalid_json_is_saved_only_by_explicit_button(cluster: Cluster, page: Page) -> None:
     page.go(f"http://{cluster.n1.address}:8500/ui/dc1/kv/jobs/hour/edit")
     page.wait_for("Valid JSON")
     page.run("document.querySelector('textarea').focus()")
@@ -286,7 +284,7 @@ def test_broken_json_is_saved_by_its_own_button_only(cluster: Cluster, page: Pag
     assert cluster.n2.http("/v1/kv/jobs/hour?raw") == {"at": 4}
 
 
-def test_keys_are_taken_from_an_export(cluster: Cluster, page: Page) -> None:
+def test_keys_are_imported_from_export_file(cluster: Cluster, page: Page) -> None:
     page.go(f"http://{cluster.n1.address}:8500/ui/dc1/kv/")
     page.wait_for("config/")
     page.click("Import")
@@ -304,7 +302,9 @@ def test_keys_are_taken_from_an_export(cluster: Cluster, page: Page) -> None:
     assert (entry["Flags"], entry["Value"]) == (7, "eA==")
 
 
-def test_a_key_is_found_whatever_bytes_are_in_its_name(cluster: Cluster, page: Page) -> None:
+def test_keys_with_non_utf8_names_can_be_opened_deleted_and_restored(
+    cluster: Cluster, page: Page
+) -> None:
     for number, name in enumerate(("caf%E9", "caf%E8", "caf%C3%A9")):
         cluster.n1.http(f"/v1/kv/raw/{name}/x", method="PUT", body=number)
     page.go(f"http://{cluster.n1.address}:8500/ui/dc1/kv/raw/")
@@ -323,7 +323,7 @@ def test_a_key_is_found_whatever_bytes_are_in_its_name(cluster: Cluster, page: P
     assert values == [0, 1]
 
 
-def test_a_query_is_seen_before_it_is_stored(cluster: Cluster, page: Page) -> None:
+def test_prepared_query_is_previewed_saved_and_deleted(cluster: Cluster, page: Page) -> None:
     page.go(f"http://{cluster.n1.address}:8500/ui/dc1/queries/create")
     page.wait_for("Enter a service to see the result")
     for place, text in enumerate(("ask", "web")):
@@ -343,7 +343,7 @@ def test_a_query_is_seen_before_it_is_stored(cluster: Cluster, page: Page) -> No
     page.wait_for("There are no queries")
 
 
-def test_a_session_is_ended_and_its_lock_free(cluster: Cluster, page: Page) -> None:
+def test_ending_a_session_releases_its_lock(cluster: Cluster, page: Page) -> None:
     body = {"Name": "job", "LockDelay": "1ms"}
     session = cluster.n1.http("/v1/session/create", method="PUT", body=body)["ID"]
     cluster.n1.http(f"/v1/kv/jobs/a?acquire={session}", method="PUT", body=1)
@@ -360,7 +360,7 @@ def test_a_session_is_ended_and_its_lock_free(cluster: Cluster, page: Page) -> N
     assert "Session" not in cluster.n1.http("/v1/kv/jobs/a")[0]
 
 
-def test_names_are_text_whatever_is_in_them(cluster: Cluster, page: Page) -> None:
+def test_hostile_names_are_rendered_as_text(cluster: Cluster, page: Page) -> None:
     check = {"TTL": "1h", "Status": "passing", "Name": HOSTILE, "Notes": HOSTILE}
     cluster.n1.register(
         ID="x", Name=HOSTILE, Tags=[HOSTILE], Meta={"a": HOSTILE}, Check=check, Address=HOSTILE
@@ -399,7 +399,7 @@ def test_a_long_name_fits_a_phone(cluster: Cluster, page: Page) -> None:
         cluster.n1.http(f"/v1/agent/service/deregister/{name}", method="PUT")
 
 
-def test_five_faults_are_told_in_text_the_worst_first(cluster: Cluster, page: Page) -> None:
+def test_five_faults_are_listed_most_severe_first(cluster: Cluster, page: Page) -> None:
     page.wait_for("All is well")
     cluster.say(cluster.n1, "fail", "pay-1", "no%20database")
     cluster.say(cluster.n2, "fail", "web-2", "timeout")
@@ -411,9 +411,9 @@ def test_five_faults_are_told_in_text_the_worst_first(cluster: Cluster, page: Pa
         "n3 does not answer, taking down db",
         "Outage 2", "Degraded 2", "Warning 1", "Maintenance 1",
     )  # fmt: skip
-    told = text.partition("Latest changes")[0]
+    problems = text.partition("Latest changes")[0]
     places = [
-        told.index(one)
+        problems.index(one)
         for one in (
             "n3 does not answer", "db its only instance is down",
             "pay its only instance is down", "n1 no database",
@@ -439,10 +439,10 @@ def faults_of(page: Page, base: str, screens: Iterable[str], axe: str) -> dict[s
             if (needed := page.run("document.documentElement.scrollWidth")) > width:
                 faults[f"{screen} is too wide for {width}"] = needed
             check = "axe.run().then((all) => JSON.stringify(all.violations))"
-            for one in json.loads(page.run(check)):
-                if one["impact"] in ("serious", "critical"):
-                    nodes = [node["html"] for node in one["nodes"]]
-                    faults[f"{screen} at {width} {one['id']}"] = nodes[:3]
+            for violation in json.loads(page.run(check)):
+                if violation["impact"] in ("serious", "critical"):
+                    nodes = [node["html"] for node in violation["nodes"]]
+                    faults[f"{screen} at {width} {violation['id']}"] = nodes[:3]
     return faults
 
 
@@ -497,7 +497,7 @@ def use(page: Page, secret: str) -> None:
     wait_until(lambda: page.run("sessionStorage.token") == secret, what="the tab has it")
 
 
-def test_a_token_is_made_and_shows_what_it_may_see(
+def test_acl_objects_can_be_created_and_token_limits_what_is_visible(
     browser: Browser, tmp_path: Path, axe: str
 ) -> None:
     rules = 'acl { enabled = true, default_policy = "deny" }'
@@ -586,8 +586,8 @@ def test_a_token_is_made_and_shows_what_it_may_see(
         page.click("Log out", "dialog button")
         page.wait_for("You are browsing anonymously")
         page.click("Log in")
-        asks = "document.querySelector('dialog [name=method]') !== null"
-        wait_until(lambda: page.run(asks), what="the login dialog opens")
+        has_dialog = "document.querySelector('dialog [name=method]') !== null"
+        wait_until(lambda: page.run(has_dialog), what="the login dialog opens")
         claims = {"sub": "ann", "name": "Ann", "exp": time.time() + 600}
         fill(page, "dialog [name=method]", "people")
         fill(page, "dialog [name=jwt]", jwt.encode(claims, SIGNER, algorithm="ES256"))
@@ -598,7 +598,7 @@ def test_a_token_is_made_and_shows_what_it_may_see(
         page.close()
 
 
-def test_a_failed_node_is_forgotten_when_somebody_says_so(cluster: Cluster, page: Page) -> None:
+def test_force_leave_removes_failed_node(cluster: Cluster, page: Page) -> None:
     page.go(f"http://{cluster.n1.address}:8500/ui/dc1/nodes/n3")
     page.wait_for("does not answer")
     page.click("Force leave")
@@ -606,7 +606,7 @@ def test_a_failed_node_is_forgotten_when_somebody_says_so(cluster: Cluster, page
     page.wait_for("2 nodes")
 
 
-def test_without_servers_the_page_says_so_and_goes_on(browser: Browser, cluster: Cluster) -> None:
+def test_ui_reports_server_outage_and_keeps_working(browser: Browser, cluster: Cluster) -> None:
     page = browser.open(f"http://{cluster.n2.address}:8500/ui/")
     page.wait_for("agree with n2")
     cluster.n1.kill()

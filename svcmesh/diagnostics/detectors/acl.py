@@ -67,9 +67,9 @@ def access_problems(facts: AclFacts, sight: ResultFilter, name: str) -> Iterator
             f"agents with ACLs disabled: {nodes_called(facts.census.unguarded, sight)}",
             "They allow every request. Set acl.enabled on them.",
         )
-    yield from _lenient(facts, sight)
+    yield from _enforcement_problems(facts, sight)
     if facts.failing_copy is not None:
-        yield _failing_copy(facts.failing_copy, name)
+        yield _replication_problem(facts.failing_copy, name)
     if facts.guessable_tokens:
         # Accessor IDs are shown only to tokens that are allowed to list tokens.
         seen = facts.guessable_tokens if sight.may_read(Resource.ACL) else ()
@@ -78,48 +78,54 @@ def access_problems(facts: AclFacts, sight: ResultFilter, name: str) -> Iterator
             + some_of(seen, count=len(facts.guessable_tokens)),
             "Replace them with new tokens.",
         )
-    for kind, end_utc in facts.own_end_utc.items():
-        end = datetime.fromtimestamp(end_utc, tz=UTC)
-        when = f"expires at {end:%Y-%m-%d %H:%M} UTC" if end_utc else "has expired or was deleted"
+    for kind, expiry_utc in facts.own_end_utc.items():
+        expires = datetime.fromtimestamp(expiry_utc, tz=UTC)
+        when = (
+            f"expires at {expires:%Y-%m-%d %H:%M} UTC"
+            if expiry_utc
+            else "has expired or was deleted"
+        )
         yield agent.problem(
-            Severity.WARNING if end_utc else Severity.DEGRADED,
+            Severity.WARNING if expiry_utc else Severity.DEGRADED,
             f"its token acl.tokens.{kind} {when}",
             f"Set a token that does not expire: `svcmesh acl set-agent-token {kind} SECRET`.",
         )
     # An expired agent token causes these errors, and has already been reported.
-    has_ended = facts.own_end_utc.get(TokenKind.AGENT) == 0.0
-    for text in () if has_ended else facts.lacks:
+    has_expired = facts.own_end_utc.get(TokenKind.AGENT) == 0.0
+    for text in () if has_expired else facts.lacks:
         yield agent.degraded(text)
 
 
-def _lenient(facts: AclFacts, sight: ResultFilter) -> Iterator[Problem]:
+def _enforcement_problems(facts: AclFacts, sight: ResultFilter) -> Iterator[Problem]:
     """Yield a warning if some or all agents with ACLs enabled do not enforce them."""
-    judging = facts.census.guarded
-    lenient = judging.intersection(facts.lenient)
-    how = "set acl.enforce = true on each agent and run `svcmesh reload`."
-    if len(lenient) == len(judging) > 0:
+    enabled = facts.census.guarded
+    not_enforcing = enabled.intersection(facts.lenient)
+    advice = "set acl.enforce = true on each agent and run `svcmesh reload`."
+    if len(not_enforcing) == len(enabled) > 0:
         yield _ACCESS.warning(
             "not enforced yet: no request is denied",
-            f"When `svcmesh acl denied` lists nothing new, {how}",
+            f"When `svcmesh acl denied` lists nothing new, {advice}",
         )
-    elif lenient:
+    elif not_enforcing:
         yield _ACCESS.warning(
-            f"agents that do not enforce ACLs: {nodes_called(lenient, sight)}",
-            how[0].upper() + how[1:],
+            f"agents that do not enforce ACLs: {nodes_called(not_enforcing, sight)}",
+            advice[0].upper() + advice[1:],
         )
 
 
-def _failing_copy(copy: CopyFacts, name: str) -> Problem:
-    there = copy.datacenter
+def _replication_problem(failure: CopyFacts, name: str) -> Problem:
+    primary = failure.datacenter
     advice = (
         "If the token was denied, give the servers a token with acl:write in that datacenter: "
         "`svcmesh acl set-agent-token replication SECRET`."
     )
-    if copy.is_copied:
-        text = f"cannot take over replication of policies and tokens from {there}: {copy.why}"
-        return ProblemSource(Subject.ACCESS, name).warning(text, advice, since_utc=copy.since_utc)
+    if failure.is_copied:
+        text = f"cannot take over replication of policies and tokens from {primary}: {failure.why}"
+        return ProblemSource(Subject.ACCESS, name).warning(
+            text, advice, since_utc=failure.since_utc
+        )
     return _ACCESS.degraded(
-        f"replication of policies and tokens from {there} has stopped: {copy.why}",
-        f"Tokens revoked in {there} remain valid here. {advice}",
-        since_utc=copy.since_utc,
+        f"replication of policies and tokens from {primary} has stopped: {failure.why}",
+        f"Tokens revoked in {primary} remain valid here. {advice}",
+        since_utc=failure.since_utc,
     )

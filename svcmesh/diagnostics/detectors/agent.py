@@ -11,7 +11,7 @@ from svcmesh.diagnostics.redaction import nodes_called
 
 LOOP_LAG_S_MAX: Final = 0.25
 CLOCK_DRIFT_S_MAX: Final = 1.0
-LASTS_MINUTES: Final = 5
+SUSTAINED_MINUTES: Final = 5
 
 
 class AgentFacts(Struct, frozen=True):
@@ -43,7 +43,7 @@ class Minutes:
 def agent_problems(facts: AgentFacts, name: str) -> Iterator[Problem]:
     """Yield warnings about event loop lag, clock drift and missed probes on node `name`."""
     agent = ProblemSource(Subject.AGENT, name)
-    if facts.late_minutes >= LASTS_MINUTES:
+    if facts.late_minutes >= SUSTAINED_MINUTES:
         yield agent.warning(
             "keeps falling behind (event loop lag)",
             "Its host may be short of CPU or memory.",
@@ -54,7 +54,7 @@ def agent_problems(facts: AgentFacts, name: str) -> Iterator[Problem]:
             f"its clock is {abs(facts.clock_drift_s):.0f} s {ahead} its peers' median",
             "Synchronize it with a time service such as chrony.",
         )
-    if facts.doubted_minutes >= LASTS_MINUTES:
+    if facts.doubted_minutes >= SUSTAINED_MINUTES:
         yield agent.warning(
             "keeps missing gossip probe acks, or being suspected by other agents",
             "Run `svcmesh doctor` on its host to test the network path to each agent.",

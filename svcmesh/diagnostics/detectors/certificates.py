@@ -26,13 +26,14 @@ def certificate_problems(
 ) -> Iterator[Problem]:
     """Yield a problem for each certificate that has expired or expires within `DAYS_MIN` days."""
     now = datetime.fromtimestamp(now_utc, tz=UTC)
-    for one in certificates:
-        if (one.expires_utc - now).days >= DAYS_MIN:
+    for certificate in certificates:
+        if (certificate.expires_utc - now).days >= DAYS_MIN:
             continue
-        has_ended = one.expires_utc <= now
-        yield ProblemSource(Subject.AGENT, one.node).problem(
-            Severity.DEGRADED if has_ended else Severity.WARNING,
-            f"{one.what} {'expired' if has_ended else 'expires'} on {one.expires_utc:%Y-%m-%d}",
+        has_expired = certificate.expires_utc <= now
+        verb = "expired" if has_expired else "expires"
+        yield ProblemSource(Subject.AGENT, certificate.node).problem(
+            Severity.DEGRADED if has_expired else Severity.WARNING,
+            f"{certificate.what} {verb} on {certificate.expires_utc:%Y-%m-%d}",
             "Replace the certificate and run `svcmesh reload` on that host.",
-            since_utc=one.expires_utc.timestamp() if has_ended else None,
+            since_utc=certificate.expires_utc.timestamp() if has_expired else None,
         )

@@ -18,8 +18,12 @@ def disagreements(report: Report, *, now_utc: float) -> Iterator[Problem]:
             continue
         causes = [
             # Round to seconds, so that the timestamp is stable between calls.
-            Cause("its records differ", node=one.node, since_utc=round(now_utc - one.age_s))
-            for one in peer.differences
+            Cause(
+                "its records differ",
+                node=difference.node,
+                since_utc=round(now_utc - difference.age_s),
+            )
+            for difference in peer.differences
         ]
         yield ProblemSource(Subject.AGENT, peer.name).warning(
             "has a catalog that differs from this agent's",

@@ -21,10 +21,10 @@ class DnsFacts(Struct, frozen=True):
 def dns_problems(facts: DnsFacts, name: str) -> Iterator[Problem]:
     """Yield the DNS recursor problems of the agent on node `name`."""
     dead, looping = facts.dead_recursors, facts.looping_recursors
-    is_out = len(dead) + len(looping) >= facts.recursors
+    all_failed = len(dead) + len(looping) >= facts.recursors
     if looping:
         yield ProblemSource(Subject.DNS, name).problem(
-            Severity.DEGRADED if is_out else Severity.WARNING,
+            Severity.DEGRADED if all_failed else Severity.WARNING,
             "DNS forwarding loop: a recursor sends queries back to this agent",
             "Set `recursors` to upstream DNS servers and run `svcmesh reload`, or configure the "
             "recursor to forward only the agent's domains to the agent.",
@@ -34,9 +34,9 @@ def dns_problems(facts: DnsFacts, name: str) -> Iterator[Problem]:
     if not dead:
         return
     yield ProblemSource(Subject.DNS, name).problem(
-        Severity.DEGRADED if is_out else Severity.WARNING,
+        Severity.DEGRADED if all_failed else Severity.WARNING,
         "no recursor answers, so names outside the agent's domains do not resolve"
-        if is_out
+        if all_failed
         else "a recursor does not answer, so queries go to the other recursors",
         "Fix those DNS servers, or change `recursors` and run `svcmesh reload`.",
         since_utc=max(one.since_utc or 0.0 for one in dead),

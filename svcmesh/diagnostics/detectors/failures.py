@@ -7,5 +7,5 @@ from svcmesh.diagnostics.problems import Problem, ProblemSource, Subject
 
 def failure_problems(failures: Mapping[str, str], name: str) -> Iterator[Problem]:
     """Yield a problem on node `name` for each entry of `failures` (component name to error)."""
-    for what, why in failures.items():
-        yield ProblemSource(Subject.AGENT, name).degraded(f"{what}: {why}")
+    for component, error in failures.items():
+        yield ProblemSource(Subject.AGENT, name).degraded(f"{component}: {error}")

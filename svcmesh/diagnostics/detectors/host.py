@@ -87,12 +87,12 @@ def _measure_disk(folder: Path) -> DiskFacts:
 
 def _write_s(folder: Path) -> float:
     probe = folder / "doctor.tmp"
-    began_at = time.monotonic()
+    started_at = time.monotonic()
     fd = os.open(probe, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         os.write(fd, bytes(4096))
         os.fsync(fd)
-        return time.monotonic() - began_at
+        return time.monotonic() - started_at
     finally:
         os.close(fd)
         probe.unlink(missing_ok=True)  # A concurrent measurement may have removed it.
@@ -123,14 +123,14 @@ def host_problems(facts: HostFacts, name: str) -> Iterator[Problem]:
                 f"{where}: its disk takes {disk.write_s * 1000:.0f} ms for a write",
                 "This slows every registration and KV write.",
             )
-    how = "Raise LimitNOFILE in its systemd unit, or `ulimit -Hn`."
+    advice = "Raise LimitNOFILE in its systemd unit, or `ulimit -Hn`."
     if facts.files_open > DESCRIPTORS_SHARE_MAX * facts.files_max:
         yield agent.warning(
             f"has {facts.files_open} of at most {facts.files_max} files open (one per connection)",
-            how,
+            advice,
         )
     elif facts.files_max < DESCRIPTORS_MIN:
         yield agent.warning(
             f"may open only {facts.files_max} files, and each blocking query's connection uses one",
-            how,
+            advice,
         )

@@ -13,7 +13,7 @@ from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subje
 OVERDUE_S: Final = 3600.0
 """A leaf certificate is reported once its renewal is overdue by this long."""
 ROOT_DAYS: Final = 90
-OLD_S: Final = 60.0
+STALE_S: Final = 60.0
 """Local intentions are reported as stale if no server has confirmed them for this long."""
 
 
@@ -34,23 +34,23 @@ def mesh_problems(
 ) -> Iterator[Problem]:
     """Yield problems with expiring mesh certificates, stale intentions and disabled ACLs."""
     agent = ProblemSource(Subject.AGENT, node)
-    for service, ends_s_utc in facts.overdue:
+    for service, expires_s_utc in facts.overdue:
         if not sight.may_read(Resource.SERVICE, service):
             continue
-        ends = datetime.fromtimestamp(ends_s_utc, UTC)
+        expires = datetime.fromtimestamp(expires_s_utc, UTC)
         yield agent.problem(
-            Severity.DEGRADED if ends_s_utc <= now_utc else Severity.WARNING,
+            Severity.DEGRADED if expires_s_utc <= now_utc else Severity.WARNING,
             f"has not renewed the leaf certificate of service {service}: its connections fail "
-            f"after {ends:%Y-%m-%d %H:%M} UTC",
+            f"after {expires:%Y-%m-%d %H:%M} UTC",
             "Any server can sign a new certificate. Check this agent's log for the error.",
         )
     if facts.root_ends_s_utc and facts.root_ends_s_utc - now_utc < ROOT_DAYS * 86400:
-        ends = datetime.fromtimestamp(facts.root_ends_s_utc, UTC)
+        expires = datetime.fromtimestamp(facts.root_ends_s_utc, UTC)
         yield ProblemSource(Subject.STORE).warning(
-            f"has a service mesh root certificate that expires on {ends:%Y-%m-%d}",
+            f"has a service mesh root certificate that expires on {expires:%Y-%m-%d}",
             "This root was imported. Replace it with `svcmesh connect ca set-config`.",
         )
-    if facts.age_s > OLD_S:
+    if facts.age_s > STALE_S:
         yield agent.warning("is using stale intentions: no server has confirmed them recently")
     if facts.is_open:
         yield ProblemSource(Subject.ACCESS).warning(

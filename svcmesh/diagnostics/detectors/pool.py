@@ -56,21 +56,25 @@ def pool_problems(facts: PoolFacts, name: str, sight: ResultFilter) -> Iterator[
     if facts.is_alone:
         yield agent.degraded(
             "cannot reach any other agent, and serves only its local state",
-            _way_in(facts.joins) or "Check the network, and that retry_join lists a running agent.",
+            _join_advice(facts.joins)
+            or "Check the network, and that retry_join lists a running agent.",
             since_utc=facts.since_utc,
             causes=failures,
         )
     elif not (facts.is_ready or facts.name_is_at or facts.id_is_of):
         yield agent.degraded(
             "has not synchronized its catalog yet: requests to it wait",
-            _way_in(facts.joins),
+            _join_advice(facts.joins),
             since_utc=facts.since_utc,
             causes=failures,
         )
     else:
-        for one, cause in zip(facts.joins, failures, strict=True):
+        for join, cause in zip(facts.joins, failures, strict=True):
             yield agent.warning(
-                f"cannot join {one.what}", _way_in([one]), since_utc=one.since_utc, causes=(cause,)
+                f"cannot join {join.what}",
+                _join_advice([join]),
+                since_utc=join.since_utc,
+                causes=(cause,),
             )
     hidden = "so its catalog is not replicated in either direction"
     if facts.name_is_at:
@@ -97,7 +101,7 @@ def pool_problems(facts: PoolFacts, name: str, sight: ResultFilter) -> Iterator[
 _COPIED: Final = (
     "The data_dir may have been copied. Delete node-id from one copy and restart there."
 )
-_WAYS_IN: Final = {
+_JOIN_ADVICE: Final = {
     "decrypt": "Its gossip key differs from the cluster's. Correct encrypt, delete "
     "serf/local.keyring in its data_dir (which takes precedence), and restart it.",
     "not-encrypted": "It has a gossip key, but the other agents do not. Check encrypt.",
@@ -108,7 +112,11 @@ _WAYS_IN: Final = {
 """Advice for a failed join, keyed by a substring of the error."""
 
 
-def _way_in(joins: Sequence[JoinFacts]) -> str:
+def _join_advice(joins: Sequence[JoinFacts]) -> str:
     """Return advice for the first recognized join error, or an empty string."""
-    ways = (way for part, way in _WAYS_IN.items() if any(part in one.why for one in joins))
-    return next(ways, "")
+    matches = (
+        advice
+        for fragment, advice in _JOIN_ADVICE.items()
+        if any(fragment in join.why for join in joins)
+    )
+    return next(matches, "")

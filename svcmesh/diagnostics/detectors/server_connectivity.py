@@ -11,8 +11,8 @@ from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import nodes_called
 from svcmesh.store.server_connectivity import CLOSED, SILENT
 
-_THEIRS: Final = "the servers' certificates fail verification"
-_WHY: Final = {
+_INVALID_SERVER_CERTIFICATE: Final = "the servers' certificates fail verification"
+_REASON_TEXT: Final = {
     "unknown-authority": "its certificate and the servers' are from different CAs",
     "refused-by-peer": "the servers reject its certificate, or require one",
     "hung-up": "the servers close the connection: its certificate may be rejected or missing",
@@ -20,7 +20,9 @@ _WHY: Final = {
     "no-certificate": "the servers have no certificate, but it requires TLS",
     "expired": "by its clock, the servers' certificates have expired",
     "not-yet-valid": "by its clock, the servers' certificates are not valid yet",
-    **dict.fromkeys(("wrong-purpose", "wrong-name", "bad-certificate"), _THEIRS),
+    **dict.fromkeys(
+        ("wrong-purpose", "wrong-name", "bad-certificate"), _INVALID_SERVER_CERTIFICATE
+    ),
     CLOSED: "nothing listens on the servers' RPC port",
     SILENT: "connections to the servers' RPC port time out",
 }
@@ -29,15 +31,13 @@ _TLS: Final = (
     "Compare its ca_file, cert_file and key_file with the servers', then run `svcmesh reload` "
     "on its host."
 )
-_HOW: Final = {
+_ADVICE: Final = {
     **dict.fromkeys((CLOSED, SILENT), "Allow it to reach the servers' port 8300 (ports.server)."),
     "expired": "Correct its clock, or renew the servers' certificates.",
     "not-yet-valid": "Check its clock, and synchronize it with a time service such as chrony.",
 }
-_MEANWHILE: Final = (
-    "Until then it cannot use the KV store or locks or, with ACLs, register services."
-)
-_BEFORE: Final = "It will need the servers after the store cutover from Consul."
+_IMPACT: Final = "Until then it cannot use the KV store or locks or, with ACLs, register services."
+_IMPACT_BEFORE_CUTOVER: Final = "It will need the servers after the store cutover from Consul."
 
 
 def contact_problems(
@@ -52,12 +52,12 @@ def contact_problems(
         by_reason.setdefault(reason, []).append(name)
     for reason, names in by_reason.items():
         is_one = len(names) == 1
-        why = _WHY.get(reason, "its TLS settings do not match the servers'")
+        why = _REASON_TEXT.get(reason, "its TLS settings do not match the servers'")
         causes = () if is_one else (Cause(why), Cause(nodes_called(names, sight)))
         yield ProblemSource(Subject.AGENT, names[0] if is_one else "").degraded(
             f"is cut off from the servers: {why}"
             if is_one
             else f"{len(names)} agents are cut off from the servers",
-            f"{_HOW.get(reason, _TLS)} {_MEANWHILE if store_counts else _BEFORE}",
+            f"{_ADVICE.get(reason, _TLS)} {_IMPACT if store_counts else _IMPACT_BEFORE_CUTOVER}",
             causes=causes,
         )

@@ -30,13 +30,13 @@ ABOUT: Final = ("runbook", "dashboard", "team")
 """Service metadata keys that are shown with a problem, for the on-call operator."""
 STEP: Final = 50
 """Number of checks to explain before yielding to the event loop."""
-LOOK_STEP: Final = 500
+SCAN_STEP: Final = 500
 """Number of checks to scan before yielding to the event loop."""
 SILENT: Final = "does not answer"
 NO_REASON: Final = "its check gives no reason"
 
 
-Against = Sequence[tuple[CheckRow, ServiceRow | None]]
+FailingChecks = Sequence[tuple[CheckRow, ServiceRow | None]]
 """Failing checks, each with the instance that it affects, or None for the whole node."""
 
 
@@ -68,23 +68,19 @@ class CatalogProblems:
     ) -> None:
         """Store the inputs. Checks are not scanned until `find` is called.
 
-        Args:
-            view: The catalog to inspect.
-            log: Provides the start times of failures, and flap detection.
-            verdict: Returns why the named member was declared failed.
-            result_filter: Hides what the caller's token is not allowed to read.
-            now_utc: The current time, for flap detection.
-            only_passing: Whether DNS also excludes instances in the warning state.
+        `log` provides the start times of failures, and flap detection as of `now_utc`. `verdict`
+        returns why the named member was declared failed. `only_passing` says whether DNS also
+        excludes instances in the warning state.
         """
-        self._view, self._log, self._verdict, self._sight = view, log, verdict, sight
+        self._view, self._log, self._verdict, self._result_filter = view, log, verdict, sight
         self._now_utc, self._only_passing = now_utc, only_passing
         self._flaps: dict[CheckRow, Flaps] = {}
         self._node_checks: dict[NodeRow, list[CheckRow]] = {}
         """Failing checks that exclude a whole node."""
-        self._own_checks: dict[ServiceRow, list[CheckRow]] = {}
+        self._instance_checks: dict[ServiceRow, list[CheckRow]] = {}
         """Failing checks that exclude one instance."""
-        self._unsteady_nodes: dict[NodeRow, list[CheckRow]] = {}
-        self._unsteady_rows: dict[ServiceRow, list[CheckRow]] = {}
+        self._flapping_nodes: dict[NodeRow, list[CheckRow]] = {}
+        self._flapping_rows: dict[ServiceRow, list[CheckRow]] = {}
         """Flapping checks that intermittently exclude one instance."""
         self._warning: list[CheckRow] = []
 
@@ -94,34 +90,34 @@ class CatalogProblems:
         for status in (HealthStatus.CRITICAL, HealthStatus.WARNING):
             excludes = status is HealthStatus.CRITICAL or self._only_passing
             for number, check in enumerate(self._view.checks_in_state(status), 1):
-                if number % LOOK_STEP == 0:
+                if number % SCAN_STEP == 0:
                     yield
-                if check in self._flaps or not self._sees(check):
+                if check in self._flaps or not self._is_visible(check):
                     continue
                 if excludes:
-                    _sort_in(check, self._node_checks, self._own_checks)
+                    _add_check(check, self._node_checks, self._instance_checks)
                 else:
                     self._warning.append(check)
         for check, flaps in self._flaps.items():
             if flaps.goes_out or self._only_passing:
-                _sort_in(check, self._unsteady_nodes, self._unsteady_rows)
+                _add_check(check, self._flapping_nodes, self._flapping_rows)
             else:
                 self._warning.append(check)
 
-    def _sees(self, check: CheckRow) -> bool:
-        return self._sight.checks is None or self._sight.checks(check)
+    def _is_visible(self, check: CheckRow) -> bool:
+        return self._result_filter.checks is None or self._result_filter.checks(check)
 
     def _find_flaps(self) -> dict[CheckRow, Flaps]:
         found, now_utc = {}, self._now_utc
-        unsteady = self._log.unsteady.flapping(now_utc=now_utc)
-        for (node_id, name, check_id), flaps in unsteady.items():
+        flapping = self._log.unsteady.flapping(now_utc=now_utc)
+        for (node_id, name, check_id), flaps in flapping.items():
             node = self._view.node(name or self._view.node_name(NodeId(node_id)))
             check = (
                 None if node is None or node.is_own != bool(node_id) else node.checks.get(check_id)
             )
             if check is None or flaps.is_out(check.record.status, now_utc=now_utc):
                 continue
-            if self._sees(check):
+            if self._is_visible(check):
                 found[check] = flaps
         return found
 
@@ -133,11 +129,11 @@ class CatalogProblems:
         yield from self._look()
         missing: dict[str, dict[ServiceRow, None]] = {}
         """Instances that are excluded from DNS, constantly or intermittently, by service."""
-        for node in (*self._node_checks, *self._unsteady_nodes):
-            for row in filter(self._sight.instances, node.services.values()):
+        for node in (*self._node_checks, *self._flapping_nodes):
+            for row in filter(self._result_filter.instances, node.services.values()):
                 missing.setdefault(row.record.name.lower(), {})[row] = None
             yield
-        for row in (*self._own_checks, *self._unsteady_rows):
+        for row in (*self._instance_checks, *self._flapping_rows):
             missing.setdefault(row.record.name.lower(), {})[row] = None
         found: list[Problem] = []
         for name, rows in missing.items():
@@ -145,13 +141,15 @@ class CatalogProblems:
             if left := [row for row in rows if row.is_shown]:
                 found += yield from self._service(name, left)
             yield
-        for node in {**self._node_checks, **self._unsteady_nodes}:
+        for node in {**self._node_checks, **self._flapping_nodes}:
             if node.is_shown:
                 found.append((yield from self._node(node)))
             yield
         # Omit warnings for a service or node that already has a worse problem.
         worse = {
-            (one.subject, one.name) for one in found if one.severity is not Severity.MAINTENANCE
+            (problem.subject, problem.name)
+            for problem in found
+            if problem.severity is not Severity.MAINTENANCE
         }
         warnings = yield from self._warnings()
         return found + [one for one in warnings if (one.subject, one.name) not in worse]
@@ -162,20 +160,22 @@ class CatalogProblems:
         return [
             self._cause(check, None)
             for node in nodes
-            for check in (*self._node_checks.get(node, ()), *self._unsteady_nodes.get(node, ()))
+            for check in (*self._node_checks.get(node, ()), *self._flapping_nodes.get(node, ()))
         ]
 
     def _service(self, key: str, rows: list[ServiceRow]) -> Generator[None, None, list[Problem]]:
-        total = len(list(filter(self._sight.instances, self._view.service_rows(key))))
-        out = [row for row in rows if row in self._own_checks or row.node in self._node_checks]
-        unsteady = [row for row in rows if row not in self._own_checks and row not in out]
-        of_itself = any(row in self._own_checks or row in self._unsteady_rows for row in rows)
-        if len(rows) < total and not of_itself:
+        total = len(list(filter(self._result_filter.instances, self._view.service_rows(key))))
+        out = [row for row in rows if row in self._instance_checks or row.node in self._node_checks]
+        flapping = [row for row in rows if row not in self._instance_checks and row not in out]
+        has_failing_instance_check = any(
+            row in self._instance_checks or row in self._flapping_rows for row in rows
+        )
+        if len(rows) < total and not has_failing_instance_check:
             return []  # Reported in the nodes' problems.
-        checks = [(check, row) for row in rows for check in self._checks_against(row)]
-        is_wanted = all(is_maintenance(check.record.id) for check, _ in checks)
+        checks = [(check, row) for row in rows for check in self._excluding_checks(row)]
+        is_planned = all(is_maintenance(check.record.id) for check, _ in checks)
         is_out = len(out) == total
-        if is_wanted:
+        if is_planned:
             severity = Severity.MAINTENANCE
         elif out:
             severity = Severity.OUTAGE if is_out else Severity.DEGRADED
@@ -186,7 +186,7 @@ class CatalogProblems:
             severity,
             Subject.SERVICE,
             rows[0].record.name,
-            _lacking(len(out), len(unsteady), total),
+            _describe_unavailable(len(out), len(flapping), total),
             # An outage starts when the last instance fails, any other problem with the first.
             since_utc=reasons.last_utc if is_out else reasons.began_utc,
             causes=reasons.causes,
@@ -197,13 +197,13 @@ class CatalogProblems:
         )
         return [problem]
 
-    def _checks_against(self, row: ServiceRow) -> Sequence[CheckRow]:
+    def _excluding_checks(self, row: ServiceRow) -> Sequence[CheckRow]:
         """Return the checks that exclude an instance from DNS, constantly or intermittently."""
         return (
-            self._own_checks.get(row)
+            self._instance_checks.get(row)
             or self._node_checks.get(row.node)
-            or self._unsteady_rows.get(row)
-            or self._unsteady_nodes[row.node]
+            or self._flapping_rows.get(row)
+            or self._flapping_nodes[row.node]
         )
 
     def _blamed(self, causes: Sequence[Cause], rows: Sequence[ServiceRow]) -> tuple[Ref, ...]:
@@ -214,28 +214,30 @@ class CatalogProblems:
         """
         nodes = {row.node for row in rows}
         if len(nodes) == 1 and not any(
-            row in self._own_checks or row in self._unsteady_rows for row in rows
+            row in self._instance_checks or row in self._flapping_rows for row in rows
         ):
             return (Ref(Subject.NODE, next(iter(nodes)).key),)
         most = causes[0].count
-        names = dict.fromkeys(name for one in causes if one.count == most for name in one.names)
+        names = dict.fromkeys(
+            name for cause in causes if cause.count == most for name in cause.names
+        )
         own = rows[0].record.name.lower()
         return tuple(Ref(Subject.SERVICE, name.lower()) for name in names if name.lower() != own)
 
     def _node(self, node: NodeRow) -> Generator[None, None, Problem]:
         steady = self._node_checks.get(node, [])
-        checks = steady or self._unsteady_nodes[node]
-        is_wanted = all(is_maintenance(check.record.id) for check in checks)
-        text, advice = "is in maintenance" if is_wanted else "is not healthy", ""
-        severity = Severity.MAINTENANCE if is_wanted else Severity.DEGRADED
+        checks = steady or self._flapping_nodes[node]
+        is_planned = all(is_maintenance(check.record.id) for check in checks)
+        text, advice = "is in maintenance" if is_planned else "is not healthy", ""
+        severity = Severity.MAINTENANCE if is_planned else Severity.DEGRADED
         if any(is_member(check) for check in checks):
             text = SILENT
-            advice = self._verdict(node.name, self._sight).advice
+            advice = self._verdict(node.name, self._result_filter).advice
         if not steady:
             severity, text = Severity.FLAPPING, "is flapping"
-        rows = filter(self._sight.instances, node.services.values())
-        against = [(check, None) for check in checks]
-        reasons = yield from self._reasons(against)
+        rows = filter(self._result_filter.instances, node.services.values())
+        failing = [(check, None) for check in checks]
+        reasons = yield from self._reasons(failing)
         return Problem(
             severity,
             Subject.NODE,
@@ -246,7 +248,7 @@ class CatalogProblems:
             more_causes=reasons.more,
             services=tuple(sorted({row.record.name for row in rows})),
             advice=advice,
-            changes=self._changes(against),
+            changes=self._changes(failing),
         )
 
     def _warnings(self) -> Generator[None, None, list[Problem]]:
@@ -259,19 +261,19 @@ class CatalogProblems:
             by_subject.setdefault(subject, []).append((check, row))
         found = []
         for subject, checks in by_subject.items():
-            found.append((yield from self._warns(*subject, checks)))
+            found.append((yield from self._warning_problem(*subject, checks)))
             yield
         return found
 
-    def _warns(
-        self, subject: Subject, name: str, checks: Against
+    def _warning_problem(
+        self, subject: Subject, name: str, checks: FailingChecks
     ) -> Generator[None, None, Problem]:
         rows = {row: None for _, row in checks if row is not None}
         is_steady = any(check not in self._flaps for check, _ in checks)
-        total = len(list(filter(self._sight.instances, self._view.service_rows(name))))
-        whose = f"{len(rows)} of {total} instances " if rows and total > 1 else ""
+        total = len(list(filter(self._result_filter.instances, self._view.service_rows(name))))
+        prefix = f"{len(rows)} of {total} instances " if rows and total > 1 else ""
         verb = "have warnings" if len(rows) > 1 else "has a warning"
-        text = f"{whose}{verb}{'' if is_steady else ' intermittently'}"
+        text = f"{prefix}{verb}{'' if is_steady else ' intermittently'}"
         reasons = yield from self._reasons(checks)
         return Problem(
             Severity.WARNING if is_steady else Severity.FLAPPING,
@@ -285,11 +287,13 @@ class CatalogProblems:
             changes=self._changes(checks),
         )
 
-    def _changes(self, checks: Against) -> int:
+    def _changes(self, checks: FailingChecks) -> int:
         """Return the highest state change count among the flapping checks, or 0 if none flaps."""
-        return max((self._flaps[one].changes for one, _ in checks if one in self._flaps), default=0)
+        return max(
+            (self._flaps[check].changes for check, _ in checks if check in self._flaps), default=0
+        )
 
-    def _reasons(self, checks: Against) -> Generator[None, None, Reasons]:
+    def _reasons(self, checks: FailingChecks) -> Generator[None, None, Reasons]:
         """Group the checks by cause, yielding to the event loop every `STEP` checks."""
         groups: dict[tuple[str, str], list[tuple[Cause, NodeRow]]] = {}
         known: list[float] = []
@@ -322,7 +326,9 @@ class CatalogProblems:
         """Return the visible services that the cause's text mentions."""
         if cause.text.startswith(SILENT):
             return ()
-        return tuple(filter(self._sight.service, services_named(cause.text, self._view, node)))
+        return tuple(
+            filter(self._result_filter.service, services_named(cause.text, self._view, node))
+        )
 
     def _cause(self, check: CheckRow, row: ServiceRow | None) -> Cause:
         record, node = check.record, check.node
@@ -330,7 +336,7 @@ class CatalogProblems:
         if is_member(check) and flaps is not None:
             text = "fails and recovers repeatedly" if row is None else "is flapping"
         elif is_member(check):
-            verdict = self._verdict(node.name, self._sight).text
+            verdict = self._verdict(node.name, self._result_filter).text
             text = verdict if row is None else f"{SILENT}: {verdict}"
         elif is_maintenance(record.id):
             text = record.notes or "no reason given"
@@ -350,40 +356,40 @@ class CatalogProblems:
         )
 
 
-def _sort_in(
+def _add_check(
     check: CheckRow,
-    of_nodes: dict[NodeRow, list[CheckRow]],
-    of_rows: dict[ServiceRow, list[CheckRow]],
+    by_node: dict[NodeRow, list[CheckRow]],
+    by_instance: dict[ServiceRow, list[CheckRow]],
 ) -> None:
     """Add a check to the list for its instance, or for its node if it is a node check."""
     row = check.node.services.get(check.record.service_id)
     if row is not None:
-        of_rows.setdefault(row, []).append(check)
+        by_instance.setdefault(row, []).append(check)
     elif not check.record.service_id:
-        of_nodes.setdefault(check.node, []).append(check)
+        by_node.setdefault(check.node, []).append(check)
 
 
-def _lacking(out: int, unsteady: int, total: int) -> str:
+def _describe_unavailable(out: int, flapping: int, total: int) -> str:
     """Describe how many of `total` instances are unavailable and how many are flapping."""
-    if out == total or unsteady == total:
+    if out == total or flapping == total:
         state = ("is down", "are down") if out else ("is flapping", "are flapping")
         if total == 1:
             return f"its only instance {state[0]}"
         return f"{'both' if total == 2 else f'all {total}'} instances {state[1]}"
-    comes = "is flapping" if unsteady == 1 else "are flapping"
+    flaps = "is flapping" if flapping == 1 else "are flapping"
     if not out:
-        return f"{unsteady} of {total} instances {comes}"
-    more = f", {unsteady} more {comes}" if unsteady else ""
+        return f"{flapping} of {total} instances {flaps}"
+    more = f", {flapping} more {flaps}" if flapping else ""
     return f"{out} of {total} instances {'is' if out == 1 else 'are'} down{more}"
 
 
 def _about(rows: Sequence[ServiceRow]) -> Mapping[str, str]:
     """Return the first nonempty value of each `ABOUT` key in the instances' metadata."""
-    said: dict[str, str] = {}
+    values: dict[str, str] = {}
     for key, value in chain.from_iterable(row.record.meta.items() for row in rows):
         if key.lower() in ABOUT and value:
-            said.setdefault(key.lower(), value)
-    return {name: said[name] for name in ABOUT if name in said}
+            values.setdefault(key.lower(), value)
+    return {name: values[name] for name in ABOUT if name in values}
 
 
 def known_since(check: CheckRecord, latest: Change | None) -> float | None:

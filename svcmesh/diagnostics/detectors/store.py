@@ -14,13 +14,13 @@ from svcmesh.store.server.mismatch_monitor import unfounded
 from svcmesh.store.server.no_leader import NoLeaderDiagnosis
 
 _STORE: Final = ProblemSource(Subject.STORE)
-WAITS: Final = "cannot be migrated from Consul yet: the svcmesh servers have no leader"
+CUTOVER_BLOCKED: Final = "cannot be migrated from Consul yet: the svcmesh servers have no leader"
 
-STRANDED: Final = (
+CUTOVER_INTERRUPTED: Final = (
     "was being migrated from Consul when the svcmesh servers lost their leader: keys, sessions "
     "and locks are unavailable"
 )
-NONE_LEFT: Final = (
+ROLLBACK_ADVICE: Final = (
     "If all of them are lost, roll back to Consul with `svcmesh migrate store -back -force`."
 )
 
@@ -61,36 +61,38 @@ def store_problems(
 ) -> Iterator[Problem]:
     """Yield the Raft cluster's problems. `failures` returns the causes of node failures."""
     if facts.lost_consul is not None:
-        yield _consuls(facts.lost_consul, sight)
+        yield _consul_outage_problem(facts.lost_consul, sight)
     if not facts.servers:
         return
     # The store's messages contain server names and are not redacted for each caller.
-    may_hear = all(sight.node(one.name) for one in facts.servers)
+    sees_all_servers = all(sight.node(one.name) for one in facts.servers)
     if not facts.has_leader:
-        problem = _leaderless(facts, sight, failures, may_hear=may_hear)
+        problem = _leaderless(facts, sight, failures, may_hear=sees_all_servers)
         if not facts.is_missed:
-            problem = replace(problem, severity=Severity.WARNING, text=WAITS)
+            problem = replace(problem, severity=Severity.WARNING, text=CUTOVER_BLOCKED)
         elif not facts.counts:
-            problem = replace(problem, text=STRANDED, advice=f"{problem.advice} {NONE_LEFT}")
+            problem = replace(
+                problem, text=CUTOVER_INTERRUPTED, advice=f"{problem.advice} {ROLLBACK_ADVICE}"
+            )
         yield problem
         return
-    for text in facts.said if may_hear else ():
+    for text in facts.said if sees_all_servers else ():
         yield _STORE.degraded("has missing servers", causes=(Cause(text),))
-    for name, why in facts.unreached.items():
+    for name, error in facts.unreached.items():
         yield _STORE.degraded(
             f"this agent cannot reach {node_called(name, sight)}, which is alive",
             "Its port 8300 (ports.server) must be open to this agent, and each must accept the "
             "other's certificate. This agent depends on the other servers to use the store.",
-            causes=(Cause(why),) if sight.node(name) else (),
+            causes=(Cause(error),) if sight.node(name) else (),
         )
 
 
-def _consuls(lost: LostConsul, sight: ResultFilter) -> Problem:
+def _consul_outage_problem(outage: LostConsul, sight: ResultFilter) -> Problem:
     """Return the outage to report when the Consul servers have no leader."""
-    where = f"on {nodes_called(lost.down, sight)}" if lost.down else "on its servers"
+    where = f"on {nodes_called(outage.down, sight)}" if outage.down else "on its servers"
     undo = (
         " If it cannot start, switch back to svcmesh with `svcmesh migrate store -force`."
-        if lost.has_returned
+        if outage.has_returned
         else ""
     )
     return _STORE.problem(
@@ -108,13 +110,13 @@ def _leaderless(
     may_hear: bool,
 ) -> Problem:
     """Return the outage to report when there is no leader, or this agent cannot reach it."""
-    outlook = facts.outlook
-    seen = (Cause(outlook.why),) if outlook is not None and may_hear else ()
-    if outlook is not None and outlook.may_be_well_elsewhere:
+    diagnosis = facts.outlook
+    seen = (Cause(diagnosis.why),) if diagnosis is not None and may_hear else ()
+    if diagnosis is not None and diagnosis.may_be_well_elsewhere:
         return _STORE.problem(
             Severity.OUTAGE,
             "is unreachable from this agent: keys, sessions and locks are unavailable here",
-            outlook.advice,
+            diagnosis.advice,
             causes=seen,
         )
     failed = [one.name for one in facts.servers if one.presence is ServerLiveness.FAILED]
@@ -124,14 +126,15 @@ def _leaderless(
     return _STORE.problem(
         Severity.OUTAGE,
         "has no leader: keys, sessions and locks are unavailable",
-        waits_for or (_advice(facts.servers, failed, sight) if outlook is None else outlook.advice),
+        waits_for
+        or (_advice(facts.servers, failed, sight) if diagnosis is None else diagnosis.advice),
         since_utc=max(known, default=None),
         causes=(*seen, *causes),
     )
 
 
 def _advice(servers: Sequence[KnownServer], failed: Sequence[str], sight: ResultFilter) -> str:
-    if all(one.presence is ServerLiveness.ALIVE for one in servers):
+    if all(server.presence is ServerLiveness.ALIVE for server in servers):
         return (
             "All servers are alive and should elect a leader in seconds. If not, check their logs."
         )

@@ -54,27 +54,23 @@ def compare(
 ) -> Generator[None, None, Difference]:
     """Return the net change and the downtime between `since_utc` and `until_utc`.
 
-    Args:
-        changes: All changes in the period, oldest first.
-        not_passing: The last change of each check that is not passing now.
-        since_utc: The start of the period.
-        until_utc: The end of the period.
-        result_filter: Hides what the caller's token is not allowed to read.
+    `changes` are all changes in the period, oldest first. `not_passing` has the last change of each
+    check that is failing now. Services and nodes that the caller cannot read are omitted.
     """
     found, tallies = Difference(), dict[tuple[str, str], tuple[str, str]]()
     outages = _Outages(since_utc, until_utc)
-    for one in changes:
+    for change in changes:
         yield
-        if one.what is ChangeKind.TALLY:
-            key = one.node, one.service
-            then, _ = tallies.get(key, (one.old, ""))
-            tallies[key] = then, one.new
-        elif one.check_id and sight.change(one):
-            outages.take(one)
-    for one in not_passing:
+        if change.what is ChangeKind.TALLY:
+            key = change.node, change.service
+            then, _ = tallies.get(key, (change.old, ""))
+            tallies[key] = then, change.new
+        elif change.check_id and sight.change(change):
+            outages.take(change)
+    for change in not_passing:
         yield
-        if one.at_utc < since_utc and sight.change(one):
-            outages.take_old(one)
+        if change.at_utc < since_utc and sight.change(change):
+            outages.take_old(change)
     for (node, service), (then, now) in sorted(tallies.items()):
         yield
         if then == now:
@@ -136,8 +132,8 @@ class _Outages:
             yield
             node, service, _ = instance
             name = service or node
-            one = found.setdefault((name, not service), Downtime(name, not service))
-            one.out_s = max(one.out_s, out_s)
-            one.instances += 1
-            one.is_out = one.is_out or instance in still
+            downtime = found.setdefault((name, not service), Downtime(name, not service))
+            downtime.out_s = max(downtime.out_s, out_s)
+            downtime.instances += 1
+            downtime.is_out = downtime.is_out or instance in still
         return sorted(found.values(), key=lambda one: (-one.out_s, one.name))

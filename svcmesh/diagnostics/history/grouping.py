@@ -75,36 +75,36 @@ _Check = tuple[str, str]
 
 def tell(changes: Sequence[Change]) -> Generator[None, None, list[ChangeGroup]]:
     """Group `changes`, given oldest first, into history entries, newest first."""
-    told: dict[int, Change] = {}
+    listed: dict[int, Change] = {}
     ended_utc: dict[int, float] = {}
     """When each outage ended, by the index of the change that started it."""
-    not_well: dict[_Check, int] = {}
-    for number, one in enumerate(changes):
+    failing: dict[_Check, int] = {}
+    for number, change in enumerate(changes):
         yield
-        if not (one.is_news or _was_missed(one)):
+        if not (change.is_news or _was_missed(change)):
             continue
-        if one.check_id:
-            check = one.node_id or one.node, one.check_id
-            before = not_well.pop(check, None)
+        if change.check_id:
+            check = change.node_id or change.node, change.check_id
+            before = failing.pop(check, None)
             if before is not None:
-                ended_utc[before] = one.first_utc
-            if one.new != HealthStatus.PASSING:
-                not_well[check] = number
-            elif before is not None and one.count == 1:
+                ended_utc[before] = change.first_utc
+            if change.new != HealthStatus.PASSING:
+                failing[check] = number
+            elif before is not None and change.count == 1:
                 continue  # The recovery is part of the outage's entry.
-        told[number] = one
+        listed[number] = change
     found: list[ChangeGroup] = []
-    together: dict[tuple[object, ...], ChangeGroup] = {}
-    for number, one in reversed(told.items()):
+    latest_by_key: dict[tuple[object, ...], ChangeGroup] = {}
+    for number, change in reversed(listed.items()):
         yield
-        line = _line(one, ended_utc.get(number))
-        group = _group(line)
-        last = together.get(group)
+        line = _entry_for(change, ended_utc.get(number))
+        group = _group_key(line)
+        last = latest_by_key.get(group)
         window_s = ROLLOUT_S if line.subject is Subject.VERSIONS else TOGETHER_S
         if last is not None and last.began_utc - line.at_utc <= window_s:
             _add(last, line)
         else:
-            together[group] = line
+            latest_by_key[group] = line
             found.append(line)
     return found
 
@@ -116,10 +116,10 @@ def _was_missed(one: Change) -> bool:
     return not one.service or versions_in(one.old).keys() != versions_in(one.new).keys()
 
 
-def _line(one: Change, ended_utc: float | None) -> ChangeGroup:
+def _entry_for(one: Change, ended_utc: float | None) -> ChangeGroup:
     subject, what, old, new = _SUBJECTS.get(one.what), one.what, one.old, one.new
     if one.what is ChangeKind.TALLY:
-        subject, what, old, new = _meanwhile(one)
+        subject, what, old, new = _classify_missed(one)
     elif one.what is ChangeKind.REDEFINED and old != new:
         subject = Subject.VERSIONS
     elif one.what is not ChangeKind.HEALTH:
@@ -149,7 +149,7 @@ def _line(one: Change, ended_utc: float | None) -> ChangeGroup:
     )
 
 
-def _meanwhile(one: Change) -> tuple[Subject, ChangeKind, str, str]:
+def _classify_missed(one: Change) -> tuple[Subject, ChangeKind, str, str]:
     """Return the subject, kind, and old and new versions of a change missed during downtime."""
     if not one.service:
         what = ChangeKind.NODE_JOINED if one.new else ChangeKind.NODE_LEFT
@@ -161,7 +161,7 @@ def _meanwhile(one: Change) -> tuple[Subject, ChangeKind, str, str]:
     return Subject.VERSIONS, ChangeKind.REDEFINED, old, new
 
 
-def _group(line: ChangeGroup) -> tuple[object, ...]:
+def _group_key(line: ChangeGroup) -> tuple[object, ...]:
     """Return a key that is equal for entries that can be merged if they are close in time."""
     match line.subject:
         case Subject.HEALTH:

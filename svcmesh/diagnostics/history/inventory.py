@@ -14,7 +14,7 @@ from svcmesh.catalog.view.versions import version_of
 from svcmesh.catalog.view.view import CatalogView
 
 _NODE, _SERVICE = "n ", "s "
-_HERE: Final = "1"
+_PRESENT: Final = "1"
 
 _write: Final = msgspec.json.Encoder(order="sorted").encode
 _read: Final = msgspec.json.Decoder(dict[str, int]).decode
@@ -29,7 +29,7 @@ def count(view: CatalogView) -> Generator[None, None, Tallies]:
     found: dict[str, str] = {}
     for node in view.nodes():
         if node.is_shown:
-            found[_NODE + node.name] = _HERE
+            found[_NODE + node.name] = _PRESENT
             for row in node.services.values():
                 of_service = versions.setdefault(row.record.name, {})
                 version = version_of(row.record)
@@ -66,12 +66,12 @@ def changes_between(
 def applied(tallies: Tallies, changes: Iterable[Change]) -> Tallies:
     """Return a copy of the inventory with the `TALLY` changes among `changes` applied."""
     found = dict(tallies)
-    for one in changes:
-        if one.what is ChangeKind.TALLY:
-            key = _SERVICE + one.service if one.service else _NODE + one.node
+    for change in changes:
+        if change.what is ChangeKind.TALLY:
+            key = _SERVICE + change.service if change.service else _NODE + change.node
             found.pop(key, None)
-            if one.new:
-                found[key] = one.new
+            if change.new:
+                found[key] = change.new
     return found
 
 

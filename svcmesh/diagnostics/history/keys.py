@@ -28,18 +28,18 @@ class KeyGroup(Struct):
 
 
 def in_groups(
-    news: Iterable[RecentKeys], *, window_ms: float
+    changes: Iterable[RecentKeys], *, window_ms: float
 ) -> Generator[None, None, list[KeyGroup]]:
     """Group KV changes, given newest first, by prefix and type, with gaps of up to `window_ms`."""
     groups: dict[tuple[str, str], KeyGroup] = {}
     found: list[KeyGroup] = []
-    for key, what, changed_ms, author, _ in news:
+    for key, what, changed_ms, author, _ in changes:
         yield
-        folder = key[: key.rstrip("/").rfind("/") + 1]
-        group = groups.get((folder, what))
+        prefix = key[: key.rstrip("/").rfind("/") + 1]
+        group = groups.get((prefix, what))
         if group is None or group.began_ms - changed_ms > window_ms:
-            group = KeyGroup(what, folder, changed_ms, changed_ms, author)
-            groups[folder, what] = group
+            group = KeyGroup(what, prefix, changed_ms, changed_ms, author)
+            groups[prefix, what] = group
             found.append(group)
         group.began_ms = changed_ms
         group.count += 1

@@ -125,10 +125,10 @@ class ChangeLogFile:
         Raises:
             OSError: The write failed. The file is never left partially written.
         """
-        last = _line({key: tally for key, tally in tallies.items() if _is_text(key)})
+        last = _line({key: tally for key, tally in tallies.items() if _is_utf8(key)})
         size_bytes = 0
         lines: list[bytes] = []
-        for line in reversed([_line(one) for one in changes]):
+        for line in reversed([_line(change) for change in changes]):
             size_bytes += len(line)
             if size_bytes > KEPT_BYTES_MAX:
                 break
@@ -148,7 +148,7 @@ def _line(value: Change | Tallies) -> bytes:
     return b"%08x %s\n" % (crc32(text), text)
 
 
-def _is_text(name: str) -> bool:
+def _is_utf8(name: str) -> bool:
     try:
         name.encode()
     except UnicodeEncodeError:

@@ -30,7 +30,7 @@ FILE: Final = "changes"
 WRITE_S: Final = 10.0
 """The interval between writes, regardless of the rate of change."""
 KEPT_S: Final = 7 * 86_400.0
-ASLEEP_S: Final = 30.0
+SUSPENDED_S: Final = 30.0
 """If a timer fires this late, the host was suspended or the process was stopped."""
 REPEAT_LOG_S: Final = 3600.0
 
@@ -49,37 +49,37 @@ class HistoryRecorder:
     ) -> None:
         """Load the saved history (blocking). If `data_dir` is None, nothing is persisted."""
         self._log, self._view, self._readiness, self._node = log, view, readiness, node
-        self._diary = None if folder is None else ChangeLogFile(folder / FILE)
+        self._file = None if folder is None else ChangeLogFile(folder / FILE)
         self._saved = 0
         """The number of the last change that is on disk."""
         self._tallies: Tallies | None = None
         """The last inventory; None if neither this run nor a previous one has taken any."""
         self._counted_at = -1
         """The catalog index at the last inventory."""
-        self._has_looked = False
+        self._has_been_ready = False
         """Whether the catalog has been synchronized in this run. Until then, nothing is written."""
         self._away_since_utc: float | None = None
         """When the previous run stopped; None once that downtime has been logged."""
         self._late_s = 0.0
         """How late the last timer fired."""
-        self._complaints = RepeatSuppressor(REPEAT_LOG_S)
+        self._error_suppressor = RepeatSuppressor(REPEAT_LOG_S)
         self._tasks = BackgroundTasks()
         self._load()
 
     def _load(self) -> None:
         try:
-            earlier = None if self._diary is None else self._diary.load()
+            saved = None if self._file is None else self._file.load()
         except OSError as error:
-            self._complain("read", error)
+            self._log_error("read", error)
             return
-        if earlier is None:
+        if saved is None:
             return
-        self._log.began_utc = min(earlier.began_utc, self._log.started_utc)
-        for change in earlier.changes:
+        self._log.began_utc = min(saved.began_utc, self._log.started_utc)
+        for change in saved.changes:
             self._log.add(change)
         self._log.settle(through=self._log.last_number, now_utc=time.time(), age_s_max=KEPT_S)
         self._saved = self._log.last_number
-        self._tallies, self._away_since_utc = earlier.tallies, earlier.until_utc
+        self._tallies, self._away_since_utc = saved.tallies, saved.until_utc
 
     def start(self) -> None:
         """Start the background task that takes inventories and writes changes."""
@@ -88,7 +88,7 @@ class HistoryRecorder:
     async def close(self) -> None:
         """Stop the background task and write the remaining changes."""
         await self._tasks.end()
-        if self._has_looked:
+        if self._has_been_ready:
             if self._readiness.is_ready:
                 await self._count(was_away=False)
             await self._write()
@@ -97,8 +97,8 @@ class HistoryRecorder:
         while True:
             # Until the catalog is synchronized, a missing record may still exist.
             if self._readiness.is_ready or await self._readiness.wait(KEPT_S):
-                self._has_looked = True
-                await self._count(was_away=self._note_absence())
+                self._has_been_ready = True
+                await self._count(was_away=self._record_downtime())
                 await self._write()
             asleep_at = boot_time()
             await asyncio.sleep(WRITE_S)
@@ -106,38 +106,38 @@ class HistoryRecorder:
 
     async def _write(self) -> None:
         """Write unsaved changes to disk, compacting the file if necessary."""
-        log, diary, now_utc = self._log, self._diary, time.time()
+        log, file, now_utc = self._log, self._file, time.time()
         through = log.last_number
-        if diary is not None:
+        if file is not None:
             changes = [change for _, change in log.after(self._saved)]
             try:
-                if not await in_thread(partial(diary.append, changes, now_utc)):
+                if not await in_thread(partial(file.append, changes, now_utc)):
                     through = log.last_number
                     changes = [change for _, change in log.after(0)]
                     tallies, since_utc = self._tallies or {}, log.whole_since_utc
-                    await in_thread(partial(diary.replace, changes, tallies, since_utc, now_utc))
+                    await in_thread(partial(file.replace, changes, tallies, since_utc, now_utc))
             except OSError as error:
-                self._complain("write", error)
+                self._log_error("write", error)
                 return
         self._saved = through
         log.settle(through=through, now_utc=now_utc, age_s_max=KEPT_S)
 
-    def _note_absence(self) -> bool:
+    def _record_downtime(self) -> bool:
         """Log the period when the agent was down or suspended. Return True if there was one."""
         since_utc = self._away_since_utc
         if since_utc is not None:
             self._away_since_utc, until_utc = None, self._readiness.since_utc
-        elif self._late_s > ASLEEP_S:
+        elif self._late_s > SUSPENDED_S:
             until_utc = time.time()
             since_utc = until_utc - self._late_s
         else:
             return False
         away = Change(until_utc, ChangeKind.AWAY, self._node, began_utc=min(since_utc, until_utc))
         self._log.add(away)
-        self._note_recoveries(until_utc)
+        self._record_recoveries(until_utc)
         return True
 
-    def _note_recoveries(self, at_utc: float) -> None:
+    def _record_recoveries(self, at_utc: float) -> None:
         """Log the failing checks that changed status or were removed while the agent was down."""
         for last in self._log.not_passing():
             node = self._view.node(last.node)
@@ -173,8 +173,8 @@ class HistoryRecorder:
                 self._log.add(change)
         self._tallies, self._counted_at = new, index
 
-    def _complain(self, verb: str, error: OSError) -> None:
-        if self._complaints.is_due(verb, now=boot_time()):
+    def _log_error(self, verb: str, error: OSError) -> None:
+        if self._error_suppressor.is_due(verb, now=boot_time()):
             logger.error(
                 "cannot %s the change history file %r in data_dir: %s", verb, FILE, error.strerror
             )

@@ -10,18 +10,18 @@ from svcmesh.diagnostics.search.catalog import Match
 from svcmesh.lib.search_terms import SearchQuery
 
 _MAINTENANCE: Final = "maintenance"
-_BEGUN: Final = "maint"
+_SHORTEST_PREFIX: Final = "maint"
 
 
 def without_deed(wanted: SearchQuery) -> SearchQuery | None:
     """Return the query without its action word, or None if it lacks an action or a target."""
-    words = tuple(word for word in wanted.words if not _is_deed(word.text))
-    texts = tuple(text for text in wanted.texts if not _is_deed(text))
+    words = tuple(word for word in wanted.words if not _is_action(word.text))
+    texts = tuple(text for text in wanted.texts if not _is_action(text))
     return SearchQuery(words, texts) if words and len(words) < len(wanted.words) else None
 
 
-def _is_deed(text: str) -> bool:
-    return text.startswith(_BEGUN) and _MAINTENANCE.startswith(text)
+def _is_action(text: str) -> bool:
+    return text.startswith(_SHORTEST_PREFIX) and _MAINTENANCE.startswith(text)
 
 
 def maintenance_of(match: Match, view: CatalogView) -> Match | None:

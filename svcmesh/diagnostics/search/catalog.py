@@ -16,10 +16,10 @@ from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.ranking import TopMatches
 from svcmesh.lib.search_terms import BEGINS, WHOLE, WITHIN, SearchQuery, SearchTerm, place_in
 
-OF_ADDRESS: Final = 3
-OF_TAG: Final = 6
-OF_CHECK: Final = 9
-OF_HOST: Final = 12
+ADDRESS_PENALTY: Final = 3
+TAG_PENALTY: Final = 6
+CHECK_PENALTY: Final = 9
+HOST_PENALTY: Final = 12
 """Rank penalties for a match in each field, relative to a match in the name."""
 
 _SERVICE: Final = "service"
@@ -27,8 +27,8 @@ _SERVICE: Final = "service"
 
 _ADDRESS: Final = "its address"
 
-TEXT_LETTERS_MAX: Final = 200
-ID_LETTERS_MIN: Final = 4
+TEXT_CHARS_MAX: Final = 200
+ID_CHARS_MIN: Final = 4
 NAMES_PER_STEP: Final = 50
 
 
@@ -61,7 +61,7 @@ class CatalogSearch:
     """One catalog search, limited to what the caller's token is allowed to read."""
 
     def __init__(self, view: CatalogView, wanted: SearchQuery, sight: ResultFilter) -> None:
-        self._view, self._sight = view, sight
+        self._view, self._result_filter = view, sight
         self._words = wanted.words
         self._plain = tuple(map(SearchTerm, wanted.texts))
         """The terms exactly as typed, because a name can look like an address or port."""
@@ -70,52 +70,56 @@ class CatalogSearch:
         """Add every match in the catalog to `best`, yielding to the event loop regularly."""
         view = self._view
         for count, name in enumerate(tuple(view.service_tags())):
-            hit = self._judge(partial(_in_name, name))
-            if hit is not None and self._sight.service(name):
-                best.add("service", hit[0], name, partial(_service, view, name, self._sight))
+            hit = self._rank(partial(_in_name, name))
+            if hit is not None and self._result_filter.service(name):
+                best.add(
+                    "service", hit[0], name, partial(_service, view, name, self._result_filter)
+                )
             if count % NAMES_PER_STEP == 0:
                 yield
         for node in view.nodes():
             if node.is_shown:
-                yield from self._look_at(node, best)
+                yield from self._search_node(node, best)
             yield
-        sees = self._sight.queries
+        is_visible = self._result_filter.queries
         for count, row in enumerate(tuple(view.queries)):
-            hit = self._judge(partial(_in_query, row))
-            if hit is not None and (sees is None or sees(row)):
+            hit = self._rank(partial(_in_query, row))
+            if hit is not None and (is_visible is None or is_visible(row)):
                 name = row.record.name or row.record.id
                 best.add("query", hit[0], name, partial(_query, row, hit[1]))
             if count % NAMES_PER_STEP == 0:
                 yield
 
-    def _look_at(self, node: NodeRow, best: TopMatches[Found]) -> Generator[None, None, None]:
-        hit = self._judge(partial(_in_node, node))
-        if hit is not None and self._sight.node(node.name):
+    def _search_node(self, node: NodeRow, best: TopMatches[Found]) -> Generator[None, None, None]:
+        hit = self._rank(partial(_in_node, node))
+        if hit is not None and self._result_filter.node(node.name):
             best.add("node", hit[0], node.name, partial(_node, node, hit[1]))
-        sees = self._sight.instances
+        is_visible = self._result_filter.instances
         # An external node can have thousands of services.
         for count, row in enumerate(tuple(node.services.values()), start=1):
             if count % NAMES_PER_STEP == 0:
                 yield
             if not row.is_shown:
                 continue
-            hit = self._judge(partial(_in_instance, row))
+            hit = self._rank(partial(_in_instance, row))
             # If only the service name matches, the service is listed instead of its instances.
-            if hit is not None and hit[1] != _SERVICE and (sees is None or sees(row)):
+            if hit is not None and hit[1] != _SERVICE and (is_visible is None or is_visible(row)):
                 best.add("instance", hit[0], row.record.id, partial(_instance, row, hit[1]))
 
-    def _judge(self, look: Callable[[SearchTerm], Hit | None]) -> Hit | None:
+    def _rank(self, match_term: Callable[[SearchTerm], Hit | None]) -> Hit | None:
         """Return the rank and reason if `match_term` matches every search term, otherwise None."""
-        found = _all(self._words, look)
+        found = _match_all(self._words, match_term)
         if found is None and self._plain != self._words:
-            return _all(self._plain, look)
+            return _match_all(self._plain, match_term)
         return found
 
 
-def _all(words: tuple[SearchTerm, ...], look: Callable[[SearchTerm], Hit | None]) -> Hit | None:
+def _match_all(
+    words: tuple[SearchTerm, ...], match_term: Callable[[SearchTerm], Hit | None]
+) -> Hit | None:
     worst, reasons = 0, dict[str, None]()
     for word in words:
-        hit = look(word)
+        hit = match_term(word)
         if hit is None:
             return None
         worst = max(worst, hit[0])
@@ -137,10 +141,10 @@ def _in_node(node: NodeRow, word: SearchTerm) -> Hit | None:
     if place is not None:
         return place, ""
     if word.address:
-        if (hit := _at(body.address, word, _ADDRESS)) is not None:
+        if (hit := _in_address(body.address, word, _ADDRESS)) is not None:
             return hit
         for name, address in body.tagged_addresses.items():
-            if (hit := _at(address, word, f"{name} address {address}")) is not None:
+            if (hit := _in_address(address, word, f"{name} address {address}")) is not None:
                 return hit
     return _in_id(node.id, word) or _in_meta(body.meta, word) or _in_checks(node.node_checks, word)
 
@@ -151,22 +155,26 @@ def _in_instance(row: ServiceRow, word: SearchTerm) -> Hit | None:
     if place is not None:
         return place, ""
     if word.port and record.port == int(word.port):
-        return OF_ADDRESS, "its port"
+        return ADDRESS_PENALTY, "its port"
     if word.address:
-        if (hit := _at(record.address or row.node.body.address, word, _ADDRESS)) is not None:
+        if (
+            hit := _in_address(record.address or row.node.body.address, word, _ADDRESS)
+        ) is not None:
             return hit
         for name, tagged in record.tagged_addresses.items():
-            if (hit := _at(tagged.address, word, f"{name} address {tagged.address}")) is not None:
+            if (
+                hit := _in_address(tagged.address, word, f"{name} address {tagged.address}")
+            ) is not None:
                 return hit
     place = place_in(record.name, word.text)
     if place is not None:
         return place, _SERVICE
     for tag in record.tags:
         if (place := place_in(tag, word.text)) is not None:
-            return OF_TAG + place, f"tag {tag}"
+            return TAG_PENALTY + place, f"tag {tag}"
     hit = _in_meta(record.meta, word) or _in_checks(row.checks, word)
     if hit is None and (place := place_in(row.node.name, word.text)) is not None:
-        return OF_HOST + place, f"on {row.node.name}"
+        return HOST_PENALTY + place, f"on {row.node.name}"
     return hit
 
 
@@ -178,20 +186,20 @@ def _in_query(row: QueryRow, word: SearchTerm) -> Hit | None:
     if (hit := _in_id(record.id, word)) is not None:
         return hit
     place = place_in(record.service, word.text)
-    return None if place is None else (OF_TAG + place, f"for service {record.service}")
+    return None if place is None else (TAG_PENALTY + place, f"for service {record.service}")
 
 
 def _in_id(id_: str, word: SearchTerm) -> Hit | None:
-    if len(word.text) < ID_LETTERS_MIN or not id_.startswith(word.text):
+    if len(word.text) < ID_CHARS_MIN or not id_.startswith(word.text):
         return None
-    return OF_ADDRESS + BEGINS, f"id {id_}"
+    return ADDRESS_PENALTY + BEGINS, f"id {id_}"
 
 
-def _at(address: str, word: SearchTerm, why: str) -> Hit | None:
+def _in_address(address: str, word: SearchTerm, why: str) -> Hit | None:
     if not address.startswith(word.address):
         return None
     is_whole = len(address) == len(word.address)
-    return OF_ADDRESS + (WHOLE if is_whole else BEGINS), why
+    return ADDRESS_PENALTY + (WHOLE if is_whole else BEGINS), why
 
 
 def _in_meta(meta: dict[str, str], word: SearchTerm) -> Hit | None:
@@ -202,7 +210,7 @@ def _in_meta(meta: dict[str, str], word: SearchTerm) -> Hit | None:
         if place is None and (has_sign or word.text in key.lower()):
             place = place_in(f"{key}={value}", word.text)
         if place is not None:
-            return OF_TAG + place, f"{key} = {value}"[:TEXT_LETTERS_MAX]
+            return TAG_PENALTY + place, f"{key} = {value}"[:TEXT_CHARS_MAX]
     return None
 
 
@@ -213,18 +221,18 @@ def _in_checks(checks: tuple[CheckRow, ...], word: SearchTerm) -> Hit | None:
         if place is None:
             place = place_in(record.id, word.text)
         if place is not None:
-            return OF_CHECK + place, f"check {record.name or record.id}"
+            return CHECK_PENALTY + place, f"check {record.name or record.id}"
         # Search a check's output and notes only while it is failing.
         if record.status != HealthStatus.PASSING:
             for text in (record.output, record.notes):
                 if place_in(text, word.text) is not None:
-                    return OF_CHECK + WITHIN, _line_with(text, word.text)
+                    return CHECK_PENALTY + WITHIN, _line_with(text, word.text)
     return None
 
 
 def _line_with(text: str, word: str) -> str:
     lines = (line for line in text.splitlines() if word in line.lower())
-    return next(lines, text).strip()[:TEXT_LETTERS_MAX]
+    return next(lines, text).strip()[:TEXT_CHARS_MAX]
 
 
 # -- results --------------------------------------------------------------------------------------
@@ -246,7 +254,7 @@ def _node(node: NodeRow, why: str) -> Match | None:
         return None
     statuses = {check.record.status for check in node.node_checks}
     order = (HealthStatus.CRITICAL, HealthStatus.WARNING)
-    status = next((one for one in order if one in statuses), HealthStatus.PASSING)
+    status = next((candidate for candidate in order if candidate in statuses), HealthStatus.PASSING)
     return Match(
         "node",
         node.name,
@@ -281,5 +289,5 @@ def _output(checks: tuple[CheckRow, ...], status: str) -> str:
     if status == HealthStatus.PASSING:
         return ""
     found = (check.record for check in checks if check.record.status == status)
-    said = ((record.output or record.notes).strip() for record in found)
-    return next((text.splitlines()[0][:TEXT_LETTERS_MAX] for text in said if text), "")
+    texts = ((record.output or record.notes).strip() for record in found)
+    return next((text.splitlines()[0][:TEXT_CHARS_MAX] for text in texts if text), "")

@@ -11,7 +11,7 @@ from tests.svcmesh.diagnostics.world import N1, N2, World
 ALL = ResultFilter(EVERYTHING)
 
 
-def test_services_are_counted_with_those_that_are_out() -> None:
+def test_counts_total_and_critical_instances_per_service() -> None:
     world = World()
     for owner, service_id in ((N1, "web-1"), (N2, "web-2"), (N2, "db")):
         world.put(owner, ServiceRecord(service_id, service_id.partition("-")[0]))
@@ -21,7 +21,7 @@ def test_services_are_counted_with_those_that_are_out() -> None:
     assert found == [("db", 1, 0), ("web", 2, 1)]
 
 
-def test_the_last_backup_is_the_newest_that_any_host_tells_of() -> None:
+def test_last_backup_is_the_newest_reported_by_any_host() -> None:
     world = World()
     assert last_backup_utc(world.view, ALL) is None
     for owner, day in ((N1, 3), (N2, 5)):

@@ -16,7 +16,7 @@ def consistency(cluster: Cluster, agent: Agent) -> CatalogConsistency:
     return CatalogConsistency(agent.replica, view, clock=lambda: cluster.clock.now)
 
 
-def test_an_agent_alone_agrees_with_everybody_there_is() -> None:
+def test_agent_without_peers_is_consistent() -> None:
     cluster = Cluster(1)
     alone = consistency(cluster, cluster.start("n0"))
     cluster.run(3.0)
@@ -26,26 +26,26 @@ def test_an_agent_alone_agrees_with_everybody_there_is() -> None:
 
 def test_peers_are_listed_by_name_with_how_long_they_have_agreed() -> None:
     cluster = Cluster(1)
-    one, *_ = cluster.start_many(3, service("web"))
+    agent, *_ = cluster.start_many(3, service("web"))
     converge(cluster, limit_s=5.0)
     # Idle peers compare every few seconds, each time with a different peer.
     cluster.run(30.0)
-    before = consistency(cluster, one).report()
+    before = consistency(cluster, agent).report()
     cluster.run(30.0)
-    report = consistency(cluster, one).report()
+    report = consistency(cluster, agent).report()
     assert report.agrees
     assert [(peer.name, peer.agrees) for peer in report.peers] == [("n1", True), ("n2", True)]
     assert report.since_s == pytest.approx(before.since_s + 30.0)
     assert max(peer.compared_s for peer in report.peers) < 30.0
-    assert report.fingerprint == one.replica.fingerprint
+    assert report.fingerprint == agent.replica.fingerprint
 
 
-def test_a_peer_that_cannot_be_repaired_is_shown_with_what_differs() -> None:
+def test_lagging_replica_reports_the_difference_until_repaired() -> None:
     cluster = Cluster(1)
-    one, other = cluster.start_many(2, service("web"))
+    agent, other = cluster.start_many(2, service("web"))
     converge(cluster, limit_s=5.0)
     cluster.run(3.0)
-    subject = consistency(cluster, one)
+    subject = consistency(cluster, agent)
     cluster.network.link = Link(loss=1.0)
     for version in range(2, 5):
         cluster.put(other, service("web", version))

@@ -16,7 +16,7 @@ from svcmesh.diagnostics.doctor import (
 )
 
 
-def found(
+def make_diagnosis(
     *,
     udp_rtt_s: float | None = 0.001,
     udp_lost: int = 0,
@@ -38,33 +38,41 @@ def found(
 @pytest.mark.parametrize(
     ("diagnosis", "words"),
     [
-        (found(), []),
-        (found(udp_rtt_s=None, udp_lost=PINGS, datagram_bytes=0), ["UDP port 8301 is blocked"]),
-        (found(udp_lost=1), ["1 of 3 UDP pings were lost"]),
-        (found(udp_lost=2, datagram_bytes=0), ["2 of 3 UDP pings were lost"]),
-        (found(tcp_rtt_s=None, tcp_error="connection refused"), ["no answer over TCP: connection"]),
+        (make_diagnosis(), []),
         (
-            found(udp_rtt_s=None, tcp_rtt_s=None, tcp_error="i/o timeout", datagram_bytes=0),
+            make_diagnosis(udp_rtt_s=None, udp_lost=PINGS, datagram_bytes=0),
+            ["UDP port 8301 is blocked"],
+        ),
+        (make_diagnosis(udp_lost=1), ["1 of 3 UDP pings were lost"]),
+        (make_diagnosis(udp_lost=2, datagram_bytes=0), ["2 of 3 UDP pings were lost"]),
+        (
+            make_diagnosis(tcp_rtt_s=None, tcp_error="connection refused"),
+            ["no answer over TCP: connection"],
+        ),
+        (
+            make_diagnosis(
+                udp_rtt_s=None, tcp_rtt_s=None, tcp_error="i/o timeout", datagram_bytes=0
+            ),
             ["does not answer at all (i/o timeout)"],
         ),
-        (found(datagram_bytes=1200), ["datagrams above 1200 bytes do not arrive"]),
-        (found(udp_rtt_s=0.4), ["slow: 400 ms"]),
-        (found(udp_rtt_s=0.4, datagram_bytes=576), ["above 576", "slow"]),
+        (make_diagnosis(datagram_bytes=1200), ["datagrams above 1200 bytes do not arrive"]),
+        (make_diagnosis(udp_rtt_s=0.4), ["slow: 400 ms"]),
+        (make_diagnosis(udp_rtt_s=0.4, datagram_bytes=576), ["above 576", "slow"]),
     ],
 )
-def test_what_is_wrong_on_the_way_is_said_once_each(diagnosis: Diagnosis, words: list[str]) -> None:
+def test_each_network_problem_is_reported_once(diagnosis: Diagnosis, words: list[str]) -> None:
     problems = network_problems(diagnosis, datagram_bytes=1400)
     assert len(problems) == len(words)
     for problem, word in zip(problems, words, strict=True):
         assert word in problem
 
 
-def test_a_failed_member_is_named_also_when_it_answers() -> None:
-    gone = found(udp_rtt_s=None, tcp_rtt_s=None, tcp_error="connection refused")
+def test_failed_member_is_reported_even_if_it_responds() -> None:
+    gone = make_diagnosis(udp_rtt_s=None, tcp_rtt_s=None, tcp_error="connection refused")
     assert failed_problems(gone, ["does not answer at all"]) == [
         "has failed, and does not answer at all (connection refused)"
     ]
-    assert failed_problems(found(), ["slow"]) == [
+    assert failed_problems(make_diagnosis(), ["slow"]) == [
         "is listed as failed, but answers this agent",
         "slow",
     ]
@@ -80,21 +88,21 @@ def test_a_failed_member_is_named_also_when_it_answers() -> None:
         ("bb", "aa", ["encrypts with key bb"]),
     ],
 )
-def test_a_member_that_seals_otherwise_than_we_do_is_named(
+def test_member_with_different_encryption_is_reported(
     seal: str, own: str, problems: list[str]
 ) -> None:
     assert seal_problems(seal, own=own) == problems
 
 
-def test_a_fingerprint_tells_keys_apart_and_does_not_contain_them() -> None:
+def test_fingerprint_distinguishes_keys_without_revealing_them() -> None:
     key = bytes(range(16))
     assert fingerprint(key) == fingerprint(key) != fingerprint(key[::-1])
     assert key.hex() not in fingerprint(key)
     assert fingerprint(None) == PLAIN
 
 
-def test_a_report_is_healthy_when_nobody_has_a_problem() -> None:
-    fine = MemberReport(found(), False, PLAIN, ())
-    sick = MemberReport(found(), False, PLAIN, ("slow",))
+def test_report_is_healthy_only_if_no_member_has_a_problem() -> None:
+    fine = MemberReport(make_diagnosis(), False, PLAIN, ())
+    sick = MemberReport(make_diagnosis(), False, PLAIN, ("slow",))
     assert DoctorReport(AgentFacts(), PLAIN, (fine,)).is_healthy
     assert not DoctorReport(AgentFacts(), PLAIN, (fine, sick)).is_healthy

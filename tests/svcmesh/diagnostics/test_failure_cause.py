@@ -23,7 +23,7 @@ FAILED, RETURNED = (Step.FAILED, Reason.TIMEOUT), (Step.RETURNED, None)
         ([SILENT, FAILED, RETURNED, REFUSED, FAILED, RETURNED], "keeps exiting"),
     ],
 )
-def test_it_fits_what_others_have_seen(
+def test_advice_depends_on_the_failure_history(
     steps: list[tuple[Step, Reason | None]], advice: str
 ) -> None:
     seen = [

@@ -19,46 +19,46 @@ SERVERS = [
     KnownServer("a", "payroll", ("127.0.0.9", 8300), 1, ServerLiveness.FAILED),
     KnownServer("b", "n1", ("127.0.0.9", 8300), 1, ServerLiveness.ALIVE),
 ]
-CENSUS = MemberSummary(builds={"1": ["payroll"], "2": ["n1"]}, unguarded=["payroll"])
+MEMBERS = MemberSummary(builds={"1": ["payroll"], "2": ["n1"]}, unguarded=["payroll"])
 EVERY_SUBJECT = Facts(
     node="n1",
-    census=CENSUS,
+    census=MEMBERS,
     store=StoreFacts(SERVERS, has_leader=False),
-    access=AclFacts(census=CENSUS, older_servers=["payroll"]),
+    access=AclFacts(census=MEMBERS, older_servers=["payroll"]),
     agent=AgentFacts(clock_drift_s=9.0),
 )
 
 
-def told(facts: Facts, policy: str | None = None) -> list[Problem]:
-    async def ask() -> list[Problem]:
+def visible_problems(facts: Facts, policy: str | None = None) -> list[Problem]:
+    async def query() -> list[Problem]:
         async def gather() -> Facts:
             return facts
 
         findings = Findings(
             World().explainer, lambda name, _: FailureCause(f"{name} is silent"), gather
         )
-        rights = EVERYTHING if policy is None else Authorizer(parse_policy(policy).rules)
-        return await findings.problems(ResultFilter(rights))
+        authorizer = EVERYTHING if policy is None else Authorizer(parse_policy(policy).rules)
+        return await findings.problems(ResultFilter(authorizer))
 
-    return asyncio.run(ask())
+    return asyncio.run(query())
 
 
-def test_what_nobody_can_use_is_told_to_everybody_and_the_rest_to_operators() -> None:
-    everything = told(EVERY_SUBJECT)
+def test_outages_are_visible_to_all_and_other_problems_only_to_operators() -> None:
+    everything = visible_problems(EVERY_SUBJECT)
     assert everything[0].severity is Severity.OUTAGE
-    assert told(EVERY_SUBJECT, "")[1:] == []
+    assert visible_problems(EVERY_SUBJECT, "")[1:] == []
     for policy in ('operator = "read"', 'agent "n1" { policy = "read" }'):
-        assert len(told(EVERY_SUBJECT, policy)) == len(everything)
+        assert len(visible_problems(EVERY_SUBJECT, policy)) == len(everything)
 
 
-def test_no_sentence_names_a_node_that_the_reader_may_not_see() -> None:
-    assert "payroll" in "".join(map(sentence, told(EVERY_SUBJECT)))
+def test_messages_hide_unreadable_nodes() -> None:
+    assert "payroll" in "".join(map(sentence, visible_problems(EVERY_SUBJECT)))
     policy = 'operator = "read" node "n1" { policy = "read" }'
-    assert "payroll" not in "".join(map(sentence, told(EVERY_SUBJECT, policy)))
+    assert "payroll" not in "".join(map(sentence, visible_problems(EVERY_SUBJECT, policy)))
 
 
-def test_many_readers_share_the_facts_and_who_wants_new_ones_gets_them() -> None:
-    async def ask() -> None:
+def test_callers_share_cached_facts_unless_they_require_fresh_ones() -> None:
+    async def scenario() -> None:
         gathered = 0
 
         async def gather() -> Facts:
@@ -74,10 +74,10 @@ def test_many_readers_share_the_facts_and_who_wants_new_ones_gets_them() -> None
         await findings.problems(ResultFilter(EVERYTHING), age_s_max=0.0)
         assert gathered == 2
 
-    asyncio.run(ask())
+    asyncio.run(scenario())
 
 
-def test_a_problem_is_one_line() -> None:
+def test_problem_is_formatted_as_one_line() -> None:
     causes = (Cause("refused\nat line 3", node="n1"), Cause("slow"))
     problem = Problem(
         Severity.OUTAGE,

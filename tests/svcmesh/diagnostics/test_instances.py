@@ -17,12 +17,12 @@ from tests.svcmesh.diagnostics.world import N1, N2, World, check
 
 @pytest.fixture
 def world() -> World:
-    made = World()
-    made.put(N2, ServiceRecord("web-1", "web", port=80))
-    return made
+    world = World()
+    world.put(N2, ServiceRecord("web-1", "web", port=80))
+    return world
 
 
-def test_an_instance_that_nothing_keeps_out_is_answered(world: World) -> None:
+def test_healthy_instance_is_included_in_dns(world: World) -> None:
     found = world.explain("web-1")
     assert found.is_answered
     assert (found.node, found.address, found.port) == ("n2", "10.0.0.2", 80)
@@ -31,7 +31,7 @@ def test_an_instance_that_nothing_keeps_out_is_answered(world: World) -> None:
     assert member.seen_by == "n1"
 
 
-def test_a_failed_member_keeps_it_out_since_the_moment_it_was_declared(world: World) -> None:
+def test_failed_member_excludes_instance_from_the_time_of_failure(world: World) -> None:
     world.tell(NodeHealthChanged(N2.node_id, is_alive=False))
     found = world.explain("web-1")
     assert not found.is_answered
@@ -54,7 +54,7 @@ CAUSES: dict[str, tuple[CheckRecord, CheckKind]] = {
 
 
 @pytest.mark.parametrize("cause", CAUSES)
-def test_what_is_critical_keeps_it_out_and_comes_first(world: World, cause: str) -> None:
+def test_critical_check_excludes_instance_and_is_listed_first(world: World, cause: str) -> None:
     record, kind = CAUSES[cause]
     world.put(N2, record)
     found = world.explain("web-1")
@@ -67,7 +67,7 @@ def test_what_is_critical_keeps_it_out_and_comes_first(world: World, cause: str)
 
 
 @pytest.mark.parametrize(("only_passing", "is_answered"), [(False, True), (True, False)])
-def test_a_warning_keeps_it_out_where_dns_wants_passing_ones_only(
+def test_warning_excludes_instance_only_with_only_passing(
     only_passing: bool, is_answered: bool
 ) -> None:
     world = World(only_passing=only_passing)
@@ -76,14 +76,14 @@ def test_a_warning_keeps_it_out_where_dns_wants_passing_ones_only(
     assert world.explain("web-1").is_answered is is_answered
 
 
-def test_a_reload_of_what_dns_wants_counts_in_the_explanation(world: World) -> None:
+def test_explanation_uses_reloaded_only_passing(world: World) -> None:
     world.put(N2, ServiceRecord("web-1", "web"))
     world.put(N2, check("warning"))
     world.only_passing = True
     assert not world.explain("web-1").is_answered
 
 
-def test_a_check_that_passes_again_is_so_since_then_with_its_past(world: World) -> None:
+def test_recovered_check_has_recovery_time_and_history(world: World) -> None:
     bad, good = check("critical"), check("passing")
     world.put(N2, bad)
     world.put(N2, good, old=bad)
@@ -92,7 +92,7 @@ def test_a_check_that_passes_again_is_so_since_then_with_its_past(world: World) 
     assert [entry.new for entry in found.history] == ["passing", "critical"]
 
 
-def test_what_happened_before_the_agent_started_has_no_time(world: World) -> None:
+def test_change_before_agent_start_has_no_timestamp(world: World) -> None:
     change = Changed(N2, Kind.CHECK, "service:web-1", None, check("critical"))
     world.view.apply(change)
     world.log.note(change, is_synced=False, now_utc=world.now_utc)
@@ -100,19 +100,19 @@ def test_what_happened_before_the_agent_started_has_no_time(world: World) -> Non
     assert world.explainer.remembers_since_utc == 100.0
 
 
-def test_of_its_own_checks_the_agent_tells_the_latest_output(world: World) -> None:
+def test_local_check_shows_latest_output(world: World) -> None:
     world.put(N1, ServiceRecord("own", "own"))
     world.put(N1, check("critical", "c", service_id="own", output="old"))
     world.own["c"] = check("critical", "c", service_id="own", output="new")
     assert world.explain("own").checks[0].output == "new"
 
 
-def test_the_id_wins_over_the_name_of_a_service(world: World) -> None:
+def test_service_id_takes_precedence_over_service_name(world: World) -> None:
     world.put(N1, ServiceRecord("web", "web"))
     assert [one.service_id for one in world.explain_all("web")] == ["web"]
 
 
-def test_of_a_service_all_instances_are_explained_those_that_are_missing_first(
+def test_service_name_explains_all_instances_excluded_first(
     world: World,
 ) -> None:
     world.put(N1, ServiceRecord("web-0", "web"))
@@ -121,7 +121,7 @@ def test_of_a_service_all_instances_are_explained_those_that_are_missing_first(
     assert [one.service_id for one in found] == ["web-1", "web-0"]
 
 
-def test_an_external_node_has_no_member_to_blame(world: World) -> None:
+def test_serf_check_of_external_node_is_a_node_check(world: World) -> None:
     owner = ExternalNode("ext")
     world.put(owner, NodeRecord("Ext", "10.9.9.9", "dc1"))
     world.put(owner, ServiceRecord("x", "x"))
@@ -131,5 +131,5 @@ def test_an_external_node_has_no_member_to_blame(world: World) -> None:
     assert found.checks[0].kind is CheckKind.NODE
 
 
-def test_what_nobody_has_is_nothing(world: World) -> None:
+def test_unknown_name_has_no_instances(world: World) -> None:
     assert world.explain_all("nothing") == []

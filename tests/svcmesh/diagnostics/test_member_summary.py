@@ -5,7 +5,7 @@ from svcmesh.diagnostics.member_summary import MemberSummary, take_census
 from tests.svcmesh.api.fakes import member
 
 
-def census(members: Iterable[Member]) -> MemberSummary:
+def summarize(members: Iterable[Member]) -> MemberSummary:
     """Run `summarize_members` to completion."""
     steps = take_census(members)
     while True:
@@ -16,8 +16,8 @@ def census(members: Iterable[Member]) -> MemberSummary:
             return found
 
 
-def test_only_agents_that_are_alive_count() -> None:
-    found = census(
+def test_summary_includes_only_alive_agents() -> None:
+    found = summarize(
         [
             member("a", svcmesh="1", build="1:x", acls="1", backups_denied="1"),
             member("b", svcmesh="1", build="2:y", acls="1", acls_enforced="0"),

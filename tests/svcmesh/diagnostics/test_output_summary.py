@@ -32,7 +32,7 @@ IETF = {"status": "fail", "checks": {"db": [{"status": "fail", "output": REFUSED
 
 
 @pytest.mark.parametrize("said", [SPRING, ASP_NET, MICROPROFILE, IETF])
-def test_of_json_only_what_is_not_well_is_told(said: dict[str, object]) -> None:
+def test_json_health_response_is_reduced_to_unhealthy_components(said: dict[str, object]) -> None:
     assert gist(json.dumps(said)) == f"db: {REFUSED}"
     output = f"HTTP GET http://a/health: 503 Service Unavailable Output: {json.dumps(said)}"
     assert gist(output) == f"503 Service Unavailable: db: {REFUSED}"
@@ -49,11 +49,11 @@ def test_of_json_only_what_is_not_well_is_told(said: dict[str, object]) -> None:
         ("", ""),
     ],
 )
-def test_other_output_is_told_in_one_line(output: str, expected: str) -> None:
+def test_other_output_is_reduced_to_one_line(output: str, expected: str) -> None:
     assert gist(output) == expected
 
 
-def test_equal_is_what_differs_by_digits_and_addresses_alone() -> None:
+def test_causes_that_differ_only_in_numbers_and_addresses_are_equal() -> None:
     texts = (
         "no answer from 10.0.0.1:80 after 5001 ms, request 4f1a-22",
         "no answer from [fe80::1]:80 after 12 ms, request 9c",
@@ -72,7 +72,7 @@ JSON = st.recursive(
 
 
 @given(st.text() | JSON.map(json.dumps))
-def test_whatever_a_check_says_becomes_a_short_line(output: str) -> None:
-    said = gist(output)
-    assert len(said) <= GIST_LETTERS_MAX
-    assert "\n" not in said
+def test_any_output_becomes_one_short_line(output: str) -> None:
+    summary = gist(output)
+    assert len(summary) <= GIST_LETTERS_MAX
+    assert "\n" not in summary

@@ -5,7 +5,7 @@ import pytest
 from svcmesh.diagnostics import ports
 
 
-def test_who_has_a_port_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_process_that_uses_a_port_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         assert ports.taken_ports({port: "HTTP"}) == []  # The current process is ignored.

@@ -20,7 +20,7 @@ from tests.svcmesh.diagnostics.world import N1, N2, World
         ("", []),
     ],
 )
-def test_a_service_is_named_by_its_names_or_by_its_address(text: str, expected: list[str]) -> None:
+def test_service_is_recognized_by_name_dns_name_or_address(text: str, expected: list[str]) -> None:
     world = World()
     world.put(N2, ServiceRecord("orders-db", "orders-db", port=5432))
     world.put(N2, ServiceRecord("cache", "cache", port=6379, address="10.9.9.9"))

@@ -31,27 +31,27 @@ def names(*problems: Problem) -> list[str]:
     return [f"{'  ' if one.under else ''}{one.name}" for one in arranged([*problems])]
 
 
-def test_what_takes_others_along_comes_before_what_is_newer() -> None:
+def test_root_cause_with_effects_sorts_before_newer_problem() -> None:
     orders, pay = service("orders", DB, at=3), service("pay", DB, at=2)
     assert names(orders, service("mail", at=9), pay, service("DB")) == [
         "DB", "  orders", "  pay", "mail",
     ]  # fmt: skip
 
 
-def test_a_small_cause_comes_as_early_as_the_worst_that_it_brings_about() -> None:
+def test_root_cause_sorts_by_its_most_severe_effect() -> None:
     cause = service("db", severity=Severity.MAINTENANCE)
     assert names(node("n1"), cause, service("web", DB)) == ["db", "  web", "n1"]
 
 
-def test_of_those_that_blame_each_other_the_first_to_go_is_the_cause() -> None:
+def test_earliest_of_mutually_blaming_problems_is_the_cause() -> None:
     assert names(service("web", DB, at=2), service("db", WEB, at=1)) == ["db", "  web"]
 
 
-def test_who_misses_a_service_that_has_lost_one_instance_stands_below_its_node() -> None:
+def test_dependent_of_partly_failed_service_is_nested_under_the_failed_node() -> None:
     assert names(service("web", DB), node("n2", "db", "web")) == ["n2", "  web"]
 
 
-def test_what_several_miss_is_a_problem_though_its_checks_pass() -> None:
+def test_passing_service_blamed_by_several_others_is_reported() -> None:
     found = arranged([service("web", DB), service("pay", DB)])
     assert [one.name for one in found] == ["db", "pay", "web"]
     assert headline(found) == "db is blamed by 2 failing services, although its own checks pass"
@@ -115,22 +115,22 @@ def test_what_several_miss_is_a_problem_though_its_checks_pass() -> None:
         ),
     ],
 )
-def test_it_is_said_as_on_the_phone(problems: list[Problem], expected: str) -> None:
+def test_headline_summarizes_problems(problems: list[Problem], expected: str) -> None:
     assert headline(arranged(problems)) == expected
 
 
-def test_the_story_of_a_problem_begins_with_its_cause() -> None:
+def test_causal_chain_starts_with_the_root_cause() -> None:
     found = arranged([service("web", DB), service("db", Ref(Subject.NODE, "n2")), node("n2", "db")])
     assert [one.name for one in story_of(found, WEB)] == ["n2", "db", "web"]
     assert story_of(found, Ref(Subject.SERVICE, "mail")) == []
 
 
-def test_a_node_that_the_reader_may_not_see_has_no_name() -> None:
+def test_headline_hides_unreadable_node() -> None:
     hidden = Problem(Severity.DEGRADED, Subject.AGENT, "", "is cut off from the servers")
     assert headline([hidden]) == "A node hidden by ACLs is cut off from the servers"
 
 
-def test_services_that_fail_for_equal_reasons_follow_each_other_and_are_one_sentence() -> None:
+def test_services_with_equal_causes_are_adjacent_and_share_the_headline() -> None:
     def failing(name: str, text: str, at: float) -> Problem:
         return replace(service(name, at=at), causes=(Cause(text),))
 

@@ -20,7 +20,7 @@ def get(path: str, **headers: str) -> Response:
 
 
 @pytest.mark.parametrize("place", ["", "dc1/services/web", "dc1/kv/assets/x/edit"])
-def test_every_place_is_the_page(place: str) -> None:
+def test_any_non_asset_path_returns_the_html_page(place: str) -> None:
     assert get(place).headers["Content-Type"] == "text/html; charset=utf-8"
 
 
@@ -33,13 +33,13 @@ def test_files_are_served_with_their_type_and_a_strict_policy() -> None:
     assert gzip.decompress(get("assets/main.js", accept_encoding="gzip").body) == answer.body
 
 
-def test_a_file_that_a_browser_has_is_not_sent_again() -> None:
+def test_matching_etag_returns_304() -> None:
     tag = get("assets/main.js").headers["ETag"]
     again = get("assets/main.js", if_none_match=tag)
     assert (again.status, again.body) == (304, b"")
 
 
-def test_the_page_names_files_that_a_browser_may_keep() -> None:
+def test_versioned_assets_are_immutable() -> None:
     (script,) = re.findall(r'src="/ui/(assets/\w+/main.js)"', get("").body.decode())
     assert "immutable" in get(script).headers["Cache-Control"]
     # Asset URLs from before an upgrade still work.
@@ -48,13 +48,13 @@ def test_the_page_names_files_that_a_browser_may_keep() -> None:
 
 
 @pytest.mark.parametrize("name", ["x.js", "../page.py", "..", "", "/etc/passwd", "main.js/"])
-def test_nothing_else_is_a_file(name: str) -> None:
+def test_unknown_asset_or_path_traversal_returns_404(name: str) -> None:
     with pytest.raises(ApiError) as caught:
         get(f"assets/{name}")
     assert caught.value.http_status == 404
 
 
-def test_files_name_only_files_that_exist_and_no_other_host() -> None:
+def test_files_reference_only_existing_files_and_no_external_host() -> None:
     names = {path.name for path in FILES.iterdir()}
     for path in FILES.iterdir():
         text = path.read_text()
@@ -63,7 +63,7 @@ def test_files_name_only_files_that_exist_and_no_other_host() -> None:
         assert set(re.findall(r"https?://[\w.]+", text)) <= {"http://www.w3.org"}, path.name
 
 
-def test_comments_and_indentation_are_not_sent_and_no_text_has_any() -> None:
+def test_comments_and_indentation_are_stripped_safely() -> None:
     sent = get("assets/main.js").body.decode()
     assert not re.search(r"^\s|^//|^/\*", sent, re.MULTILINE)
     assert "function redraw() {" in sent

@@ -13,12 +13,12 @@ from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Problem, Severity
 
 
-def found(facts: AclFacts, rights: Authorizer = EVERYTHING) -> list[Problem]:
+def detect(facts: AclFacts, rights: Authorizer = EVERYTHING) -> list[Problem]:
     return list(access_problems(facts, ResultFilter(rights), "n1"))
 
 
-def test_nothing_is_said_where_servers_prove_themselves_and_everybody_takes_part() -> None:
-    assert not found(AclFacts(census=MemberSummary(guarded=frozenset("a"))))
+def test_no_problems_if_servers_authenticate_and_all_agents_use_acls() -> None:
+    assert not detect(AclFacts(census=MemberSummary(guarded=frozenset("a"))))
 
 
 @pytest.mark.parametrize(
@@ -29,10 +29,10 @@ def test_nothing_is_said_where_servers_prove_themselves_and_everybody_takes_part
         (["old"], False, True, ""),
     ],
 )
-def test_tokens_are_open_to_all_unless_servers_can_prove_themselves(
+def test_token_exposure_is_reported_unless_servers_authenticate(
     older: list[str], has_key: bool, checks_names: bool, advice: str
 ) -> None:
-    problems = found(
+    problems = detect(
         AclFacts(older_servers=older, has_gossip_key=has_key, checks_names=checks_names)
     )
     open_to_all = [one for one in problems if "can read every token" in one.text]
@@ -47,30 +47,30 @@ WEAK = AclFacts(
 )
 
 
-def test_agents_and_tokens_that_weaken_it_are_named() -> None:
-    assert [one.text.rpartition(": ")[2] for one in found(WEAK)] == ["old", "b", "t-1"]
+def test_older_servers_agents_without_acls_and_guessable_tokens_are_listed() -> None:
+    assert [one.text.rpartition(": ")[2] for one in detect(WEAK)] == ["old", "b", "t-1"]
 
 
-def test_one_agent_that_refuses_nobody_is_named_and_so_is_a_start_without_end() -> None:
+def test_partial_and_missing_enforcement_are_reported() -> None:
     both = MemberSummary(guarded=frozenset("ab"))
-    (one,) = found(AclFacts(census=both, lenient={"b", "gone"}))
+    (one,) = detect(AclFacts(census=both, lenient={"b", "gone"}))
     assert one.text.endswith("do not enforce ACLs: b")
-    (every,) = found(AclFacts(census=both, lenient={"a", "b"}))
+    (every,) = detect(AclFacts(census=both, lenient={"a", "b"}))
     assert "no request is denied" in every.text
 
 
-def test_copying_that_has_stopped_is_told_with_its_reason() -> None:
+def test_stopped_replication_is_reported_with_its_error() -> None:
     stopped = CopyFacts("dc1", "ACL not found", 7.0)
-    (one,) = found(AclFacts(failing_copy=stopped))
+    (one,) = detect(AclFacts(failing_copy=stopped))
     assert (one.severity, one.since_utc) == (Severity.DEGRADED, 7.0)
     assert one.text.endswith("has stopped: ACL not found")
-    (own,) = found(AclFacts(failing_copy=replace(stopped, is_copied=True)))
+    (own,) = detect(AclFacts(failing_copy=replace(stopped, is_copied=True)))
     assert (own.severity, own.name) == (Severity.WARNING, "n1")
 
 
-def test_those_that_the_reader_may_not_see_are_only_counted() -> None:
-    said = {one.text.rpartition(": ")[2] for one in found(WEAK, Authorizer(()))}
-    assert said == {"1 hidden by ACLs"}
+def test_unreadable_names_are_only_counted() -> None:
+    names = {one.text.rpartition(": ")[2] for one in detect(WEAK, Authorizer(()))}
+    assert names == {"1 hidden by ACLs"}
 
 
 class Source:
@@ -101,13 +101,13 @@ class Source:
         ({TokenKind.REPLICATION: "gone"}, []),  # It may belong to a different datacenter.
     ],
 )
-def test_own_tokens_that_end_are_named(own: dict[TokenKind, str], words: list[str]) -> None:
+def test_expiring_agent_tokens_are_reported(own: dict[TokenKind, str], words: list[str]) -> None:
     tokens: Any = type("Own", (), {"get": staticmethod(lambda kind: own.get(kind, ""))})
     source: Any = Source({"lasting": None, "ending": 5400.2, "gone": 0})
     left_s = asyncio.run(AclResolver(tokens, source, node_name="n1").own_left_s())
-    assert [one.text for one in found(AclFacts(own_end_utc=left_s))] == words
+    assert [one.text for one in detect(AclFacts(own_end_utc=left_s))] == words
 
 
-def test_an_agent_without_a_token_is_told_so_once() -> None:
-    assert len(found(AclFacts(own_end_utc={TokenKind.AGENT: 0.0}, lacks=["no right"]))) == 1
-    assert len(found(AclFacts(own_end_utc={TokenKind.AGENT: 5.0}, lacks=["no right"]))) == 2
+def test_expired_agent_token_is_reported_once() -> None:
+    assert len(detect(AclFacts(own_end_utc={TokenKind.AGENT: 0.0}, lacks=["no right"]))) == 1
+    assert len(detect(AclFacts(own_end_utc={TokenKind.AGENT: 5.0}, lacks=["no right"]))) == 2

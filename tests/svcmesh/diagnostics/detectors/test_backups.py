@@ -12,7 +12,7 @@ from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Problem, Severity, Subject
 
 
-def test_the_service_that_tells_of_backups_is_no_service_to_anybody_else() -> None:
+def test_snapshot_service_outage_becomes_a_backup_problem() -> None:
     other = Problem(Severity.OUTAGE, Subject.SERVICE, "web", "its only instance is down")
     assert as_backups(other) is other
     found = as_backups(Problem(Severity.OUTAGE, Subject.SERVICE, SERVICE, "its only instance"))

@@ -15,7 +15,7 @@ NOW = datetime(2026, 1, 1, tzinfo=UTC)
         (-3, Severity.DEGRADED, "expired on 2025-12-29"),
     ],
 )
-def test_a_certificate_that_ends_or_has_ended_is_named(
+def test_expiring_or_expired_certificate_is_reported(
     left: int, severity: Severity, words: str
 ) -> None:
     certificates = [

@@ -1,13 +1,13 @@
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.detectors.datacenters import datacenter_problems
 
-OURS = DcHealth("dc1", servers=1, alive=0)
+LOCAL = DcHealth("dc1", servers=1, alive=0)
 
 
-def test_another_data_center_is_a_problem_when_nobody_answers_for_it() -> None:
+def test_unreachable_remote_datacenter_is_reported() -> None:
     dead = DcHealth("dc2", servers=3, alive=0, failed_utc=7.0)
     refusing = DcHealth("dc3", servers=3, alive=2, why="no connection: its certificate")
-    found = list(datacenter_problems([OURS, dead, refusing, DcHealth("dc4", 3, 1)]))
+    found = list(datacenter_problems([LOCAL, dead, refusing, DcHealth("dc4", 3, 1)]))
     assert [(one.name, one.text, one.since_utc) for one in found] == [
         ("dc2", "does not answer", 7.0),
         ("dc3", "does not answer", None),
@@ -17,5 +17,5 @@ def test_another_data_center_is_a_problem_when_nobody_answers_for_it() -> None:
     ]  # fmt: skip
 
 
-def test_consuls_servers_are_not_judged() -> None:
-    assert list(datacenter_problems([OURS, DcHealth("dc2", servers=0, alive=0)])) == []
+def test_datacenter_with_only_consul_servers_is_not_reported() -> None:
+    assert list(datacenter_problems([LOCAL, DcHealth("dc2", servers=0, alive=0)])) == []

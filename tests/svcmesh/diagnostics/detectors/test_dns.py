@@ -2,7 +2,7 @@ from svcmesh.diagnostics.detectors.dns import DnsFacts, dns_problems
 from svcmesh.diagnostics.problems import Cause, Severity
 
 
-def test_recursors_that_do_not_answer_are_named() -> None:
+def test_unresponsive_recursors_are_reported() -> None:
     assert list(dns_problems(DnsFacts(), "n1")) == []
     assert list(dns_problems(DnsFacts(2), "n1")) == []
     dead = Cause("10.0.0.1:53: no reply within 1 s", since_utc=7.0)

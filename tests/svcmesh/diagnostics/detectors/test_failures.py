@@ -2,6 +2,6 @@ from svcmesh.diagnostics.detectors.failures import failure_problems
 from svcmesh.diagnostics.problems import sentence
 
 
-def test_each_is_called_as_the_configuration_calls_it() -> None:
+def test_failing_component_is_reported_by_its_setting_name() -> None:
     (found,) = failure_problems({"docker.socket": "connection refused"}, "n1")
     assert sentence(found) == "n1: docker.socket: connection refused"

@@ -18,18 +18,20 @@ from svcmesh.diagnostics.detectors.host import DiskFacts, HostFacts, host_proble
         (HostFacts(None, 10, 65536, "10.0.0.2"), ["no longer has the address 10.0.0.2"]),
     ],
 )
-def test_a_disk_or_limit_that_is_in_the_way_is_named(facts: HostFacts, words: list[str]) -> None:
+def test_disk_file_limit_and_address_problems_are_reported(
+    facts: HostFacts, words: list[str]
+) -> None:
     found = list(host_problems(facts, "n1"))
     assert len(found) == len(words)
     assert all(word in one.text for one, word in zip(found, words, strict=True))
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0", "::", "127.0.0.1", "192.0.2.1"])  # RFC 5737
-def test_an_address_that_the_host_has_lost_is_noticed(address: str) -> None:
+def test_lost_bind_address_is_detected(address: str) -> None:
     assert measure(None, address).lost_address == (address if address == "192.0.2.1" else "")
 
 
-def test_a_disk_is_measured_and_left_as_it_was(tmp_path: Path) -> None:
+def test_disk_measurement_leaves_no_file_behind(tmp_path: Path) -> None:
     disk = measure(tmp_path, "0.0.0.0").disk
     assert disk is not None
     assert disk.free_bytes > 0

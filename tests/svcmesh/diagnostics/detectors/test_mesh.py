@@ -19,11 +19,11 @@ NOW = 1_800_000_000.0
         (MeshFacts(is_open=True), "certificate for any service"),
     ],
 )
-def test_what_is_wrong_is_named(facts, words):
+def test_each_mesh_problem_is_reported(facts, words):
     (found,) = mesh_problems(facts, ResultFilter(EVERYTHING), "n1", now_utc=NOW)
     assert words in found.text
 
 
-def test_a_mesh_that_is_well_has_no_problem():
+def test_healthy_mesh_has_no_problem():
     facts = MeshFacts(root_ends_s_utc=int(NOW) + 91 * 86400, age_s=59)
     assert [*mesh_problems(facts, ResultFilter(EVERYTHING), "n1", now_utc=NOW)] == []

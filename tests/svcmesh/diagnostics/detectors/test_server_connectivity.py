@@ -5,7 +5,7 @@ from svcmesh.diagnostics.detectors.server_connectivity import contact_problems
 ALL = ResultFilter(EVERYTHING)
 
 
-def test_an_agent_that_no_server_lets_in_is_named_with_the_reason() -> None:
+def test_agent_rejected_by_servers_is_reported_with_the_reason() -> None:
     (problem,) = contact_problems({"batch": "unknown-authority"}, ALL)
     assert problem.name == "batch"
     assert problem.text.startswith("is cut off from the servers: its certificate and the servers'")
@@ -15,13 +15,13 @@ def test_an_agent_that_no_server_lets_in_is_named_with_the_reason() -> None:
     assert "after the store cutover" in early.advice
 
 
-def test_a_clock_that_is_wrong_is_looked_at_before_the_certificates() -> None:
+def test_not_yet_valid_certificate_suggests_checking_the_clock() -> None:
     (problem,) = contact_problems({"batch": "not-yet-valid"}, ALL)
     assert "by its clock, the servers' certificates are not valid yet" in problem.text
     assert problem.advice.startswith("Check its clock")
 
 
-def test_many_with_one_reason_are_one_problem_that_names_who_may_be_seen() -> None:
+def test_agents_with_same_reason_are_one_problem_with_readable_names() -> None:
     (problem,) = contact_problems({"n1": "silent", "n2": "silent"}, ALL)
     assert (problem.name, problem.text) == ("", "2 agents are cut off from the servers")
     assert problem.causes[1].text == "n1, n2"
@@ -29,6 +29,6 @@ def test_many_with_one_reason_are_one_problem_that_names_who_may_be_seen() -> No
     assert "n1" not in hidden.causes[1].text
 
 
-def test_a_reason_of_a_later_release_is_a_reason() -> None:
+def test_unknown_reason_code_is_still_reported() -> None:
     (problem,) = contact_problems({"batch": "moon-phase"}, ALL)
     assert problem.text.startswith("is cut off from the servers: ")

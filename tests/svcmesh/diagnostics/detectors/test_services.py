@@ -25,37 +25,37 @@ def check(status: str, service_id: str, check_id: str = "", **more: str) -> Chec
 @pytest.fixture
 def world() -> World:
     """Return a catalog in which `web` runs on both nodes and `db` only on n2."""
-    made = World()
+    world = World()
     for owner, service_id, name in ((N1, "web-1", "web"), (N2, "web-2", "web"), (N2, "db", "db")):
-        made.put(owner, ServiceRecord(service_id, name, port=80))
-    return made
+        world.put(owner, ServiceRecord(service_id, name, port=80))
+    return world
 
 
 def silent(name: str, _: ResultFilter) -> FailureCause:
     return FailureCause(f"{name} is silent")
 
 
-def found(world: World, rights: Authorizer = EVERYTHING) -> list[Problem]:
+def detect(world: World, rights: Authorizer = EVERYTHING) -> list[Problem]:
     problems = world.explainer.problems(silent, ResultFilter(rights), now_utc=world.now_utc)
     return at_once(arranging(asyncio.run(problems.find())))
 
 
 def lines(world: World) -> list[str]:
-    return [f"{one.severity} {one.subject} {one.name}: {one.text}" for one in found(world)]
+    return [f"{one.severity} {one.subject} {one.name}: {one.text}" for one in detect(world)]
 
 
 def test_nothing_is_wrong_when_all_checks_pass(world: World) -> None:
     world.put(N1, check("passing", "web-1"))
-    assert found(world) == []
+    assert detect(world) == []
 
 
-def test_a_service_without_one_of_its_instances_is_degraded_and_without_all_is_out(
+def test_service_is_degraded_with_one_instance_down_and_an_outage_with_all(
     world: World,
 ) -> None:
     world.put(N1, check("critical", "web-1", output="refused"))
     assert lines(world) == ["degraded service web: 1 of 2 instances is down"]
     world.put(N2, check("critical", "web-2", output="timeout"))
-    (problem,) = found(world)
+    (problem,) = detect(world)
     assert (problem.severity, problem.text) == ("outage", "both instances are down")
     assert [(one.node, one.text) for one in problem.causes] == [
         ("n2", "timeout"),
@@ -64,29 +64,29 @@ def test_a_service_without_one_of_its_instances_is_degraded_and_without_all_is_o
     assert problem.since_utc == world.now_utc - 1  # When the last instance failed.
 
 
-def test_instances_that_the_caller_may_not_see_do_not_count(world: World) -> None:
+def test_unreadable_instances_are_not_counted(world: World) -> None:
     world.put(N1, check("critical", "web-1", output="refused"))
     rules = parse_policy(
         'service_prefix "" { policy = "read" } node "n1" { policy = "read" }'
     ).rules
-    (problem,) = found(world, Authorizer(rules))
+    (problem,) = detect(world, Authorizer(rules))
     assert problem.text == "its only instance is down"
 
 
-def test_a_failed_node_is_one_problem_and_what_ran_there_alone_is_another(world: World) -> None:
+def test_failed_node_and_service_that_ran_only_there_are_separate_problems(world: World) -> None:
     world.tell(NodeHealthChanged(N2.node_id, is_alive=False))
     assert lines(world) == [
         "degraded node n2: does not answer",
         "outage service db: its only instance is down",
     ]
-    node, service = found(world)
+    node, service = detect(world)
     assert service.under == node.ref
     assert service.causes[0].text == "does not answer: n2 is silent"
     assert (node.causes[0].text, node.services) == ("n2 is silent", ("db", "web"))
     assert service.since_utc == node.since_utc == world.now_utc - 1
 
 
-def test_what_somebody_wants_comes_last_also_when_nothing_is_left(world: World) -> None:
+def test_maintenance_sorts_last_even_if_no_instance_is_left(world: World) -> None:
     world.put(N1, check("critical", "web-1", "_service_maintenance:web-1", notes="disk"))
     world.put(N2, check("warning", "web-2", output="slow"))
     world.put(N2, check("warning", "db", output="slow"))
@@ -95,12 +95,12 @@ def test_what_somebody_wants_comes_last_also_when_nothing_is_left(world: World) 
         "warning service web: 1 of 2 instances has a warning",
         "maintenance service web: 1 of 2 instances is down",
     ]
-    assert found(world)[2].causes[0].text == "in maintenance: disk"
+    assert detect(world)[2].causes[0].text == "in maintenance: disk"
     world.put(N2, check("critical", "web-2", "_service_maintenance:web-2"))
     assert lines(world)[-1] == "maintenance service web: both instances are down"
 
 
-def test_a_maintenance_beside_a_failure_is_no_excuse(world: World) -> None:
+def test_maintenance_combined_with_a_failure_is_degraded(world: World) -> None:
     world.put(N1, ServiceRecord("web-3", "web", port=81))
     world.put(N1, check("critical", "web-1", "_service_maintenance:web-1"))
     world.put(N1, check("warning", "web-3"))
@@ -109,61 +109,63 @@ def test_a_maintenance_beside_a_failure_is_no_excuse(world: World) -> None:
     assert not any(line.startswith("warning") for line in lines(world))
 
 
-def test_with_only_passing_a_warning_keeps_an_instance_out() -> None:
+def test_warning_excludes_instance_with_only_passing() -> None:
     world = World(only_passing=True)
     world.put(N1, ServiceRecord("web-1", "web", port=80))
     world.put(N1, check("warning", "web-1"))
     assert lines(world) == ["outage service web: its only instance is down"]
 
 
-def test_what_was_so_before_the_agent_started_has_no_since(world: World) -> None:
+def test_failure_before_agent_start_has_no_start_time(world: World) -> None:
     world.is_synced = False
     world.put(N1, check("critical", "web-1"))
-    assert found(world)[0].since_utc is None
+    assert detect(world)[0].since_utc is None
 
 
 def flap(world: World, *checks: CheckRecord) -> None:
     """Apply three more state changes to each check."""
     for status in ("passing", "critical", "passing"):
-        for one in checks:
-            record = replace(one, status=status, output="refused" if status == "critical" else "ok")
-            world.put(N1, record, old=replace(one, status="warning"))
+        for original in checks:
+            record = replace(
+                original, status=status, output="refused" if status == "critical" else "ok"
+            )
+            world.put(N1, record, old=replace(original, status="warning"))
 
 
-def test_what_comes_and_goes_is_one_problem_that_stays_the_same(world: World) -> None:
+def test_flapping_check_is_one_stable_problem(world: World) -> None:
     record = check("critical", "web-1", output="refused")
     world.put(N1, record, old=check("passing", "web-1"))
     flap(world, record)
-    (problem,) = found(world)
+    (problem,) = detect(world)
     assert (problem.severity, problem.text) == ("flapping", "1 of 2 instances is flapping")
     assert (problem.causes[0].text, problem.changes) == ("refused", 4)
     world.put(N1, record, old=check("passing", "web-1"))
-    assert found(world) == [replace(problem, changes=5)]
+    assert detect(world) == [replace(problem, changes=5)]
 
 
-def test_what_flapped_and_stays_out_is_out_and_what_stays_well_is_forgotten(world: World) -> None:
+def test_flapping_check_that_settles_is_reported_by_its_final_state(world: World) -> None:
     record = check("critical", "web-1", output="refused")
     world.put(N1, record, old=check("passing", "web-1"))
     flap(world, record)
-    is_well = world.now_utc
+    recovered_utc = world.now_utc
     world.now_utc += QUIET_S
-    assert found(world) == []
-    world.now_utc = is_well
+    assert detect(world) == []
+    world.now_utc = recovered_utc
     world.put(N1, record, old=check("passing", "web-1"))
     world.now_utc += STEADY_S
     assert lines(world) == ["degraded service web: 1 of 2 instances is down"]
 
 
-def test_a_host_that_comes_and_goes_takes_along_what_runs_there_alone(world: World) -> None:
+def test_flapping_node_makes_its_sole_instance_service_flap(world: World) -> None:
     for is_alive in (False, True) * 2:
         world.tell(NodeHealthChanged(N2.node_id, is_alive=is_alive))
     assert lines(world) == [
         "flapping node n2: is flapping",
         "flapping service db: its only instance is flapping",
     ]
-    now = found(world)
+    now = detect(world)
     world.tell(NodeHealthChanged(N2.node_id, is_alive=False))
-    assert [one.causes for one in found(world)] == [one.causes for one in now]
+    assert [one.causes for one in detect(world)] == [one.causes for one in now]
 
 
 def test_equal_causes_are_counted_and_the_most_frequent_comes_first(world: World) -> None:
@@ -171,7 +173,7 @@ def test_equal_causes_are_counted_and_the_most_frequent_comes_first(world: World
         world.put(N1, ServiceRecord(f"web-{number}", "web", port=number))
         text = "no space left" if number == 7 else f"db: refused after {number} ms"
         world.put(N1, check("critical", f"web-{number}", output=text))
-    (problem,) = found(world)
+    (problem,) = detect(world)
     assert [(one.count, one.text) for one in problem.causes] == [
         (4, "db: refused after 3 ms"),
         (1, "no space left"),
@@ -188,16 +190,18 @@ def test_equal_causes_are_counted_and_the_most_frequent_comes_first(world: World
         'connection to server at "10.0.0.2", port 80 failed: refused',
     ],
 )
-def test_a_service_blames_the_one_that_most_of_its_checks_name(world: World, text: str) -> None:
+def test_service_blames_the_service_that_most_of_its_checks_mention(
+    world: World, text: str
+) -> None:
     world.put(N1, check("critical", "web-1", output=f"web cannot go on: {text}"))
     world.put(N2, check("critical", "db", output="gone"))
-    db, web = found(world)
+    db, web = detect(world)
     assert (db.name, web.name, web.under) == ("db", "web", Ref(Subject.SERVICE, "db"))
     assert "db" in web.causes[0].names
 
 
-def test_what_helps_to_mend_a_service_stands_with_its_problem(world: World) -> None:
+def test_problem_includes_runbook_and_team_metadata(world: World) -> None:
     meta = {"Runbook": "https://wiki.example/web", "version": "2", "team": "shop"}
     world.put(N1, ServiceRecord("web-1", "web", port=80, meta=meta))
     world.put(N1, check("critical", "web-1"))
-    assert found(world)[0].about == {"runbook": "https://wiki.example/web", "team": "shop"}
+    assert detect(world)[0].about == {"runbook": "https://wiki.example/web", "team": "shop"}

@@ -10,13 +10,13 @@ from svcmesh.store.server.no_leader import NoLeaderCause, NoLeaderDiagnosis
 SERVERS = [KnownServer("a", "n1", ("10.0.0.1", 8300), 3, ServerLiveness.ALIVE)]
 
 
-def told(facts: StoreFacts, rights: Authorizer = EVERYTHING) -> list[str]:
+def messages(facts: StoreFacts, rights: Authorizer = EVERYTHING) -> list[str]:
     return [sentence(one) for one in store_problems(facts, ResultFilter(rights), lambda _: [])]
 
 
 @pytest.mark.parametrize("fate", list(NoLeaderCause))
-def test_that_nobody_leads_is_said_only_where_that_is_so(fate: NoLeaderCause) -> None:
-    (text,) = told(
+def test_no_leader_is_claimed_only_if_there_cannot_be_one_elsewhere(fate: NoLeaderCause) -> None:
+    (text,) = messages(
         StoreFacts(SERVERS, outlook=NoLeaderDiagnosis(fate, "the certificate of n1", "Renew it."))
     )
     is_elsewhere = fate not in (NoLeaderCause.UNDECIDED, NoLeaderCause.DOWN)
@@ -24,7 +24,7 @@ def test_that_nobody_leads_is_said_only_where_that_is_so(fate: NoLeaderCause) ->
     assert text.endswith("(the certificate of n1). Renew it.")
 
 
-def test_while_the_store_is_consuls_nobody_misses_a_leader_of_our_servers() -> None:
+def test_missing_leader_is_only_a_warning_before_cutover() -> None:
     facts = StoreFacts(
         SERVERS,
         outlook=NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, "", ""),
@@ -36,7 +36,7 @@ def test_while_the_store_is_consuls_nobody_misses_a_leader_of_our_servers() -> N
     assert "cannot be migrated from Consul yet" in problem.text
 
 
-def test_a_store_that_was_moving_when_our_servers_were_lost_is_nobodys() -> None:
+def test_losing_the_leader_during_cutover_is_an_outage() -> None:
     facts = StoreFacts(
         SERVERS, outlook=NoLeaderDiagnosis(NoLeaderCause.DOWN, "", "Start n1."), counts=False
     )
@@ -48,7 +48,7 @@ def test_a_store_that_was_moving_when_our_servers_were_lost_is_nobodys() -> None
 
 
 @pytest.mark.parametrize("has_returned", [False, True])
-def test_that_consuls_servers_are_lost_is_an_outage_also_without_a_server_of_ours(
+def test_leaderless_consul_is_an_outage_even_without_svcmesh_servers(
     has_returned: bool,
 ) -> None:
     lost = LostConsul(["s2", "s3"], has_returned=has_returned)
@@ -61,23 +61,23 @@ def test_that_consuls_servers_are_lost_is_an_outage_also_without_a_server_of_our
     assert ("`svcmesh migrate store -force`" in problem.advice) is has_returned
 
 
-def test_nobody_is_told_to_give_up_disks_of_servers_that_are_alive() -> None:
+def test_recovery_is_suggested_only_if_a_server_has_failed() -> None:
     failed = KnownServer("b", "n2", ("10.0.0.2", 8300), 3, ServerLiveness.FAILED)
-    assert "elect a leader in seconds" in told(StoreFacts(SERVERS))[0]
-    assert "Restart n2. If their disks are lost" in told(StoreFacts([*SERVERS, failed]))[0]
+    assert "elect a leader in seconds" in messages(StoreFacts(SERVERS))[0]
+    assert "Restart n2. If their disks are lost" in messages(StoreFacts([*SERVERS, failed]))[0]
 
 
-def test_who_may_not_see_a_server_is_not_told_its_name() -> None:
+def test_unreadable_server_name_is_hidden() -> None:
     cut_off = StoreFacts(
         SERVERS, outlook=NoLeaderDiagnosis(NoLeaderCause.CUT_OFF, "n1 is silent", "")
     )
     one_silent = StoreFacts(SERVERS, has_leader=True, unreached={"n1": "n1 is silent"})
     for facts in (cut_off, one_silent):
-        (text,) = told(facts, Authorizer(()))
+        (text,) = messages(facts, Authorizer(()))
         assert "n1" not in text
 
 
-def test_a_server_whose_port_is_closed_to_this_agent_is_a_problem_before_it_is_needed() -> None:
+def test_unreachable_server_is_reported_while_there_is_a_leader() -> None:
     facts = StoreFacts(SERVERS, has_leader=True, unreached={"n1": "no answer"})
     (problem,) = store_problems(facts, ResultFilter(EVERYTHING), lambda _: [])
     assert problem.severity is Severity.DEGRADED

@@ -13,19 +13,19 @@ def health(at: float, node: str, old: str, new: str, text: str = "", **more: obj
                   old=old, new=new, text=text, **more)  # fmt: skip
 
 
-def said(*changes: Change) -> list[str]:
-    return [_said(line) for line in at_once(tell(changes))]
+def entries(*changes: Change) -> list[str]:
+    return [_format(line) for line in at_once(tell(changes))]
 
 
-def _said(line: ChangeGroup) -> str:
+def _format(line: ChangeGroup) -> str:
     out = "still" if line.out_s is None else f"{line.out_s:g} s" if line.out_s else ""
     words = (f"{line.at_utc:g}", line.subject, line.what, "+".join(line.services),
              "+".join(line.nodes), line.old, line.new, out)  # fmt: skip
     return " ".join(filter(None, words))
 
 
-def test_an_outage_is_told_with_its_end() -> None:
-    assert said(
+def test_outage_and_its_recovery_are_one_entry() -> None:
+    assert entries(
         health(10, "n1", "passing", "critical", "no disk"),
         health(250, "n1", "critical", "passing"),
         health(300, "n1", "passing", "critical", "no disk"),
@@ -35,13 +35,13 @@ def test_an_outage_is_told_with_its_end() -> None:
     ]
 
 
-def test_a_recovery_is_told_if_what_it_ended_is_older() -> None:
-    assert said(health(9, "n1", "critical", "passing")) == [
+def test_recovery_from_an_earlier_outage_is_its_own_entry() -> None:
+    assert entries(health(9, "n1", "critical", "passing")) == [
         "9 health health web n1 critical passing"
     ]
 
 
-def test_equal_causes_are_one_line_whatever_numbers_they_have() -> None:
+def test_causes_that_differ_only_in_numbers_are_one_entry() -> None:
     lines = at_once(
         tell([health(n, f"n{n}", "passing", "critical", f"10.0.0.{n}: refused") for n in range(5)])
     )
@@ -52,7 +52,7 @@ def test_a_deployment_is_one_line_over_all_its_nodes() -> None:
     def deployed(at: float, node: str) -> Change:
         return Change(at, K.REDEFINED, node, service="web", service_id="web", old="1", new="2")
 
-    assert said(deployed(0, "n1"), deployed(900, "n2"), deployed(1900, "n3")) == [
+    assert entries(deployed(0, "n1"), deployed(900, "n2"), deployed(1900, "n3")) == [
         "1900 versions redefined web n3+n2+n1 1 2"
     ]
 
@@ -61,13 +61,13 @@ def test_services_of_agents_that_start_together_are_one_line() -> None:
     changes = [
         Change(float(n), K.REGISTERED, f"n{n % 2}", service=f"s{n}", new="1") for n in range(4)
     ]
-    assert said(*changes) == ["3 registrations registered s3+s2+s1+s0 n1+n0"]
+    assert entries(*changes) == ["3 registrations registered s3+s2+s1+s0 n1+n0"]
 
 
-def test_what_was_missed_is_told_after_the_absence() -> None:
+def test_changes_missed_during_downtime_follow_the_downtime_entry() -> None:
     tally = Change(9.0, K.TALLY, "", service="web", old='{"1":2}', new='{"2":2}', is_news=False)
     missed = replace(tally, was_there=True)
-    assert said(
+    assert entries(
         Change(9.0, K.AWAY, "n1", began_utc=2.0),
         tally,
         missed,
@@ -85,4 +85,4 @@ def test_what_was_missed_is_told_after_the_absence() -> None:
 @pytest.mark.parametrize("count", [1, 40])
 def test_a_flapping_check_has_the_time_of_all_its_outages(count: int) -> None:
     flapped = health(100, "n1", "passing", "passing", count=count, began_utc=10.0, out_s=30.0)
-    assert said(flapped) == ["100 health health web n1 passing passing 30 s"]
+    assert entries(flapped) == ["100 health health web n1 passing passing 30 s"]

@@ -21,15 +21,15 @@ def path(tmp_path: Path) -> Path:
 
 
 def written(path: Path, *changes: Change) -> ChangeLogFile:
-    diary = ChangeLogFile(path)
-    diary.replace(changes, {"s web": "6"}, 100.0, 200.0)
-    return diary
+    log_file = ChangeLogFile(path)
+    log_file.replace(changes, {"s web": "6"}, 100.0, 200.0)
+    return log_file
 
 
-def test_what_is_written_is_read_again(path: Path) -> None:
-    diary = written(path, change(1))
-    diary.append([change(2), tally("web", "6", "7"), tally("db", "", "1")], 300.0)
-    diary.append([], 310.0)
+def test_written_history_round_trips(path: Path) -> None:
+    log_file = written(path, change(1))
+    log_file.append([change(2), tally("web", "6", "7"), tally("db", "", "1")], 300.0)
+    log_file.append([], 310.0)
     found = ChangeLogFile(path).load()
     assert found is not None
     assert (found.began_utc, found.until_utc) == (100.0, 310.0)
@@ -37,51 +37,51 @@ def test_what_is_written_is_read_again(path: Path) -> None:
     assert found.tallies == {"s web": "7", "s db": "1"}
 
 
-def test_tallies_that_were_written_whole_count_from_then_on(path: Path) -> None:
+def test_full_inventory_supersedes_earlier_tallies(path: Path) -> None:
     written(path, tally("web", "", "1"), tally("old", "", "1"))
     found = ChangeLogFile(path).load()
     assert found is not None
     assert found.tallies == {"s web": "6"}
 
 
-def test_there_is_nothing_before_the_first_run(path: Path) -> None:
-    diary = ChangeLogFile(path)
-    assert diary.load() is None
-    assert not diary.append([], 1.0)
+def test_missing_file_loads_as_none_and_cannot_be_appended_to(path: Path) -> None:
+    log_file = ChangeLogFile(path)
+    assert log_file.load() is None
+    assert not log_file.append([], 1.0)
 
 
-def test_a_torn_end_and_damaged_lines_cost_only_themselves(path: Path) -> None:
+def test_torn_and_corrupt_lines_are_skipped(path: Path) -> None:
     written(path, change(1), change(2), change(3))
     content = path.read_bytes()
     damaged = content.replace(b"[2.0", b"[9.0") + b"0000 half a li"
     path.write_bytes(damaged)
-    diary = ChangeLogFile(path)
-    found = diary.load()
+    log_file = ChangeLogFile(path)
+    found = log_file.load()
     assert found is not None
     assert found.changes == [change(1), change(3)]
-    diary.append([change(4)], 1.0)
+    log_file.append([change(4)], 1.0)
     found = ChangeLogFile(path).load()
     assert found is not None
     assert found.changes == [change(1), change(3), change(4)]
 
 
 @pytest.mark.parametrize("content", [b"", b"svcmesh", b"x" * 200, b"\0" * 200])
-def test_a_file_of_something_else_is_none(path: Path, content: bytes) -> None:
+def test_file_with_invalid_header_loads_as_none(path: Path, content: bytes) -> None:
     path.write_bytes(content)
     assert ChangeLogFile(path).load() is None
 
 
-def test_names_that_are_no_text_cost_only_themselves(path: Path) -> None:
-    diary = ChangeLogFile(path)
+def test_non_utf8_names_are_skipped(path: Path) -> None:
+    log_file = ChangeLogFile(path)
     odd = Change(1.0, ChangeKind.NODE_JOINED, "\udcff")
-    diary.replace([odd, change(1)], {"n \udcff": "1", "n n1": "1"}, 1.0, 2.0)
-    assert diary.append([odd, change(2)], 3.0)
+    log_file.replace([odd, change(1)], {"n \udcff": "1", "n n1": "1"}, 1.0, 2.0)
+    assert log_file.append([odd, change(2)], 3.0)
     found = ChangeLogFile(path).load()
     assert found is not None
     assert (found.changes, found.tallies) == ([change(1), change(2)], {"n n1": "1"})
 
 
-def test_what_a_later_release_knows_is_passed_over(path: Path) -> None:
+def test_unknown_change_types_and_fields_are_ignored(path: Path) -> None:
     written(path, change(1))
     new = module._line(change(2)).partition(b" ")[2].replace(b"health", b"miracle")
     more = module._line(change(3)).partition(b" ")[2].replace(b"]", b',"more"]')
@@ -93,15 +93,15 @@ def test_what_a_later_release_knows_is_passed_over(path: Path) -> None:
     assert found.changes == [change(1), change(3)]
 
 
-def test_a_long_file_is_written_anew_with_the_latest(
+def test_full_file_is_compacted_to_the_newest_changes(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "FILE_BYTES_MAX", 1000)
     monkeypatch.setattr(module, "KEPT_BYTES_MAX", 500)
-    diary = written(path)
-    assert diary.append([change(1)], 1.0)
-    assert not diary.append(map(change, range(20)), 1.0)
-    diary.replace(map(change, range(20)), {}, 1.0, 2.0)
+    log_file = written(path)
+    assert log_file.append([change(1)], 1.0)
+    assert not log_file.append(map(change, range(20)), 1.0)
+    log_file.replace(map(change, range(20)), {}, 1.0, 2.0)
     found = ChangeLogFile(path).load()
     assert found is not None
     assert found.changes[-1] == change(19)

@@ -53,15 +53,15 @@ class Run:
         ]
 
 
-async def begun(folder: Path) -> Run:
+async def started_run(folder: Path) -> Run:
     run = Run(folder)
     run.keeper.start()
     await until((folder / FILE).exists)
     return run
 
 
-async def test_another_run_knows_what_was_and_says_that_the_agent_was_away(tmp_path: Path) -> None:
-    first = await begun(tmp_path)
+async def test_restart_restores_history_and_records_the_downtime(tmp_path: Path) -> None:
+    first = await started_run(tmp_path)
     first.put(N2, WEB)
     first.put(N2, PASSING)
     first.put(N2, FAILING, PASSING)
@@ -85,8 +85,8 @@ async def test_another_run_knows_what_was_and_says_that_the_agent_was_away(tmp_p
     ]  # fmt: skip
 
 
-async def test_what_has_been_out_all_the_time_is_so_since_it_failed(tmp_path: Path) -> None:
-    first = await begun(tmp_path)
+async def test_failure_time_survives_a_restart(tmp_path: Path) -> None:
+    first = await started_run(tmp_path)
     first.put(N2, WEB)
     first.put(N2, FAILING)
     (failed,) = first.log.of(OwnNode(N2), "c")
@@ -98,7 +98,7 @@ async def test_what_has_been_out_all_the_time_is_so_since_it_failed(tmp_path: Pa
     assert known == failed
 
 
-async def test_without_a_folder_it_remembers_this_run() -> None:
+async def test_history_is_kept_in_memory_without_a_data_dir() -> None:
     run = Run(None)
     run.keeper.start()
     run.put(N2, WEB)
@@ -106,7 +106,7 @@ async def test_without_a_folder_it_remembers_this_run() -> None:
     assert run.told() == ["registered n2 web 1"]
 
 
-async def test_a_disk_that_refuses_costs_nothing_but_the_next_run(tmp_path: Path) -> None:
+async def test_disk_error_does_not_affect_in_memory_history(tmp_path: Path) -> None:
     (tmp_path / FILE).mkdir()
     run = Run(tmp_path)
     run.keeper.start()
@@ -115,7 +115,7 @@ async def test_a_disk_that_refuses_costs_nothing_but_the_next_run(tmp_path: Path
     assert run.told() == ["registered n2 web 1"]
 
 
-async def test_an_agent_whose_host_slept_was_away(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_host_suspension_is_recorded_as_downtime(monkeypatch: pytest.MonkeyPatch) -> None:
     hours = count(step=3600.0)
     monkeypatch.setattr(recorder, "boot_time", lambda: next(hours))
     monkeypatch.setattr(recorder, "WRITE_S", 0.01)
