@@ -13,7 +13,7 @@ from svcmesh.diagnostics.detectors import agent, host
 
 if __name__ == "__main__":
     with (
-        patch.multiple(agent, LASTS_MINUTES=inf, CLOCK_DRIFT_S_MAX=inf),
+        patch.multiple(agent, SUSTAINED_MINUTES=inf, CLOCK_DRIFT_S_MAX=inf),
         patch.multiple(host, WRITE_S_MAX=inf, FREE_SHARE_MIN=0, FREE_BYTES_MIN=0),
     ):
         sys.exit(main())
