@@ -247,7 +247,7 @@ class AclReplicator:
         local = await in_turns(_digests(part))
         deleted = [key for key in local if key not in remote]
         for kind in KINDS:
-            if ids := [id_ for one, id_ in deleted if one == kind]:
+            if ids := [id_ for record_kind, id_ in deleted if record_kind == kind]:
                 await self._store.service.write(CommandKind.ACCESS_DELETE, [kind, ids])
         changed = [key for key, digest in remote.items() if local.get(key) != digest]
         for start in range(0, len(changed), RECORDS_MAX):

@@ -116,13 +116,13 @@ def pool_facts(lan: LanPool, wan: WanPool | None, catalog: Catalog) -> PoolFacts
         is_alone=readiness.is_alone,
         since_utc=readiness.since_utc,
         joins=[
-            JoinFacts(one.what, one.failure.why, one.failure.since_utc)
-            for one in joiners
-            if one.failure is not None
+            JoinFacts(joiner.what, joiner.failure.why, joiner.failure.since_utc)
+            for joiner in joiners
+            if joiner.failure is not None
         ],
         namesakes=[
-            DuplicateName(one.name, str(one.holder), str(one.claimant), one.since_utc)
-            for one in lan.name_claims()
+            DuplicateName(claim.name, str(claim.holder), str(claim.claimant), claim.since_utc)
+            for claim in lan.name_claims()
         ],
         name_is_at=lan.namesake(holder) if lost is not None and lost.what == "name" else "",
         id_is_of=holder if lost is not None and lost.what == "id" else "",
@@ -213,7 +213,7 @@ class DiagnosticsCollector:
         if self.access.judge is None:
             return None
         tokens = self.store.tokens
-        others = (one for one in self.store.known_servers() if one.name != self.node)
+        others = (server for server in self.store.known_servers() if server.name != self.node)
         return AclFacts(
             census=census,
             older_servers=older_servers(others),
@@ -260,16 +260,18 @@ class DiagnosticsCollector:
         local = [
             CertificateFacts(
                 self.node,
-                f"{'its CA certificate' if one.is_authority else 'its certificate'} ({one.path})",
-                one.expires_utc,
+                f"{'its CA certificate' if cert.is_authority else 'its certificate'} ({cert.path})",
+                cert.expires_utc,
             )
-            for one in self.tls.certificates
+            for cert in self.tls.certificates
         ]
         ends = self.calls.certificate_ends()
         return local + [
-            CertificateFacts(one.name, "its certificate", datetime.fromtimestamp(end_utc, tz=UTC))
-            for one in self.store.known_servers()
-            if one.name != self.node and (end_utc := ends.get(one.address)) is not None
+            CertificateFacts(
+                server.name, "its certificate", datetime.fromtimestamp(end_utc, tz=UTC)
+            )
+            for server in self.store.known_servers()
+            if server.name != self.node and (end_utc := ends.get(server.address)) is not None
         ]
 
     async def _measured_host(self) -> HostFacts:

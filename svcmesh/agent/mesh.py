@@ -33,7 +33,7 @@ def mesh_of(
     tls: TlsMaterial,
     guest: "Coexistence | None",
 ) -> Mesh:
-    names = (one.strip(".") for one in (config.domain, config.alt_domain))
+    names = (domain.strip(".") for domain in (config.domain, config.alt_domain))
     domains = [*dict.fromkeys(filter(None, names))]
     host = None
     if guest is not None and config.consul.is_guest:
@@ -94,9 +94,9 @@ def mesh_facts(mesh: Mesh, *, has_access_control: bool) -> MeshFacts:
     root = None if authority is None else authority.roots[0]
     return MeshFacts(
         overdue=[
-            (one.service, one.leaf.ends_s_utc)
-            for one in mesh.leaves.all
-            if one.renew_s_utc + OVERDUE_S < now
+            (cert.service, cert.leaf.ends_s_utc)
+            for cert in mesh.leaves.all
+            if cert.renew_s_utc + OVERDUE_S < now
         ],
         root_ends_s_utc=0 if root is None or root.is_ours else root.ends_s_utc,
         age_s=0.0 if authority is None else mesh.known.age_s,

@@ -137,7 +137,7 @@ class MeshReplicator:
             SvcmeshError: The changes cannot be fetched or written.
         """
         found = unpack_news_untrusted(await self._call_primary(COPY, *edition, waits_s=WAIT_S))
-        remote = {key_of(one): one for one in unpack_records_untrusted(found.records)}
+        remote = {key_of(record): record for record in unpack_records_untrusted(found.records)}
         local = await self._store.read()
         written = [one for key, one in remote.items() if key != AUTHORITY and _differs(local, one)]
         deleted: list[Key] = [key for key in found.gone if local.get(key) is not None]

@@ -184,7 +184,7 @@ class OwnState:
         wanted: Plan = {"epoch": b"%d" % self.epoch}
         for pool in (self.lan, self.wan):
             wanted |= pool.plan(has_left=self.has_left)
-        incarnations = [one[1] for one in counted if one is not None]
+        incarnations = [counters[1] for counters in counted if counters is not None]
         if incarnations:
             wanted["incarnation"] = b"%d" % max(incarnations)
         reserved = self._index_reserved

@@ -22,12 +22,15 @@ from svcmesh.dns.server import DnsRuntime
 
 DNS_SETTINGS: Final = (
     "recursors",
-    *(one.path for one in SETTINGS if one.path.startswith("dns_config.")),
+    *(setting.path for setting in SETTINGS if setting.path.startswith("dns_config.")),
 )
 """Settings that reconfigure the DNS server and the integrations."""
 
 TLS_SETTINGS: Final = tuple(
-    one.path for group in (TlsConfig, LimitsConfig) for one in settings_of(group) if one.reloadable
+    setting.path
+    for group in (TlsConfig, LimitsConfig)
+    for setting in settings_of(group)
+    if setting.reloadable
 )
 """Settings that are applied together with the certificate files."""
 

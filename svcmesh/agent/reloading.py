@@ -52,7 +52,7 @@ class Reloading:
         apply_files: Callable[[AgentConfig], Awaitable[Sequence[str]]],
         read: Callable[[AgentConfig], Reload] = reload_config,
     ) -> None:
-        unserved = set(appliers) ^ {one.path for one in SETTINGS if one.reloadable}
+        unserved = set(appliers) ^ {setting.path for setting in SETTINGS if setting.reloadable}
         assert not unserved, f"declared reloadable, or applied, but not both: {unserved}"
         self._current = current
         self._appliers, self._apply_files, self._read = appliers, apply_files, read
@@ -86,11 +86,13 @@ class Reloading:
             logger.error("reload: %s; nothing has changed", error)
             raise
         self._current.config = result.config
-        for apply in dict.fromkeys(self._appliers[one.setting.path] for one in result.applied):
+        for apply in dict.fromkeys(
+            self._appliers[change.setting.path] for change in result.applied
+        ):
             apply(result.config)
         self._reloads += 1
         self._last_error = ""
-        self._needs_restart = tuple(one.setting.path for one in result.needs_restart)
+        self._needs_restart = tuple(change.setting.path for change in result.needs_restart)
         slices = TimeSlicer()
         # A reload can log thousands of lines, so yield to the event loop.
         for level, line in _lines(result):

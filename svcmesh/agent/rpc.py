@@ -26,7 +26,7 @@ from svcmesh.store.state.cluster_version import ACCESS
 def older_servers(servers: Iterable[KnownServer]) -> list[str]:
     """Return the alive servers whose version predates ACLs and server authentication."""
     alive = (server for server in servers if server.presence is ServerLiveness.ALIVE)
-    return sorted(one.name for one in alive if one.store.reads < ACCESS)
+    return sorted(server.name for server in alive if server.store.reads < ACCESS)
 
 
 class AgentRpc:
@@ -74,11 +74,11 @@ class AgentRpc:
             return ()
         self.pool.reconfigure(self._dial_rules())
         self.server.reconfigure(self._accept_rules())
-        return [f"certificates: {one}" for one in self._tls.certificates]
+        return [f"certificates: {cert}" for cert in self._tls.certificates]
 
     def _older_servers(self) -> list[str]:
         own = self._current.config.node_name
-        return older_servers(one for one in self._known_servers() if one.name != own)
+        return older_servers(server for server in self._known_servers() if server.name != own)
 
     def _dial_rules(self) -> OutgoingTlsPolicy:
         rules, is_server = self._tls.dial_rules(), self._current.config.server

@@ -79,7 +79,9 @@ async def follow(
 def own_access(config: AgentConfig) -> ApiConnection | None:
     """Return the connection settings for this agent's own HTTP API, or None if it is disabled."""
     # Prefer TCP, because a Unix socket may be owned by another user.
-    listeners = sorted(http_listeners(config), key=lambda one: isinstance(one, UnixAddress))
+    listeners = sorted(
+        http_listeners(config), key=lambda listener: isinstance(listener, UnixAddress)
+    )
     if not listeners:
         return None
     if isinstance(first := listeners[0], UnixAddress):
@@ -169,7 +171,7 @@ def _elements(text: str) -> Iterator[Json]:
 async def encoded(result: Json, shape: Callable[[Json], Json]) -> bytes:
     """Encode a result as JSON for the handler, after applying `shape`. Lists are incremental."""
     if isinstance(result, list) and len(result) > 1:
-        each = await collect(_text(shape([one]))[1:-1] for one in result)
+        each = await collect(_text(shape([item]))[1:-1] for item in result)
         return f"[{','.join(each)}]\n".encode()
     return f"{_text(result and shape(result))}\n".encode()
 

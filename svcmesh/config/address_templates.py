@@ -88,12 +88,14 @@ def _pipeline(expression: str) -> list[list[str]]:
 def _source(words: Sequence[str], addresses: Addresses) -> Addresses | str:
     name, *arguments = words
     private = _ordered([address for address in addresses if _is_up(address) and address.is_private])
-    public = _ordered([one for one in addresses if _is_up(one) and one.ip.is_global])
+    public = _ordered(
+        [address for address in addresses if _is_up(address) and address.ip.is_global]
+    )
     match name, arguments:
         case "GetAllInterfaces", []:
             return addresses
         case "GetDefaultInterfaces", []:
-            return [one for one in addresses if one.is_default]
+            return [address for address in addresses if address.is_default]
         case "GetPrivateInterfaces", []:
             return private
         case "GetPublicInterfaces", []:
@@ -106,7 +108,7 @@ def _source(words: Sequence[str], addresses: Addresses) -> Addresses | str:
             found = _ordered(_interface_addresses(addresses, interface))
         case _:
             raise _TemplateError(f"unsupported function or arguments: {' '.join(words)}")
-    return " ".join(str(one.ip) for one in (found if name.endswith("s") else found[:1]))
+    return " ".join(str(address.ip) for address in (found if name.endswith("s") else found[:1]))
 
 
 def _stage(words: Sequence[str], addresses: Addresses) -> Addresses | str:
@@ -114,7 +116,7 @@ def _stage(words: Sequence[str], addresses: Addresses) -> Addresses | str:
         case ["include", selector, wanted]:
             return [address for address in addresses if _matches(address, selector, wanted)]
         case ["exclude", selector, wanted]:
-            return [one for one in addresses if not _matches(one, selector, wanted)]
+            return [address for address in addresses if not _matches(address, selector, wanted)]
         case ["sort", keys]:
             found = addresses
             for key in reversed(keys.split(",")):
@@ -125,13 +127,13 @@ def _stage(words: Sequence[str], addresses: Addresses) -> Addresses | str:
         case ["offset", count] if count.isdecimal():
             return addresses[int(count) :]
         case ["unique", selector]:
-            return list({_attribute(one, selector): one for one in reversed(addresses)}.values())[
-                ::-1
-            ]
+            return list(
+                {_attribute(address, selector): address for address in reversed(addresses)}.values()
+            )[::-1]
         case ["attr", selector]:
-            return "".join(_attribute(one, selector) for one in addresses[:1])
+            return "".join(_attribute(address, selector) for address in addresses[:1])
         case ["join", selector, separator]:
-            return separator.join(_attribute(one, selector) for one in addresses)
+            return separator.join(_attribute(address, selector) for address in addresses)
         case _:
             raise _TemplateError(f"unsupported function or arguments: {' '.join(words)}")
 
@@ -188,12 +190,12 @@ def _sorted_by(addresses: Addresses, key: str) -> Addresses:
     name = key.lstrip("+-")
     keys: dict[str, Callable[[InterfaceAddress], object]] = {
         "address": lambda address: (address.ip.version, int(address.ip)),
-        "default": lambda one: not one.is_default,
-        "name": lambda one: one.name,
-        "network": lambda one: (one.network.version, int(one.network.network_address)),
-        "private": lambda one: not one.is_private,
-        "size": lambda one: one.network.num_addresses,
-        "type": lambda one: one.ip.version,
+        "default": lambda address: not address.is_default,
+        "name": lambda address: address.name,
+        "network": lambda address: (address.network.version, int(address.network.network_address)),
+        "private": lambda address: not address.is_private,
+        "size": lambda address: address.network.num_addresses,
+        "type": lambda address: address.ip.version,
     }
     if name not in keys:
         raise _TemplateError(f"unsupported sort key {name!r}")

@@ -32,11 +32,11 @@ _ENTRIES: Final = "configentries.bootstrap"
 _PROXY_LISTS: Final = ("proxy.upstreams", "proxy.expose.paths")
 _SERVICE_LISTS: Final = (
     "checks", "connect.sidecarservice.checks", *_PROXY_LISTS,
-    *(f"connect.sidecarservice.{one}" for one in _PROXY_LISTS),
+    *(f"connect.sidecarservice.{path}" for path in _PROXY_LISTS),
 )  # fmt: skip
 LISTS: Final = frozenset(
     {"services", "checks", "watches", "segments", _ENTRIES, f"{_ENTRIES}.sources"}
-).union(f"{service}.{one}" for service in ("service", "services") for one in _SERVICE_LISTS)
+).union(f"{service}.{path}" for service in ("service", "services") for path in _SERVICE_LISTS)
 """Paths that hold lists of objects, in lowercase and without underscores.
 
 At any other path, a list of one object is unwrapped to that object.
@@ -120,7 +120,7 @@ def _is_json(text: str) -> bool:
 
 
 def _format(path: Path) -> Format | None:
-    return next((one for one in Format if path.suffix.lower() == f".{one}"), None)
+    return next((fmt for fmt in Format if path.suffix.lower() == f".{fmt}"), None)
 
 
 def _list_directory(path: Path) -> list[Path]:
@@ -181,8 +181,10 @@ def _unwrapped(value: dict[str, object], at: str = "") -> dict[str, object]:
         path = f"{at}{key.lower().replace('_', '')}"
         if isinstance(inner, dict):
             found[key] = _unwrapped(inner, f"{path}.")
-        elif isinstance(inner, list) and any(isinstance(one, dict) for one in inner):
-            plain = [_unwrapped(one, f"{path}.") if isinstance(one, dict) else one for one in inner]
+        elif isinstance(inner, list) and any(isinstance(item, dict) for item in inner):
+            plain = [
+                _unwrapped(item, f"{path}.") if isinstance(item, dict) else item for item in inner
+            ]
             found[key] = plain[0] if len(plain) == 1 and path not in LISTS else plain
         else:
             found[key] = inner

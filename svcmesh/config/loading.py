@@ -84,8 +84,8 @@ def resolve(
     return resolver.resolve(
         services=services,
         checks=checks,
-        watches=[one for source in sources for one in source.watches],
-        entries=[one for source in sources for one in source.entries],
+        watches=[watch for source in sources for watch in source.watches],
+        entries=[entry for source in sources for entry in source.entries],
         origin=origin,
         warnings=warnings,
     )

@@ -20,10 +20,12 @@ def http_listeners(config: AgentConfig) -> list[Listen]:
     ]
     if ports.http > 0:
         found += [
-            TcpAddress(one, ports.http) for one in config.http_addrs if not one.startswith(UNIX)
+            TcpAddress(address, ports.http)
+            for address in config.http_addrs
+            if not address.startswith(UNIX)
         ]
     if ports.https > 0:
-        found += [TcpAddress(one, ports.https, is_tls=True) for one in config.https_addrs]
+        found += [TcpAddress(address, ports.https, is_tls=True) for address in config.https_addrs]
     return found
 
 

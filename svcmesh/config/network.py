@@ -98,15 +98,17 @@ def choose_advertise_address(
         return bind_addr
     if bind_addr == "::":
         found = [
-            str(one.ip) for one in host_addresses() if one.ip.version == 6 and one.ip.is_global
+            str(address.ip)
+            for address in host_addresses()
+            if address.ip.version == 6 and address.ip.is_global
         ]
         kind, what = "public", "IPv6"
     else:
-        addresses = [one for one in host_addresses() if one.ip.version == 4]
-        found = [str(one.ip) for one in addresses if one.is_private]
-        if all(one.ip.is_loopback for one in addresses):
+        addresses = [address for address in host_addresses() if address.ip.version == 4]
+        found = [str(address.ip) for address in addresses if address.is_private]
+        if all(address.ip.is_loopback for address in addresses):
             # As in Consul, a host with only loopback runs as a single-node cluster.
-            found = [str(one.ip) for one in addresses]
+            found = [str(address.ip) for address in addresses]
         kind, what = "private", "IPv4"
     if len(found) == 1:
         return found[0]

@@ -164,10 +164,12 @@ def _names(paths: Iterable[str]) -> str:
 
 def _by_section() -> dict[str, list[Setting]]:
     """Group all settings by section title, in page order."""
-    remaining = {one.path: one for one in SETTINGS}
+    remaining = {setting.path: setting for setting in SETTINGS}
     found = {}
     for title, patterns in _SECTIONS.items():
-        paths = [path for one in patterns.split() for path in fnmatch.filter(remaining, one)]
+        paths = [
+            path for pattern in patterns.split() for path in fnmatch.filter(remaining, pattern)
+        ]
         found[title] = [remaining.pop(path) for path in dict.fromkeys(paths)]
     assert not remaining, f"settings without a section in {__name__}: {', '.join(remaining)}"
     return found
@@ -179,7 +181,7 @@ def _index() -> Iterator[str]:
     for title, settings in _by_section().items():
         names = dict.fromkeys(
             f"{first}.*" if rest else first
-            for first, _, rest in (one.path.partition(".") for one in settings)
+            for first, _, rest in (setting.path.partition(".") for setting in settings)
         )
         yield f"| [{title}](#{_anchor(title)}) | {_names(names)} |\n"
 
@@ -201,7 +203,7 @@ def _entry(setting: Setting) -> str:
     if setting.within and (text := setting.within.text(setting.kind)):
         facts.append(text)
     if setting.choices:
-        facts.append(f"one of {', '.join(f'`{one}`' for one in setting.choices)}")
+        facts.append(f"one of {', '.join(f'`{choice}`' for choice in setting.choices)}")
     if setting.flag:
         facts.append(f"flag `-{setting.flag}`")
     facts += [f"also `{alias}`" for alias in setting.aliases]

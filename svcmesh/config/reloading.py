@@ -32,7 +32,7 @@ class DefinitionChanges(Struct, frozen=True):
     def lines(self, kind: str) -> list[str]:
         """Return one log line per change, such as `service web: added`."""
         groups = (("added", self.added), ("changed", self.changed), ("removed", self.removed))
-        return [f"{kind} {one}: {what}" for what, ids in groups for one in ids]
+        return [f"{kind} {key}: {what}" for what, ids in groups for key in ids]
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,19 +87,22 @@ def reload_config(
         if (before := running.values.get(setting.path)) != (after := fresh.values.get(setting.path))
     ]
     values = {
-        one.path: value
-        for one in SETTINGS
-        if (value := (fresh if one.reloadable else running).values.get(one.path)) is not None
+        setting.path: value
+        for setting in SETTINGS
+        if (value := (fresh if setting.reloadable else running).values.get(setting.path))
+        is not None
     }
     return Reload(
         config=replace(merged(running, fresh), values=values),
         applied=tuple(change for change in changes if change.setting.reloadable),
         needs_restart=tuple(change for change in changes if not change.setting.reloadable),
         services=_definition_changes(
-            {one.id: one for one in running.services}, {one.id: one for one in fresh.services}
+            {service.id: service for service in running.services},
+            {service.id: service for service in fresh.services},
         ),
         checks=_definition_changes(
-            {one.id: one for one in running.checks}, {one.id: one for one in fresh.checks}
+            {check.id: check for check in running.checks},
+            {check.id: check for check in fresh.checks},
         ),
         has_other_watches=running.watches != fresh.watches,
     )
@@ -110,6 +113,6 @@ def _definition_changes(
 ) -> DefinitionChanges:
     return DefinitionChanges(
         added=tuple(key for key in after if key not in before),
-        changed=tuple(one for one in after if one in before and before[one] != after[one]),
-        removed=tuple(one for one in before if one not in after),
+        changed=tuple(key for key in after if key in before and before[key] != after[key]),
+        removed=tuple(key for key in before if key not in after),
     )

@@ -103,7 +103,7 @@ class Resolver:
         self._check_wan(server=server and ports.serf_wan > 0)
         client_addrs = self._ip_addresses("client_addr", allows_unix=True)
         http_addrs = self._ip_addresses("addresses.http", allows_unix=True) or client_addrs
-        client_ips = tuple(one for one in client_addrs if not one.startswith(UNIX))
+        client_ips = tuple(address for address in client_addrs if not address.startswith(UNIX))
         https_addrs = self._ip_addresses("addresses.https") or client_ips
         dns_addrs = self._ip_addresses("addresses.dns") or client_ips
         grpc_addrs = self._ip_addresses("addresses.grpc") or client_ips
@@ -114,7 +114,11 @@ class Resolver:
             ("HTTPS", https_addrs, ports.https),
             ("gRPC", grpc_addrs, ports.grpc),
             ("gRPC TLS", grpc_tls_addrs, ports.grpc_tls),
-            ("Eureka", [one for one in http_addrs if not one.startswith(UNIX)], ports.eureka),
+            (
+                "Eureka",
+                [address for address in http_addrs if not address.startswith(UNIX)],
+                ports.eureka,
+            ),
             ("RPC Advertise", [advertise_addr], ports.server),
             ("Serf Advertise LAN", [advertise_addr], ports.serf_lan),
             ("Serf Advertise WAN", [advertise_addr_wan], ports.serf_wan),
@@ -327,7 +331,7 @@ class Resolver:
         names = ("master", "agent_master", "agent", "default", "replication")
         secrets = {name: self._values.text(f"acl.tokens.{name}") for name in names}
         for name in ("master", "agent_master"):
-            alike = [one for one in names if secrets[one] == secrets[name]]
+            alike = [other for other in names if secrets[other] == secrets[name]]
             if secrets[name] and len(alike) > 1:
                 self._warnings.append(
                     f"acl.tokens: {', '.join(alike)} have the same secret, so each grants the "
@@ -400,7 +404,7 @@ class Resolver:
         return tuple(found)
 
     def _ports(self, tls: Mapping[str, object]) -> Ports:
-        names = [one.path.removeprefix("ports.") for one in settings_of(Ports)]
+        names = [setting.path.removeprefix("ports.") for setting in settings_of(Ports)]
         ports = resolve_ports({name: self._values.integer(f"ports.{name}") for name in names})
         for name, purpose in (("https", "https"), ("grpc_tls", "grpc")):
             if getattr(ports, name) > 0 and not tls[f"tls.{purpose}.cert_file"]:
@@ -435,7 +439,9 @@ class Resolver:
             own_addrs = ("127.0.0.1", "::1", advertise_addr)
         words = self._values.texts("recursors")
         found = dict.fromkeys(parse_recursor(word, at="recursors") for word in words)
-        for own in [one for one in found if one[0] in own_addrs and one[1] == own_port]:
+        for own in [
+            address for address in found if address[0] in own_addrs and address[1] == own_port
+        ]:
             del found[own]
             self._warnings.append(
                 f"recursors: {join_host_port(*own)} is this agent itself, and is ignored"

@@ -106,7 +106,7 @@ class Setting(Struct, frozen=True):
             if problem := self.within.problem(value):
                 # Match Consul's wording: `retry_max cannot be -1`, but `retry_interval: must be`.
                 return f"{self.path}{' ' if problem.startswith('cannot') else ': '}{problem}"
-        if self.choices and str(value).lower() not in [one.lower() for one in self.choices]:
+        if self.choices and str(value).lower() not in [choice.lower() for choice in self.choices]:
             return f'{self.path}: must be one of {", ".join(self.choices)}, got "{value}"'
         return None
 

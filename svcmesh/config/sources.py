@@ -144,7 +144,7 @@ def _source(document: Document) -> ConfigSource:
         for key in document.repeated
     ]
     source.warnings = [f"{document.name}: {warning}" for warning in source.warnings]
-    source.unused_tokens = [f"{document.name}: {one}" for one in source.unused_tokens]
+    source.unused_tokens = [f"{document.name}: {warning}" for warning in source.unused_tokens]
     return source
 
 
@@ -225,8 +225,8 @@ class _FileReader:
 
     def _one(self, raw: object, read: Callable[..., None], *, where: str) -> None:
         # Differs from Consul, which rejects repeated `service { }` blocks.
-        for one in raw if isinstance(raw, list) else [raw]:
-            self._read(one, read, where=where)
+        for item in raw if isinstance(raw, list) else [raw]:
+            self._read(item, read, where=where)
 
     def _each(self, raw: object, read: Callable[..., None], *, where: str) -> None:
         if not isinstance(raw, list):
@@ -281,6 +281,6 @@ class _FileReader:
 
 
 def _describe_json(raw: object) -> str:
-    if isinstance(raw, list) and raw and all(isinstance(one, dict) for one in raw):
+    if isinstance(raw, list) and raw and all(isinstance(item, dict) for item in raw):
         return f"{len(raw)} objects"
     return json_kind(raw)

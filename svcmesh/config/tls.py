@@ -53,7 +53,7 @@ def _tls_files(
 
     `incoming` is the legacy name of this block's `verify_incoming`, or "" if there is none.
     """
-    paths = [one.path for one in settings_of(TlsFiles)]
+    paths = [setting.path for setting in settings_of(TlsFiles)]
     found: dict[str, object] = {
         path: values.all.get(f"{place}.{path}", values.all[path]) for path in paths
     }

@@ -383,9 +383,11 @@ DEV_VALUES: Final[dict[str, Value]] = {
 """Settings that `-dev` overrides."""
 
 BY_PATH: Final = {declared.path: declared for declared in SETTINGS}
-BY_KEY: Final = {key: one for one in SETTINGS for key in (one.path, *one.aliases)}
+BY_KEY: Final = {
+    key: declared for declared in SETTINGS for key in (declared.path, *declared.aliases)
+}
 """Settings by path and by alias."""
-BY_FLAG: Final = {one.flag: one for one in SETTINGS if one.flag}
+BY_FLAG: Final = {declared.flag: declared for declared in SETTINGS if declared.flag}
 GROUPS: Final = frozenset(
     path.rsplit(".", depth)[0] for path in BY_KEY for depth in range(1, path.count(".") + 1)
 )

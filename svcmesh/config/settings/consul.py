@@ -51,7 +51,7 @@ class ConsulConfig:
     @property
     def uses_tls(self) -> bool:
         """Whether any Consul server is contacted over HTTPS."""
-        return any(one.has_tls for one in chain(self.servers, *self.datacenters.values()))
+        return any(server.has_tls for server in chain(self.servers, *self.datacenters.values()))
 
     @property
     def is_guest(self) -> bool:
