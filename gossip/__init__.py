@@ -1,10 +1,11 @@
-"""Gossip-based cluster membership: who is in the pool, and who failed or left.
+"""Gossip-based cluster membership and failure detection.
 
-Create a `Gossip`, join others by address, and be called with every `Event`. It speaks the protocol
-of memberlist and Serf, so it shares a pool with their agents. It runs on any event loop; on a
-`WatchedEventLoop` it notices its own process's stalls exactly and without waking up for it.
+Create a `Gossip`, join other members by address, and receive each `Event` in a callback. The
+library implements the memberlist and Serf protocols, so it can share a pool with their agents. It
+runs on any event loop. On a `WatchedEventLoop` it measures stalls of its own process exactly,
+without polling.
 
-Numbers in brackets in comments of this package, as in (8.4), are sections of
+Numbers in parentheses in this package's comments, such as (8.4), are sections of
 docs/gossip-protocol.md.
 """
 
@@ -120,13 +121,13 @@ _HOMES = (
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
-        """Import a name when somebody asks for it: who only checks settings needs no event loop."""
+        """Import public names lazily, so that validating settings does not load asyncio."""
         if name in __all__:
             for home in map(import_module, _HOMES):
                 if hasattr(home, name):
                     return getattr(home, name)
         if not name.startswith("_"):
-            # Programs reach modules by name after importing the package alone.
+            # Programs may access submodules as attributes after importing only the package.
             with suppress(ModuleNotFoundError):
                 return import_module(f"{__name__}.{name}")
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,8 +1,7 @@
-"""Every setting of the gossip library: meaning, unit, default. Validated once, here.
+"""Settings of the gossip library, with their units, defaults and validation.
 
-`lan()` is the one full default; `wan()` and `local()` are differences from it
-(gossip protocol, 13.1). `PoolConfig` must agree across the cluster; the others are each member's
-own choice.
+`lan()` returns the defaults; `wan()` and `local()` override some of them (gossip protocol, 13.1).
+`PoolConfig` must match across the cluster. Each member may choose the other settings.
 """
 
 from dataclasses import dataclass, field, fields, replace
@@ -11,27 +10,27 @@ from typing import Final
 from gossip.errors import ConfigError
 
 AWAY_S_MAX: Final = 30
-"""So long a member may ask not to be missed while it is restarted: its death may go unnoticed."""
+"""Longest restart grace period a member may request. A crash can go unnoticed for this long."""
 
 EVENT_BYTES_MAX = 9216
-"""Name and payload of one user event together (gossip protocol, 13.2)."""
+"""Maximum combined size of a user event's name and payload (gossip protocol, 13.2)."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class PoolConfig:
-    """What every member of one pool must have in common."""
+    """Settings that must match on all members of a gossip pool."""
 
     label: str = ""
     """Pool label, at most 255 bytes; empty sends no header (4.1)."""
     skip_inbound_label_check: bool = False
     verify_incoming: bool = True
-    """With keys: refuse plaintext (4.2)."""
+    """If encryption keys are installed, reject incoming plaintext (4.2)."""
     verify_outgoing: bool = True
-    """With keys: send ciphertext only."""
+    """If encryption keys are installed, encrypt all outgoing messages."""
 
     def __post_init__(self) -> None:
         if len(self.label.encode()) > 255:
-            raise ConfigError("label: at most 255 bytes")
+            raise ConfigError("label: must be at most 255 bytes")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -40,13 +39,14 @@ class SwimConfig:
 
     probe_interval_s: float = 1.0
     probe_timeout_s: float = 0.5
-    """Until indirect probes start; below `probe_interval_s`."""
+    """Wait for a direct ack before indirect probes start. Must be below `probe_interval_s`."""
     indirect_count: int = 3
-    """Members asked to ping on our behalf; 0 turns indirect probes off."""
+    """Number of members that relay an indirect probe; 0 disables indirect probes."""
     tcp_pings: bool = True
     lifeguard: bool = True
-    """Local health, nacks, telling the accused first, and suspicions that confirmations shorten.
-    Without it this is plain SWIM: a suspicion always lasts its minimum."""
+    """Enable Lifeguard: local health awareness, nacks, the buddy system and dynamic suspicion
+    timeouts. If False, this is plain SWIM and every suspicion uses the minimum timeout.
+    """
     suspicion_mult: int = 4
     suspicion_max_mult: int = 6
     retransmit_mult: int = 4
@@ -54,38 +54,48 @@ class SwimConfig:
     gossip_nodes: int = 3
     gossip_to_the_dead_s: float = 30.0
     remember_gone_s: float = 24 * 3600.0
-    """How long the incarnation of a dead or left member is remembered: until then nobody's older
-    claim brings it back."""
+    """How long the incarnation of a dead or left member is retained, so that stale alive messages
+    cannot revive the member.
+    """
     push_pull_interval_s: float = 30.0
-    """0 turns the periodic exchange off."""
+    """0 disables periodic push/pull."""
     tcp_timeout_s: float = 10.0
     fair_hearing: bool = True
-    """Time in which we heard nobody does not count against a suspect, while it lasts the longest
-    suspicion holds, and after a confirmation a suspect always has one probe interval to refute."""
+    """Extend suspicions while this member receives no messages and so could miss a refutation.
+
+    The silent time is not counted, the maximum timeout applies while the silence lasts, and after a
+    confirmation the suspect always has one probe interval to refute.
+    """
     crash_evidence: bool = True
-    """Refused connections, seen by two members, shorten a suspicion; silence never does."""
+    """Shorten a suspicion if the suspect's host refuses TCP connections from two members.
+
+    Timeouts never count as crash evidence.
+    """
     crash_floor_s: float = 1.5
-    """How long after the first refusal a member is declared dead at the earliest: a program that
-    restarts within it keeps its place."""
+    """Minimum time from the first refused connection to declaring the member dead on crash
+    evidence. A process that restarts within this time stays a member.
+    """
     own_stalls: bool = True
-    """Whoever wakes up late lowers its own standing and takes its time before it accuses."""
+    """After a stall of this process, worsen the local health score and extend running probes and
+    suspicions.
+    """
     stall_s_min: float = 0.25
-    """Waking up this late is a stall."""
+    """Minimum timer delay that counts as a stall."""
     awareness_max: int = 8
-    """The health score stays below it."""
+    """Exclusive upper limit of the Lifeguard health score."""
     udp_buffer_bytes: int = 1400
-    """Largest datagram we send; 512 to 65507."""
+    """Maximum size of an outgoing datagram; 512 to 65507."""
     dead_node_reclaim_s: float = 0.0
-    """After this long a dead member's name may return from another address; 0 is never."""
+    """Time after which a different address may reclaim a dead member's name; 0 means never."""
     members_max: int = 65536
-    """New names beyond it are ignored and counted."""
+    """Maximum size of the member table. Further members are ignored and counted as drops."""
     broadcast_queue_max: int = 8192
-    """Queued rumors; beyond it the most transmitted ones are dropped."""
+    """Maximum number of queued broadcasts. A full queue drops the most transmitted ones."""
 
     def __post_init__(self) -> None:
         for f in fields(self):
             value = getattr(self, f.name)
-            if not value >= 0:  # NaN is not, either
+            if not value >= 0:  # also rejects NaN
                 raise ConfigError(f"{f.name}: must not be negative, got {value}")
         for name in ("probe_interval_s", "probe_timeout_s", "gossip_interval_s", "tcp_timeout_s"):
             if getattr(self, name) == 0:
@@ -102,16 +112,18 @@ class SwimConfig:
                 f"got {self.probe_timeout_s}"
             )
         if not 512 <= self.udp_buffer_bytes <= 65507:
-            raise ConfigError(f"udp_buffer_bytes: 512 to 65507, got {self.udp_buffer_bytes}")
+            raise ConfigError(
+                f"udp_buffer_bytes: must be 512 to 65507, got {self.udp_buffer_bytes}"
+            )
 
 
 def lan() -> SwimConfig:
-    """Members in one data center; round trips of milliseconds."""
+    """Return the settings for one datacenter, where round trips take milliseconds."""
     return SwimConfig()
 
 
 def wan() -> SwimConfig:
-    """Servers of several data centers; round trips of hundreds of milliseconds."""
+    """Return the settings for a WAN pool, where round trips take hundreds of milliseconds."""
     return replace(
         lan(),
         probe_interval_s=5.0,
@@ -126,7 +138,7 @@ def wan() -> SwimConfig:
 
 
 def local() -> SwimConfig:
-    """All members on one machine."""
+    """Return the settings for a pool whose members all run on one host."""
     return replace(
         lan(),
         probe_timeout_s=0.2,
@@ -145,40 +157,46 @@ class SerfConfig:
     """Serf's settings (gossip protocol, 13.2). Durations in seconds."""
 
     broadcast_timeout_s: float = 5.0
-    """Longest wait for a leave to be handed on."""
+    """Maximum wait for a leave message to be broadcast."""
     leave_propagate_delay_s: float = 1.0
-    """How long a leaver goes on answering afterwards."""
+    """How long a leaving member keeps responding after it has broadcast its leave."""
     reap_interval_s: float = 15.0
     reconnect_interval_s: float = 30.0
     reconnect_timeout_s: float = 24 * 3600.0
-    """A failed member is listed no more after this long; it is still dialled now and then."""
+    """Time after which a failed member is reaped. Occasional reconnect attempts continue."""
     tombstone_timeout_s: float = 24 * 3600.0
-    """A left member is forgotten after this long."""
+    """Time after which a member that left is reaped."""
     lost_peers_max: int = 4096
-    """Peers that are missed and dialled, listed or not; beyond it the longest lost are given up."""
+    """Maximum number of failed peers to reconnect to, including reaped ones.
+
+    The peers that failed earliest are dropped first.
+    """
     recent_intent_timeout_s: float = 300.0
     recent_intents_max: int = 8192
     event_bytes_max: int = 512
-    """A user event we send: name and payload, and all of it encoded; at most 9216."""
+    """Size limit of an outgoing user event, both before and after encoding; at most 9216."""
     coalesce_period_s: float = 0.0
-    """Of events that may be coalesced, tell one per name in this time; 0 tells all (10.10)."""
+    """Deliver one coalescable user event per name in this period; 0 disables coalescing (10.10)."""
     coalesce_quiet_s: float = 1.0
-    """A burst ends when none has come for this long; below `coalesce_period_s`."""
+    """Deliver coalesced events after this long without a new one.
+
+    Keep below `coalesce_period_s`.
+    """
     event_buffer: int = 512
     query_buffer: int = 512
     query_bytes_max: int = 1024
-    """A query we send, encoded."""
+    """Size limit of an encoded outgoing query."""
     response_bytes_max: int = 1024
-    """An answer we send, encoded; with the detour around it too."""
+    """Size limit of an encoded outgoing query response, including any relay header."""
     query_timeout_mult: int = 16
-    """Gossip intervals, times the digits of the size of the pool, that answers are waited for."""
+    """The default query timeout is this factor * gossip interval * ceil(log10(members + 1))."""
     resolve_name_conflicts: bool = True
-    """Ask the others whose our name is when another member claims it (10.9)."""
+    """If another member claims the local name, let the pool vote on which one keeps it (10.9)."""
     queue_depth_max: int = 4096
     coordinates: bool = True
-    """Send our network coordinate with acks and learn the others'."""
+    """Send the local network coordinate in acks, and track the coordinates of other members."""
     delegate_version: int = 5
-    """dcur of our `Vsn`: 5 as `serf agent`, 4 as Consul's agents."""
+    """The dcur field of the local `Vsn`: 5 for `serf agent`, 4 for Consul agents."""
 
     def __post_init__(self) -> None:
         for f in fields(self):
@@ -187,14 +205,14 @@ class SerfConfig:
             if not (value > 0 or (value == 0 and may_be_zero)):
                 raise ConfigError(f"{f.name}: must be positive, got {value}")
         if self.event_bytes_max > EVENT_BYTES_MAX:
-            raise ConfigError(f"event_bytes_max: at most {EVENT_BYTES_MAX}")
+            raise ConfigError(f"event_bytes_max: must be at most {EVENT_BYTES_MAX}")
         if not 2 <= self.delegate_version <= 5:
-            raise ConfigError(f"delegate_version: 2 to 5, got {self.delegate_version}")
+            raise ConfigError(f"delegate_version: must be 2 to 5, got {self.delegate_version}")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class GossipConfig:
-    """All of the above, for one member."""
+    """The pool, SWIM and Serf settings of one member."""
 
     pool: PoolConfig = field(default_factory=PoolConfig)
     swim: SwimConfig = field(default_factory=lan)

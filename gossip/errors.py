@@ -1,12 +1,13 @@
-"""What can go wrong in the gossip library, by whose fault it is.
+"""Exceptions of the gossip library.
 
-`ConfigError` and `StateError` are our caller's, `DecodeError` the remote's; the environment's
-faults stay `OSError`. What is normal in a cluster (a peer that does not answer) is a result.
+`ConfigError` and `StateError` indicate a caller's mistake, and `DecodeError` invalid data from a
+peer. System errors remain `OSError`. Normal cluster conditions, such as an unresponsive peer, are
+reported as results.
 """
 
 
 class GossipError(Exception):
-    """Root of every error this library raises."""
+    """Base class of the gossip library's exceptions."""
 
 
 class ConfigError(GossipError, ValueError):
@@ -14,17 +15,20 @@ class ConfigError(GossipError, ValueError):
 
 
 class StateError(GossipError):
-    """An operation the present state does not allow (joining after leaving). State unchanged."""
+    """The current state does not allow the operation, e.g. a join after leaving.
+
+    Nothing changed.
+    """
 
 
 class TooLargeError(GossipError, ValueError):
-    """A message would exceed what may be sent. Nothing was sent."""
+    """A message exceeds its size limit. Nothing was sent."""
 
 
 class DecodeError(GossipError, ValueError):
-    """Bytes from the network are not what the protocol document allows.
+    """Bytes received from the network violate the gossip protocol.
 
-    `reason` is a short, stable identifier that names the metric which counts the drop.
+    `reason` is a short, stable identifier for the metric that counts the dropped message.
     """
 
     def __init__(self, reason: str, detail: str = "") -> None:

@@ -1,4 +1,4 @@
-"""The library's shared vocabulary: identifiers, addresses, member states."""
+"""Basic types of the gossip library: identifiers, addresses and member states."""
 
 from enum import IntEnum
 from functools import lru_cache
@@ -9,7 +9,7 @@ MemberName = NewType("MemberName", str)
 """A node name as gossiped; bytes that are not UTF-8 are carried as surrogate escapes."""
 
 Incarnation = NewType("Incarnation", int)
-"""A member's own u32 counter, raised only by itself (gossip protocol, 8.3)."""
+"""A member's u32 counter, which only that member increments (gossip protocol, 8.3)."""
 
 SeqNo = NewType("SeqNo", int)
 """Matches acks and nacks to pings (u32, gossip protocol, 5.1)."""
@@ -19,7 +19,7 @@ LamportTime = NewType("LamportTime", int)
 
 
 class Address(NamedTuple):
-    """Where a member listens, on UDP and TCP alike. `host` is a textual IP in canonical form."""
+    """A member's UDP and TCP listen address. `host` is an IP address in canonical text form."""
 
     host: str
     port: int
@@ -29,7 +29,7 @@ class Address(NamedTuple):
 
     @property
     def packed(self) -> bytes:
-        """The IP as the wire has it: 4 bytes for IPv4, 16 for IPv6 (gossip protocol, 5)."""
+        """The IP in wire format: 4 bytes for IPv4, 16 for IPv6 (gossip protocol, 5)."""
         return ip_address(self.host).packed
 
     @classmethod
@@ -44,18 +44,18 @@ class Address(NamedTuple):
 
 @lru_cache(maxsize=16384)
 def address_of(packed: bytes, port: int) -> Address:
-    """What `Address.from_packed` says."""
-    # Remembered, because the same few come in every packet, and the text is slow to make.
+    """Convert a packed IP and a port to an `Address`. See `Address.from_packed`."""
+    # Cached because the same few addresses occur in every packet and formatting them is slow.
     if len(packed) == 4:
         return Address(str(IPv4Address(packed)), port)
     if len(packed) != 16:
-        raise ValueError(f"an address has 4 or 16 bytes, not {len(packed)}")
+        raise ValueError(f"IP address must have 4 or 16 bytes, not {len(packed)}")
     six = IPv6Address(packed)
     return Address(str(six.ipv4_mapped or six), port)
 
 
 class Peer(NamedTuple):
-    """Whom to look for, and where."""
+    """The name and address of a member to reconnect to."""
 
     name: MemberName
     address: Address

@@ -1,4 +1,4 @@
-"""The asyncio driver: real sockets around the sans-IO machines."""
+"""The asyncio driver, which connects the sans-I/O state machines to real sockets."""
 
 from gossip.driver.joins import JoinResult
 from gossip.driver.keys import KeyReport

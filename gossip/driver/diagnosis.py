@@ -1,7 +1,7 @@
-"""Measuring how a member can be reached: by UDP and TCP, how fast, and with how large datagrams.
+"""Tests a member's UDP and TCP reachability, latency and maximum datagram size.
 
-Beside the machine: what is found here is for an operator and has no part in the protocol. The pings
-are ordinary ones, so every member answers them, those of Serf and Consul too.
+The results are for operators and do not affect the protocol. The tests use ordinary pings, so Serf
+and Consul agents also respond to them.
 """
 
 import asyncio
@@ -19,31 +19,32 @@ PINGS: Final = 3
 PING_TIMEOUT_S: Final = 1.0
 TCP_TIMEOUT_S: Final = 3.0
 DATAGRAM_STEPS: Final = (576, 1200)
-"""Sizes that are tried beside the largest that we send: what any path, and what most tunnels let
-through."""
+"""Sizes to test in addition to the configured maximum: one that fits any path, and one that fits
+most tunnels.
+"""
 _FIRST_SEQ_NO: Final = 1 << 31
-"""The machine counts up from 1 and does not get here."""
+"""The state machine's sequence numbers start at 1 and never get this high in practice."""
 
 
 class Diagnosis(Struct, frozen=True):
-    """How one member was reached."""
+    """The result of testing a member's UDP and TCP reachability."""
 
     name: MemberName
     address: Address
     udp_rtt_s: float | None
-    """None: no ping was answered."""
+    """Median round-trip time, or None if no ping was acked."""
     udp_lost: int
-    """Of `PINGS` small pings."""
+    """How many of the `PINGS` small pings were not acked."""
     datagram_bytes: int
-    """The largest datagram that was answered, 0 for none."""
+    """Size of the largest test datagram that was acked, or 0 if none was."""
     tcp_rtt_s: float | None
-    """Dialling, asking and the answer."""
+    """Time to connect, send a ping and receive the ack, or None on failure."""
     tcp_error: str
-    """Why TCP did not work, empty where it did."""
+    """Why the TCP ping failed, or empty on success."""
 
 
 class ReachabilityTester:
-    """Pings members for a diagnosis. `take_ack` is shown every ack, and says which are its own."""
+    """Sends diagnostic pings to members. Pass every incoming ack to `consume_ack`."""
 
     def __init__(
         self,
@@ -63,7 +64,7 @@ class ReachabilityTester:
         self._last = 0
 
     def take_ack(self, ack: Ack) -> bool:
-        """Whether this ack answers a ping of ours; late ones do as well, and are ignored."""
+        """Return True if the ack belongs to a diagnostic ping, even one that has timed out."""
         if ack.seq_no < _FIRST_SEQ_NO:
             return False
         waiting = self._waiting.pop(ack.seq_no, None)
@@ -72,7 +73,7 @@ class ReachabilityTester:
         return True
 
     async def diagnose(self, name: MemberName, to: Address) -> Diagnosis:
-        """Try everything with one member; takes a few seconds where nothing answers."""
+        """Run all reachability tests on a member. Takes a few seconds if it is unresponsive."""
         sizes = sorted({*DATAGRAM_STEPS, self._datagram_bytes_max})
         (rtts, tcp), answered = await asyncio.gather(
             self._reach(name, to),
@@ -94,17 +95,17 @@ class ReachabilityTester:
     async def _reach(
         self, name: MemberName, to: Address
     ) -> tuple[list[float | None], tuple[float | None, str]]:
-        # One after the other, so that each measures the way and not the others' company.
+        # Ping sequentially so that the pings do not delay each other.
         rtts = [await self._ping(name, to) for _ in range(PINGS)]
         return rtts, await self._dial(name, to)
 
     async def _ping(
         self, name: MemberName, to: Address, *, datagram_bytes: int = 0
     ) -> float | None:
-        """The round trip of one ping, in a datagram of at least that size; None without answer."""
+        """Return the round-trip time of a ping padded to `datagram_bytes`, or None on timeout."""
         ping = self._new_ping(name)
         body = encode_message(ping)
-        # What follows a body is ignored by everybody.
+        # All implementations ignore bytes after the message body.
         body = body.ljust(self._codec.room_bytes(datagram_bytes), b"\0")
         answered: asyncio.Future[float] = self._loop.create_future()
         self._waiting[ping.seq_no] = answered
@@ -127,7 +128,7 @@ class ReachabilityTester:
         except StreamFailedError as error:
             return None, str(error)
         if not isinstance(reply, Ack):
-            return None, "the answer is not an ack"
+            return None, "the reply is not an ack"
         return self._loop.time() - begun_at, ""
 
     def _new_ping(self, name: MemberName) -> Ping:

@@ -1,20 +1,20 @@
-"""Counting everything, and telling about drops without letting a flood write the log."""
+"""Counts dropped messages and logs them at a limited rate."""
 
 import logging
 from collections import Counter
 from typing import Final
 
 LOG_INTERVAL_S: Final = 10.0
-"""At most one line about drops in this time, whatever arrives."""
+"""Minimum interval between log lines about dropped messages."""
 _DETAIL_CHARACTERS_MAX: Final = 120
 
 logger = logging.getLogger("gossip")
 
 
 class DropLog:
-    """Counts drops by reason and sums them up in a line now and then.
+    """Counts dropped messages by reason and periodically logs a summary.
 
-    The reasons are a fixed set, so the counters do not grow with what strangers send.
+    The set of reasons is fixed, so untrusted input cannot add counters without bound.
     """
 
     def __init__(self, counters: Counter[str]) -> None:
@@ -23,7 +23,7 @@ class DropLog:
         self._line_due_at = 0.0
 
     def record(self, reason: str, *, now: float, source: object, detail: str = "") -> None:
-        """Count one drop; the line that may come of it describes this one as an example."""
+        """Count a dropped message. If a log line is due, include this one as the example."""
         self._counters[f"dropped.{reason}"] += 1
         self._since_line[reason] += 1
         if now < self._line_due_at:
@@ -31,6 +31,8 @@ class DropLog:
         self._line_due_at = now + LOG_INTERVAL_S
         counts = ", ".join(f"{name}: {count}" for name, count in self._since_line.items())
         self._since_line.clear()
-        # ascii(): names and texts are a stranger's bytes, not to be printed as they are.
+        # The detail may contain untrusted bytes, so escape it with ascii().
         example = ascii(detail[:_DETAIL_CHARACTERS_MAX]) if detail else "no detail"
-        logger.warning("dropped: %s (the last from %s, %s)", counts, source, example)
+        logger.warning(
+            "dropped gossip messages: %s (the last from %s, %s)", counts, source, example
+        )

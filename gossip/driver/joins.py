@@ -1,4 +1,4 @@
-"""Joining: from the targets an operator gives to the outcome of each exchange (8.7)."""
+"""Resolves join targets and collects the result of each push/pull (8.7)."""
 
 import asyncio
 import socket
@@ -14,28 +14,28 @@ from gossip.swim.effects import PushPullFinished
 from gossip.types import Address
 
 STAGGER_S: Final = 0.5
-"""An address is dialled when the one before it is done, or has been silent for this long."""
+"""Maximum wait for one join attempt before the next one starts in parallel."""
 ERROR_CHARACTERS_MAX: Final = 512
 T = TypeVar("T")
 _ABORTED: Final = "this member was closed"
 
 Failure = tuple[str, str]
-"""The IP that was dialled, or the target if it gave none, and why."""
+"""The IP address (or the target, if it did not resolve) and the error message."""
 
 
 @dataclass(frozen=True, slots=True)
 class JoinResult:
-    """What came of one `join`."""
+    """The result of `Gossip.join`."""
 
     contacted: int
-    """Addresses whose member exchanged its state with us."""
+    """Number of addresses with which the push/pull succeeded."""
     errors: tuple[Failure, ...]
 
 
 class Joins:
-    """The joins under way. `open_stream` has the machine ask for one exchange, and gives its id.
+    """Runs joins. `open_stream` starts one push/pull and returns its stream ID.
 
-    Invariant: `_pending` has exactly the exchanges that somebody waits for.
+    Invariant: `_pending` holds exactly the push/pulls that a caller is waiting for.
     """
 
     def __init__(
@@ -54,32 +54,32 @@ class Joins:
         self._is_aborted = False
 
     async def join(self, targets: Sequence[str], *, replay: bool) -> JoinResult:
-        """Exchange state with every address of every target.
+        """Run a push/pull with every address of every target.
 
-        In order, because what one member told is passed on to the next; members that were joined
-        at the same moment would learn of each other only by rumors or the next periodic exchange.
+        Addresses are contacted in order, so that each receives the state learned from earlier ones.
+        If contacted concurrently, they would learn of each other only by gossip or a later sync.
 
         Raises:
-            StateError: As `open_stream` does.
+            StateError: Raised by `open_stream`.
         """
         results = await _staggered([self._join_target(target, replay=replay) for target in targets])
         errors = tuple(failure for _, failures in results for failure in failures)
         return JoinResult(sum(contacted for contacted, _ in results), errors)
 
     def note_failure(self, stream_id: int, text: str) -> None:
-        """Remember how to describe a failure to an operator; the machine only reports a code."""
+        """Store a join's readable error message, since the state machine reports only a code."""
         if stream_id in self._pending:
             self._details[stream_id] = text
 
     def finish(self, outcome: PushPullFinished) -> None:
-        """The machine is done with an exchange, perhaps one of ours."""
+        """Complete the join attempt that is waiting for this push/pull, if any."""
         detail = self._details.pop(outcome.stream_id, outcome.error)
         waiting = self._pending.get(outcome.stream_id)
         if waiting is not None and not waiting.done():
             waiting.set_result(None if detail is None else _printable(detail))
 
     def abort(self) -> None:
-        """No exchange will be begun or finished any more."""
+        """Fail all pending and future join attempts."""
         self._is_aborted = True
         for waiting in self._pending.values():
             if not waiting.done():
@@ -102,7 +102,7 @@ class Joins:
         return len(addresses) - len(failures), failures
 
     async def _join_address(self, to: Address, *, replay: bool) -> str | None:
-        """Exchange state with one address; None, or why that failed."""
+        """Run a push/pull with one address. Return the error message, or None on success."""
         if self._is_aborted:
             return _ABORTED
         stream_id = self._open_stream(to, replay)
@@ -115,12 +115,12 @@ class Joins:
 
 
 def _printable(text: str) -> str:
-    """An error's text, parts of which may be a stranger's, fit for logs and terminals."""
+    """Truncate an untrusted error message and replace its unprintable characters."""
     return "".join(c if c.isprintable() else "?" for c in text[:ERROR_CHARACTERS_MAX])
 
 
 async def _staggered(works: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
-    """Run works one after the other, except that a slow one does not hold up the next."""
+    """Run coroutines in order, starting the next early if one takes over `STAGGER_S`."""
     tasks: list[asyncio.Task[T]] = []
     try:
         for work in works:
@@ -134,18 +134,18 @@ async def _staggered(works: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
             work.close()
 
 
-# Whom to join: `host`, `host:port`, `[v6]:port`, each perhaps with `name/` in front (8.7).
+# A join target is `host`, `host:port` or `[v6]:port`, with an optional `name/` prefix (8.7).
 
 
 class TargetError(ValueError):
-    """A target cannot be read or looked up; the text is for an operator."""
+    """A join target cannot be parsed or resolved. The message is meant for operators."""
 
 
 def split_target(target: str, *, default_port: int) -> tuple[str, int]:
-    """Take a target apart into host and port. A node name in front only matters to proxies.
+    """Split a join target into host and port, ignoring any `name/` prefix.
 
     Raises:
-        TargetError: The port is no number from 1 to 65535, or there is no host.
+        TargetError: The host is missing, or the port is not a number from 1 to 65535.
     """
     rest = target.rpartition("/")[2].strip()
     if rest.startswith("["):
@@ -167,10 +167,10 @@ def split_target(target: str, *, default_port: int) -> tuple[str, int]:
 async def resolve_target(
     target: str, *, default_port: int, family: AddressFamily, timeout_s: float
 ) -> list[Address]:
-    """Every address that a target stands for, in the resolver's order.
+    """Resolve a join target to its addresses, in the resolver's order.
 
     Raises:
-        TargetError: It cannot be read, is unknown, or has no address that we can send to.
+        TargetError: The target is invalid, does not resolve, or has no address in `family`.
     """
     host, port = split_target(target, default_port=default_port)
     try:
@@ -194,17 +194,17 @@ async def resolve_target(
 
 
 def _look_up(host: str, port: int) -> asyncio.Future[list[Any]]:
-    """Ask the system's resolver; the result or what it raised.
+    """Return a future for the result of `getaddrinfo`, which runs in a daemon thread.
 
-    A thread of its own, because nothing ends a resolver that waits: in the loop's pool it would
-    keep others from working and the process from ending.
+    A blocked lookup cannot be canceled. In the event loop's executor it would hold up other work
+    and prevent the process from exiting.
     """
     loop = asyncio.get_running_loop()
     found: asyncio.Future[list[Any]] = loop.create_future()
 
     def tell(result: list[Any] | OSError | UnicodeError) -> None:
         if found.done():
-            return  # nobody waits any more
+            return  # the caller timed out or was canceled
         if isinstance(result, list):
             found.set_result(result)
         else:
@@ -216,7 +216,7 @@ def _look_up(host: str, port: int) -> asyncio.Future[list[Any]]:
             result = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError) as error:
             result = error
-        with suppress(RuntimeError):  # the loop was closed meanwhile
+        with suppress(RuntimeError):  # the loop was closed in the meantime
             loop.call_soon_threadsafe(tell, result)
 
     threading.Thread(target=work, name="resolver", daemon=True).start()

@@ -1,4 +1,4 @@
-"""Key management: asking the whole pool, and doing what the pool asks of us (10.13)."""
+"""Sends keyring operations to the pool, and performs those received from it (10.13)."""
 
 import asyncio
 from collections import Counter
@@ -17,7 +17,7 @@ from gossip.wire.messages import KeyResponse
 from gossip.wire.serf import decode_serf_untrusted
 
 SaveKeys = Callable[[Sequence[bytes]], Awaitable[None]]
-"""Makes a changed keyring durable, the primary key first; raises OSError if that fails."""
+"""Persists a changed keyring, primary key first. Raises `OSError` on failure."""
 
 AskAboutKeys = Callable[[KeyOperation, bytes, QueryOptions], tuple[QueryCall, set[MemberName]]]
 """Starts a key query; returns it and the members that are expected to answer."""
@@ -27,39 +27,39 @@ KEY_MISSING: Final = "the key is not in the keyring"
 
 @dataclass(slots=True)
 class KeyReport:
-    """What came of a key operation, member by member."""
+    """The per-member results of a keyring operation."""
 
     members: int
-    """How many were asked: those present."""
+    """Number of alive or leaving members when the query was sent."""
     answers: int = 0
     failures: dict[MemberName, str] = field(default_factory=dict)
-    """Who could not do it, and why."""
+    """The error message of each member on which the operation failed."""
     notes: dict[MemberName, str] = field(default_factory=dict)
-    """What those said that could, if anything."""
+    """Messages from members on which the operation succeeded, such as a truncation notice."""
     keys_of: dict[MemberName, tuple[str, ...]] = field(default_factory=dict)
-    """On a list: the keys of each member, in base64."""
+    """For a list operation: each member's keys, in base64."""
     primary_keys: dict[str, int] = field(default_factory=dict)
-    """On a list: how many members encrypt with each key."""
+    """For a list operation: how many members use each key as their primary key."""
     unanswered: tuple[MemberName, ...] = ()
     """The members that did not answer in time, sorted by name."""
 
     @property
     def keys(self) -> dict[str, int]:
-        """On a list: how many members have each key."""
+        """For a list operation: how many members have each key installed."""
         return Counter(key for keys in self.keys_of.values() for key in keys)
 
     @property
     def silent(self) -> int:
-        """How many did not answer in time."""
+        """The number of members that did not respond in time."""
         return max(0, self.members - self.answers)
 
     @property
     def is_complete(self) -> bool:
-        """Whether every member did it."""
+        """Whether the operation succeeded on every member."""
         return not self.failures and self.answers >= self.members
 
     def lacking(self, key: bytes) -> list[MemberName]:
-        """On a list: who does not have `key`, as far as its list was complete."""
+        """Return the members whose key list is complete and does not contain `key`."""
         text = key_text(key)
         return [
             member
@@ -68,15 +68,15 @@ class KeyReport:
         ]
 
     def take_untrusted(self, member: MemberName, payload: bytes) -> None:
-        """Count one member's answer."""
+        """Add one member's encoded response to the report."""
         self.answers += 1
         try:
             response = decode_serf_untrusted(payload)
         except DecodeError as error:
-            self.failures[member] = f"the answer is not readable: {error}"
+            self.failures[member] = f"cannot decode the response: {error}"
             return
         if not isinstance(response, KeyResponse):
-            self.failures[member] = "the answer is none to a key query"
+            self.failures[member] = "the response is not a key response"
             return
         if not response.result:
             self.failures[member] = response.message
@@ -90,17 +90,17 @@ class KeyReport:
 
 
 class KeyManager:
-    """Has every member change its keyring, and does to ours what a member asks.
-
-    `ask` sends a key query, and gives with it how many members it goes to.
-    """
+    """Runs pool-wide keyring operations, and applies incoming ones to the local keyring."""
 
     def __init__(self, keyring: Keyring | None, save: SaveKeys | None, ask: AskAboutKeys) -> None:
         self._keyring, self._save, self._ask = keyring, save, ask
         self._lock = asyncio.Lock()
 
     async def change(self, operation: KeyOperation, key: bytes, relay_factor: int) -> KeyReport:
-        """Have every member do it; returns when all have answered, or the query's time is over."""
+        """Run a keyring operation on all members, until all respond or the query times out.
+
+        `USE` is not sent if a member reports that it does not have the key.
+        """
         options = QueryOptions(relay_factor=relay_factor)
         if operation is KeyOperation.USE:
             listed = await self._collect(KeyOperation.LIST, b"", options)
@@ -110,8 +110,8 @@ class KeyManager:
         return await self._collect(operation, key, options)
 
     async def carry_out(self, operation: KeyOperation, key: bytes) -> KeyResponse:
-        """Carry out an operation on our keyring; success means that it is durable."""
-        # One at a time: a failed save goes back to the keys from before it.
+        """Apply an operation to the local keyring and save it. Roll back if saving fails."""
+        # Serialize operations, because a failed save restores the previous keys.
         async with self._lock:
             keyring = self._keyring
             before = () if keyring is None else keyring.keys

@@ -1,10 +1,10 @@
-"""How late the event loop runs what is due: the measure of our own process's health.
+"""Measures event loop lag, which indicates the health of the local process.
 
-Callbacks that block, a busy machine and a stopped process all look alike from here, and to the
-other members: as a member that is slow.
+Blocking callbacks, an overloaded host and a paused process all cause lag, and all make this member
+look slow to its peers.
 
-A `WatchedEventLoop` sees every turn of its own, without ever waking up for it. On another loop a
-timer looks five times a second.
+A `WatchedEventLoop` measures every iteration without extra wakeups. On any other loop, a timer
+samples the lag five times per second.
 """
 
 import asyncio
@@ -16,27 +16,27 @@ from typing import Final, Protocol
 OnLate = Callable[[float], None]
 
 TICK_S: Final = 0.2
-"""How often a loop is looked at that does not watch itself; a stall is measured to within this."""
+"""Sampling interval on loops other than `WatchedEventLoop`, and so the measurement precision."""
 
 LATE_S_MIN: Final = 0.005
-"""Lateness below this is no stall, but the turn of somebody else."""
+"""Shorter delays are normal scheduling and are not reported."""
 
 WINDOW_S: Final = 30.0
-"""The worst delay is that of the last one or two windows."""
+"""`LoopMonitor.worst_s` covers the current and the previous window of this length."""
 
 
 class StallSource(Protocol):
-    """What tells of delays of `LATE_S_MIN` and more."""
+    """Reports event loop delays of at least `LATE_S_MIN` to listeners."""
 
     def listen(self, on_late: OnLate) -> None: ...
     def forget(self, on_late: OnLate, /) -> None: ...
 
 
 class WatchedSelector(DefaultSelector):
-    """Waits for the loop, and measures what happens between its waits and how late they end.
+    """A selector that measures the time between its waits, and how late each wait ends.
 
-    A turn of the loop that took long has kept everybody else waiting; a wait that ended later than
-    was asked means that the process did not run.
+    A long gap between waits means that callbacks blocked the loop. A wait that overruns its timeout
+    means that the process was not running.
     """
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
@@ -50,21 +50,21 @@ class WatchedSelector(DefaultSelector):
         self._listeners.append(on_late)
 
     def forget(self, on_late: OnLate) -> None:
-        """Call `on_late` no more."""
+        """Stop calling `on_late`."""
         self._listeners.remove(on_late)
 
     def select(self, timeout: float | None = None) -> list[tuple[SelectorKey, int]]:
-        """Wait as any selector does."""
+        """Wait for I/O events, and report any delay to the listeners."""
         began_at = self._clock()
         if began_at - self._returned_at >= LATE_S_MIN and self._listeners:
             self._tell(began_at - self._returned_at)
-            # The loop had decided how long to wait before the listeners gave it something to do.
+            # The loop computed this timeout before the listeners scheduled their callbacks.
             timeout = 0.0
         ready = super().select(timeout)
         self._returned_at = ended_at = self._clock()
         if timeout is not None and ended_at - began_at - max(0.0, timeout) >= LATE_S_MIN:
-            # Python does not look again after an interruption that outlasts the wait. Without this
-            # a process that was stopped would take what has arrived meanwhile for a timeout.
+            # Python does not poll again after an interruption that outlasts the timeout. Poll now,
+            # or a resumed process would run its timeouts before reading the data that has arrived.
             ready = ready or super().select(0.0)
             self._tell(ended_at - began_at - max(0.0, timeout))
         return ready
@@ -75,7 +75,7 @@ class WatchedSelector(DefaultSelector):
 
 
 class WatchedEventLoop(asyncio.SelectorEventLoop):
-    """asyncio's loop, with a selector that measures it."""
+    """An asyncio event loop that measures its own lag, for use by `LoopMonitor`."""
 
     def __init__(self) -> None:
         self.watched = WatchedSelector()
@@ -83,7 +83,7 @@ class WatchedEventLoop(asyncio.SelectorEventLoop):
 
 
 class Ticks:
-    """Looks at any other loop, for one listener, by a timer that should be punctual."""
+    """Samples the lag of an ordinary event loop with a periodic timer, for one listener."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -102,7 +102,7 @@ class Ticks:
 
 
 class LoopMonitor:
-    """Watches the running loop until it is closed; `on_late` gets each delay in seconds."""
+    """Monitors the running event loop, calling `on_late` with each delay in seconds."""
 
     def __init__(self, on_late: OnLate) -> None:
         self._on_late = on_late
@@ -116,18 +116,18 @@ class LoopMonitor:
 
     @property
     def worst_s(self) -> float:
-        """The worst delay of late."""
+        """The longest event loop delay in the last 30 to 60 seconds."""
         self._turn_window()
         return max(self._worst_s, self._worst_before_s)
 
     def close(self) -> None:
-        """Stop watching."""
+        """Stop monitoring the event loop."""
         self._source.forget(self._note)
 
     def _note(self, late_s: float) -> None:
         self._turn_window()
         self._worst_s = max(self._worst_s, late_s)
-        # Not from within the selector: what it raises is the loop's to report.
+        # Defer the callback, so that the loop rather than the selector handles its exceptions.
         self._loop.call_soon(self._on_late, late_s)
 
     def _turn_window(self) -> None:

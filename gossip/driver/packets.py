@@ -1,4 +1,4 @@
-"""The UDP socket: datagrams in bounded batches, and out without ever waiting."""
+"""The UDP socket: reads datagrams in bounded batches and sends them without blocking."""
 
 import asyncio
 import socket
@@ -17,18 +17,18 @@ from gossip.wire.messages import PacketMessage
 
 BATCH_DATAGRAMS_MAX: Final = 64
 BATCH_S_MAX: Final = 0.005
-"""A batch ends after this long: datagrams can be made costly to decode."""
+"""Time limit per batch, because crafted datagrams can be expensive to decode."""
 
 _NOTHING: Final = bytes(4)
-"""What the system says of the size of the next datagram when there is none."""
+"""The result of `FIONREAD` when no datagram is queued."""
 
 
 class PacketSocket:
-    """Reads and writes the pool's datagrams until it is closed.
+    """Sends and receives gossip datagrams until it is closed.
 
-    `receive` gets each message, `refused` each address that a datagram of ours found nobody at, and
-    `finish_batch` is called after each batch. A full batch leaves the
-    rest to the loop's next turn, so a flood cannot keep timers and streams from running.
+    `receive` is called for each message, `refused` for each ICMP port unreachable error, and
+    `finish_batch` after each batch. Datagrams beyond a full batch wait for the next loop iteration,
+    so a flood cannot starve timers and streams.
     """
 
     def __init__(
@@ -47,14 +47,14 @@ class PacketSocket:
         self._receive, self._refused, self._finish_batch = receive, refused, finish_batch
         self._counters, self._drops = counters, drops
         self.seals = Seals()
-        """How each source's packets were sealed."""
+        """The encryption key last used by each source address."""
         self._buffer = memoryview(bytearray(DATAGRAM_BYTES_MAX))
         self._loop = asyncio.get_running_loop()
         self._is_open = True
         self._loop.add_reader(sock, self._read_batch)
 
     def send(self, to: Address, parts: Sequence[bytes], *, crc: bool) -> None:
-        """Send one datagram. What the system refuses is lost, as datagrams may be, and counted."""
+        """Send one datagram. Send errors are counted, not raised."""
         if not self._is_open:
             return
         if not self._family.reaches(to.host) or not to.port:
@@ -65,7 +65,7 @@ class PacketSocket:
             try:
                 self._sock.sendto(datagram, self._family.to_sockaddr(to))
             except ConnectionRefusedError:
-                # That was an earlier datagram's answer; this one has not been sent yet.
+                # The error belongs to an earlier datagram; this one has not been sent yet.
                 self._sock.sendto(datagram, self._family.to_sockaddr(to))
         except BlockingIOError:
             self._counters["send_errors.full"] += 1
@@ -76,7 +76,7 @@ class PacketSocket:
             self._counters["bytes_out"] += len(datagram)
 
     def close(self) -> None:
-        """Stop reading and give the port back."""
+        """Stop reading and close the socket."""
         if self._is_open:
             self._is_open = False
             self._loop.remove_reader(self._sock)
@@ -84,7 +84,7 @@ class PacketSocket:
 
     def _read_batch(self) -> None:
         batch_ends_at = self._loop.time() + BATCH_S_MAX
-        # The loop wakes us for reports of refused datagrams too; then there may be nothing to read.
+        # The loop also wakes us for ICMP errors, in which case there may be nothing to read.
         has_reports = True
         for number in range(BATCH_DATAGRAMS_MAX):
             try:
@@ -92,7 +92,7 @@ class PacketSocket:
             except BlockingIOError:
                 break
             except OSError:
-                # An earlier send's error, reported here; the socket goes on working.
+                # An error from an earlier send is reported here. The socket still works.
                 self._counters["receive_errors"] += 1
                 has_reports = True
                 continue
@@ -100,9 +100,9 @@ class PacketSocket:
             self._take_datagram(bytes(self._buffer[:size]), self._family.from_sockaddr(sockaddr))
             if not self._is_open:
                 return
-            # Mostly there is one. Asking costs less than the exception that would say so; in a
-            # flood it is asked once a batch. An empty datagram, which looks like none, is read in
-            # the loop's next turn.
+            # Usually only one datagram is queued, and FIONREAD is cheaper than a BlockingIOError.
+            # It is checked once per batch. An empty datagram looks like none, and is read in the
+            # next loop iteration.
             if not number and ioctl(self._sock, termios.FIONREAD, _NOTHING) == _NOTHING:
                 break
             if self._loop.time() > batch_ends_at:
@@ -117,7 +117,7 @@ class PacketSocket:
             try:
                 address = next_refusal(self._sock, self._family)
             except OSError:
-                break  # no more, or not on this system
+                break  # the error queue is empty or unsupported
             if address is not None:
                 self._counters["packets_refused"] += 1
                 refused[address] = None
@@ -139,22 +139,24 @@ class PacketSocket:
                 self._drops.record(drop.reason, now=now, source=source, detail=str(drop))
 
 
-# Which members encrypt, and with which key: seen from the packets that they send.
-#
-# It shows how far a pool is on its way from plain text to encryption, or from one key to another.
+# Tracking the key that each member uses shows the progress of enabling encryption or of a key
+# rotation.
 
 ADDRESSES_MAX: Final = 65536
-"""Source addresses remembered; anybody can make one up, so the longest unchanged is forgotten."""
+"""Maximum source addresses tracked, as they can be spoofed.
+
+The least recently changed is evicted.
+"""
 
 
 class Seals:
-    """The last seal seen of each source address: the key that opened it, or None for plain text."""
+    """The key that decrypted the last packet from each address, or None for plaintext."""
 
     def __init__(self) -> None:
         self._last: OrderedDict[Address, bytes | None] = OrderedDict()
 
     def note(self, source: Address, key: bytes | None) -> None:
-        """Note that a good packet came from an address."""
+        """Record the key of a valid packet from `source`."""
         if self._last.get(source, b"") == key:
             return
         self._last[source] = key
@@ -163,5 +165,5 @@ class Seals:
             self._last.popitem(last=False)
 
     def key(self, source: Address) -> bytes | None:
-        """The key of its last packet, None for plain text or silence."""
+        """Return the key of the last packet from `source`, or None if plaintext or unknown."""
         return self._last.get(source)

@@ -1,4 +1,4 @@
-"""Direct user messages: by datagram where one holds them, else by stream in the background."""
+"""Sends direct user messages by UDP if they fit in a datagram, and otherwise by TCP."""
 
 import asyncio
 from collections import Counter
@@ -15,11 +15,11 @@ from gossip.wire.messages import UserMessage
 IN_FLIGHT_MAX: Final = 64
 BYTES_IN_FLIGHT_MAX: Final = 32 * MIB
 FIRST_BYTE_MIN: Final = 0x80
-"""Below it a user message is one of Serf's own."""
+"""User messages with a lower first byte are reserved for Serf."""
 
 
 class PayloadSender:
-    """Sends payloads without waiting for them; beyond the bounds in flight they are dropped."""
+    """Sends direct messages in the background, dropping them if too many are in flight."""
 
     def __init__(
         self,
@@ -32,7 +32,7 @@ class PayloadSender:
         drops: DropLog,
         tasks: set[asyncio.Task[None]],
     ) -> None:
-        """A datagram has `datagram_room_bytes` for the message around a payload."""
+        """`datagram_room_bytes` is the space in a datagram for a payload and its type byte."""
         self._packets, self._streams, self._timeout_s = packets, streams, timeout_s
         self._datagram_room_bytes = datagram_room_bytes
         self._counters, self._drops, self._tasks = counters, drops, tasks
@@ -41,17 +41,19 @@ class PayloadSender:
         self._bytes_in_flight = 0
 
     def send(self, to: Address, payload: bytes) -> None:
-        """Send one payload.
+        """Send one payload by UDP or TCP, without waiting for delivery.
 
         Raises:
-            ValueError: The first byte is one of Serf's types, or it is longer than 20 MiB.
+            ValueError: The payload is empty, starts with a byte below 0x80, or exceeds 20 MiB.
         """
         if not payload or payload[0] < FIRST_BYTE_MIN:
             raise ValueError(f"payload: the first byte must be {FIRST_BYTE_MIN:#x} or above")
         if len(payload) > USER_MESSAGE_BYTES_MAX:
-            raise ValueError(f"payload: at most {USER_MESSAGE_BYTES_MAX} bytes, got {len(payload)}")
+            raise ValueError(
+                f"payload: must be at most {USER_MESSAGE_BYTES_MAX} bytes, got {len(payload)}"
+            )
         message = UserMessage(payload)
-        if len(payload) < self._datagram_room_bytes:  # its type byte has to go in as well
+        if len(payload) < self._datagram_room_bytes:  # leave space for the type byte
             self._packets.send(to, (encode_message(message),), crc=False)
         elif (
             self._in_flight >= IN_FLIGHT_MAX

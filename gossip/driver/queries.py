@@ -1,4 +1,4 @@
-"""Queries as an application sees them: ask, then take the answers as they come."""
+"""The application's interface to a running query and its responses."""
 
 import asyncio
 from collections import deque
@@ -11,22 +11,22 @@ from gossip.types import MemberName
 
 @dataclass(frozen=True, slots=True)
 class QueryAnswer:
-    """What one member answered."""
+    """One member's response to a query."""
 
     member: MemberName
     payload: bytes
 
 
 class QueryCall:
-    """A query under way: an asynchronous iterator over its answers, which ends when its time does.
+    """A running query: an async iterator over its responses, which ends at the query timeout.
 
-    Answers wait here until they are taken, one for each member at most.
+    Responses are buffered until they are consumed, at most one per member.
     """
 
     def __init__(self, query: QueryId, *, end: Callable[[QueryId], None]) -> None:
         self.id = query
         self.acked: list[MemberName] = []
-        """Who has confirmed the query, if that was asked for."""
+        """The members that acknowledged the query, if `wants_acks` was set."""
         self._end = end
         self._answers: deque[QueryAnswer] = deque()
         self._is_over = False
@@ -44,7 +44,7 @@ class QueryCall:
         return self._answers.popleft()
 
     async def finished(self) -> list[QueryAnswer]:
-        """Wait for the end, and give the answers that were not taken."""
+        """Wait for the query to finish, and return the responses not yet consumed."""
         while not self._is_over:
             self._news.clear()
             await self._news.wait()
@@ -52,12 +52,12 @@ class QueryCall:
         return answers
 
     def close(self) -> None:
-        """Wait for no more answers; those that have come can be taken still."""
+        """Stop waiting for responses. Those already received can still be consumed."""
         if not self._is_over:
             self._end(self.id)
 
     def take(self, event: QueryAcked | QueryAnswered | QueryFinished) -> None:
-        """Note what the machine tells of this query."""
+        """Record an ack, a response or the end of this query. Called by the driver."""
         match event:
             case QueryAcked():
                 self.acked.append(event.member)
@@ -69,19 +69,19 @@ class QueryCall:
 
 
 class QueryCalls:
-    """The calls under way."""
+    """The running outgoing queries, by ID."""
 
     def __init__(self, *, end: Callable[[QueryId], None]) -> None:
         self._end = end
         self._calls: dict[QueryId, QueryCall] = {}
 
     def add(self, query: QueryId) -> QueryCall:
-        """Begin a call for a query that was just sent."""
+        """Create and register the `QueryCall` for a query that was just sent."""
         call = self._calls[query] = QueryCall(query, end=self._end)
         return call
 
     def take(self, event: QueryAcked | QueryAnswered | QueryFinished) -> None:
-        """Pass an event of the machine on to its call."""
+        """Pass a query event to its `QueryCall`, if the query is still running."""
         call = self._calls.get(event.query)
         if call is None:
             return
@@ -90,6 +90,6 @@ class QueryCalls:
         call.take(event)
 
     def close(self) -> None:
-        """End all calls."""
+        """Finish all running queries."""
         for query in [*self._calls]:
             self.take(QueryFinished(query))

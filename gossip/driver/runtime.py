@@ -1,7 +1,7 @@
-"""One member of a pool on real sockets: the asyncio shell around `gossip.serf.Serf`.
+"""`Gossip`, the asyncio driver that runs `gossip.serf.Serf` on real sockets.
 
-After every input it does what the machine asks for, tells the user what has become known, and
-keeps one timer at or before the machine's next deadline. It decides nothing about the protocol.
+After each input, it performs the requested I/O, delivers events to the application, and keeps one
+timer at or before the next deadline. It makes no protocol decisions.
 """
 
 import asyncio
@@ -78,15 +78,15 @@ Admit = Callable[[Sequence[Member]], str | None]
 EventHandler = Callable[[Event], None]
 
 EARLY_S_MAX: Final = 0.1
-"""The timer may be so much before the machine's next deadline."""
+"""How far before the next deadline the timer may fire without being rescheduled."""
 
 _PRESENT: Final = (MemberStatus.ALIVE, MemberStatus.LEAVING)
 
 
 class Gossip:
-    """One member of a pool, alive from `create` to `close`.
+    """A member of a gossip pool, running from `create` until `close`.
 
-    Not thread-safe: everything is called, and calls back, on the event loop that created it.
+    Not thread-safe: all calls and callbacks happen on the event loop that created it.
     """
 
     def __init__(
@@ -103,9 +103,9 @@ class Gossip:
         save_keys: SaveKeys | None,
         compress: bool = False,
     ) -> None:
-        """Take over a machine that is not started and its sockets; use `create`."""
+        """Wrap an unstarted state machine and its sockets. Applications use `create`."""
         self.address: Final = address
-        """Where we listen, with the port that was found if none was asked for."""
+        """The bind address, with the actual port if port 0 was requested."""
         self._machine, self._on_event = machine, on_event
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -184,33 +184,32 @@ class Gossip:
         compress: bool = False,
         identity_tag: str = "",
     ) -> "Gossip":
-        """Listen and become a member, of a pool of one until `join`.
+        """Bind the sockets and start as the only member of a pool. Call `join` to add peers.
 
         Args:
-            config: Settings of the pool and of this member.
-            name: Our name, unique in the pool.
-            bind: Where to listen, by UDP and TCP; port 0 is any free one.
-            tags: What we are, at most 512 bytes encoded.
-            incarnation: The first to use; above any used before under this name.
-            on_event: Called with every event, in order, from within other calls and from the
-                loop. It may call back and must not block; what it raises is logged.
-            advertise: Where the others reach us, if not at `bind`; port 0 is the one listened on.
-            keyring: The pool's keys, shared with the caller; None is a pool without encryption.
-            rng: Chooses partners and phases; seeded by the system if None.
-            known_peers: Members of an earlier run that did not leave; they are looked for until
-                they are found.
-            admit: Given members that want to be known here, the reason to refuse them, or None.
-            clocks: The `clocks` of an earlier life under this name; nothing from before them is
-                told again.
-            save_keys: Called with a changed keyring before anybody is told that it changed.
-            identity_tag: Which of the tags no two hosts share: who returns from another address
-                with a dead member's name and the same such tag is taken back at once.
-            compress: Ignored. Packets are never compressed when sent, and are read either way; the
-                argument is there for programs that have always passed it.
+            config: The pool, SWIM and Serf settings.
+            name: The member's name, unique in the pool.
+            bind: The UDP and TCP listen address. Port 0 selects a free port.
+            tags: The member's tags, at most 512 bytes encoded.
+            incarnation: The initial incarnation, higher than any used before with this name.
+            on_event: Called with every event in order, from the loop or from within other methods.
+                It may call this object and must not block. Its exceptions are logged.
+            advertise: The address that peers use, if not `bind`. Port 0 means the bound port.
+            keyring: The pool's keys, shared with the caller. None disables encryption.
+            rng: The source of protocol randomness. If None, it is seeded by the system.
+            known_peers: The result of `peers` before a restart. Each is retried until found.
+            admit: Returns the reason to reject the given members, or None to accept them.
+            clocks: The value of `clocks` before a restart. Events and queries up to those times are
+                not delivered again.
+            save_keys: Called to persist a changed keyring before the change is acknowledged.
+            identity_tag: Name of a tag whose value is unique to each host. A dead member that
+                returns from a different address with the same value is accepted immediately.
+            compress: Ignored, and accepted for compatibility. Outgoing packets are never
+                compressed, and incoming compressed packets are always accepted.
 
         Raises:
-            ConfigError: An address, the name, the incarnation or the tags are unusable.
-            OSError: We cannot listen there; the text says where and why.
+            ConfigError: An address, the name, the incarnation or the tags are invalid.
+            OSError: The address cannot be bound. The message gives the address and reason.
         """
         family = AddressFamily(bind.host)
         seals = keyring is not None and config.pool.verify_outgoing
@@ -258,12 +257,12 @@ class Gossip:
 
     @property
     def incarnation(self) -> Incarnation:
-        """Our own; to be stored, so that a restart can begin above it."""
+        """The local incarnation. Persist it so that a restart can use a higher one."""
         return self._machine.incarnation
 
     @property
     def clocks(self) -> LamportTimes:
-        """The latest Lamport times seen; to be stored, so that a restart can go on from them."""
+        """The latest Lamport times seen. Persist them so that a restart can resume from them."""
         return self._machine.clocks
 
     @property
@@ -275,156 +274,160 @@ class Gossip:
         return self._counters
 
     async def diagnose(self, name: MemberName) -> Diagnosis:
-        """Measure how a member can be reached; takes seconds where it cannot.
+        """Test a member's UDP and TCP reachability. Takes a few seconds if it is unreachable.
 
         Raises:
-            StateError: There is no such member, or we are closed.
+            StateError: The member is unknown, or this instance is closed.
         """
         self._require_open()
         member = self._machine.member(name)
         if member is None:
-            raise StateError(f"no member is called {name!r}")
+            raise StateError(f"no member is named {name!r}")
         return await self._diagnostician.diagnose(member.name, member.address)
 
     def seal_key(self, address: Address) -> bytes | None:
-        """The key of the last packet from an address; None for plain text, or if none came."""
+        """Return the key that encrypted the last packet from `address`.
+
+        Return None if that packet was plaintext or no packet has arrived.
+        """
         return self._packets.seals.key(address)
 
     @property
     def loop_lag_s(self) -> float:
-        """How late the event loop ran what was due, at its worst in the last minute."""
+        """The longest event loop delay in the last 30 to 60 seconds."""
         return self._monitor.worst_s
 
     def members(self) -> list[Member]:
-        """Every member not yet forgotten, ourselves included."""
+        """Return all members that have not been reaped, including the local one."""
         return self._machine.members()
 
     def member(self, name: MemberName) -> Member | None:
-        """The member of that name."""
+        """Return the member with this name, or None if it is unknown."""
         return self._machine.member(name)
 
     def coordinate(self) -> Coordinate:
-        """Where we are in the latency space; see `distance_s`."""
+        """Return the local network coordinate. See `distance_s`."""
         return self._machine.coordinate
 
     def cached_coordinate(self, name: MemberName) -> Coordinate | None:
-        """Where a member said it was when we last probed it; None when it has not said yet.
+        """Return a member's network coordinate from its last probe, or None if unknown.
 
-        We probe one member a second, so in a pool of n all are known after about n seconds.
+        By default one member is probed per second, so a pool of n is covered in about n seconds.
         """
         return self._machine.cached_coordinate(name)
 
     def coordinate_news(self, after: int = 0) -> tuple[int, list[MemberName]]:
-        """Follow `cached_coordinate` without asking for every member.
+        """Return a cursor and the members whose `cached_coordinate` may have changed.
 
-        Returns a number to ask this run with the next time, and whose coordinate may have changed
-        since the time that gave `after`.
+        Pass the cursor as `after` in the next call. Cursors are not valid across restarts.
         """
         return self._machine.coordinate_news(after)
 
     def accusations(self, name: MemberName) -> list[tuple[float, StateChange]]:
-        """What is remembered of a member's standing, oldest first.
+        """Return a member's history of suspicions and other state changes, oldest first.
 
-        Each with the wall clock of its instant, as far as the clock has not been set since.
+        Each change is paired with its Unix time, which assumes that the clock has not been set
+        since.
         """
         offset_s = time.time() - self._now()
         return [(step.at + offset_s, step) for step in self._machine.accusations(name)]
 
     @property
     def accusation_count(self) -> int:
-        """How many there have been, of anybody."""
+        """The total number of state changes recorded for all members."""
         return self._machine.history.noted
 
     def accused(self, most: int) -> list[MemberName]:
-        """The members whose standing has changed last, the latest first."""
+        """Return up to `most` members with recorded state changes, most recent first."""
         return self._machine.history.latest(most)
 
     def recall(self, name: MemberName, steps: Sequence[tuple[float, StateChange]]) -> None:
-        """Take in what `accusations` gave in an earlier run of this member."""
+        """Restore a member's history from the result of `accusations` before a restart."""
         offset_s = time.time() - self._now()
         earlier = [replace(step, at=at_utc - offset_s) for at_utc, step in steps]
         self._machine.history.recall(name, earlier)
 
     def failed(self) -> list[tuple[Member, float]]:
-        """Members that failed, and when by the wall clock; to be stored for the next run."""
+        """Return the failed members and their Unix failure times, to persist across restarts."""
         offset_s = time.time() - self._now()
         return [(member, at + offset_s) for member, at in self._machine.failed()]
 
     def recall_failed(self, failed: Sequence[tuple[Member, float]]) -> None:
-        """Take in what `failed` gave in an earlier run, before joining. There is no event of it."""
+        """Restore the result of `failed` after a restart, before joining. Emits no events."""
         offset_s = time.time() - self._now()
         self._machine.recall_failed((member, at_utc - offset_s) for member, at_utc in failed)
 
     def peers(self) -> list[Peer]:
-        """Everybody else who has not left, found or lost; to be stored for the next run."""
+        """Return the other alive and failed peers, to pass as `known_peers` after a restart."""
         return self._machine.peers()
 
     def stats(self) -> dict[str, int]:
-        """The machine's figures: health score, queue lengths, Lamport times, member counts."""
+        """Return the health score, Lamport times, queue lengths and member counts."""
         return self._machine.stats()
 
     async def join(self, targets: Sequence[str], *, replay: bool = False) -> JoinResult:
-        """Exchange state with every address of every target, in order.
+        """Join a pool by running a push/pull with every address of every target, in order.
 
-        The pool's earlier user events are news with `replay` only, and those that `clocks` told of
-        never.
+        A target is `host` or `host:port` with an optional `name/` prefix, where the host is a DNS
+        name or an IP address. The default port is the local one. If a target does not respond
+        within half a second, the next one starts in parallel.
 
-        One that is silent for half a second no longer holds up the next.
-
-        A target is `host` or `host:port`, a name or an IP, perhaps with `name/` in front; without
-        a port it is ours.
+        The pool's past user events are delivered only with `replay`, and never those up to the
+        `clocks` passed to `create`.
 
         Raises:
-            StateError: We are leaving, have left or are closed.
+            StateError: This member is leaving, has left or is closed.
         """
         self._require_open()
         return await self._joins.join(targets, replay=replay)
 
     def send_payload(self, to: MemberName | Address, payload: bytes) -> None:
-        """Send a direct user message: a datagram if it fits one, else a stream in the background.
+        """Send a direct message, by UDP if it fits and otherwise by TCP in the background.
 
-        Delivery is not promised. What cannot be sent, because the member is unknown or not alive
-        or too much is in flight, is counted as a drop. An address need not be a member's.
+        Delivery is not guaranteed. The message is counted as dropped if the member is unknown or
+        not alive, or too much data is in flight. An `Address` need not belong to a member.
 
         Raises:
-            ValueError: The first byte is below 0x80 (Serf's types), or it is longer than 20 MiB.
+            ValueError: The first byte is below 0x80 (reserved for Serf), or the size exceeds 20
+                MiB.
         """
         if not self._is_open:
             return
         address = to if isinstance(to, Address) else self._alive_address(to)
         if address is None:
-            self._drops.record("payload-for-nobody", now=self._now(), source="us", detail=str(to))
+            self._drops.record(
+                "payload-for-nobody", now=self._now(), source="this member", detail=str(to)
+            )
             return
         self._payloads.send(address, payload)
 
     def set_tags(self, tags: Mapping[str, str]) -> None:
-        """Change what we say we are; equal tags change nothing.
+        """Replace the local tags and broadcast them if they changed.
 
         Raises:
-            ConfigError: They take more than 512 bytes encoded; nothing was changed.
-            StateError: We are leaving, have left or are closed.
+            ConfigError: The tags exceed 512 bytes encoded. Nothing was changed.
+            StateError: This member is leaving, has left or is closed.
         """
         self._require_open()
         self._act(self._machine.set_tags(tags, now=self._now()))
 
     def heed_refusals(self, *, is_heeded: bool) -> None:
-        """Say whether refused connections shorten suspicions from now on.
+        """Set whether refused connections shorten suspicions (crash evidence).
 
-        In a pool of others, who are slower to declare a member dead, they should not: a program
-        that restarts would lose its place with us alone. `SwimConfig.crash_evidence` false is
-        never.
+        Disable this in a pool of Serf or Consul agents, which wait longer: only this member would
+        declare a restarting peer dead. It has no effect if `SwimConfig.crash_evidence` is False.
         """
         self._machine.heed_refusals(is_heeded=is_heeded)
 
     def user_event(self, name: str, payload: bytes, *, coalesce: bool = False) -> LamportTime:
-        """Send a user event to every member, ourselves included; its Lamport time.
+        """Send a user event to all members, including this one, and return its Lamport time.
 
-        `UserEventReceived` tells it, once at each member. With `coalesce` a member that coalesces
-        may tell the last of a burst only.
+        Each member delivers it once as `UserEventReceived`. With `coalesce`, members that have
+        coalescing enabled may deliver only the last event of a burst.
 
         Raises:
-            TooLargeError: It exceeds the configured size, or what a packet carries.
-            StateError: We are leaving, have left or are closed.
+            TooLargeError: The event exceeds the configured size limit or the packet size.
+            StateError: This member is leaving, has left or is closed.
         """
         self._require_open()
         ltime, effects = self._machine.user_event(name, payload, coalesce=coalesce, now=self._now())
@@ -434,12 +437,12 @@ class Gossip:
     def query(
         self, name: str, payload: bytes = b"", options: QueryOptions | None = None
     ) -> QueryCall:
-        """Ask the members something; iterate over the call for their answers.
+        """Send a query to the pool. Iterate over the result to receive the responses.
 
         Raises:
-            ValueError: The name begins `_serf_`.
-            TooLargeError: It exceeds the configured size, or what a packet carries.
-            StateError: We are leaving, have left or are closed, or too many queries are under way.
+            ValueError: The name starts with `_serf_`.
+            TooLargeError: The query exceeds the configured size limit or the packet size.
+            StateError: This member is leaving, has left or is closed, or has too many queries.
         """
         self._require_open()
         options, now = options or QueryOptions(), self._now()
@@ -449,11 +452,11 @@ class Gossip:
         return call
 
     def respond(self, query: IncomingQuery, payload: bytes) -> None:
-        """Answer a query that `QueryReceived` told, once.
+        """Send the single response to a query delivered by `QueryReceived`.
 
         Raises:
-            TooLargeError: The answer is too long. Another one may be given.
-            StateError: It was answered already, or its time is over, or we are closed.
+            TooLargeError: The response is too large. A smaller one may still be sent.
+            StateError: The query already has a response or has expired, or this member is closed.
         """
         self._require_open()
         self._act(self._machine.respond(query, payload, now=self._now()))
@@ -461,41 +464,41 @@ class Gossip:
     async def change_keys(
         self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0
     ) -> KeyReport:
-        """Have every member change its keyring, or list it; returns when all have answered.
+        """Run a keyring operation on all members, until all respond or the query times out.
 
-        A pool is rotated to another key by installing it, using it and removing the old one, each
-        when the one before was complete. A key that a member lacks is not used: that member would
-        be shut out.
+        To rotate keys, install the new key, use it, and remove the old one, checking that each
+        report is complete. `USE` is not sent if a member reports that it lacks the key, since that
+        member would be cut off.
 
         Raises:
             ConfigError: The relay factor is out of range.
-            StateError: We are leaving, have left or are closed, or too many queries are under way.
+            StateError: This member is leaving, has left or is closed, or has too many queries.
         """
         return await self._keys.change(operation, key, relay_factor)
 
     def force_leave(self, name: MemberName, *, prune: bool = False) -> None:
-        """Have a failed member listed as left, everywhere; with `prune` have it forgotten.
+        """Mark a failed member as left on all members, or remove it entirely with `prune`.
 
-        One that is alive denies it.
+        A member that is still alive refutes this.
 
         Raises:
-            StateError: We are leaving, have left or are closed.
+            StateError: This member is leaving, has left or is closed.
         """
         self._require_open()
         self._act(self._machine.force_leave(name, prune=prune, now=self._now()))
 
     async def leave(self) -> None:
-        """Leave on purpose, and return when the others have been told; then `close`.
+        """Leave gracefully and wait for the leave to be broadcast. Call `close` afterward.
 
-        Takes at most the two broadcast timeouts and the propagation delay of the configuration.
-        Members go on getting answers until `close`.
+        This takes at most twice `broadcast_timeout_s` plus `leave_propagate_delay_s`. The member
+        keeps responding to peers until `close`.
         """
         if self._is_open:
             self._act(self._machine.leave(now=self._now()))
             await asyncio.shield(self._left)
 
     async def close(self) -> None:
-        """Stop at once, telling nobody; a second call does nothing. Joins under way fail."""
+        """Stop without notifying peers. Pending joins fail. A second call does nothing."""
         if not self._is_open:
             return
         self._is_open = False
@@ -512,7 +515,7 @@ class Gossip:
             self._left.set_result(None)
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    # The machine's inputs.
+    # Inputs to the state machine.
 
     def _alive_address(self, name: MemberName) -> Address | None:
         member = self._machine.member(name)
@@ -524,7 +527,7 @@ class Gossip:
         return self._loop.time()
 
     def _receive(self, message: PacketMessage, source: Address) -> None:
-        """Take one message of a batch; the timer is seen to at the batch's end."""
+        """Process one message of a batch. The timer is rearmed when the batch ends."""
         is_ours = isinstance(message, Ack) and self._diagnostician.take_ack(message)
         if self._is_open and not is_ours:
             self._perform(self._machine.handle_message(message, source=source, now=self._now()))
@@ -537,7 +540,7 @@ class Gossip:
         self._perform(self._machine.handle_refused(address, now=self._now()))
 
     def _handle_request(self, message: StreamMessage, source: Address) -> StreamMessage | None:
-        """Answer a stream's request; None closes it without an answer."""
+        """Return the reply to an incoming TCP request, or None to close without one."""
         now = self._now()
         match message:
             case Ping():
@@ -550,7 +553,7 @@ class Gossip:
                 self._act(self._machine.handle_message(message, source=source, now=now))
                 return None
             case _:
-                raise AssertionError("the decoder takes requests only")
+                raise AssertionError("the decoder accepts only requests")
 
     def _wake(self) -> None:
         self._timer = None
@@ -561,7 +564,7 @@ class Gossip:
         self._act(effects)
         return stream_id
 
-    # What the machine asks for and tells.
+    # Outputs of the state machine.
 
     def _act(self, effects: Sequence[Effect]) -> None:
         self._perform(effects)
@@ -584,8 +587,8 @@ class Gossip:
         if not self._is_open:
             return
         if self._timer is not None:
-            # A timer that is a little early costs less than moving it after every packet; one that
-            # is much too early, as when an ack ends the wait for it, costs waking up for nothing.
+            # Firing slightly early is cheaper than rescheduling after every packet. A timer that is
+            # much too early, as after an ack, would cause a useless wakeup.
             if self._timer.when() <= at <= self._timer.when() + EARLY_S_MAX:
                 return
             self._timer.cancel()
@@ -593,7 +596,7 @@ class Gossip:
 
     def _tell(self, event: Event) -> None:
         if isinstance(event, UserPayloadReceived):
-            pass  # nearly all of them, and the user's alone
+            pass  # the most frequent event, which only the application handles
         elif isinstance(event, MessageDropped):
             now = self._now()
             self._drops.record(event.reason, now=now, source="the pool", detail=event.detail)
@@ -610,8 +613,8 @@ class Gossip:
             spawn(self._answer_key_query(event), self._tasks)
         try:
             self._on_event(event)
-        except Exception:  # the user's bug must not cost the pool a member
-            logger.exception("the event handler failed")
+        except Exception:  # an application bug must not take this member down
+            logger.exception("the gossip event handler failed")
 
     async def _push_pull(self, wish: OpenPushPull) -> None:
         try:

@@ -1,4 +1,4 @@
-"""The pair of sockets a member listens on, and addresses as the operating system has them."""
+"""A member's TCP and UDP listening sockets, and conversion to and from socket addresses."""
 
 import errno
 import socket
@@ -11,30 +11,30 @@ from gossip.errors import ConfigError
 from gossip.types import Address
 
 RECEIVE_BUFFER_BYTES: Final = 2 * 1024 * 1024
-"""Asked of the kernel for datagrams, so that a short stall of ours loses none."""
+"""Requested UDP receive buffer size, so that a short stall does not lose datagrams."""
 BACKLOG: Final = 256
 
 _IP_RECVERR: Final = 11
 _IPV6_RECVERR: Final = 25
 _REPORTS: Final = ((socket.SOL_IP, _IP_RECVERR), (socket.IPPROTO_IPV6, _IPV6_RECVERR))
-"""Where Linux reports what was answered to a datagram of ours; Python 3.11 has no names for it."""
+"""Linux socket options that report ICMP errors. Python 3.11 has no constants for them."""
 _ORIGINS_ICMP: Final = (2, 3)
 _PORT_ATTEMPTS_MAX: Final = 50
 
 _REPORT: Final = Struct("=IB")
-"""The beginning of Linux's `sock_extended_err`: an errno, and who reported it."""
+"""The first fields of Linux's `sock_extended_err`: the errno and its origin."""
 
 SockAddr = tuple[str, int] | tuple[str, int, int, int]
 
 
 class AddressFamily:
-    """How one listening host is spelt: plain IPv4, plain IPv6, or both through one IPv6 socket."""
+    """The address family of a bind address: IPv4, IPv6, or dual-stack on one IPv6 socket."""
 
     def __init__(self, host: str) -> None:
-        """Take the host that is listened on.
+        """Determine the address family from the bind IP.
 
         Raises:
-            ConfigError: It is not an IP address.
+            ConfigError: `host` is not an IP address.
         """
         try:
             ip = ip_address(host)
@@ -44,46 +44,46 @@ class AddressFamily:
         self.is_dual = ip.version == 6 and ip.is_unspecified
 
     def reaches(self, host: str) -> bool:
-        """Whether an address of this kind can be sent to."""
+        """Return True if a socket of this family can send to the IP address `host`."""
         return self.is_dual or (":" in host) == (self.number == socket.AF_INET6)
 
     def to_sockaddr(self, address: Address) -> SockAddr:
-        """What a socket of this family wants to hear."""
+        """Convert to a socket address, mapping IPv4 into IPv6 on a dual-stack socket."""
         if self.is_dual and ":" not in address.host:
             return f"::ffff:{address.host}", address.port
         return address.host, address.port
 
     def from_sockaddr(self, sockaddr: SockAddr) -> Address:
-        """The sender's address, in canonical form."""
+        """Convert a socket address to a canonical `Address`."""
         host = sockaddr[0]
         if self.number == socket.AF_INET6:
             host = host.partition("%")[0].removeprefix("::ffff:")
         return Address(host, sockaddr[1])
 
     def new_stream_socket(self) -> socket.socket:
-        """A socket for dialling, which never blocks and sends at once."""
+        """Create a nonblocking TCP socket with `TCP_NODELAY`, for an outgoing connection."""
         sock = socket.socket(self.number, socket.SOCK_STREAM)
         prepare_stream_socket(sock)
         return sock
 
 
 def prepare_stream_socket(sock: socket.socket) -> None:
-    """Never block, and never wait for more to send: requests are short and answers awaited."""
+    """Make a socket nonblocking and set `TCP_NODELAY`, since short requests await replies."""
     sock.setblocking(False)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
 def listen(bind: Address, family: AddressFamily) -> tuple[socket.socket, socket.socket, int]:
-    """Bind TCP and UDP on one port; port 0 is any that is free for both.
+    """Bind TCP and UDP on one port, and return the TCP listener, UDP socket and port.
 
-    Returns the listening TCP socket, the UDP socket and the port.
+    Port 0 selects a port that is free for both protocols.
 
     Raises:
-        ConfigError: That is no port.
-        OSError: The address is in use or not ours; the text says which one and by which protocol.
+        ConfigError: The port is out of range.
+        OSError: The address is in use or not local. The message gives the address and protocol.
     """
     if not 0 <= bind.port <= 65535:
-        raise ConfigError(f"bind: port 0 to 65535, got {bind.port}")
+        raise ConfigError(f"bind: port must be 0 to 65535, got {bind.port}")
     attempts = _PORT_ATTEMPTS_MAX if bind.port == 0 else 1
     while True:
         attempts -= 1
@@ -101,18 +101,18 @@ def listen(bind: Address, family: AddressFamily) -> tuple[socket.socket, socket.
 
 
 def ask_for_refusals(sock: socket.socket) -> None:
-    """Have the system keep reports for `next_refusal`; elsewhere than on Linux it does nothing."""
+    """Queue ICMP errors on the socket for `next_refusal`. This works only on Linux."""
     for level, option in _REPORTS:
-        with suppress(OSError):  # one of them is the other family's
+        with suppress(OSError):  # one of the options belongs to the other address family
             sock.setsockopt(level, option, 1)
 
 
 def next_refusal(sock: socket.socket, family: AddressFamily) -> Address | None:
-    """Take one report of a datagram that came to nothing: the address if nobody listens there.
+    """Read one queued socket error. Return its address if it is an ICMP port unreachable.
 
     Raises:
-        BlockingIOError: There are no more.
-        OSError: The system has no such reports.
+        BlockingIOError: The error queue is empty.
+        OSError: The platform has no socket error queue.
     """
     _, reports, _, sockaddr = sock.recvmsg(0, 512, socket.MSG_ERRQUEUE)
     for level, option, report in reports:
@@ -130,11 +130,11 @@ def _bound(address: Address, family: AddressFamily, kind: socket.SocketKind) -> 
         if family.number == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(not family.is_dual))
         if kind == socket.SOCK_STREAM:
-            # Not for UDP: there it would let a second process take our port without an error.
+            # Not for UDP, where it would let a second process bind the same port silently.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         else:
             ask_for_refusals(sock)
-            with suppress(OSError):  # a wish: the system's own limit may be lower
+            with suppress(OSError):  # best effort: the system limit may be lower
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
         sock.bind((address.host, address.port))
     except OSError as error:

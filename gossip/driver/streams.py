@@ -1,7 +1,7 @@
-"""TCP exchanges: one request and at most one reply per connection (gossip protocol, 6).
+"""TCP streams, each with one request and at most one reply (gossip protocol, 6).
 
-Every connection has a deadline, all of them together a bound on number and memory, and large
-messages are read and written in slices with the loop's other work in between.
+Every connection has a deadline. The number of incoming connections and the total memory are
+bounded. Large messages are read and written in chunks, yielding to the event loop in between.
 """
 
 import asyncio
@@ -23,10 +23,10 @@ from gossip.wire.messages import ErrorReply, StreamMessage
 
 READ_BYTES: Final = 65536
 HELD_BYTES_MAX: Final = 96 * MIB
-"""What all streams being read may hold together; above it the one that asks for more is closed."""
+"""Memory limit for all streams being read. The stream that exceeds it is closed."""
 ACCEPT_BATCH_MAX: Final = 16
 ACCEPT_PAUSE_S: Final = 0.5
-"""How long no connection is taken after the system had no descriptor for one."""
+"""Pause after `accept` fails, for example because file descriptors ran out."""
 LINGER_S: Final = 0.5
 LINGER_BYTES_MAX: Final = MIB
 
@@ -35,10 +35,10 @@ DecoderFactory = Callable[..., StreamDecoder]
 
 
 class StreamFailedError(GossipError):
-    """A dialled exchange came to nothing.
+    """An outgoing TCP request failed.
 
-    `reason` is "refused", "timeout", "closed" or a text, as the machine wants to hear it; the
-    error's own text is for an operator.
+    `reason` is for the state machine: "refused", "timeout", "closed" or other text. The exception
+    message is for operators.
     """
 
     def __init__(self, reason: str, text: str) -> None:
@@ -47,7 +47,7 @@ class StreamFailedError(GossipError):
 
 
 class Streams:
-    """Serves incoming connections from its creation on, and dials out, until it is closed."""
+    """Serves incoming TCP connections and makes outgoing ones, from creation until `close`."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class Streams:
         self._loop.add_reader(listener, self._accept_batch)
 
     def close(self) -> list[asyncio.Task[None]]:
-        """Stop serving at once; the caller awaits the cancelled tasks."""
+        """Stop serving immediately, and return the canceled tasks for the caller to await."""
         if self._is_open:
             self._is_open = False
             self._loop.remove_reader(self._listener)
@@ -84,10 +84,10 @@ class Streams:
     async def exchange(
         self, to: Address, request: StreamMessage, *, deadline_at: float
     ) -> StreamMessage:
-        """Dial, send and read the reply.
+        """Connect to `to`, send `request` and return the reply.
 
         Raises:
-            StreamFailedError: That did not work before `deadline_at`, or the peer sent an error.
+            StreamFailedError: The request failed or timed out, or the peer replied with an error.
         """
         reply = await self._dial(to, request, deadline_at=deadline_at, wants_reply=True)
         assert reply is not None
@@ -97,10 +97,10 @@ class Streams:
         return reply
 
     async def deliver(self, to: Address, message: StreamMessage, *, deadline_at: float) -> None:
-        """Dial and send; nothing comes back.
+        """Connect to `to` and send a message that has no reply.
 
         Raises:
-            StreamFailedError: That did not work before `deadline_at`.
+            StreamFailedError: Sending failed or did not finish by `deadline_at`.
         """
         await self._dial(to, message, deadline_at=deadline_at, wants_reply=False)
 
@@ -132,7 +132,7 @@ class Streams:
         except ConnectionError as error:
             raise StreamFailedError("closed", f"{doing} tcp {to}: connection closed") from error
         except OSError as error:
-            # asyncio's own words name the address again, and not the reason.
+            # asyncio's message repeats the address and omits the cause.
             why = os.strerror(error.errno).lower() if error.errno else str(error)
             text = f"{doing} tcp {to}: {why}"
             raise StreamFailedError(text, text) from error
@@ -162,7 +162,7 @@ class Streams:
                 self._drop("too-many-streams", source)
                 continue
             self._counters["streams_in"] += 1
-            # Closed here and not by the task, which may be cancelled before it begins.
+            # Close in a callback, because the task may be canceled before it starts.
             task = spawn(self._serve(sock, source), self._serving)
             task.add_done_callback(partial(_close, sock))
 
@@ -190,7 +190,7 @@ class Streams:
             self._drop("stream-broken", source, error.strerror or "")
 
     async def _refuse(self, sock: socket.socket, text: str) -> None:
-        """Send the reason back (6.4), and let the peer finish, lest a reset destroy it."""
+        """Send an error reply (6.4), then drain the socket so that no reset discards it."""
         try:
             async with asyncio.timeout(LINGER_S):
                 await self._write(sock, ErrorReply(text), dialled=False)
@@ -199,13 +199,13 @@ class Streams:
                 while unread > 0 and (chunk := await self._loop.sock_recv(sock, READ_BYTES)):
                     unread -= len(chunk)
         except OSError:
-            return  # the peer did not wait for it
+            return  # the peer did not wait for the reply
 
     async def _read(self, sock: socket.socket, *, dialled: bool, source: Address) -> StreamMessage:
-        """Read one message.
+        """Read one message from a connection.
 
         Raises:
-            DecodeError: It is bad or cut, or there is no memory for it.
+            DecodeError: The message is invalid or truncated, or the memory limit is exceeded.
             OSError: The connection broke.
         """
         decoder = self._new_decoder(dialled=dialled)
@@ -226,7 +226,7 @@ class Streams:
                     raise DecodeError("stream-memory", f"{self._held_bytes} bytes held")
                 progress = decoder.advance()
                 if progress is not Progress.DONE:
-                    # Reading what is there does not wait, and a fast peer must not be all we serve.
+                    # Reading buffered data never yields, so a fast peer could starve the loop.
                     await asyncio.sleep(0)
             for skipped in decoder.skipped_nodes:
                 self._drop(skipped.reason, source, str(skipped))
@@ -251,12 +251,12 @@ def _close(sock: socket.socket, _: asyncio.Task[None]) -> None:
 
 
 def spawn(work: Coroutine[Any, Any, None], tasks: set[asyncio.Task[None]]) -> asyncio.Task[None]:
-    """Run `work` in the background, held in `tasks` until it ends; its bugs are logged."""
+    """Run `work` as a task that stays in `tasks` until it ends, and log any exception."""
 
     def forget(task: asyncio.Task[None]) -> None:
         tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error("a background task failed", exc_info=error)
+            logger.error("a gossip background task failed", exc_info=error)
 
     task = asyncio.get_running_loop().create_task(work)
     tasks.add(task)

@@ -1,4 +1,4 @@
-"""Serf on top of SWIM: tags, statuses and relayed rumors. Drive `Serf`, and nothing below it."""
+"""The Serf layer on top of SWIM: tags, statuses, events and queries. Drivers call only `Serf`."""
 
 from gossip.serf.machine import LocalMember, Serf
 from gossip.serf.members import as_member

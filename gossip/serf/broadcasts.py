@@ -1,4 +1,4 @@
-"""Serf's three broadcast queues: what is handed on inside user messages (9.2, 10.1)."""
+"""Serf's three broadcast queues, whose rumors are sent as SWIM user messages (9.2, 10.1)."""
 
 from collections.abc import Callable
 from typing import Final
@@ -8,9 +8,9 @@ from gossip.types import Address
 
 
 class SerfBroadcasts:
-    """Intents before queries before events, each with its own bounded queue.
+    """Bounded queues for intents, queries and events, in that order of priority.
 
-    Only what `fits` may be queued: a rumor that no packet carries would stay for ever.
+    Check `fits` before queuing: a rumor too large for any packet would stay queued forever.
     """
 
     def __init__(
@@ -26,16 +26,16 @@ class SerfBroadcasts:
         self.queries = BroadcastQueue(size_max=depth_max, backlog=backlog)
         self.events = BroadcastQueue(size_max=depth_max, backlog=backlog)
         self.rumor_bytes_max: Final = rumor_bytes_max
-        """The longest rumor that a packet can carry."""
+        """Size of the largest rumor that fits in a packet."""
         self._retransmit_mult, self._member_count = retransmit_mult, member_count
 
     @property
     def has_urgent(self) -> bool:
-        """Whether a packet must have room for one of these before any claim of SWIM's."""
+        """Whether a queued intent must be sent before SWIM's own broadcasts."""
         return self.intents.has_urgent
 
     def fits(self, payload: bytes) -> bool:
-        """Whether a packet can carry `payload`."""
+        """Return True if `payload` is not empty and fits in a packet."""
         return 0 < len(payload) <= self.rumor_bytes_max
 
     def draw(
@@ -47,7 +47,7 @@ class SerfBroadcasts:
         to: Address,
         others_present: int,
     ) -> list[bytes]:
-        """Take what fits, as `BroadcastQueue.draw` does."""
+        """Return rumors for one packet from all three queues. See `BroadcastQueue.draw`."""
         limit = retransmit_limit(self._retransmit_mult, self._member_count())
         drawn: list[bytes] = []
         for queue in (self.intents, self.queries, self.events):

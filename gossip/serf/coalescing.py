@@ -1,6 +1,6 @@
-"""Coalescing: of many user events with one name, a burst shows its user the last only (10.10).
+"""User event coalescing: delivers only the latest of a burst of events with one name (10.10).
 
-A local matter of presentation, for events whose sender allowed it; the wire never sees it.
+It applies only to events that the sender marked as coalescable, and affects local delivery only.
 """
 
 from collections.abc import Callable
@@ -9,13 +9,13 @@ from gossip.serf.events import UserEventReceived
 from gossip.swim.deadlines import Deadline, Deadlines
 
 NAMES_MAX = 1024
-"""Names held back at once; one more ends the burst."""
+"""Maximum distinct event names buffered. One more flushes the buffer."""
 
 
 class EventCoalescer:
-    """Holds events back until none has come for `quiet_s`, or `period_s` after the first.
+    """Buffers events until none has arrived for `quiet_s`, or `period_s` after the first.
 
-    Invariant: while events are held, a deadline at the end of their burst is armed.
+    Invariant: a flush timer is armed while any event is buffered.
     """
 
     def __init__(
@@ -29,12 +29,12 @@ class EventCoalescer:
         self._period_s, self._quiet_s = period_s, quiet_s
         self._deadlines, self._emit = deadlines, emit
         self._held: dict[str, list[UserEventReceived]] = {}
-        """By name the events of the highest Lamport time, all of them."""
+        """For each name, all buffered events with the highest Lamport time."""
         self._ends_at = 0.0
         self._end: Deadline | None = None
 
     def take(self, event: UserEventReceived, *, now: float) -> None:
-        """Take an event that may be coalesced."""
+        """Buffer a coalescable event and reschedule the flush."""
         if not self._held:
             self._ends_at = now + self._period_s
         held = self._held.get(event.name)

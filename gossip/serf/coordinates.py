@@ -1,7 +1,7 @@
-"""Our network coordinate, and what we know of the others' (11).
+"""The local network coordinate, and a cache of other members' coordinates (11).
 
-Coordinates ride on acks. What a peer claims is checked before it moves us: it could otherwise push
-the whole pool's positions around.
+Coordinates arrive in acks. Each is validated before use, because one bad peer could otherwise
+distort the coordinates of the whole pool.
 """
 
 from collections.abc import Callable
@@ -19,26 +19,27 @@ from gossip.wire.serf_values import decode_coordinate_untrusted, encode_coordina
 
 _LATENCY_SAMPLES: Final = 3
 _PAYLOAD_BYTES_MAX: Final = 256
-"""Payloads are kept as they came up to this; all that carry nothing else are shorter."""
+"""Larger payloads are re-encoded before caching. A plain coordinate is always smaller."""
 
 
 class Coordinates:
-    """One member's position and its cache of the others'.
+    """The local member's network coordinate and its cache of peer coordinates.
 
-    Invariant: only present or remembered members have an entry; `forget` is called when one goes.
+    Invariant: only members that have not been reaped have an entry; the owner calls `forget`.
     """
 
     def __init__(self, *, rng: Random, emit: Callable[[MessageDropped], None]) -> None:
         self._vivaldi = Vivaldi(rng=rng)
         self._emit = emit
-        # Coordinates stay encoded, and latencies are in tuples, because there are as many as there
-        # are pairs of members in a simulated pool, and most are replaced before anybody asks.
+        # Coordinates stay encoded and latencies are tuples because a simulated pool has one entry
+        # per pair of members, and most are replaced before they are read.
         self._heard: dict[MemberName, tuple[bytes, tuple[float, ...]]] = {}
-        """What a member last said of where it is, and the last few round trips to it. Whoever said
-        so last comes last."""
+        """Each member's latest encoded coordinate and recent round-trip times, most recently
+        updated last.
+        """
         self._times_heard = 0
         self._payload: bytes | None = None
-        """Our coordinate encoded, until we move."""
+        """The encoded local coordinate, cached until it changes."""
 
     @property
     def own(self) -> Coordinate:
@@ -46,26 +47,27 @@ class Coordinates:
         return self._vivaldi.coordinate
 
     def ack_payload(self) -> bytes:
-        """Our coordinate as our acks carry it."""
+        """Return the local coordinate, encoded as an ack payload."""
         if self._payload is None:
             self._payload = encode_coordinate(self._vivaldi.coordinate)
         return self._payload
 
     def cached(self, name: MemberName) -> Coordinate | None:
-        """Where a member said it was when we last probed it."""
+        """Return the coordinate from a member's latest ack, or None if there is none."""
         heard = self._heard.get(name)
         return None if heard is None else decode_coordinate_untrusted(heard[0])
 
     def news(self, after: int) -> tuple[int, list[MemberName]]:
-        """Who has said where it is since that was said `after` times, and how often it was.
+        """Return the update count and the members whose coordinates may have changed.
 
-        All who ever have, if that is more often than it was: the number is another run's.
+        `after` is the count that the previous call returned. A count above the current one predates
+        a restart, so all cached members are returned.
         """
         since = self._times_heard - after
         return self._times_heard, list(islice(reversed(self._heard), since if since >= 0 else None))
 
     def handle_ack(self, name: MemberName, payload: bytes, rtt_s: float) -> None:
-        """Take the answer of a member to a direct ping, which took `rtt_s`."""
+        """Cache the coordinate in a member's ack, and update the local one using `rtt_s`."""
         try:
             coordinate = decode_coordinate_untrusted(payload)
         except DecodeError as error:
@@ -85,10 +87,10 @@ class Coordinates:
             return
         samples = (*samples[1 - _LATENCY_SAMPLES :], rtt_s)
         self._heard[name] = (payload, samples)
-        # The median of the last few: one stall of either side does not move us.
+        # Use the median of recent samples, so that one stall on either side has no effect.
         self._vivaldi.update(coordinate, sorted(samples)[len(samples) // 2])
         self._payload = None
 
     def forget(self, name: MemberName) -> None:
-        """Drop what is known of a member."""
+        """Remove a member's cached coordinate and latency samples."""
         self._heard.pop(name, None)

@@ -1,6 +1,6 @@
-"""Which user events and queries were seen already (10.10, 10.11).
+"""Deduplication of user events and queries (10.10, 10.11).
 
-Both are rings over Lamport time: what is older than the ring is too old to be judged, and refused.
+Both buffers are rings indexed by Lamport time. Messages older than the ring are rejected.
 """
 
 from msgspec import Struct, field
@@ -12,15 +12,15 @@ from gossip.wire.limits import EVENTS_PER_SLOT_MAX
 from gossip.wire.messages import Query, UserEvent, UserEventEntry, UserEventSlot
 
 EVENTS_BYTES_MAX = 4 * 1024 * 1024
-"""All remembered events together; push/pulls carry them."""
+"""Maximum total size of buffered events, all of which are sent in every push/pull."""
 
 
 class DedupResult(Struct, frozen=True):
-    """What a ring says of a message: new, or why not."""
+    """Whether an event or query is new, and the drop reason if it was rejected."""
 
     is_new: bool
     drop_reason: str | None = None
-    """None also for duplicates, which are ordinary."""
+    """None for new messages and for duplicates, which are normal."""
 
 
 _NEW = DedupResult(True)
@@ -40,8 +40,9 @@ class _EventSlot(Struct):
 class EventBuffer:
     """The user events of the last `slots` Lamport times.
 
-    Invariants: at most `slots` slots of at most 256 events, `EVENTS_BYTES_MAX` bytes in all. Slots
-    that had to go early make everything up to their time too old, so nothing is taken twice.
+    Invariants: there are at most `slots` slots of at most 256 events each, and `EVENTS_BYTES_MAX`
+    bytes in total. If a slot is evicted early, events up to its time are rejected as too old, so no
+    event is delivered twice.
     """
 
     def __init__(self, slots: int) -> None:
@@ -50,14 +51,14 @@ class EventBuffer:
         self._bytes = 0
         self._ltime_min = LamportTime(0)
         self._as_slots: tuple[UserEventSlot, ...] | None = None
-        """`slots`, until there is something new."""
+        """Cached result of `slots`, or None if the buffer has changed since."""
 
     def ignore_before(self, ltime: LamportTime) -> None:
-        """Refuse everything older than `ltime` from now on."""
+        """Reject events older than `ltime` from now on."""
         self._ltime_min = max(self._ltime_min, ltime)
 
     def see(self, event: UserEvent, *, clock: LamportTime) -> DedupResult:
-        """Judge and remember an event; `clock` has witnessed it."""
+        """Store an event if it is new. `clock` must already have witnessed its time."""
         if event.ltime < self._ltime_min or _is_too_old(event.ltime, clock, self._slots):
             return DedupResult(False, drops.EVENT_TOO_OLD)
         entry = UserEventEntry(event.name, event.payload)
@@ -82,7 +83,7 @@ class EventBuffer:
         return _NEW
 
     def slots(self) -> tuple[UserEventSlot, ...]:
-        """Everything remembered, as a push/pull carries it (10.8); the same until that changes."""
+        """Return all buffered events in push/pull format (10.8), cached until they change."""
         if self._as_slots is None:
             self._as_slots = tuple(
                 UserEventSlot(slot.ltime, tuple(slot.entries))
@@ -108,7 +109,7 @@ class _QuerySlot(Struct):
 
 
 class QueryBuffer:
-    """The ids of the queries of the last `slots` Lamport times, at most 256 for each time."""
+    """The query IDs of the last `slots` Lamport times, at most 256 per time."""
 
     def __init__(self, slots: int) -> None:
         self._slots = slots
@@ -116,11 +117,11 @@ class QueryBuffer:
         self._ltime_min = LamportTime(0)
 
     def ignore_before(self, ltime: LamportTime) -> None:
-        """Refuse everything older than `ltime` from now on."""
+        """Reject queries older than `ltime` from now on."""
         self._ltime_min = max(self._ltime_min, ltime)
 
     def see(self, query: Query, *, clock: LamportTime) -> DedupResult:
-        """Judge and remember a query; `clock` has witnessed it."""
+        """Store a query's ID if it is new. `clock` must already have witnessed its time."""
         if query.ltime < self._ltime_min or _is_too_old(query.ltime, clock, self._slots):
             return DedupResult(False, drops.QUERY_TOO_OLD)
         place = query.ltime % self._slots

@@ -1,6 +1,6 @@
-"""Why the Serf layer leaves a well-formed message without effect: one metric each.
+"""Reasons why the Serf layer drops a well-formed message. Each has its own metric.
 
-They are the `reason` of `MessageDropped`, beside those of `gossip.swim.drops`.
+These are values of `MessageDropped.reason`, in addition to those in `gossip.swim.drops`.
 """
 
 EMPTY_USER_MESSAGE = "serf-empty-message"
@@ -17,7 +17,7 @@ UNKNOWN_INTERNAL_QUERY = "serf-unknown-internal-query"
 ANSWER_TO_STRANGER = "serf-answer-to-stranger"
 ANSWER_TOO_LARGE = "serf-answer-too-large"
 LATE_ANSWER = "serf-late-answer"
-"""An answer to a query that is over, or was never ours."""
+"""A response to a query that has finished, or that this member did not send."""
 VOTE_NOT_HELD = "serf-vote-not-held"
 TOO_MANY_ANSWERS = "serf-too-many-answers"
 RELAY_TO_STRANGER = "serf-relay-to-stranger"
@@ -25,4 +25,4 @@ RELAY_UNFIT = "serf-relay-unfit"
 ABSURD_COORDINATE = "serf-absurd-coordinate"
 ABSURD_RTT = "serf-absurd-rtt"
 UNKNOWN_MEMBER = "serf-unknown-member"
-"""A change of a member that was erased here."""
+"""A SWIM event about a member that Serf has already reaped."""

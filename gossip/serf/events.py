@@ -1,4 +1,4 @@
-"""What the membership library tells its user."""
+"""Events that the gossip library delivers to the application."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -63,14 +63,14 @@ class MemberLeft:
 
 @dataclass(frozen=True, slots=True)
 class MemberReaped:
-    """Forgotten: its name is free again."""
+    """A member was removed from the member list, so its name is free again."""
 
     member: Member
 
 
 @dataclass(frozen=True, slots=True)
 class PeerFound:
-    """A lost peer answered when it was dialled again, and our states are merged."""
+    """A reconnect to a failed peer succeeded, `lost_s` seconds after the peer was lost."""
 
     peer: Peer
     lost_s: float
@@ -78,7 +78,7 @@ class PeerFound:
 
 @dataclass(frozen=True, slots=True)
 class UserPayloadReceived:
-    """A direct user message whose first byte is 0x80 or above: not one of Serf's types."""
+    """A direct message from `Gossip.send_payload`. Its first byte is 0x80 or above."""
 
     payload: bytes
     source: Address
@@ -86,7 +86,7 @@ class UserPayloadReceived:
 
 @dataclass(frozen=True, slots=True)
 class UserEventReceived:
-    """A user event, ours or another member's. Each is told once."""
+    """A user event from any member, including this one. Each event is delivered once."""
 
     name: str
     payload: bytes
@@ -94,7 +94,7 @@ class UserEventReceived:
 
 
 class QueryId(NamedTuple):
-    """Names a query in the pool, with next to no chance of another of the same name."""
+    """Identifies a query in the pool by its Lamport time and a random 32-bit number."""
 
     ltime: LamportTime
     id: int
@@ -102,7 +102,7 @@ class QueryId(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class IncomingQuery:
-    """A query that reached us, ours included."""
+    """A query received from any member, including this one."""
 
     id: QueryId
     name: str
@@ -110,26 +110,26 @@ class IncomingQuery:
     source_node: MemberName
     asker: Address
     deadline_at: float
-    """An answer after it is of no use to anybody."""
+    """Monotonic time after which responses are no longer accepted."""
     relay_factor: int
 
 
 @dataclass(frozen=True, slots=True)
 class QueryReceived:
-    """A query that the user may answer, once."""
+    """A query arrived. The application may respond to it once."""
 
     query: IncomingQuery
 
 
 class QueryAcked(Struct, frozen=True):
-    """A member has our query."""
+    """A member acknowledged an outgoing query."""
 
     query: QueryId
     member: MemberName
 
 
 class QueryAnswered(Struct, frozen=True):
-    """A member's answer to our query."""
+    """A member responded to an outgoing query."""
 
     query: QueryId
     member: MemberName
@@ -137,13 +137,13 @@ class QueryAnswered(Struct, frozen=True):
 
 
 class QueryFinished(Struct, frozen=True):
-    """No answer to our query is taken any more."""
+    """An outgoing query has finished and accepts no more responses."""
 
     query: QueryId
 
 
 class KeyOperation(StrEnum):
-    """What a key query asks for; its name on the wire."""
+    """A keyring operation. Each value is the name of its internal Serf query."""
 
     INSTALL = "_serf_install-key"
     USE = "_serf_use-key"
@@ -152,7 +152,7 @@ class KeyOperation(StrEnum):
 
 
 class KeyQueryReceived(Struct, frozen=True):
-    """The shell is to do this to the keyring, and answer when it is durable."""
+    """A keyring operation that the driver must perform and persist before it responds."""
 
     query: IncomingQuery
     operation: KeyOperation
@@ -161,17 +161,17 @@ class KeyQueryReceived(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class NameVoteFinished:
-    """Another member claimed our name, and the others were asked whose it is."""
+    """The result of the pool's vote after another member claimed the local member's name."""
 
     is_ours: bool
-    """If not, this member has to go."""
+    """Whether the local member keeps the name. If False, it must shut down."""
     matching: int
     answers: int
 
 
 @dataclass(frozen=True, slots=True)
 class LeaveFinished:
-    """The leave has been handed on, or waited long enough; the shell may close now."""
+    """The leave was broadcast or timed out, so the driver may now close."""
 
 
 MemberEvent = MemberJoined | MemberUpdated | MemberFailed | MemberLeft | MemberReaped

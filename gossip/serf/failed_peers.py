@@ -1,8 +1,8 @@
-"""The address book of peers that were lost without leaving, and how eagerly each is dialled again.
+"""Tracks peers that failed without leaving, and how often to try reconnecting to each.
 
-Serf forgets a failed member after a time, and with it whatever could end a split that lasted
-longer: two halves that have forgotten each other stay two pools. Here a peer that did not leave is
-kept, its eagerness decays, and it never reaches zero. `reconnect.py` dials.
+Serf stops reconnecting once it reaps a failed member, so a longer partition never heals. Here a
+failed peer is retained, and its reconnect rate decays but never reaches zero. `reconnect.py` makes
+the attempts.
 """
 
 from collections.abc import Iterator
@@ -17,22 +17,22 @@ from gossip.types import Address, MemberName, Peer
 EAGERNESS_MAX: Final = 20.0
 EAGERNESS_MIN: Final = 0.05
 EAGER_S: Final = 600.0
-"""After this long a peer is dialled once an interval, by the whole pool together."""
+"""Time after a failure at which the pool-wide reconnect rate reaches one per interval."""
 STEADY_S: Final = 24 * 3600.0
-"""After this long it becomes rarer."""
+"""Time after a failure at which the reconnect rate starts to fall below one per interval."""
 COMPANY_S: Final = 60.0
-"""Peers that were lost within this time of each other may return together."""
+"""Peers that failed within this time of each other form a cohort that may return together."""
 SWEEP_AFTER_S: Final = 8.0
-"""How long after a return the others of its company are expected by gossip."""
+"""After a peer returns, how long to wait for gossip about its cohort before reconnecting."""
 DIAL_PAUSE_S_MIN: Final = 1.0
-"""Between two dials of one member, on average, however many peers it has lost."""
+"""Minimum average pause between one member's reconnect attempts, however many peers failed."""
 
 
 def eagerness(lost_s: float) -> float:
-    """How often a pool dials a peer in one reconnect interval, `lost_s` after losing it.
+    """Return the pool-wide reconnect attempts per interval for a peer lost `lost_s` ago.
 
-    Twenty times at first, as the peer may just have restarted; once between ten minutes and a day,
-    as in Serf; then ever more rarely, down to once in twenty intervals.
+    The rate starts at 20, since the peer may just be restarting. It is 1 from ten minutes to a day,
+    as in Serf, and then falls to a minimum of 0.05.
     """
     if lost_s >= STEADY_S:
         return max(EAGERNESS_MIN, STEADY_S / lost_s)
@@ -40,7 +40,7 @@ def eagerness(lost_s: float) -> float:
 
 
 class FailedPeer(Struct, frozen=True):
-    """A peer that did not leave, and since when it is missed (monotonic seconds)."""
+    """A peer that failed without leaving. `lost_at` is in monotonic seconds."""
 
     name: MemberName
     address: Address
@@ -48,10 +48,10 @@ class FailedPeer(Struct, frozen=True):
 
 
 class FailedPeers:
-    """The lost peers of one member.
+    """The failed peers that the local member tries to reconnect to.
 
-    Invariants: one entry for a name and for an address; at most `size_max`, the longest lost give
-    way.
+    Invariants: there is at most one entry per name and per address, and at most `size_max` in
+    total. The oldest entry is evicted first.
     """
 
     def __init__(self, *, size_max: int) -> None:
@@ -74,7 +74,7 @@ class FailedPeers:
         return self._peers.get(name)
 
     def lose(self, name: MemberName, address: Address, *, now: float) -> None:
-        """A member failed, or a peer of an earlier run is still to be found."""
+        """Add a peer that failed, or that was known before a restart and is not yet found."""
         self._drop(name, address)
         self._peers[name] = FailedPeer(name, address, now)
         self._names[address] = name
@@ -82,11 +82,11 @@ class FailedPeers:
             self.forget(next(iter(self._peers)))
 
     def find(self, name: MemberName, address: Address, *, now: float) -> bool:
-        """Stop looking for the peer of this name, or at this address: a member is there.
+        """Remove the entries with this name or address, because a member is alive there.
 
-        True if it was missed itself. Then others that were lost with it are likely back as well:
-        those that gossip has not told us of after a while are dialled once each, by every member
-        for itself, because whose view has a gap is known to that member only.
+        Return True if `name` was a failed peer and other failed peers remain. Those that failed at
+        about the same time have probably returned too, so each is tried once if gossip does not
+        report it soon. Every member does this itself, since only it knows what its view is missing.
         """
         returned = self._peers.get(name)
         self._drop(name, address)
@@ -102,17 +102,17 @@ class FailedPeers:
             self.forget(former)
 
     def forget(self, name: MemberName) -> None:
-        """Stop looking for a member: it has left, or an operator said so."""
+        """Stop reconnecting to the peer `name`, for example because it left."""
         if (peer := self._peers.pop(name, None)) is not None:
             del self._names[peer.address]
 
     def plan(
         self, *, present: int, interval_s: float, rng: Random, now: float
     ) -> tuple[FailedPeer | None, float]:
-        """Whom to dial now, and when to plan again, in seconds.
+        """Return the peer to reconnect to now, if any, and the seconds until the next call.
 
-        Every one of the `present` members plans for itself, so that together they are as eager as
-        they should be. One that has lost nearly everybody dials at a pace of its own.
+        Each of the `present` members makes its share of the pool-wide attempts. A member that has
+        lost most of its peers is limited by `DIAL_PAUSE_S_MIN`.
         """
         if (peer := self._next_of_company(now=now)) is not None:
             return peer, DIAL_PAUSE_S_MIN
@@ -120,14 +120,14 @@ class FailedPeers:
         weights = [eagerness(now - peer.lost_at) for peer in peers]
         dials = sum(weights) / max(1, present)
         pause_s = max(DIAL_PAUSE_S_MIN, interval_s / max(1.0, dials))
-        # Members that start, or lose each other, in one moment would else dial in one moment.
+        # Add jitter, so that members that start or fail together do not reconnect in lockstep.
         pause_s *= rng.uniform(0.5, 1.5)
         if not peers or rng.random() >= dials:
             return None, pause_s
         return rng.choices(peers, weights)[0], pause_s
 
     def _next_of_company(self, *, now: float) -> FailedPeer | None:
-        """The next peer to dial of those that were lost with one that is back."""
+        """Return the next peer that failed at about the same time as one that returned."""
         if self._returned is not None and now >= self._sweep_at:
             lost_at = self._returned.lost_at
             self._to_try = [

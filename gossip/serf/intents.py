@@ -1,4 +1,4 @@
-"""Intents about members that are not known yet: they may arrive before their member (10.4)."""
+"""Buffers join and leave intents that arrive before their member is known (10.4)."""
 
 from msgspec import Struct
 
@@ -12,9 +12,9 @@ class _Noted(Struct, frozen=True):
 
 
 class RecentIntents:
-    """The newest intent for each unknown name.
+    """The newest join or leave intent for each unknown member.
 
-    Invariants: at most `size_max` names; ordered by when they were noted, and the oldest goes
+    Invariants: there are at most `size_max` entries, in order of arrival. The oldest is evicted
     first.
     """
 
@@ -26,7 +26,7 @@ class RecentIntents:
         return len(self._noted)
 
     def note(self, intent: JoinIntent | LeaveIntent, *, now: float) -> bool:
-        """Remember an intent if it is newer than what is known for its name; True if so."""
+        """Store an intent if it is the newest for its member. Return True if it was stored."""
         known = self._noted.get(intent.node)
         if known is not None:
             if intent.ltime <= known.intent.ltime:
@@ -38,17 +38,17 @@ class RecentIntents:
         return True
 
     def join_ltime(self, name: MemberName) -> LamportTime | None:
-        """The time of the join intent for `name`, if that is the newest."""
+        """Return the Lamport time of the buffered join intent for `name`, or None."""
         noted = self._noted.get(name)
         return noted.intent.ltime if noted and isinstance(noted.intent, JoinIntent) else None
 
     def leave_ltime(self, name: MemberName) -> LamportTime | None:
-        """The time of the leave intent for `name`, if that is the newest."""
+        """Return the Lamport time of the buffered leave intent for `name`, or None."""
         noted = self._noted.get(name)
         return noted.intent.ltime if noted and isinstance(noted.intent, LeaveIntent) else None
 
     def forget_before(self, instant: float) -> None:
-        """Drop what was noted before `instant`."""
+        """Purge intents that arrived before `cutoff_at`."""
         while self._noted:
             name = next(iter(self._noted))
             if self._noted[name].at >= instant:

@@ -1,7 +1,7 @@
-"""Queries that members ask each other on their own account: names beginning `_serf_` (10.13).
+"""Serf's internal queries, whose names start with `_serf_` (10.13).
 
-Reachability needs nothing but the ack. Key queries are told, for the shell to carry out. A conflict
-of names is put to the vote: whom does everybody else know by our name (10.9)?
+A ping query needs only the ack. Key queries are emitted for the driver to perform. A conflict query
+asks all members which address they have for a contested name (10.9).
 """
 
 from collections.abc import Callable
@@ -30,7 +30,7 @@ from gossip.wire.serf import decode_serf_untrusted, encode_serf
 PING: Final = "_serf_ping"
 CONFLICT: Final = "_serf_conflict"
 _UNKNOWN_MEMBER: Final = b"\x06\xc0"
-"""A conflict response that knows nobody of that name."""
+"""The conflict response of a member that does not know the name."""
 
 _STATUS_NUMBERS: Final = {
     MemberStatus.NONE: 0,
@@ -42,7 +42,7 @@ _STATUS_NUMBERS: Final = {
 
 
 class InternalQueries:
-    """Answers them. It keeps no state of its own."""
+    """A stateless handler for incoming internal queries."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class InternalQueries:
         self._answerer, self._emit = answerer, emit
 
     def handle(self, query: IncomingQuery, *, now: float) -> None:
-        """Answer an internal query, or have it carried out."""
+        """Respond to a conflict query, or emit a key query for the driver."""
         if query.name == PING:
             return
         if query.name == CONFLICT:
@@ -79,7 +79,7 @@ class InternalQueries:
     def _answer_conflict(self, query: IncomingQuery, *, now: float) -> None:
         name = MemberName(query.payload.decode("utf-8", "surrogateescape"))
         if name == self._name:
-            # The one who asks, or the one it is about: neither has a vote.
+            # The members that claim the name do not vote.
             return
         record = self._members.get(name)
         payload = _UNKNOWN_MEMBER if record is None else _known(record.member)
@@ -90,14 +90,14 @@ class InternalQueries:
 
 
 class NameVote(Struct):
-    """One vote on who has our name."""
+    """The tally of a vote on which address owns the local member's name."""
 
     address: Address
     answers: int = 0
     matching: int = 0
 
     def take_untrusted(self, payload: bytes) -> None:
-        """Count the answer of a member; what is no answer does not count."""
+        """Count one member's vote. Malformed responses are ignored."""
         if payload == _UNKNOWN_MEMBER:
             self.answers += 1
             return
@@ -111,7 +111,7 @@ class NameVote(Struct):
             self.matching += claimed == (self.address.packed, self.address.port)
 
     def finish(self) -> NameVoteFinished:
-        """The result of the vote."""
+        """Return the result. The local member keeps its name only with a strict majority."""
         is_ours = self.matching >= self.answers // 2 + 1
         return NameVoteFinished(is_ours, self.matching, self.answers)
 

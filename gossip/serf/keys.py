@@ -1,7 +1,7 @@
-"""Key management: what a key query asks, and carrying it out on a keyring (10.13).
+"""Keyring operations and their responses (10.13).
 
-The machine decodes and the shell carries out, because a changed keyring has to be on disk before
-anybody is told that it changed.
+The state machine decodes key queries but the driver performs them, because a changed keyring must
+be on disk before the response is sent.
 """
 
 import base64
@@ -18,7 +18,7 @@ _EMPTY_KEYRING: Final = "Keyring is empty (encryption not enabled)"
 
 
 def perform(keyring: Keyring | None, operation: KeyOperation, key: bytes) -> KeyResponse:
-    """Carry out an operation; the answer to give. A failure leaves the keyring as it was."""
+    """Apply a keyring operation and return the response. A failure changes nothing."""
     if keyring is None:
         is_list = operation is KeyOperation.LIST
         return KeyResponse(False, _EMPTY_KEYRING if is_list else _NO_KEYRING)
@@ -39,16 +39,16 @@ def perform(keyring: Keyring | None, operation: KeyOperation, key: bytes) -> Key
 
 
 def encode_answer(response: KeyResponse, *, bytes_max: int) -> bytes:
-    """Encode an answer; of a list that is too long, as many keys as fit.
+    """Encode a key response, truncating its key list to fit in `bytes_max`.
 
     Raises:
-        ValueError: Not even an empty list fits.
+        ValueError: The response does not fit even without keys.
     """
     encoded = encode_serf(response)
     kept = len(response.keys)
     while len(encoded) > bytes_max:
         if not kept:
-            raise ValueError("no answer fits")
+            raise ValueError("key response exceeds the size limit even without keys")
         kept -= 1
         text = f"truncated key list response, showing first {kept} of {len(response.keys)} keys"
         encoded = encode_serf(
@@ -58,5 +58,5 @@ def encode_answer(response: KeyResponse, *, bytes_max: int) -> bytes:
 
 
 def key_text(key: bytes) -> str:
-    """A key as operators write it."""
+    """Return a key in base64, the form used in configuration and commands."""
     return base64.b64encode(key).decode()

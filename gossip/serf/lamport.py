@@ -7,7 +7,7 @@ from gossip.wire.limits import LAMPORT_JUMP_MAX, LAMPORT_TIME_MAX
 
 
 class LamportTimes(NamedTuple):
-    """The latest time seen of each clock."""
+    """The latest times seen by the member, event and query Lamport clocks."""
 
     member: LamportTime
     event: LamportTime
@@ -15,9 +15,9 @@ class LamportTimes(NamedTuple):
 
 
 class LamportClock:
-    """One clock, always ahead of every time it has witnessed.
+    """A Lamport clock, always ahead of every time it has witnessed.
 
-    Invariant: `time` never falls and stays far below 2^64.
+    Invariant: `time` never decreases and stays far below 2^64.
     """
 
     __slots__ = ("time",)
@@ -26,11 +26,11 @@ class LamportClock:
         self.time = LamportTime(1)
 
     def allows(self, time: LamportTime) -> bool:
-        """Whether `time` is believable; one absurd time would age out all real ones (14.3)."""
+        """Return True if `time` is plausible. A huge one would make all real ones stale (14.3)."""
         return time < LAMPORT_TIME_MAX and time <= self.time + LAMPORT_JUMP_MAX
 
     def witness(self, time: LamportTime) -> None:
-        """Move past a time that `allows` let through."""
+        """Advance the clock past `time`, which the caller has checked with `allows`."""
         if time >= self.time:
             self.time = LamportTime(time + 1)
 
@@ -40,10 +40,10 @@ class LamportClock:
         return LamportTime(self.time - 1)
 
     def resume(self, seen: LamportTime) -> None:
-        """Go on after a time that was stored. An absurd one, of a damaged file, is ignored."""
+        """Advance past a persisted time. Ignore an implausible one, as from a corrupt file."""
         if self.allows(seen):
             self.witness(seen)
 
     def increment(self) -> None:
-        """Move on after using the present time for a message of ours."""
+        """Advance the clock after using the current time for an outgoing message."""
         self.time = LamportTime(self.time + 1)

@@ -1,10 +1,10 @@
-"""A graceful leave, step by step (10.6).
+"""The steps of a graceful leave (10.6).
 
-step              is over when
-SPREADING_INTENT  the leave intent was handed on often enough, or at the timeout
-SPREADING_LEAVE   SWIM's own word of it was, or at the timeout
-PROPAGATING       the others had time to hand it on among themselves; we still answer
-FINISHED          never: the shell may close
+step              ends when
+SPREADING_INTENT  Serf's leave intent has been broadcast, or the broadcast times out
+SPREADING_LEAVE   SWIM's leave message has been broadcast, or the broadcast times out
+PROPAGATING       the propagation delay has elapsed; the member still responds until then
+FINISHED          never; the driver may close
 """
 
 from enum import IntEnum, auto
@@ -13,7 +13,7 @@ from gossip.config import SerfConfig
 
 
 class LeaveStep(IntEnum):
-    """Where a leave stands; steps are only ever taken forwards."""
+    """The current step of a graceful leave. Steps only advance."""
 
     SPREADING_INTENT = auto()
     SPREADING_LEAVE = auto()
@@ -22,7 +22,7 @@ class LeaveStep(IntEnum):
 
 
 class GracefulLeave:
-    """Times one leave. What each step sends is decided by the machine.
+    """Tracks the steps and timeouts of one leave. `Serf` sends the messages.
 
     Invariant: `deadline_at` is None exactly when the leave has finished.
     """
@@ -33,7 +33,7 @@ class GracefulLeave:
         self.deadline_at: float | None = now + config.broadcast_timeout_s
 
     def advance(self, *, now: float, is_spread: bool) -> bool:
-        """Take the next step if this one is over: what it tells `is_spread`, or its time is up."""
+        """Advance if this step's broadcast is done or timed out. Return True if it advanced."""
         if self.deadline_at is None or (not is_spread and now < self.deadline_at):
             return False
         self.step = LeaveStep(self.step + 1)

@@ -1,7 +1,7 @@
-"""The outermost machine: SWIM's members with Serf's tags, statuses, intents and rumors (10).
+"""The top-level state machine: SWIM plus Serf's tags, statuses, events and queries (10).
 
-The asyncio driver and the simulator drive this class only. It turns SWIM's facts into events, and
-passes what belongs to intents, queries, lost peers or a leave to the parts that decide on them.
+The asyncio driver and the simulator call only this class. It converts SWIM's events into Serf's,
+and delegates intents, queries, reconnects and leaving to the other modules of this package.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -79,32 +79,37 @@ from gossip.wire.serf_values import decode_tags_untrusted, encode_tags
 
 
 class LocalMember(Struct, frozen=True, kw_only=True):
-    """Who we are, and what an earlier life under the same name left us."""
+    """The local member's identity, and the state it persisted before a restart."""
 
     name: MemberName
     """Unique in the pool, 1 to 255 bytes."""
     address: Address
-    """Where the others reach us, by UDP and TCP."""
+    """The advertised UDP and TCP address."""
     tags: Mapping[str, str]
     """At most 512 bytes encoded."""
     identity_tag: str = ""
-    """Which of the tags each host has to itself, and keeps. Who comes from another address with a
-    dead member's name, the same such tag and a later incarnation is that member, and is back at
-    once. Empty: none is, and `dead_node_reclaim_s` decides."""
+    """Name of a tag whose value is unique to each host and stable.
+
+    A dead member that returns from a different address with the same value and a higher incarnation
+    is accepted immediately. If empty, only `dead_node_reclaim_s` applies.
+    """
     incarnation: Incarnation
-    """The first to use, at least 1; above any used before."""
+    """The initial incarnation: at least 1, and higher than any used before."""
     known_peers: Iterable[Peer] = ()
-    """Members that had not left; they are looked for."""
+    """Peers known before a restart, to reconnect to."""
     clocks: LamportTimes | None = None
-    """The `clocks` then; nothing from before them is told again."""
+    """Lamport times persisted before a restart.
+
+    Events and queries up to them are not redelivered.
+    """
 
 
 class Serf:
-    """One member of a pool.
+    """The Serf state machine of one member. It performs no I/O.
 
-    Every input takes `now` (monotonic seconds, never falling) and returns effects in order: send
-    what they ask for, report what has become known, then wait for `next_deadline_at` or the next
-    input. Nothing a peer sends makes an input raise.
+    Each input takes `now` (monotonic seconds) and returns effects in order. The driver performs the
+    I/O requests, delivers the events, and waits for `next_deadline_at` or the next input. No method
+    raises because of data that a peer sent.
     """
 
     def __init__(
@@ -117,18 +122,13 @@ class Serf:
         admit: Callable[[Sequence[Member]], str | None] | None = None,
         keyring_overhead_bytes: int = 0,
     ) -> None:
-        """Build a member that is not started.
+        """Create the state machine without starting it.
 
-        Args:
-            config: Settings of the pool and of this member.
-            local: This member.
-            rng: Chooses partners and phases, and nothing else.
-            now: Monotonic seconds.
-            admit: Given members that want to be known here, the reason to refuse them, or None.
-            keyring_overhead_bytes: What encryption adds to a packet: 29 with a key, else 0.
+        `admit` returns the reason to reject the given members, or None to accept them.
+        `keyring_overhead_bytes` is what encryption adds to a packet: 29 with a key, otherwise 0.
 
         Raises:
-            ConfigError: Others would refuse a member with this name, address, incarnation or tags.
+            ConfigError: The local name, address, incarnation or tags are invalid.
         """
         _check(local)
         self._config, self._name, self._address = config, local.name, local.address
@@ -136,9 +136,9 @@ class Serf:
         query_rng = Random(rng.getrandbits(64))
         self._effects: list[Effect] = []
         self._told: list[SwimEffect] = []
-        """What SWIM has emitted since the last input."""
+        """Effects emitted by SWIM and not yet processed."""
         self._own_joins: dict[int, bool] = {}
-        """Whether earlier events are wanted, by stream."""
+        """The `replay` flag of each pending join, by stream ID."""
         self._replays = local.clocks is not None
         self._departure: GracefulLeave | None = None
         self._intent_rumor: RumorNo | None = None
@@ -212,17 +212,17 @@ class Serf:
 
     @property
     def incarnation(self) -> Incarnation:
-        """Our own; to be stored, so that a restart can begin above it."""
+        """The local incarnation. Persist it so that a restart can use a higher one."""
         return self._swim.incarnation
 
     @property
     def clocks(self) -> LamportTimes:
-        """The latest times seen; to be stored, so that a restart can go on from them."""
+        """The latest Lamport times seen. Persist them so that a restart can resume from them."""
         return self._intake.clocks
 
     @property
     def local(self) -> Member:
-        """This member; status none before `start`."""
+        """The local member. Its status is `NONE` before `start`."""
         member = self.member(self._name)
         if member is not None:
             return member
@@ -232,52 +232,58 @@ class Serf:
 
     @property
     def next_deadline_at(self) -> float:
-        """When `handle_timer` is due; infinity before `start`."""
+        """When `handle_timer` must next be called, or infinity before `start`."""
         if not self._backlog.count:
-            return self._deadlines.next_at  # as SWIM would say; it is asked after every input
+            return self._deadlines.next_at  # fast path: this is read after every input
         return self._swim.next_deadline_at
 
     def members(self) -> list[Member]:
-        """Every member not yet forgotten, ourselves included, in the order they became known."""
+        """Return all members not yet reaped, including the local one, in discovery order."""
         return [self._current(record) for record in self._members]
 
     def member(self, name: MemberName) -> Member | None:
-        """The member of that name."""
+        """Return the member with this name, or None if it is unknown."""
         record = self._members.get(name)
         return None if record is None else self._current(record)
 
     @property
     def coordinate(self) -> Coordinate:
-        """This member's place in the latency space."""
+        """The local member's network coordinate."""
         return self._coordinates.own
 
     def cached_coordinate(self, name: MemberName) -> Coordinate | None:
-        """Where a member said it was when we last probed it; None when it never said."""
+        """Return a member's last known network coordinate, or None if there is none."""
         return self.coordinate if name == self._name else self._coordinates.cached(name)
 
     def coordinate_news(self, after: int) -> tuple[int, list[MemberName]]:
-        """Whose cached coordinate may be another than after so many answers; how many there are."""
+        """Return the update count and the members whose coordinates may have changed.
+
+        `after` is the count that the previous call returned.
+        """
         return self._coordinates.news(after)
 
     def accusations(self, name: MemberName) -> tuple[StateChange, ...]:
-        """What is remembered of a member's standing, oldest first."""
+        """Return a member's history of suspicions and other state changes, oldest first."""
         return self._history.of(name)
 
     @property
     def history(self) -> History:
-        """What is remembered of everybody's standing."""
+        """The recent state changes of all members."""
         return self._history
 
     def failed(self) -> list[tuple[Member, float]]:
-        """Members that failed, and when; to be stored for the next run."""
+        """Return the failed members and their failure times, to persist across restarts."""
         return self._members.failed()
 
     def recall_failed(self, failed: Iterable[tuple[Member, float]]) -> None:
-        """List those that an earlier run saw fail, until a peer knows better or they return."""
+        """Restore members that had failed before a restart.
+
+        They stay listed as failed until they return, are reaped, or a peer no longer lists them.
+        """
         self._members.recall(one for one in failed if one[0].name != self._name)
 
     def peers(self) -> list[Peer]:
-        """Everybody else who has not left, found or lost; to be stored for the next run."""
+        """Return the other alive and failed peers, to persist for rejoining after a restart."""
         present = [
             Peer(member.name, member.address)
             for member in (record.member for record in self._members)
@@ -286,7 +292,7 @@ class Serf:
         return [*present, *self._members.lost]
 
     def stats(self) -> dict[str, int]:
-        """Figures for an operator, by name."""
+        """Return the health score, Lamport times, queue lengths and member counts."""
         return {
             "health_score": self._swim.health_score,
             "member_time": self._intake.member_clock.time,
@@ -302,29 +308,29 @@ class Serf:
         }
 
     def start(self, *, now: float) -> list[Effect]:
-        """Become a member, of a pool of one until a join."""
+        """Start as the only member of a pool, until a join."""
         self._swim.start(now=now)
         self._deadlines.call_at(now + self._config.serf.reap_interval_s, self._reap)
         self._redials.start(now=now)
         return self._take_effects(now=now)
 
     def adopt(self, known: Sequence[tuple[PushPullNode, Member]], *, now: float) -> None:
-        """Know members as alive, as if we had heard it long ago: nothing is told, here or there.
+        """Add members as alive without emitting events or broadcasts.
 
-        A simulated pool begins with it that has stood for long; `as_member` makes the pairs.
+        The simulator uses this to start from a converged pool. Build the pairs with `as_member`.
         """
         self._swim.adopt([node for node, _ in known], now=now)
         self._intake.adopt()
         self._members.adopt(member for _, member in known)
 
     def join(self, to: Address, *, replay: bool = False, now: float) -> tuple[int, list[Effect]]:
-        """Enter the pool of the member at `to`.
+        """Start joining the pool of the member at `to`. Return the stream ID and effects.
 
-        Returns the stream's id; `PushPullFinished` with it follows. The pool's earlier events are
-        news with `replay` only: for a member that comes back, and has its `clocks`.
+        A `PushPullFinished` event with that ID follows. The pool's past user events are delivered
+        only with `replay`, which is meant for a restarted member with persisted `clocks`.
 
         Raises:
-            StateError: We are leaving or have left.
+            StateError: The local member is leaving or has left.
         """
         self._require_present("join")
         stream_id = self._swim.push_pull(to, own_join=True, now=now)
@@ -332,9 +338,9 @@ class Serf:
         return stream_id, self._take_effects(now=now)
 
     def leave(self, *, now: float) -> list[Effect]:
-        """Leave on purpose; `LeaveFinished` follows. A second call does nothing.
+        """Start a graceful leave, which ends with `LeaveFinished`. A second call does nothing.
 
-        The machine goes on being driven until then: it answers, and hands on that we leave.
+        Keep driving the state machine until then, so that it responds and broadcasts the leave.
         """
         if self._departure is None:
             self._departure = GracefulLeave(self._config.serf, now=now)
@@ -344,11 +350,11 @@ class Serf:
         return self._take_effects(now=now)
 
     def set_tags(self, tags: Mapping[str, str], *, now: float) -> list[Effect]:
-        """Change what we say we are; equal tags change nothing.
+        """Replace the local tags and broadcast them if they changed.
 
         Raises:
-            ConfigError: The tags are too large; nothing was changed.
-            StateError: We are leaving or have left.
+            ConfigError: The tags are too large. Nothing was changed.
+            StateError: The local member is leaving or has left.
         """
         self._require_present("set tags")
         meta = self._encode_meta(tags)
@@ -358,17 +364,17 @@ class Serf:
         return self._take_effects(now=now)
 
     def heed_refusals(self, *, is_heeded: bool) -> None:
-        """Let refused connections shorten suspicions or not, unless the settings say never."""
+        """Enable or disable crash evidence. It stays off if the configuration disables it."""
         self._swim.heed_refusals(is_heeded=is_heeded)
 
     def user_event(
         self, name: str, payload: bytes, *, coalesce: bool, now: float
     ) -> tuple[LamportTime, list[Effect]]:
-        """Send a user event to everybody, ourselves included; its Lamport time.
+        """Send a user event to all members, this one too. Return its Lamport time and effects.
 
         Raises:
-            TooLargeError: It exceeds the configured size, or what a packet carries.
-            StateError: We are leaving or have left.
+            TooLargeError: The event exceeds the configured size limit or the packet size.
+            StateError: The local member is leaving or has left.
         """
         self._require_present("send an event")
         ltime = self._intake.user_event(name, payload, coalesce=coalesce, now=now)
@@ -377,43 +383,43 @@ class Serf:
     def query(
         self, name: str, payload: bytes, options: QueryOptions, *, now: float
     ) -> tuple[QueryId, list[Effect]]:
-        """Ask the members something; `QueryAnswered` and at the end `QueryFinished` follow.
+        """Send a query. Responses arrive as `QueryAnswered`, followed by `QueryFinished`.
 
         Raises:
-            ValueError: The name begins `_serf_`.
-            TooLargeError: It exceeds the configured size, or what a packet carries.
-            StateError: We are leaving or have left, or too many queries are under way.
+            ValueError: The name starts with `_serf_`.
+            TooLargeError: The query exceeds the configured size limit or the packet size.
+            StateError: The local member is leaving or has left, or too many queries are running.
         """
         if name.startswith(INTERNAL_PREFIX):
-            raise ValueError(f"queries whose name begins {INTERNAL_PREFIX} are the pool's own")
-        self._require_present("ask")
+            raise ValueError(f"query names starting with {INTERNAL_PREFIX} are reserved")
+        self._require_present("send a query")
         query = self._questions.ask(name, payload, options, now=now)
         return query, self._take_effects(now=now)
 
     def key_query(
         self, operation: KeyOperation, key: bytes, options: QueryOptions, *, now: float
     ) -> tuple[QueryId, list[Effect]]:
-        """Ask the members to change or list their keys, as `query` does.
+        """Send a keyring operation to the pool. Responses arrive as for `query`.
 
         Raises:
-            StateError: We are leaving or have left, or too many queries are under way.
+            StateError: The local member is leaving or has left, or too many queries are running.
         """
-        self._require_present("ask")
+        self._require_present("send a key query")
         payload = encode_serf(KeyRequest(key))
         query = self._questions.ask(operation, payload, options, now=now)
         return query, self._take_effects(now=now)
 
     def end_query(self, query: QueryId, *, now: float) -> list[Effect]:
-        """Wait for answers no longer; `QueryFinished` follows if it was under way."""
+        """Stop waiting for responses. Emits `QueryFinished` if the query was still running."""
         self._asker.end(query)
         return self._take_effects(now=now)
 
     def respond(self, query: IncomingQuery, payload: bytes, *, now: float) -> list[Effect]:
-        """Answer a query that was told.
+        """Respond to a query delivered by `QueryReceived`.
 
         Raises:
-            TooLargeError: The answer is too long. Another one may be given.
-            StateError: It was answered already, or its time is over.
+            TooLargeError: The response is too large. A smaller one may still be sent.
+            StateError: The query already has a response, or its deadline has passed.
         """
         self._answerer.respond(query, payload, now=now)
         return self._take_effects(now=now)
@@ -421,30 +427,30 @@ class Serf:
     def respond_to_key_query(
         self, query: IncomingQuery, response: KeyResponse, *, now: float
     ) -> list[Effect]:
-        """Answer a key query, when what it asked for is durable."""
+        """Respond to a key query. Call this only after any keyring change is persisted."""
         room_bytes = self._answerer.room_bytes(query)
         self._answerer.answer(query, encode_answer(response, bytes_max=room_bytes), now=now)
         return self._take_effects(now=now)
 
     def force_leave(self, name: MemberName, *, prune: bool, now: float) -> list[Effect]:
-        """Have a failed member listed as left, or with `prune` forgotten, everywhere.
+        """Mark a failed member as left on all members, or remove it entirely with `prune`.
 
         Raises:
-            StateError: We are leaving or have left.
+            StateError: The local member is leaving or has left.
         """
         self._require_present("force a leave")
         self._intake.force_leave(name, prune=prune, now=now)
         return self._take_effects(now=now)
 
     def handle_timer(self, *, now: float) -> list[Effect]:
-        """Do what is due. An early call does nothing."""
-        self._swim.handle_timer(now=now)  # It runs our deadlines among its own.
+        """Run due timers. An early call does nothing."""
+        self._swim.handle_timer(now=now)  # This also runs Serf's timers.
         return self._take_effects(now=now)
 
     def handle_stall(self, stalled_s: float, *, now: float) -> list[Effect]:
-        """The shell has found that it did not run for `stalled_s`, until now.
+        """Handle a stall of the local process that lasted `stalled_s` and ended at `now`.
 
-        What `handle_timer` can tell by itself need not be reported; it does no harm.
+        Reporting a stall that `handle_timer` also detects is harmless.
         """
         self._swim.handle_stall(stalled_s, now=now)
         return self._take_effects(now=now)
@@ -452,16 +458,16 @@ class Serf:
     def handle_message(
         self, message: PacketMessage, *, source: Address, now: float
     ) -> list[Effect]:
-        """Take one message of a datagram that came from `source`."""
+        """Process one message from a datagram sent by `source`."""
         self._swim.handle_message(message, source=source, now=now)
         return self._take_effects(now=now)
 
     def handle_push_pull(
         self, request: PushPull, *, source: Address, now: float
     ) -> tuple[PushPull | ErrorReply, list[Effect]]:
-        """Answer a push/pull that came by stream.
+        """Merge an incoming push/pull, and return the reply and effects.
 
-        The reply is our state from before merging, or why we refuse to merge.
+        The reply is the local state before the merge, or an error if the peer is rejected.
         """
         reply = self._swim.handle_push_pull(request, source=source, now=now)
         return reply, self._take_effects(now=now)
@@ -469,31 +475,31 @@ class Serf:
     def handle_push_pull_reply(
         self, stream_id: int, reply: PushPull, *, now: float
     ) -> list[Effect]:
-        """Merge the answer to an `OpenPushPull`."""
+        """Merge the reply to an `OpenPushPull` request."""
         self._swim.handle_push_pull_reply(stream_id, reply, now=now)
         return self._take_effects(now=now)
 
     def handle_stream_failed(self, stream_id: int, reason: str, *, now: float) -> list[Effect]:
-        """A stream that we asked for came to nothing: "refused", "timeout", "closed" or a text."""
+        """Handle a failed outgoing stream. `reason` is "refused", "timeout", "closed" or other."""
         self._swim.handle_stream_failed(stream_id, reason, now=now)
         return self._take_effects(now=now)
 
     def handle_refused(self, address: Address, *, now: float) -> list[Effect]:
-        """A datagram of ours reached a host where nobody listens (ICMP port unreachable)."""
+        """Handle an ICMP port unreachable error for a datagram sent to `address`."""
         self._swim.handle_refused(address, now=now)
         return self._take_effects(now=now)
 
     def handle_tcp_ping(self, ping: Ping, *, now: float) -> Ack | None:
-        """Answer a ping that came by stream; None closes it without an answer."""
+        """Return the ack for a TCP ping, or None if the ping is for a different name."""
         return self._swim.handle_tcp_ping(ping)
 
     def handle_tcp_ack(self, stream_id: int, ack: Ack, *, now: float) -> list[Effect]:
-        """The answer to an `OpenTcpPing`."""
+        """Process the ack received for an `OpenTcpPing` request."""
         self._swim.handle_tcp_ack(stream_id, ack, now=now)
         return self._take_effects(now=now)
 
     def _digest(self, *, now: float) -> None:
-        """Pass SWIM's requests on and turn its facts into ours."""
+        """Pass SWIM's I/O requests through, and convert its events into Serf's."""
         told = self._told.copy()
         self._told.clear()
         for effect in told:
@@ -527,7 +533,7 @@ class Serf:
                     assert_never(effect)
 
     def _handle_ping_answered(self, name: MemberName, payload: bytes, rtt_s: float) -> None:
-        # SWIM may remember whom we have forgotten.
+        # SWIM may still know a member that Serf has reaped.
         if self._config.serf.coordinates and self._members.get(name) is not None:
             self._coordinates.handle_ack(name, payload, rtt_s)
 
@@ -549,10 +555,10 @@ class Serf:
         self._deadlines.call_at(now + self._config.serf.reap_interval_s, self._reap)
 
     def _dial_lost(self, to: Address, expects: Expects, now: float) -> int | None:
-        """Exchange state with a lost peer, as `Reconnector` asks for."""
+        """Start a push/pull with a failed peer. Return its stream ID, or None if leaving."""
         if self._departure is not None:
             return None
-        # Who knows nobody joins with this; the others only find somebody again.
+        # For a member that knows no others, a reconnect counts as a join.
         is_join = len(self._members) == 1
         stream_id = self._swim.push_pull(to, own_join=is_join, now=now, expects=expects)
         if is_join:
@@ -562,7 +568,7 @@ class Serf:
     def _arm_departure(self) -> None:
         assert self._departure is not None
         if self._departure.deadline_at is not None:
-            # Every input looks whether the step is over; this one comes at the latest.
+            # Every input checks the leave's progress. This timer ensures one by the deadline.
             self._deadlines.call_at(self._departure.deadline_at, lambda _now: None)
 
     def _advance_departure(self, departure: GracefulLeave, *, now: float) -> None:
@@ -580,14 +586,14 @@ class Serf:
         return step == LeaveStep.SPREADING_LEAVE and self._swim.is_leave_spread
 
     def _current(self, record: MemberRecord) -> Member:
-        """A member with the incarnation of this moment: refuting raises it without an event."""
+        """Return the member with its current incarnation, which can rise without an event."""
         incarnation = self._swim.incarnation_of(record.member.name)
         if incarnation is not None and incarnation != record.member.incarnation:
             record.member = replace(record.member, incarnation=incarnation)
         return record.member
 
     def _first_claim(self, local: LocalMember) -> Alive:
-        """What we say of ourselves from the start."""
+        """Build the local member's first alive message."""
         host, port = local.address.packed, local.address.port
         meta, vsn = self._encode_meta(local.tags), own_vsn(self._config.serf.delegate_version)
         return Alive(local.incarnation, local.name, host, port, meta, vsn)
@@ -614,7 +620,7 @@ class Serf:
             and self._departure is None
             and (not told or (len(told) == 1 and type(told[0]) is SendPacket))
         ):
-            # Most inputs: pings, and what is due, come to one packet.
+            # Fast path: most inputs, such as pings and timers, produce at most one packet.
             effects = told.copy()  # type: ignore[assignment]  # a cast would cost a call
             told.clear()
             return effects
@@ -628,20 +634,20 @@ class Serf:
 
 def _check(local: LocalMember) -> None:
     if not 1 <= len(local.name.encode(errors="surrogateescape")) <= NAME_BYTES_MAX:
-        raise ConfigError(f"name: 1 to {NAME_BYTES_MAX} bytes, got {local.name!r}")
+        raise ConfigError(f"name: must be 1 to {NAME_BYTES_MAX} bytes, got {local.name!r}")
     if not 1 <= local.incarnation <= U32_MAX:
-        raise ConfigError(f"incarnation: 1 to {U32_MAX}, got {local.incarnation}")
+        raise ConfigError(f"incarnation: must be 1 to {U32_MAX}, got {local.incarnation}")
     host, port = local.address
     try:
         is_host = not ip_address(host).is_unspecified
     except ValueError:
         is_host = False
     if not is_host or not 1 <= port <= 65535:
-        raise ConfigError(f"advertise: an IP and port where others reach us, got {local.address}")
+        raise ConfigError(f"advertise: must be a specific IP address and port, got {local.address}")
 
 
 def _is_same_host(tag: str, meta: bytes, other: bytes) -> bool:
-    """Whether two members' tags have the same `tag`, and have it at all."""
+    """Return True if both encoded tag sets have the same non-empty value for `tag`."""
     if not tag:
         return False
     try:
@@ -656,7 +662,7 @@ def _no_payload() -> None:
 
 
 def _node_hook(admit: Callable[[Sequence[Member]], str | None]) -> Admit:
-    """The user's admission hook, shown SWIM's nodes as the members they would be."""
+    """Adapt an admission hook that takes Serf members to one that takes SWIM nodes."""
 
     def admit_nodes(nodes: Sequence[PushPullNode]) -> str | None:
         return admit([as_member(node) for node in nodes])

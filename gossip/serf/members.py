@@ -1,15 +1,15 @@
-"""Serf's view of the members: statuses from SWIM's facts and from intents (10.4 to 10.7).
+"""Serf's member list, with statuses derived from SWIM events and intents (10.4 to 10.7).
 
     status     SWIM: joined   SWIM: gone       join intent   leave intent
-    unknown    alive (1)      -                noted         noted
+    unknown    alive (1)      -                buffered      buffered
     alive      alive          failed (2)       alive         leaving
     leaving    alive          left             alive         leaving
     failed     alive          -                failed        left
     left       alive          -                left          left
 
-(1) or leaving, when a leave intent was noted. (2) or left, when the member itself said so to SWIM.
-An intent counts only if it is newer than the member's status time; what happens to intents about
-ourselves is decided in `machine.py`.
+(1) Or leaving, if a leave intent is buffered. (2) Or left, if SWIM reports a graceful leave.
+An intent applies only if it is newer than the member's status time. `message_handler.py` handles
+intents about the local member.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -51,21 +51,21 @@ _STATUSES = {
 
 
 class MemberRecord(Struct):
-    """One member. `member` is what the user sees, replaced whenever it changes."""
+    """Serf's record of one member. `member` is the public view, replaced on every change."""
 
     member: Member
     status_ltime: LamportTime
     gone_at: float = inf
-    """When it failed or left; meaningful while it is in one of the two lists."""
+    """When the member failed or left. Meaningful only while it has one of those statuses."""
 
 
 class Members:
-    """Every member not yet forgotten, and which of them failed or left.
+    """All members that have not been reaped, with indexes of the failed and left ones.
 
-    `lost` are the peers to look for: those that failed, also after they are listed no more.
+    `lost` holds the failed peers to reconnect to, including those already reaped.
 
-    Invariants: exactly the failed and left ones are in the list of their status, which is ordered
-    by when they went. The number of members is bounded by letting the longest gone go early.
+    Invariants: each index holds exactly the members with its status, ordered by `gone_at`. Above
+    `members_max`, the members that failed or left earliest are reaped first.
     """
 
     def __init__(
@@ -80,14 +80,15 @@ class Members:
         self._history, self._emit = history, emit
         self.lost = FailedPeers(size_max=config.lost_peers_max)
         self.revision = 0
-        """Raised with whatever a push/pull says of the members: who there is, of what status time,
-        and who left."""
+        """Incremented whenever the data sent in a push/pull changes: the member names, their status
+        times or the left members.
+        """
         self._records: dict[MemberName, MemberRecord] = {}
         self._failed: dict[MemberName, MemberRecord] = {}
         self._left: dict[MemberName, MemberRecord] = {}
         self._intents = RecentIntents(size_max=config.recent_intents_max)
         self._recalled: set[MemberName] = set()
-        """Failed members of an earlier run that nobody else has spoken of yet."""
+        """Failed members restored after a restart and not yet checked against a peer's state."""
 
     def __len__(self) -> int:
         return len(self._records)
@@ -100,11 +101,11 @@ class Members:
         return len(self._failed)
 
     def failed(self) -> list[tuple[Member, float]]:
-        """Members that failed, and when, the longest gone first."""
+        """Return the failed members and their failure times, earliest first."""
         return [(record.member, record.gone_at) for record in self._failed.values()]
 
     def recall(self, failed: Iterable[tuple[Member, float]]) -> None:
-        """List what `failed` gave in an earlier run; before anybody else is known."""
+        """Restore the result of `failed` after a restart. Call this before joining."""
         for member, gone_at in failed:
             if member.name not in self._records:
                 record = MemberRecord(member, LamportTime(0), gone_at)
@@ -113,7 +114,7 @@ class Members:
         self.revision += 1
 
     def confirm_recalled(self, known: Container[MemberName]) -> None:
-        """Forget those that were recalled and a peer does not know: it has seen more than we."""
+        """Reap restored failed members that are not in `known`, a peer's newer member list."""
         recalled, self._recalled = self._recalled, set()
         for name in sorted(recalled.intersection(self._failed)):
             if name not in known:
@@ -121,7 +122,7 @@ class Members:
 
     @property
     def present_count(self) -> int:
-        """How many have neither failed nor left."""
+        """The number of members that have neither failed nor left."""
         return len(self._records) - len(self._failed) - len(self._left)
 
     @property
@@ -138,9 +139,9 @@ class Members:
     def news_of(
         self, ltimes: Mapping[MemberName, LamportTime]
     ) -> list[tuple[MemberName, LamportTime]]:
-        """Those of a peer's status times that are later than ours, or of unknown members.
+        """Return the entries of a peer's status times that are newer or for unknown members.
 
-        A large pool says all of them in each exchange, and nearly all are known.
+        Every push/pull lists all members, and in a large pool nearly all are already up to date.
         """
         recall = self._records.get
         return [
@@ -150,7 +151,7 @@ class Members:
         ]
 
     def handle_joined(self, node: PushPullNode, *, now: float) -> bool:
-        """SWIM sees a member alive that was unknown or gone; True if it was missed."""
+        """Mark a new or returning member alive. Return the result of `lost.mark_returned`."""
         record = self._records.get(node.name)
         status, ltime = MemberStatus.ALIVE, LamportTime(0)
         if record is not None:
@@ -170,7 +171,7 @@ class Members:
         return was_missed
 
     def adopt(self, members: Iterable[Member]) -> None:
-        """Know members as they are, of no intent; those that are known stay."""
+        """Add members with status time 0, without emitting events. Known names are skipped."""
         self.revision += 1
         no_intent = LamportTime(0)
         for member in members:
@@ -178,7 +179,7 @@ class Members:
                 self._records[member.name] = MemberRecord(member, no_intent)
 
     def handle_updated(self, node: PushPullNode) -> None:
-        """SWIM has new metadata of a present member."""
+        """Update a member's tags after SWIM reports new metadata."""
         record = self._records.get(node.name)
         if record is None:
             self._emit(MessageDropped(drops.UNKNOWN_MEMBER, node.name))
@@ -187,15 +188,15 @@ class Members:
         self._emit(MemberUpdated(record.member))
 
     def handle_gone(self, node: PushPullNode, *, now: float) -> None:
-        """SWIM sees a member dead or left: whether it said so to us decides how it is listed."""
+        """Mark a member as left if it announced its leave, and otherwise as failed."""
         record = self._records.get(node.name)
         if record is None:
             self._emit(MessageDropped(drops.UNKNOWN_MEMBER, node.name))
             return
         self.revision += 1
         record.gone_at = now
-        # Differs from Serf, which lists whom it has not heard intend it as failed, on some members
-        # and not on others (hashicorp/consul#3706): SWIM's word of a departure is its own word too.
+        # Differs from Serf, where members that missed the leave intent list the member as failed
+        # (hashicorp/consul#3706). Here SWIM's leave message is also accepted as a graceful leave.
         has_left = node.state == MemberState.LEFT or record.member.status == MemberStatus.LEAVING
         if has_left and record.member.status in (MemberStatus.LEAVING, MemberStatus.ALIVE):
             record.member = self._member_of(node, MemberStatus.LEFT)
@@ -208,7 +209,7 @@ class Members:
             self._emit(MemberFailed(record.member))
 
     def handle_join_intent(self, intent: JoinIntent, *, now: float) -> bool:
-        """Apply a join intent; True if it is news to hand on (10.5)."""
+        """Apply a join intent. Return True if it is new and should be rebroadcast (10.5)."""
         record = self._records.get(intent.node)
         if record is None:
             return self._intents.note(intent, now=now)
@@ -221,10 +222,10 @@ class Members:
         return True
 
     def handle_leave_intent(self, intent: LeaveIntent, *, now: float) -> bool:
-        """Apply a leave intent; True if it is news to hand on (10.6).
+        """Apply a leave intent. Return True if it is new and should be rebroadcast (10.6).
 
-        With `prune`, a member that has gone is forgotten at once; for one that is still alive the
-        caller waits and calls `prune`.
+        With `intent.prune`, a member is reaped immediately unless its status was alive. In that
+        case the caller waits and then calls `prune`.
         """
         record = self._records.get(intent.node)
         if record is None:
@@ -244,7 +245,7 @@ class Members:
                 self._note(Step.LEFT, record.member, now=now)
                 self._unlist(intent.node)
                 record.member = replace(record.member, status=MemberStatus.LEFT)
-                # Differs from Serf: a tombstone's time counts from when it became one.
+                # Differs from Serf: the tombstone timeout starts now rather than at the failure.
                 record.gone_at = now
                 self._left[intent.node] = record
                 self._emit(MemberLeft(record.member))
@@ -257,13 +258,13 @@ class Members:
         return True
 
     def prune(self, name: MemberName) -> None:
-        """Forget a member that leaves or left; one that has come back since stays."""
+        """Reap a member if its status is still leaving or left."""
         record = self._records.get(name)
         if record is not None and record.member.status in _DEPARTED:
             self._erase(name)
 
     def reap(self, *, now: float) -> None:
-        """Forget who has been gone too long, and intents whose member never came (10.7)."""
+        """Reap failed and left members and buffered intents whose timeouts have passed (10.7)."""
         for gone, timeout_s in (
             (self._failed, self._config.reconnect_timeout_s),
             (self._left, self._config.tombstone_timeout_s),
@@ -307,7 +308,7 @@ class Members:
 
 
 def as_member(node: PushPullNode) -> Member:
-    """What a user would see of a node that SWIM has in this state."""
+    """Convert a SWIM node to a Serf member. Invalid tags become an empty mapping."""
     status = _STATUSES[MemberState(node.state)]
     try:
         return _member_untrusted(node, status)
@@ -317,10 +318,9 @@ def as_member(node: PushPullNode) -> Member:
 
 @lru_cache(maxsize=8192)
 def _member_untrusted(node: PushPullNode, status: MemberStatus) -> Member:
-    """What a user sees of a node.
+    """Convert a SWIM node to a Serf member, raising `DecodeError` if its tags are invalid.
 
-    Remembered, so that views of one member that are equal are one object: a simulated pool of
-    thousands has millions of them.
+    Cached so that equal members share one object: a simulated pool of thousands has millions.
     """
     return _member(node, decode_tags_untrusted(node.meta), status)
 

@@ -1,7 +1,7 @@
-"""What members say at Serf's level: judged by Lamport time, applied, handed on (10.3-10.12).
+"""Deduplicates, applies and rebroadcasts Serf messages, using Lamport times (10.3-10.12).
 
-Rumors are handed on as the bytes that came, so that members of any version see them unchanged.
-Member statuses are kept in `members.py`; when we leave is decided in `machine.py`.
+Messages are rebroadcast as the original bytes, so members of any version see them unchanged.
+`members.py` stores member statuses, and `machine.py` runs the graceful leave.
 """
 
 from collections.abc import Callable, Iterable
@@ -34,13 +34,13 @@ from gossip.wire.messages import (
 from gossip.wire.serf import decode_serf_untrusted, encode_serf
 
 DIRECT_PAYLOAD_MIN = 0x80
-"""User messages whose first byte is at least this are the user's own, not Serf's."""
+"""User messages whose first byte is at least this belong to the application, not to Serf."""
 
 
 class MessageHandler:
-    """Owns the clocks and what was seen.
+    """Processes Serf messages. Owns the Lamport clocks and the deduplication buffers.
 
-    Invariant: whatever is handed on was news here, so no rumor goes round twice.
+    Invariant: only new messages are rebroadcast, so no rumor circulates twice.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class MessageHandler:
         self.is_leaving = False
         self._has_met_others = False
         self._state = b""
-        """What `local_state` last made, and of what."""
+        """Cached result of `local_state`. `_state_basis` holds the inputs it was built from."""
         self._state_basis: tuple[object, ...] | None = None
         self._config = config = shared.config.serf
         self._own_name, self._deadlines = shared.name, shared.deadlines
@@ -80,15 +80,15 @@ class MessageHandler:
 
     @property
     def clocks(self) -> LamportTimes:
-        """The latest times seen."""
+        """The latest times seen by the three Lamport clocks."""
         return LamportTimes(self.member_clock.seen, self.event_clock.seen, self.query_clock.seen)
 
     def adopt(self) -> None:
-        """Act as a member of long standing, whose first exchange is not a join."""
+        """Act as an established member, so that the first push/pull is not treated as a join."""
         self._has_met_others = True
 
     def resume(self, clocks: LamportTimes) -> None:
-        """Go on from the times of an earlier life: nothing up to them is told again (10.14)."""
+        """Restore the clocks after a restart, and ignore events and queries up to them (10.14)."""
         self._has_met_others = True
         self.member_clock.resume(clocks.member)
         self.event_clock.resume(clocks.event)
@@ -97,7 +97,7 @@ class MessageHandler:
         self._queries.ignore_before(self.query_clock.time)
 
     def handle_user_message(self, payload: bytes, *, source: Address, now: float) -> None:
-        """Take a user message: Serf's by its first byte, or the user's own."""
+        """Dispatch a SWIM user message to Serf or the application, based on its first byte."""
         if not payload:
             self._drop(drops.EMPTY_USER_MESSAGE)
             return
@@ -131,7 +131,7 @@ class MessageHandler:
                 self._drop(drops.UNEXPECTED_TYPE, type(message).__name__)
 
     def local_state(self) -> bytes:
-        """Our part of a push/pull (10.8). Members that know the same encode the same bytes."""
+        """Return Serf's encoded push/pull state (10.8). Equal states give equal bytes."""
         times = (self.member_clock.time, self.event_clock.time, self.query_clock.time)
         basis = (times, self._members.revision, self._events.slots())
         if basis != self._state_basis:
@@ -147,14 +147,14 @@ class MessageHandler:
         return self._state
 
     def merge_state(self, payload: bytes, *, ignore_old: bool, now: float) -> None:
-        """Merge a peer's part of a push/pull (10.8). Nothing of it is handed on.
+        """Merge a peer's Serf state from a push/pull (10.8), without rebroadcasting it.
 
-        With `ignore_old` events from before now are never told. Nor are they on the first contact
-        with others: whoever is new may hear of a pool before its own join is through.
+        With `ignore_old`, the peer's past events are never delivered. The same applies to the first
+        push/pull, because a new member may be contacted before its own join completes.
         """
         is_quiet = self._has_met_others and not ignore_old and not self._members.left_count
         if is_quiet and payload == self.local_state():
-            return  # nothing in it is news, as in most exchanges of a quiet pool
+            return  # nothing new, as in most exchanges of a stable pool
         try:
             state = decode_serf_untrusted(payload)
         except DecodeError as error:
@@ -185,27 +185,27 @@ class MessageHandler:
             if not self._witness(self.event_clock, slot.ltime):
                 continue
             for entry in slot.events:
-                # What is refused is no drop to report: a peer remembers more than we may hear, and
-                # says so again in every exchange.
+                # Do not report rejected events as drops: a peer may retain older events than we
+                # accept, and resends them in every exchange.
                 event = UserEvent(slot.ltime, entry.name, entry.payload, False)
                 if self._events.see(event, clock=self.event_clock.time).is_new:
                     self._tell(event, now=now)
 
     def broadcast_join(self, *, now: float) -> None:
-        """Tell the pool that we are in it, at the present member time (10.5)."""
+        """Broadcast a join intent for the local member at the current member time (10.5)."""
         intent = JoinIntent(self.member_clock.time, self._own_name)
         self._handle_join_intent(intent, now=now)
         self._hand_on(self._rumors.intents, encode_serf(intent))
 
     def user_event(self, name: str, payload: bytes, *, coalesce: bool, now: float) -> LamportTime:
-        """Send a user event, and tell it here (10.10).
+        """Broadcast a user event, deliver it locally and return its Lamport time (10.10).
 
         Raises:
-            TooLargeError: It exceeds the configured size, or what a packet carries.
+            TooLargeError: The event exceeds the configured size limit or the packet size.
         """
         event = UserEvent(self.event_clock.time, name, payload, coalesce)
         encoded = encode_serf(event)
-        # Differs from Serf, which queues what no packet can carry.
+        # Differs from Serf, which queues events that are too large for any packet.
         bytes_max = min(self._config.event_bytes_max, self._rumors.rumor_bytes_max)
         if len(encoded) > bytes_max:
             raise TooLargeError(
@@ -217,10 +217,10 @@ class MessageHandler:
         return event.ltime
 
     def encode_query(self, query: Query) -> bytes:
-        """A query as it is sent.
+        """Encode an outgoing query and check its size.
 
         Raises:
-            TooLargeError: It exceeds the configured size, or what a packet carries.
+            TooLargeError: The query exceeds the configured size limit or the packet size.
         """
         encoded = encode_serf(query)
         bytes_max = min(self._config.query_bytes_max, self._rumors.rumor_bytes_max)
@@ -231,13 +231,13 @@ class MessageHandler:
         return encoded
 
     def ask(self, query: Query, encoded: bytes, *, now: float) -> None:
-        """Send a query of ours, made at the present query time. We are asked first."""
+        """Process a query locally, then broadcast it. It must have the current query time."""
         self.query_clock.increment()
         self._handle_query(query, now=now)
         self._hand_on(self._rumors.queries, encoded, name=encoded)
 
     def leave(self, *, spread: bool, now: float) -> RumorNo | None:
-        """Announce that we leave, and no longer deny it; the rumor if it is to `spread`."""
+        """Apply the local leave intent. If `spread`, broadcast it and return the rumor."""
         self.is_leaving = True
         intent = LeaveIntent(self.member_clock.time, self._own_name)
         self.member_clock.increment()
@@ -247,7 +247,7 @@ class MessageHandler:
         return self._hand_on(self._rumors.intents, encode_serf(intent), is_urgent=True)
 
     def force_leave(self, name: MemberName, *, prune: bool, now: float) -> None:
-        """Say for another member that it leaves (10.6); one that is alive will deny it."""
+        """Broadcast a leave intent for another member (10.6), which refutes it if alive."""
         intent = LeaveIntent(self.member_clock.time, name, prune)
         self.member_clock.increment()
         self._handle_leave_intent(intent, now=now)
@@ -263,14 +263,14 @@ class MessageHandler:
             return False
         if intent.node == self._own_name and not self.is_leaving:
             me = self._members.get(self._own_name)
-            # Differs from Serf, which lets one of the same time pass: who has not heard our join
-            # intent yet would believe it, and not the join intent that comes later.
+            # Differs from Serf, which does not refute an intent with an equal time. A member that
+            # receives it before our join intent would accept it and then ignore the join intent.
             if me is not None and intent.ltime >= me.status_ltime:
                 self.broadcast_join(now=now)
             return False
         is_news = self._members.handle_leave_intent(intent, now=now)
         if is_news and intent.prune and self._members.get(intent.node) is not None:
-            # It is still alive: it gets the time that a graceful leave takes.
+            # The member is still alive, so allow the time that a graceful leave takes.
             delay_s = self._config.broadcast_timeout_s + self._config.leave_propagate_delay_s
             self._deadlines.call_at(now + delay_s, lambda _now: self._members.prune(intent.node))
         return is_news
@@ -301,7 +301,7 @@ class MessageHandler:
         return is_new
 
     def _handle_relay(self, relay: Relay) -> None:
-        """Pass a query's answer on to a member; strangers are not ours to write to (14.3)."""
+        """Forward a relayed query response, but only to a member's address (14.3)."""
         try:
             to = Address.from_packed(relay.dest_addr, relay.dest_port)
         except ValueError as error:
@@ -329,7 +329,7 @@ class MessageHandler:
     def _take_rumor(
         self, queue: BroadcastQueue, payload: bytes, *, is_news: bool, source: Address
     ) -> None:
-        """Hand news on, but not to whoever told us; old news shows who need not be told."""
+        """Queue a new rumor for rebroadcast, and record that `source` already knows it."""
         is_member = self._is_member_address(source)
         if is_news:
             known_by = (source,) if is_member else ()

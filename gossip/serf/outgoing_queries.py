@@ -1,7 +1,6 @@
-"""What we ask the pool: queries for the user, and whose our name is (10.9, 10.11).
+"""Sends application queries and name conflict queries (10.9, 10.11).
 
-Answers are counted in `queries.py`; here is what a query says, how long it waits, and what the
-vote on our name means.
+This module builds each query and sets its timeout. `queries.py` tracks the responses.
 """
 
 from collections.abc import Callable
@@ -19,7 +18,7 @@ from gossip.swim.effects import MessageDropped
 
 
 class OutgoingQueries:
-    """Asks. At most one vote on our name is held at a time."""
+    """Sends queries to the pool. At most one name conflict vote runs at a time."""
 
     def __init__(
         self,
@@ -38,16 +37,16 @@ class OutgoingQueries:
         self._name_vote: NameVote | None = None
 
     def ask(self, name: str, payload: bytes, options: QueryOptions, *, now: float) -> QueryId:
-        """Send a query whose answers are told to the user.
+        """Send a query whose responses are emitted as events, and return its ID.
 
         Raises:
-            TooLargeError: It exceeds the configured size, or what a packet carries.
-            StateError: Too many queries are under way.
+            TooLargeError: The query exceeds the configured size limit or the packet size.
+            StateError: Too many queries are running.
         """
         return self._ask(name, payload, options, listen=self._asker.begin, now=now)
 
     def hold_name_vote(self, *, now: float) -> None:
-        """Another member claims our name: ask the others, unless they are being asked."""
+        """Start a vote on which member owns the local name, unless one is already running."""
         if self._name_vote is not None:
             return
         self._name_vote = vote = NameVote(self._address)
@@ -81,7 +80,7 @@ class OutgoingQueries:
         listen: Callable[[QueryId, float], None],
         now: float,
     ) -> QueryId:
-        """Send a query once `listen` waits for its answers, until an instant."""
+        """Send a query, after calling `listen` with its ID and deadline."""
         query_id = QueryId(self._intake.query_clock.time, self._rng.getrandbits(32))
         timeout_s = options.timeout_s or self._timeout_s()
         query = new_query(
@@ -99,7 +98,7 @@ class OutgoingQueries:
         return query_id
 
     def _timeout_s(self) -> float:
-        """Long enough for a rumor to reach everybody and an answer to come back."""
+        """Return the default query timeout, long enough to reach all members and get replies."""
         interval_s = self._config.swim.gossip_interval_s
         # ceil(log10(n + 1)) is the number of decimal digits of n.
         digits = len(str(max(1, self._members.present_count)))

@@ -1,7 +1,6 @@
-"""Queries: asking the members something, and answering (10.11, 10.12).
+"""Tracks responses to outgoing queries, and responds to incoming ones (10.11, 10.12).
 
-`QueryTracker` has ours until their time is over, `QueryResponder` those of others. What a query is handed on
-for, and whether it was seen before, is decided in `message_handler.py`.
+`message_handler.py` deduplicates and rebroadcasts queries.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -48,34 +47,34 @@ NO_REBROADCAST: Final = 2
 _ACK: Final = 1
 
 ASKED_MAX: Final = 1024
-"""Queries of ours under way at once."""
+"""Maximum concurrent outgoing queries."""
 UNANSWERED_MAX: Final = 1024
-"""Queries of others that the user may still answer; beyond it the oldest cannot be any more."""
+"""Maximum incoming queries awaiting a response. Above it, the oldest can no longer be answered."""
 TIMEOUT_S_MAX: Final = 3600.0
 STRANGER_ANSWERS_PER_S: Final = 64.0
-"""Answers a second to addresses that no member has."""
+"""Rate limit for responses to addresses that do not belong to a member."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class QueryOptions:
-    """Whom to ask, and how."""
+    """Filters and delivery options for a query."""
 
     nodes: tuple[MemberName, ...] = ()
-    """Only these members; empty is all."""
+    """Query only these members; empty means all."""
     tags: Mapping[str, str] = field(default_factory=dict)
-    """Only members whose tags match: by tag, an expression in RE2's syntax, searched for."""
+    """Query only members whose tags match. Maps tag names to unanchored RE2 expressions."""
     wants_acks: bool = False
-    """Have each member that is asked confirm it at once."""
+    """Request an immediate ack from each member that matches the filters."""
     relay_factor: int = 0
-    """Have each answer sent by this many detours as well, 0 to 255."""
+    """Number of members that also relay each response, for redundancy; 0 to 255."""
     timeout_s: float | None = None
-    """How long answers are waited for, at most an hour; None follows from the pool's size."""
+    """How long to wait for responses, at most an hour. None derives it from the pool size."""
 
     def __post_init__(self) -> None:
         if not 0 <= self.relay_factor <= 255:
-            raise ConfigError(f"relay_factor: 0 to 255, got {self.relay_factor}")
+            raise ConfigError(f"relay_factor: must be 0 to 255, got {self.relay_factor}")
         if self.timeout_s is not None and not 0 < self.timeout_s <= TIMEOUT_S_MAX:
-            raise ConfigError(f"timeout_s: above 0, at most {TIMEOUT_S_MAX}")
+            raise ConfigError(f"timeout_s: must be above 0 and at most {TIMEOUT_S_MAX}")
         for tag, expression in self.tags.items():
             try:
                 passes_untrusted((encode_filter(TagFilter(tag, expression)),), NO_NAME, {})
@@ -88,7 +87,7 @@ AnswerHandler = Callable[[MemberName, bytes], None]
 
 @dataclass(slots=True)
 class _Asked:
-    """A query of ours. Invariant: `deadline` is armed while it is in the asker's table."""
+    """An outgoing query. Invariant: `deadline` is armed while `QueryTracker` holds it."""
 
     on_ack: Callable[[MemberName], None]
     on_answer: AnswerHandler
@@ -99,7 +98,7 @@ class _Asked:
 
 
 class QueryTracker:
-    """Our queries under way. Each member counts once, whatever detours its answer takes."""
+    """Collects responses to outgoing queries, ignoring duplicates from relays."""
 
     def __init__(
         self, *, deadlines: Deadlines, members_max: int, emit: Callable[[Effect], None]
@@ -111,10 +110,10 @@ class QueryTracker:
         return len(self._asked)
 
     def begin(self, query: QueryId, ends_at: float) -> None:
-        """Wait for answers, and tell the user of them.
+        """Track a query until `ends_at`, emitting its acks and responses as events.
 
         Raises:
-            StateError: Too many queries are under way.
+            StateError: Too many queries are running.
         """
         self.listen(
             query,
@@ -133,25 +132,25 @@ class QueryTracker:
         on_end: Callable[[], None],
         on_ack: Callable[[MemberName], None] = lambda _member: None,
     ) -> None:
-        """Wait for answers on behalf of this library.
+        """Track a query until `ends_at`, passing its acks and responses to callbacks.
 
         Raises:
-            StateError: Too many queries are under way.
+            StateError: Too many queries are running.
         """
         if len(self._asked) >= ASKED_MAX:
-            raise StateError(f"at most {ASKED_MAX} queries at a time")
+            raise StateError(f"too many queries: at most {ASKED_MAX} can run at a time")
         deadline = self._deadlines.call_at(ends_at, lambda _now: self.end(query))
         self._asked[query] = _Asked(on_ack, on_answer, on_end, deadline)
 
     def end(self, query: QueryId) -> None:
-        """Stop waiting for answers to a query."""
+        """Stop waiting for a query's responses and call its `on_end` callback."""
         asked = self._asked.pop(query, None)
         if asked is not None:
             self._deadlines.cancel(asked.deadline)
             asked.on_end()
 
     def handle_response(self, response: QueryResponse) -> None:
-        """Take an answer or ack, by whichever way it came."""
+        """Process a direct or relayed response or ack."""
         asked = self._asked.get(QueryId(response.ltime, response.id))
         if asked is None:
             self._emit(MessageDropped(drops.LATE_ANSWER, response.from_node))
@@ -180,7 +179,7 @@ def new_query(
     source: MemberName,
     timeout_s: float,
 ) -> Query:
-    """A query of ours, to be answered to `asker`."""
+    """Build an outgoing query whose responses are sent to `reply_to`."""
     filters = [encode_filter(NodeFilter(options.nodes))] if options.nodes else []
     filters += [encode_filter(TagFilter(tag, text)) for tag, text in options.tags.items()]
     return Query(
@@ -199,9 +198,9 @@ def new_query(
 
 
 class QueryResponder:
-    """Queries that reached us.
+    """Filters, acknowledges and responds to incoming queries.
 
-    Invariant: `_unanswered` has exactly those that were delivered and may still be answered.
+    Invariant: `_unanswered` holds only queries that were delivered and have no response yet.
     """
 
     def __init__(
@@ -224,9 +223,9 @@ class QueryResponder:
         )
 
     def handle_query(self, query: Query, *, now: float) -> IncomingQuery | None:
-        """Take a query that is news: ack it, and give it back if it is to be answered here.
+        """Filter and ack a new query. Return it if it is internal, for the caller to handle.
 
-        None: it is for others, or told to the user.
+        Return None if the query was filtered out, dropped, or emitted to the application.
         """
         me = self._members.get(self._name)
         try:
@@ -260,31 +259,31 @@ class QueryResponder:
         return None
 
     def respond(self, query: IncomingQuery, payload: bytes, *, now: float) -> None:
-        """Answer a query that was told.
+        """Respond to a query delivered by `QueryReceived`.
 
         Raises:
-            TooLargeError: The answer is too long. Another one may be given.
-            StateError: It was answered already, or its time is over.
+            TooLargeError: The response is too large. A smaller one may still be sent.
+            StateError: The query already has a response, or its deadline has passed.
         """
         if query.id not in self._unanswered:
-            raise StateError("the query has been answered, or was never told")
+            raise StateError("the query has already been answered, or is unknown")
         if now > query.deadline_at:
             del self._unanswered[query.id]
-            raise StateError("the time for answers to the query is over")
+            raise StateError("the query's response deadline has passed")
         self.answer(query, payload, now=now)
         del self._unanswered[query.id]
 
     def answer(self, query: IncomingQuery, payload: bytes, *, now: float) -> None:
-        """Send an answer, unless its time is over.
+        """Send a response, unless the query's deadline has passed.
 
         Raises:
-            TooLargeError: It is too long.
+            TooLargeError: The response is too large.
         """
         if now <= query.deadline_at:
             self._send(query, 0, payload, now=now)
 
     def room_bytes(self, query: IncomingQuery) -> int:
-        """The longest payload that an answer to `query` can have."""
+        """Return the maximum payload size of a response to `query`."""
         encoded = encode_serf(self._response(query, 0, b"\x00" * 256))
         return self._config.response_bytes_max - len(encoded) + 256
 
@@ -309,7 +308,7 @@ class QueryResponder:
         self._send_detours(query, encoded)
 
     def _send_detours(self, query: IncomingQuery, encoded: bytes) -> None:
-        """Have a few members pass the answer on, in case the direct way loses it (10.12)."""
+        """Also send the response through other members, in case the direct one is lost (10.12)."""
         if not query.relay_factor or len(self._members) < query.relay_factor + 1:
             return
         relay = encode_serf(Relay(query.asker.packed, query.asker.port, query.source_node, encoded))
@@ -330,17 +329,17 @@ class QueryResponder:
         self._emit(MessageDropped(reason, detail))
 
 
-# Whether a query is for us: its filters by member name and by tag (10.11).
+# Query filters by member name and by tag (10.11).
 
 _PROGRAM_SIZE_MAX: Final = 1000
 _MEMORY_BYTES_MAX: Final = 1024 * 1024
 
 
 def passes_untrusted(filters: Iterable[bytes], name: MemberName, tags: Mapping[str, str]) -> bool:
-    """Whether every filter lets this member in.
+    """Return True if a member with this name and tags matches all query filters.
 
     Raises:
-        DecodeError: One is malformed, or its expression wrong or too large: not for us either.
+        DecodeError: A filter is malformed, or its regular expression is invalid or too large.
     """
     for raw in filters:
         match decode_filter_untrusted(raw):
@@ -354,8 +353,8 @@ def passes_untrusted(filters: Iterable[bytes], name: MemberName, tags: Mapping[s
 
 
 def _has_match(expression: str, text: str) -> bool:
-    # RE2, which Go's engine was written after: an expression of a stranger cannot stall us. Not at
-    # the top: most members never see one.
+    # RE2 matches Go's regexp syntax and runs in linear time, so an untrusted expression cannot
+    # stall the process. It is imported lazily because most members never see a tag filter.
     try:
         import re2
     except ImportError as error:

@@ -1,6 +1,6 @@
-"""Dialling lost peers again now and then, so that a pool that was split grows together (10.7).
+"""Periodically reconnects to failed peers, so that a partitioned pool heals (10.7).
 
-Who is missed since when, and whose turn it is, is kept in `failed_peers.py`.
+`failed_peers.py` tracks the peers and chooses the next one to try.
 """
 
 from collections.abc import Callable, Sequence
@@ -16,12 +16,14 @@ from gossip.types import Address, MemberState, Peer
 from gossip.wire.messages import PushPullNode
 
 Dial = Callable[[Address, Expects, float], int | None]
-"""Exchanges state with whoever listens there, if it is whom we expect, from this instant on; gives
-the stream's id. None: we are leaving, and nobody is dialled."""
+"""Starts a push/pull with an address, given an `Expects` check and the current time.
+
+Returns the stream ID, or None if the local member is leaving.
+"""
 
 
 class Reconnector:
-    """Looks for lost peers from `start` on, and tells of those that it has found."""
+    """Reconnects to failed peers and emits `PeerFound` on success."""
 
     def __init__(
         self, shared: SwimContext, members: Members, *, dial: Dial, emit: Callable[[Effect], None]
@@ -31,21 +33,21 @@ class Reconnector:
         self._members, self._dial, self._emit = members, dial, emit
         self._next = Deadline()
         self._dialled: dict[int, FailedPeer] = {}
-        """Whose answer is awaited, by stream."""
+        """The peer of each pending reconnect, by stream ID."""
 
     def start(self, *, now: float) -> None:
-        """Begin; peers of an earlier run are dialled as soon as we can be answered."""
+        """Schedule the first attempt, immediately if peers were restored after a restart."""
         pause_s = 0.0 if self._members.lost else self._interval_s
         self._deadlines.arm(self._next, now + pause_s, self._dial_next)
 
     def handle_return(self, *, now: float) -> None:
-        """A lost peer is back by itself: those that were lost with it may be, too."""
+        """Try again soon after a failed peer returns, since others may have returned too."""
         at = now + SWEEP_AFTER_S
         if self._next.is_armed and self._next.at > at:
             self._deadlines.arm(self._next, at, self._dial_next)
 
     def handle_finished(self, finished: PushPullFinished, *, now: float) -> None:
-        """An exchange has ended, perhaps one of ours."""
+        """Handle the result of a push/pull if it was a reconnect attempt."""
         peer = self._dialled.pop(finished.stream_id, None)
         if peer is not None and finished.error is None:
             self._emit(PeerFound(Peer(peer.name, peer.address), now - peer.lost_at))
@@ -66,9 +68,9 @@ class Reconnector:
         self._deadlines.arm(self._next, now + pause_s, self._dial_next)
 
     def _are_ours(self, nodes: Sequence[PushPullNode]) -> bool:
-        """Whether any of those present is one we know or miss, and where we know it.
+        """Return True if any alive or suspect node has a name and address that we know.
 
-        Addresses are given to others in time: the pool that answers may be somebody else's.
+        IP addresses get reassigned, so the responding peer may belong to an unrelated pool.
         """
         for node in nodes:
             record, lost = self._members.get(node.name), self._members.lost.get(node.name)

@@ -1,6 +1,6 @@
-"""Members that are being restarted: a tag says for how many seconds they ask not to be missed.
+"""The restart grace period, which a member requests in seconds with the `away` tag.
 
-Until then neither silence nor a refused connection is taken for a death (8.5).
+During that period, neither timeouts nor refused connections get the member declared dead (8.5).
 """
 
 from typing import Final
@@ -14,7 +14,7 @@ _DIGITS_MAX: Final = 6
 
 
 def away_s(meta: bytes) -> float:
-    """What a member's metadata says; 0 for one that means to stay."""
+    """Return the grace period in a member's tags, capped at `AWAY_S_MAX`, or 0 if there is none."""
     try:
         seconds = decode_tags_untrusted(meta).get(AWAY_TAG, "")
     except DecodeError:

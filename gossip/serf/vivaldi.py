@@ -1,7 +1,7 @@
 """Network coordinates: Vivaldi with height, adjustment and gravity (11.1; Dabek et al. 2004).
 
-The distance of two coordinates estimates the round trip between their members. Formulas only; whose
-coordinates are kept, and what of them is believed, is decided in `coordinates.py`.
+The distance between two coordinates estimates the round-trip time between their members. This
+module has only the formulas; `coordinates.py` caches and filters peer coordinates.
 """
 
 from collections import deque
@@ -13,11 +13,11 @@ from gossip.wire.messages import Coordinate, make
 
 DIMENSIONS: Final = 8
 ERROR_MAX: Final = 1.5
-"""A new coordinate's error: how far it is off, relative to the round trip."""
+"""The initial and maximum error of a coordinate, relative to the round-trip time."""
 HEIGHT_MIN: Final = 1.0e-5
 RTT_S_MAX: Final = 10.0
 COMPONENT_S_MAX: Final = 60.0
-"""No honest coordinate has a part further out: longer round trips than `RTT_S_MAX` do not count."""
+"""Limit on each component of a valid coordinate. Round trips above `RTT_S_MAX` are ignored."""
 _ERROR_WEIGHT: Final = 0.25
 _FORCE_WEIGHT: Final = 0.25
 _ADJUSTMENT_SAMPLES: Final = 20
@@ -25,19 +25,19 @@ _GRAVITY_RHO: Final = 150.0
 _ZERO: Final = 1.0e-6
 
 ORIGIN: Final = Coordinate((0.0,) * DIMENSIONS, ERROR_MAX, 0.0, HEIGHT_MIN)
-"""Where a member begins, and towards which gravity pulls."""
+"""The initial coordinate, toward which gravity pulls."""
 
 
 def raw_distance_s(a: Coordinate, b: Coordinate) -> float:
-    """The estimate before the adjustments for what the space cannot express."""
+    """Return the estimated round-trip time without the adjustment terms."""
     return dist(a.vec, b.vec) + a.height + b.height
 
 
 def distance_s(a: Coordinate, b: Coordinate) -> float:
-    """The estimated round trip between two members, cut to whole nanoseconds.
+    """Return the estimated round-trip time in seconds, truncated to whole nanoseconds.
 
     Raises:
-        ValueError: They are not of one space: the dimensions differ.
+        ValueError: The coordinates have different dimensions.
     """
     raw_s = raw_distance_s(a, b)
     adjusted_s = raw_s + a.adjustment + b.adjustment
@@ -45,16 +45,16 @@ def distance_s(a: Coordinate, b: Coordinate) -> float:
 
 
 def is_believable(coordinate: Coordinate) -> bool:
-    """Whether a coordinate could be an honest member's.
+    """Return True if a coordinate has the right dimensions and all values are in range.
 
-    Differs from Serf, which takes any finite numbers: one of 1e300 would fling us away, and a
-    negative error or height break the arithmetic.
+    Differs from Serf, which accepts any finite numbers. A value such as 1e300 would corrupt the
+    local coordinate, and a negative error or height breaks the formulas.
     """
     vec, error, adjustment, height = coordinate
     return (
         len(vec) == DIMENSIONS
-        # No part is larger than the whole; most are near the origin, and that is seen at once.
-        # Comparisons with NaN are false, but `max` and `min` may pass one over.
+        # The norm bounds every component, which is a quick test for most coordinates. Comparisons
+        # with NaN are false, but `max` and `min` may skip a NaN.
         and (
             hypot(*vec) <= COMPONENT_S_MAX
             or (
@@ -70,22 +70,21 @@ def is_believable(coordinate: Coordinate) -> bool:
 
 
 class Vivaldi:
-    """Our own position, moved a little by every measured round trip.
+    """The local coordinate, adjusted by each round-trip time measurement.
 
-    Invariant: `coordinate` is believable. `rng` chooses the direction in which two members that are
-    in one place part, and nothing else.
+    Invariant: `coordinate` passes `is_believable`. `rng` is used only to choose a direction when
+    two members have the same position.
     """
 
     def __init__(self, *, rng: Random) -> None:
         self.coordinate = ORIGIN
-        """Where we are."""
         self._rng = rng
         self._adjustments: deque[float] = deque([0.0] * _ADJUSTMENT_SAMPLES, _ADJUSTMENT_SAMPLES)
 
     def update(self, peer: Coordinate, rtt_s: float) -> None:
-        """Move by one round trip, filtered and in range, to a peer whose coordinate we believe."""
-        # In one piece because every ack comes here: distances are worked out once, and `min` and
-        # `max`, which take long, are written out.
+        """Update the coordinate from a filtered round-trip time to a validated `peer`."""
+        # Inlined because this runs for every ack: each distance is computed once, and the slow
+        # `min` and `max` calls are replaced by comparisons.
         vec, error, adjustment, height = self.coordinate
         peer_vec, peer_error, peer_adjustment, peer_height = peer
         length = dist(vec, peer_vec)
@@ -106,7 +105,7 @@ class Vivaldi:
         apart = abs(length + force)
         if length > _ZERO:
             share = force / length
-            moved = [x + (x - y) * share for x, y in zip(vec, peer_vec)]  # noqa: B905  # `dist` has seen to it
+            moved = [x + (x - y) * share for x, y in zip(vec, peer_vec)]  # noqa: B905  # `dist` checked the lengths
             height += (height + peer_height) * share
             if height < HEIGHT_MIN:
                 height = HEIGHT_MIN
@@ -115,7 +114,7 @@ class Vivaldi:
             moved = [x + y * force for x, y in zip(vec, way, strict=True)]
         self._adjustments.append(rtt_s - apart - height - peer_height)
         adjustment = sum(self._adjustments) / (2.0 * _ADJUSTMENT_SAMPLES)
-        # Gravity: what drifts away together is pulled back, the harder the further it is.
+        # Gravity counters drift of the whole pool, and grows with the distance from the origin.
         length = hypot(*moved)
         if length > _ZERO:
             raw = length + height + HEIGHT_MIN
@@ -128,11 +127,11 @@ class Vivaldi:
             if height < HEIGHT_MIN:
                 height = HEIGHT_MIN
         self.coordinate = make(Coordinate, (tuple(moved), error, adjustment, height))
-        # Near the origin no part is out of bounds; further out each is looked at.
+        # Check each component only if the coordinate is far from the origin.
         if not length + height + abs(adjustment) < COMPONENT_S_MAX and not is_believable(
             self.coordinate
         ):
-            # It has become meaningless, and is begun anew.
+            # The coordinate has become invalid, so reset it.
             self.coordinate = ORIGIN
             self._adjustments.extend([0.0] * _ADJUSTMENT_SAMPLES)
 

@@ -1,10 +1,10 @@
-"""SWIM with Lifeguard: who is in the pool, and who stopped answering. No I/O.
+"""SWIM membership and failure detection with Lifeguard, as state machines without I/O.
 
-What goes beyond memberlist, and is compatible with it, is listed in docs/gossip-protocol.md, 18.
-Most of it is about whom to believe. A host that refuses connections is evidence of a crash, but
-only where the member was reached by TCP before, and only when two members were refused: firewalls
-refuse too. A datagram that comes back as port unreachable is a reason to dial, no more. Whoever
-heard nobody, or was late itself, gives the others time before it accuses them.
+docs/gossip-protocol.md, section 18, lists the compatible extensions to memberlist. Most concern
+which evidence of failure to trust. Firewalls also refuse connections, so a refusal is evidence of a
+crash only if the member was reachable by TCP before and two members saw a refusal. An ICMP port
+unreachable error only triggers a TCP ping. A member that was isolated or stalled gives its peers
+extra time before it suspects them.
 """
 
 from gossip.swim.machine import Swim

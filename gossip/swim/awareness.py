@@ -1,7 +1,7 @@
-"""How healthy this member believes itself to be (Lifeguard, "local health multiplier"; 8.2).
+"""The local health score (Lifeguard's "local health multiplier"; 8.2).
 
-A member that misses acks, misses nacks or has to refute suspects itself of being slow, and gives
-the members it probes more time. What counts for how much is decided by the caller.
+A member that misses acks or nacks, or has to refute a suspicion, assumes that it may be slow itself
+and gives probed members more time. Callers decide how much each event changes the score.
 """
 
 
@@ -20,25 +20,25 @@ class Awareness:
         self._score_max = score_bound - 1
 
     def apply(self, delta: int) -> None:
-        """Move the score by `delta` within its range."""
+        """Add `delta` to the health score, clamped to the valid range."""
         if delta < 0 and not self.score:
             return  # the common case: a healthy member's probe succeeded
         self.score = min(max(self.score + delta, 0), self._score_max)
 
     def scaled_s(self, interval_s: float) -> float:
-        """The time an unhealthy prober waits where a healthy one waits `interval_s`."""
+        """Return `interval_s` multiplied by the health score plus one."""
         return interval_s * (self.score + 1)
 
 
 def stall_delta(stalled_s: float, *, probe_interval_s: float) -> int:
-    """By how much a stall of our own process worsens the score."""
+    """Return the health score penalty for a stall of the local process."""
     return 1 + int(stalled_s / probe_interval_s)
 
 
 def failed_probe_delta(*, nacks_expected: int, nacks_received: int) -> int:
-    """By how much a failed probe worsens the score (8.2).
+    """Return the health score penalty for a failed probe (8.2).
 
-    Relays that answered nack prove that our own network works, so only missing ones count.
+    A nack from a relay proves that the local network works, so only missing nacks are penalized.
     """
     if nacks_expected == 0:
         return 1

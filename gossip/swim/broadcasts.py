@@ -1,8 +1,8 @@
-"""Rumors waiting to be handed on, each with a transmit budget (gossip protocol, section 9).
+"""The queue of broadcasts (rumors), each with a retransmit limit (gossip protocol, section 9).
 
-The least transmitted go first, so a new rumor overtakes old ones; within that the largest that
-still fits. What cannot wait, because its author will soon be gone, is urgent and before them all.
-Who carries them, and how many bytes a carrier has, is decided by the machines.
+The least transmitted rumors are sent first, so new ones overtake old ones. Ties go to the largest
+that fits. Urgent rumors, such as the local member's leave, precede all others. Callers choose the
+recipient and the available packet space.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -14,19 +14,21 @@ from msgspec import Struct
 from gossip.types import Address
 
 RumorNo = NewType("RumorNo", int)
-"""Submission number of a queued rumor; later ones are higher."""
+"""Sequence number assigned to a rumor when it is queued."""
 
 PASSED_OVER_MAX: Final = 64
-"""Rumors that one draw passes over because the receiver knows them; there it ends. Whoever told us
-thousands cannot make each packet to it cost that many steps."""
+"""Maximum rumors skipped per packet because the recipient already knows them.
+
+This bounds the work per packet for a peer that sent us thousands of rumors.
+"""
 
 
 URGENT_TIER: Final = -1
-"""Before all that are not urgent, those never sent included."""
+"""Sorts before all other tiers, including that of rumors not yet sent."""
 
 
 def retransmit_limit(mult: int, node_count: int) -> int:
-    """How often a rumor is sent in a pool of `node_count` (9.1)."""
+    """Return how many times a rumor is sent in a pool of `node_count` members (9.1)."""
     # ceil(log10(n + 1)) is the number of decimal digits of n; no rounding at powers of ten.
     return max(1, mult * (len(str(node_count)) if node_count > 0 else 0))
 
@@ -40,18 +42,18 @@ class _Rumor(Struct):
 
     @property
     def tier(self) -> int:
-        """The lowest is drawn from first; an urgent rumor stays in front until it is spread."""
+        """The send priority, lowest first: `URGENT_TIER` or the number of transmissions."""
         return URGENT_TIER if self.is_urgent else self.transmits
 
     def is_wasted_on(self, to: Address | None, *, others_present: int) -> bool:
-        """Whether `to` knows it already, and somebody else is there to be told instead."""
+        """Return True if `to` already knows the rumor and some other member may not."""
         return to in self.known_by and others_present > len(self.known_by)
 
 
 class Backlog:
-    """How many rumors wait in all queues of one member.
+    """The total number of rumors in all broadcast queues of one member.
 
-    Shared by the queues: whether there is anything to tell is asked with every packet.
+    The queues share this counter because it is checked for every outgoing packet.
     """
 
     __slots__ = ("count",)
@@ -61,11 +63,11 @@ class Backlog:
 
 
 class BroadcastQueue:
-    """A bounded queue of rumors.
+    """A bounded priority queue of rumors to gossip.
 
-    Invariants: at most `size_max` rumors; at most one per name; every rumor is in the tier of its
-    number of transmissions or in that of the urgent ones, and tiers are not empty. A full queue
-    makes room by forgetting a most transmitted rumor, the smallest and oldest of those.
+    Invariants: there are at most `size_max` rumors and at most one per name; each rumor is in the
+    tier given by its `tier` property; no tier is empty. A full queue evicts the smallest, then
+    oldest, of the most transmitted rumors.
     """
 
     def __init__(self, *, size_max: int, backlog: Backlog | None = None) -> None:
@@ -82,16 +84,15 @@ class BroadcastQueue:
         return len(self._rumors)
 
     def __contains__(self, no: RumorNo) -> bool:
-        """Whether the rumor still has transmissions left."""
+        """Return True if the rumor has transmissions left."""
         return no in self._rumors
 
     def is_about(self, name: str | bytes) -> bool:
-        """Whether a rumor of that name is queued."""
+        """Return True if a rumor with this name is queued."""
         return name in self._by_name
 
     @property
     def has_urgent(self) -> bool:
-        """Whether an urgent rumor waits."""
         return URGENT_TIER in self._tiers
 
     def queue(
@@ -102,9 +103,9 @@ class BroadcastQueue:
         known_by: Iterable[Address] = (),
         is_urgent: bool = False,
     ) -> RumorNo:
-        """Add a rumor; one with a `name` replaces the older one of that name.
+        """Add a rumor, replacing any queued rumor with the same `name`.
 
-        `known_by` are members that need not be told: its subject, and who told us.
+        `known_by` lists members that already know the rumor, such as its subject and its sender.
         """
         if name is not None and (older := self._by_name.get(name)) is not None:
             self._remove(older)
@@ -120,7 +121,7 @@ class BroadcastQueue:
         return no
 
     def note_known(self, name: str | bytes, by: Address) -> None:
-        """A member need not be told the rumor of that name, if one is queued."""
+        """Record that the member at `by` already knows the queued rumor `name`, if any."""
         if (no := self._by_name.get(name)) is not None:
             self._rumors[no].known_by.add(by)
 
@@ -134,15 +135,16 @@ class BroadcastQueue:
         to: Address | None = None,
         others_present: int = 0,
     ) -> list[bytes]:
-        """Take up to `count_max` that fit into `room_bytes`, each costing `overhead_bytes` more.
+        """Return up to `count_max` distinct rumors for one packet, and count them as sent.
 
-        A rumor sent `limit` times is forgotten; none occurs twice in one draw. One that `to` knows
-        already keeps its transmissions for the rest of the `others_present` members.
+        The rumors fit in `room_bytes`, with `overhead_bytes` added to each. A rumor is removed
+        after `limit` transmissions. Rumors that the recipient `to` already knows are skipped, to
+        save their transmissions for the rest of the `others_present` members.
         """
         if not self._rumors:
             return []
-        # Differs from memberlist, which spends transmissions on those a rumor is about or comes
-        # from: in a small pool that can be all of them, and then a third member never hears it.
+        # Differs from memberlist, which also sends a rumor to its subject and its sender. In a
+        # small pool that can use up all transmissions, so that a third member never receives it.
         taken: list[tuple[RumorNo, _Rumor]] = []
         wasted: list[tuple[RumorNo, _Rumor]] = []
         for transmits in sorted(self._tiers):

@@ -1,6 +1,6 @@
-"""What the parts of one member share: settings, timers, and all that is known of the pool.
+"""State shared by the SWIM components of one member: settings, timers and the member table.
 
-Made once, before the parts. Each of them says in its own module what it changes here.
+The context is created first and passed to each component.
 """
 
 from collections import OrderedDict
@@ -22,49 +22,48 @@ U32_MAX: Final = (1 << 32) - 1
 
 
 class SwimContext:
-    """One member's memory.
+    """The state shared by all SWIM components of one member.
 
-    `rng` chooses partners and phases, and nothing else; nothing is drawn from it here.
+    `rng` is used only to choose peers and timer offsets. The constructor does not consume it.
     """
 
     def __init__(self, config: GossipConfig, local: Alive, *, rng: Random, now: float) -> None:
         swim = config.swim
         self.config: Final = config
         self.local = local
-        """What we claim of ourselves. Only `StateMerger` changes it; the incarnation only rises."""
+        """The local alive message. Only `StateMerger` changes it; the incarnation never falls."""
         self.name: Final = local.node
         self.address: Final = Address.from_packed(local.addr, local.port)
         self.rng: Final = rng
         self.deadlines: Final = Deadlines()
-        """Serf's too; SWIM's `handle_timer` runs them."""
+        """Timers of both SWIM and Serf. `Swim.handle_timer` runs them."""
         self.stream_ids: Final = count(1)
         self.seq_nos: Final = cast("Iterator[SeqNo]", map(U32_MAX.__and__, count(1)))
-        """Of pings; from 1 on, and from 0 again after the largest."""
+        """Ping sequence numbers. They start at 1 and wrap around to 0."""
         self.table: Final = MemberTable(local.node, rng=rng)
         self.tombstones: Final = Tombstones(size_max=swim.members_max)
         self.history: Final = History()
         self.heeds_refusals = swim.crash_evidence
         """Whether refused connections shorten a suspicion."""
         self.hearing: Final = LastContact(swim.probe_interval_s, now=now)
-        # Plain SWIM takes itself for healthy, whatever happens.
+        # Without Lifeguard, the health score is always 0.
         self.awareness: Final = Awareness(swim.awareness_max if swim.lifeguard else 1)
         self.backlog: Final = Backlog()
         """Counts the rumors of all queues, Serf's too."""
         self.rumors: Final = BroadcastQueue(size_max=swim.broadcast_queue_max, backlog=self.backlog)
-        """SWIM's own: claims."""
+        """SWIM's queue of alive, suspect and dead messages."""
 
 
-# Members that are gone and no longer counted, and at which incarnation they went.
-#
-# The member table forgets the gone within a minute, because they weigh on every formula. Their
-# incarnations have to be remembered for longer: whoever missed a death hands the dead on as alive,
-# and nothing else contradicts that. In memberlist removed members come back that way for hours.
+# The member table reaps dead and left members within a minute, because they inflate every formula
+# that depends on the pool size. Their incarnations must be retained for longer: a peer that missed
+# a death still gossips the member as alive, and nothing else would contradict it. In memberlist,
+# removed members can reappear that way for hours.
 
 
 class Tombstones:
-    """What was known of members when the table forgot them. Full, it forgets the oldest.
+    """Entries of members reaped from the member table. When full, the oldest is evicted.
 
-    Invariant: every entry is dead or left, and in no table.
+    Invariant: every entry is dead or left, and is not in the member table.
     """
 
     def __init__(self, *, size_max: int) -> None:
@@ -79,18 +78,18 @@ class Tombstones:
         return self._entries.get(name)
 
     def add(self, entry: MemberEntry) -> None:
-        """Remember an entry that the table has forgotten."""
+        """Store an entry that was reaped from the member table."""
         assert entry.is_gone
         self._entries[entry.name] = entry
         if len(self._entries) > self._size_max:
             self._entries.popitem(last=False)
 
     def remove(self, name: MemberName) -> None:
-        """Forget it here: the table has it again."""
+        """Remove the tombstone of a member that is back in the member table."""
         self._entries.pop(name, None)
 
     def forget_before(self, at: float) -> None:
-        """Forget members that were gone before `at`."""
+        """Purge the tombstones of members that died or left before `at`."""
         while self._entries:
             name, entry = next(iter(self._entries.items()))
             if entry.changed_at >= at:
@@ -98,18 +97,18 @@ class Tombstones:
             del self._entries[name]
 
 
-# Whether we hear anybody at all. Who hears nobody cannot hear a refutation either.
-#
-# Lifeguard lets a member that misses answers doubt itself while it probes. This goes on from there,
-# for suspicions: what a member that was cut off makes of them is decided in `suspicion_tracker.py`.
+# A member that receives no messages cannot receive a refutation either. Lifeguard applies such
+# self-doubt to probes; `suspicion_tracker.py` extends it to suspicions.
 
 SILENCE_INTERVALS: Final = 3
-"""Probe intervals without any message that are remarkable: in the smallest pool, one member pings
-us and one of our pings is answered in about two."""
+"""Probe intervals without any message after which this member considers itself isolated.
+
+Even the smallest pool delivers a ping and an ack about every two intervals.
+"""
 
 
 class LastContact:
-    """Remembers when a message last came. `now` is monotonic seconds."""
+    """Tracks when the last message arrived from any peer. `now` is monotonic seconds."""
 
     __slots__ = ("_heard_at", "_silence_s_min")
 
@@ -118,11 +117,11 @@ class LastContact:
         self._silence_s_min = SILENCE_INTERVALS * probe_interval_s
 
     def is_deaf(self, now: float) -> bool:
-        """Whether nothing has come for longer than is ordinary."""
+        """Return True if no message has arrived for over `SILENCE_INTERVALS` probe intervals."""
         return now - self._heard_at > self._silence_s_min
 
     def hear(self, now: float) -> float:
-        """Note that a message came; how long the silence before it was, 0 if it was ordinary."""
+        """Record a message's arrival. Return the preceding silence, or 0 if it was normal."""
         silence_s = now - self._heard_at
         self._heard_at = now
         return silence_s if silence_s > self._silence_s_min else 0.0

@@ -1,8 +1,8 @@
-"""Crash evidence: members that were refused a connection by one suspect member.
+"""Crash evidence: TCP connections refused by a suspect member's host.
 
-A host refuses connections for a process that is gone, never for one that is slow or stopped, and a
-network that loses packets refuses nothing. So refusals may shorten a suspicion; silence never does.
-Who dials when, and what follows, is decided in `suspicion_tracker.py`.
+A host refuses connections if the process has exited, but not if it is slow or paused, and packet
+loss causes no refusals. Refusals may therefore shorten a suspicion, while timeouts never do.
+`suspicion_tracker.py` schedules the TCP pings and acts on the evidence.
 """
 
 from collections.abc import Iterable
@@ -14,19 +14,20 @@ from gossip.swim.table import MemberEntry
 from gossip.types import Incarnation, MemberName
 
 WITNESSES_ASKED: Final = 2
-"""Members that dial an accused on hearing of the first refusal."""
+"""Number of members that send a TCP ping to a suspect after the first refusal is reported."""
 REFUSALS_WANTED: Final = 2
-"""Refusals that shorten a suspicion, our own among them."""
+"""Refused connections needed to shorten a suspicion, including one seen locally."""
 REFUSALS_MAX: Final = 4
-"""Others' refusals beyond it are not counted, and so not gossiped."""
+"""Further refusals reported by other members are neither counted nor gossiped."""
 
 
 def choose_witnesses(
     accused: MemberName, incarnation: Incarnation, candidates: Iterable[MemberEntry]
 ) -> list[MemberEntry]:
-    """Choose who of `candidates` dials the accused; equal candidates give equal choices.
+    """Choose the members that verify a refused connection by pinging the suspect over TCP.
 
-    Everybody dialling would be a storm; chosen by a hash, the pool agrees without a word.
+    The choice is a hash of the arguments, so members with the same candidates agree without
+    coordination. This avoids a storm of connections from the whole pool.
     """
     subject = b"%s %d " % (accused.encode(errors="surrogateescape"), incarnation)
     start = crc32(subject)
@@ -38,10 +39,10 @@ def choose_witnesses(
 
 
 class CrashEvidence:
-    """Who was refused by one suspect member. Every suspicion has a new object.
+    """The members whose connections to one suspect were refused during one suspicion.
 
-    Invariant: `due_at` is known from the moment on at which our own refusal and somebody else's
-    are, unless the evidence was found void.
+    Invariant: `due_at` is set once both this member and another have seen a refusal, unless the
+    evidence was voided.
     """
 
     __slots__ = ("_first_at", "_floor_s", "_is_void", "_own_name", "_witnesses")
@@ -57,17 +58,17 @@ class CrashEvidence:
 
     @property
     def wants_own(self) -> bool:
-        """Whether a refusal of our own would be news."""
+        """Whether a refused connection seen by this member would add to the evidence."""
         return not self._is_void and self._own_name not in self._witnesses
 
     @property
     def due_at(self) -> float | None:
-        """When the suspect may be declared dead on this evidence."""
+        """When the suspect may be declared dead, or None if the evidence is insufficient."""
         is_shared = len(self._witnesses) >= REFUSALS_WANTED and self._own_name in self._witnesses
         return self._first_at + self._floor_s if is_shared and not self._is_void else None
 
     def note(self, witness: MemberName, *, now: float) -> bool:
-        """Count a refusal that `witness` has seen itself; True if it is news."""
+        """Record a refused connection seen by `witness`. Return True if it was counted."""
         is_own = witness == self._own_name
         if self._is_void or witness in self._witnesses:
             return False
@@ -79,5 +80,5 @@ class CrashEvidence:
         return True
 
     def void(self) -> None:
-        """Let the refusals count no more: the last dial was not refused."""
+        """Invalidate the evidence because the final TCP ping was not refused."""
         self._is_void = True

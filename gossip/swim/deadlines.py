@@ -1,6 +1,6 @@
-"""The machines' timers: what is due when, and who is to be told.
+"""Timers for the SWIM and Serf state machines.
 
-The shell sees one number, the earliest deadline; it arms one timer for it.
+The I/O driver sees only the earliest deadline, and arms a single timer for it.
 """
 
 from collections.abc import Callable
@@ -12,7 +12,7 @@ Action = Callable[[float], None]
 
 
 class Deadline:
-    """One timer, to be armed with `Deadlines.arm`, again and again if need be."""
+    """A reusable timer, scheduled with `Deadlines.arm`."""
 
     __slots__ = ("action", "at", "number")
 
@@ -20,8 +20,10 @@ class Deadline:
         self.at = inf
         self.action: Action | None = None
         self.number = 0
-        """That of its latest arming, 0 when it is not armed. Entries of the heap with another one
-        are out of date."""
+        """Sequence number of the latest `arm` call, or 0 if not armed.
+
+        Heap entries with a different number are stale.
+        """
 
     @property
     def is_armed(self) -> bool:
@@ -29,40 +31,39 @@ class Deadline:
 
 
 class Deadlines:
-    """A heap of deadlines; equal instants run in the order in which they were armed.
+    """A heap of timers. Timers due at the same time run in the order they were armed.
 
-    Entries out of date are swept out once they outnumber the others, so the heap stays
-    proportional to what is armed. Invariant: the first of the heap is not out of date.
+    Stale entries are purged once they outnumber live ones, so the heap stays proportional to the
+    number of armed timers. Invariant: the top of the heap is never stale.
     """
 
     def __init__(self) -> None:
         self.next_at = inf
-        """The earliest armed instant, infinity when nothing is armed. It is asked for after every
-        input, which is far more often than it changes."""
+        """The earliest deadline, or infinity if no timer is armed.
+
+        Cached because it is read after every input, far more often than it changes.
+        """
         self._heap: list[tuple[float, int, Deadline]] = []
         self._order = count(1)
         self._out_of_date = 0
 
     def __len__(self) -> int:
-        """How many entries are held, those out of date that are not yet swept out included."""
+        """Return the number of heap entries, including stale ones not yet purged."""
         return len(self._heap)
 
     def call_at(self, at: float, action: Action) -> Deadline:
-        """Call `action(now)` at the first `run_due` from `at` on."""
+        """Schedule `action(now)` for the first `run_due` call at or after `at`."""
         deadline = Deadline()
         self.arm(deadline, at, action)
         return deadline
 
     def arm(self, deadline: Deadline, at: float, action: Action) -> None:
-        """Have a deadline call `action(now)` at the first `run_due` from `at` on.
-
-        Whatever it was armed for before is called off.
-        """
+        """Schedule `action(now)` on `deadline` for time `at`, replacing any earlier schedule."""
         heap = self._heap
         before, number = deadline.number, next(self._order)
         deadline.at, deadline.action, deadline.number = at, action, number
         if before and heap[0][1] == before:
-            # The first: so it is when an ack ends the wait for it.
+            # Fast path for rearming the earliest timer, as happens when an ack arrives.
             heapreplace(heap, (at, number, deadline))
             self._find_next()
             return
@@ -73,14 +74,14 @@ class Deadlines:
             self._note_out_of_date()
 
     def cancel(self, deadline: Deadline) -> None:
-        """Do not run it. Cancelling one that has run, or twice, does nothing."""
+        """Cancel a timer. Do nothing if it has already run or been canceled."""
         if deadline.number:
             deadline.action, deadline.number = None, 0
             self._note_out_of_date()
             self._find_next()
 
     def run_due(self, now: float) -> None:
-        """Run everything due up to `now`, also what that arms for `now` or before."""
+        """Run all timers due by `now`, including any that those timers schedule."""
         while self.next_at <= now:
             deadline = heappop(self._heap)[2]
             action = deadline.action

@@ -1,4 +1,4 @@
-"""What the layer above SWIM adds to its messages and decides for it: memberlist's `Delegate`."""
+"""Hooks through which Serf extends SWIM, like memberlist's `Delegate`."""
 
 from collections.abc import Callable, Sequence
 from typing import Protocol
@@ -9,15 +9,15 @@ from gossip.types import Address, MemberName
 from gossip.wire.messages import PushPullNode
 
 Admit = Callable[[Sequence[PushPullNode]], str | None]
-"""The admission hook: the reason to refuse these members, None to let them in (8.4, 12)."""
+"""Admission hook: returns the reason to reject the members, or None to accept them (8.4, 12)."""
 
 
 class UserRumors(Protocol):
-    """The upper layer's queues; their rumors travel as user messages."""
+    """The broadcast queues of the layer above SWIM. Their rumors are sent as user messages."""
 
     @property
     def has_urgent(self) -> bool:
-        """Whether one of them goes before any claim."""
+        """Whether a queued rumor must be sent before SWIM's own broadcasts."""
         ...
 
     def draw(
@@ -29,24 +29,25 @@ class UserRumors(Protocol):
         to: Address,
         others_present: int,
     ) -> list[bytes]:
-        """Take rumors as `BroadcastQueue.draw` does."""
+        """Return rumors for one packet. See `BroadcastQueue.draw`."""
         ...
 
 
 class Delegate(Struct, frozen=True, kw_only=True):
-    """The layer above SWIM, as SWIM calls it."""
+    """Callbacks from SWIM into the layer above it (Serf)."""
 
     rumors: UserRumors
-    """Drawn from when a packet has room."""
+    """The source of user messages to piggyback when a packet has space."""
     local_state: Callable[[], bytes]
-    """Its part of a push/pull, asked for each time."""
+    """Returns the user state for a push/pull. Called for every exchange."""
     ack_payload: Callable[[], bytes | None]
-    """What it adds to our answers to pings."""
+    """Returns the payload to add to outgoing acks."""
     ping_answered: Callable[[MemberName, bytes, float], None]
-    """Told when a member has answered our direct ping in time: who, the payload that its upper
-    layer added, and the round trip in seconds."""
+    """Called when a direct ping is acked in time, with the member's name, the ack payload and the
+    round-trip time in seconds.
+    """
     is_same_host: Callable[[bytes, bytes], bool]
-    """Whether the metadata of a dead member, and of one that has its name, prove them one host."""
+    """Returns True if the metadata of two members with the same name identify the same host."""
     away_s: Callable[[bytes], float] = lambda _: 0.0
-    """For how long a member with this metadata asks not to be missed: it is being restarted."""
+    """Returns the restart grace period requested in a member's metadata, or 0 if there is none."""
     admit: Admit | None = None

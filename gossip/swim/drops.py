@@ -1,10 +1,10 @@
-"""Why the membership machines leave a well-formed message without effect: one metric each.
+"""Reasons why SWIM drops a well-formed message. Each has its own metric.
 
-They are the `reason` of `MessageDropped`. Reasons for refusing bytes are in `gossip.wire.reasons`.
-What is normal traffic (a rumor heard twice, a late ack) has no reason and is not reported.
+These are values of `MessageDropped.reason`. Decoding errors are in `gossip.wire.reasons`. Normal
+traffic, such as a duplicate rumor or a late ack, is not reported.
 """
 
-# Claims about members.
+# Alive, suspect and dead messages.
 BAD_NAME = "claim-bad-name"
 BAD_META = "claim-bad-meta"
 BAD_VSN = "claim-bad-vsn"
@@ -23,7 +23,7 @@ DIALS_MAX = "dials-max"
 ANSWER_RATE = "answer-rate-to-strangers"
 TCP_PING_ONLY = "probe-answered-by-tcp-only"
 
-# Rumors and exchanges.
+# Broadcasts and push/pull.
 RUMOR_TOO_LARGE = "rumor-too-large"
 MERGE_INCOMPATIBLE = "merge-incompatible-versions"
 MERGE_NOT_ADMITTED = "merge-not-admitted"

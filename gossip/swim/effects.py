@@ -1,8 +1,8 @@
-"""What the membership machines ask of their shell, and what they tell it.
+"""Outputs of the SWIM state machine: I/O requests for the driver, and notifications.
 
-Imperatives are requests: the shell sends or opens what they name and reports back by the same
-`stream_id`. Past tenses are facts. The Serf layer passes the requests through and turns SWIM's
-facts into its own (`gossip/serf/events.py`).
+Classes with imperative names are requests. The driver performs them and reports each stream's
+result by `stream_id`. The other classes are notifications. The Serf layer passes requests through
+and converts SWIM's events into its own (`gossip/serf/events.py`).
 """
 
 from dataclasses import dataclass
@@ -22,8 +22,7 @@ class SendPacket(NamedTuple):
     crc: bool = False
     """Put a CRC header in front (gossip protocol, 4.3)."""
     message: PacketMessage | None = None
-    """What the first of `parts` encodes, where that was made for this packet. The simulator hands
-    it to the receiver, who would read the same of the bytes."""
+    """The decoded form of `parts[0]`, if available. It lets the simulator skip decoding."""
 
 
 class OpenPushPull(Struct, frozen=True):
@@ -49,7 +48,7 @@ ShellRequest = SendPacket | OpenPushPull | OpenTcpPing
 
 @dataclass(frozen=True, slots=True)
 class PushPullFinished:
-    """The exchange that `OpenPushPull` asked for has been merged (error None) or has failed."""
+    """An outgoing push/pull has finished. `error` is None if the peer's state was merged."""
 
     stream_id: int
     to: Address
@@ -58,9 +57,9 @@ class PushPullFinished:
 
 @dataclass(frozen=True, slots=True)
 class MessageDropped:
-    """A well-formed message without effect that an operator may want to count.
+    """A well-formed message was dropped, for a reason that operators may want to count.
 
-    `reason` is a short stable identifier, for instance `ping-for-another-name`.
+    `reason` is a short, stable identifier such as `ping-for-another-name`.
     """
 
     reason: str
@@ -68,7 +67,7 @@ class MessageDropped:
 
 
 class StallNoticed(Struct, frozen=True):
-    """Our own process did not run for so long; nobody is accused on account of that time."""
+    """The local process stalled for `stalled_s`. That time is not held against other members."""
 
     stalled_s: float
 

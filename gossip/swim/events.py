@@ -1,4 +1,4 @@
-"""What SWIM tells the layer above, beside the effects that go on to the shell (8.4 to 8.6, 6.1)."""
+"""Events that SWIM reports to the Serf layer (8.4 to 8.6, 6.1)."""
 
 from collections.abc import Callable
 
@@ -16,19 +16,19 @@ from gossip.wire.messages import PushPullNode
 
 
 class NodeJoined(Struct, frozen=True):
-    """A member is alive that was unknown, dead or left before."""
+    """A member that was unknown, dead or left is now alive."""
 
     node: PushPullNode
 
 
 class NodeUpdated(Struct, frozen=True):
-    """A member that was present has new metadata."""
+    """The metadata of an alive or suspect member has changed."""
 
     node: PushPullNode
 
 
 class NodeGone(Struct, frozen=True):
-    """A member is dead, or left as its `state` says."""
+    """A member has died or left; `node.state` says which."""
 
     node: PushPullNode
 
@@ -39,11 +39,11 @@ class UserMessageReceived(Struct, frozen=True):
 
 
 class UserStateReceived(Struct, frozen=True):
-    """The layer above's part of a push/pull that was merged."""
+    """The user state (Serf's part) of a push/pull that was merged."""
 
     state: bytes
     stream_id: int | None
-    """Of the exchange of ours that it is the answer to; None when a peer has asked."""
+    """The stream of the outgoing push/pull, or None if the peer initiated the exchange."""
 
 
 SwimFact = NodeJoined | NodeUpdated | NodeGone | UserMessageReceived | UserStateReceived

@@ -1,6 +1,6 @@
-"""The memory of accusations: who said what about whom, when and why.
+"""A bounded history of each member's suspicions, refutations and failures.
 
-It only remembers; nothing is decided by it. Bounded in members and in steps of each.
+The history is for diagnostics only and does not affect the protocol.
 """
 
 from collections import OrderedDict, deque
@@ -14,19 +14,19 @@ from msgspec import Struct
 from gossip.types import Incarnation, MemberName
 
 MEMBERS_MAX: Final = 1024
-"""Members with a history; the one that was quiet for longest is forgotten first."""
+"""Maximum members with a history. The least recently updated one is evicted first."""
 STEPS_MAX: Final = 32
-"""Steps kept of one member; the oldest go first."""
+"""Maximum state changes retained per member. The oldest are evicted first."""
 
 
 class Step(StrEnum):
-    """What happened to a member's standing."""
+    """The type of a state change in a member's history."""
 
     SUSPECTED = "suspected"
     CONFIRMED = "confirmed"
-    """Another member suspects it too, or for a better reason."""
+    """Another member confirmed the suspicion, or added crash evidence."""
     ANSWERED = "answered"
-    """A last dial was not refused: refusals do not count any more."""
+    """The final TCP ping was not refused, which voided the crash evidence."""
     REFUTED = "refuted"
     FAILED = "failed"
     """Declared dead."""
@@ -36,40 +36,40 @@ class Step(StrEnum):
 
 
 class Reason(StrEnum):
-    """Why somebody was accused or declared dead or gone."""
+    """Why a member was suspected, declared dead or marked as left."""
 
     TIMEOUT = "timeout"
-    """It did not answer."""
+    """The member did not respond to a probe."""
     REFUSED = "refused"
-    """Its host refused connections."""
+    """The member's host refused connections."""
     HEARSAY = "hearsay"
-    """Another member's full state had it so."""
+    """The state was learned indirectly, usually from a peer's push/pull."""
     LEAVE = "leave"
-    """It said so itself, or an operator did for it (force-leave)."""
+    """The member left gracefully, or an operator ran force-leave."""
 
 
 class StateChange(Struct, frozen=True):
-    """One step in the history of a member's standing."""
+    """One entry in a member's history of suspicions, refutations and failures."""
 
     at: float
     """Monotonic seconds."""
     step: Step
     by: MemberName
-    """Who said so first-hand, the member itself included."""
+    """The member that originated the change, which may be the subject itself."""
     reason: Reason | None
     incarnation: Incarnation
 
 
 class History:
-    """What is remembered of every member's standing.
+    """The recent state changes of each member, for diagnostics.
 
-    Invariant: at most `MEMBERS_MAX` members, and `STEPS_MAX` steps of each.
+    Invariant: at most `MEMBERS_MAX` members, with at most `STEPS_MAX` changes each.
     """
 
     def __init__(self) -> None:
         self._steps: OrderedDict[MemberName, deque[StateChange]] = OrderedDict()
         self.noted = 0
-        """How many steps there have been."""
+        """Total number of state changes recorded."""
 
     def note(
         self,
@@ -81,12 +81,12 @@ class History:
         now: float,
         reason: Reason | None = None,
     ) -> None:
-        """Remember a step."""
+        """Append a state change to the history of the member `about`."""
         steps = self._steps.get(about)
         last = steps[-1] if steps else None
         is_known = last is not None and (last.step, last.incarnation) == (step, incarnation)
         if is_known and reason is Reason.HEARSAY:
-            return  # an earlier run of ours has seen it itself
+            return  # already observed directly, before a restart
         if steps is None:
             self._steps[about] = steps = deque(maxlen=STEPS_MAX)
             if len(self._steps) > MEMBERS_MAX:
@@ -97,14 +97,14 @@ class History:
         self.noted += 1
 
     def recall(self, name: MemberName, steps: Iterable[StateChange]) -> None:
-        """Take in what an earlier run has noted of a member: it was before all that we know."""
+        """Prepend state changes that were saved before a restart to a member's history."""
         known = self._steps.get(name, ())
         self._steps[name] = deque((*steps, *known), maxlen=STEPS_MAX)
 
     def latest(self, members: int) -> list[MemberName]:
-        """So many members, the one that something was said of last first."""
+        """Return up to `members` names, most recently updated first."""
         return list(islice(reversed(self._steps), members))
 
     def of(self, name: MemberName) -> tuple[StateChange, ...]:
-        """The steps of one member, oldest first; empty if nobody ever doubted it."""
+        """Return a member's recorded state changes, oldest first."""
         return tuple(self._steps.get(name, ()))

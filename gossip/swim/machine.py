@@ -1,7 +1,7 @@
-"""The SWIM machine: one member's view of the pool, driven by packets, streams and time (8).
+"""The SWIM state machine, driven by packets, streams and timers (8).
 
-It puts the parts together, sends the gossip rounds and answers pings. What is to be done, and what
-has become known, is emitted in order.
+It wires the SWIM components together, runs gossip rounds and responds to pings. I/O requests and
+events are emitted in order.
 """
 
 from collections.abc import Iterable
@@ -39,13 +39,14 @@ from gossip.wire.messages import (
 )
 
 STRANGER_ANSWERS_PER_S = 256.0
-"""How many packets a second forged source addresses can make us send (14.3)."""
+"""Rate limit for packets to non-members, whose addresses may be spoofed (14.3)."""
 
 
 class Swim:
-    """One member. Every method that takes `now` (monotonic seconds) emits effects in order.
+    """The SWIM state machine of one member. `now` is always monotonic seconds.
 
-    Inputs may come in any order after `start`; none of them raises for what a peer sent.
+    After `start`, inputs may arrive in any order. Effects are emitted in order, and no method
+    raises because of data that a peer sent.
     """
 
     def __init__(
@@ -57,9 +58,9 @@ class Swim:
         emit: Emit,
         now: float,
     ) -> None:
-        """Build a member that is not started.
+        """Create the state machine without starting it.
 
-        `keyring_overhead_bytes` is what encryption adds to a packet: 29 with a key, else 0.
+        `keyring_overhead_bytes` is what encryption adds to a packet: 29 with a key, otherwise 0.
         """
         self._shared, self._config = shared, shared.config.swim
         self._table, self._rumors, self._backlog = shared.table, shared.rumors, shared.backlog
@@ -84,11 +85,11 @@ class Swim:
 
     @property
     def health_score(self) -> int:
-        """How unwell this member is; 0 is healthy (Lifeguard)."""
+        """The Lifeguard local health score: 0 is healthy, and higher is worse."""
         return self._shared.awareness.score
 
     def heed_refusals(self, *, is_heeded: bool) -> None:
-        """Let refused connections shorten suspicions or not, unless the settings say never."""
+        """Enable or disable crash evidence. It stays off if the configuration disables it."""
         self._shared.heeds_refusals = is_heeded and self._config.crash_evidence
 
     @property
@@ -103,16 +104,16 @@ class Swim:
 
     @property
     def is_leave_spread(self) -> bool:
-        """Whether nobody is left to tell that we leave, or it was told often enough."""
+        """Whether the leave broadcast has finished, or no other member is left to notify."""
         rumor = self._leave_rumor
         return self.others_present <= 0 or rumor is None or rumor not in self._rumors
 
     @property
     def next_deadline_at(self) -> float:
-        """When `handle_timer` is due; infinity while nothing is.
+        """When `handle_timer` must next be called, or infinity if nothing is scheduled.
 
-        Gossip rounds count only while there are rumors and somebody to tell, so an idle member
-        wakes for its probes alone.
+        Gossip rounds are scheduled only while there are rumors and other members, so an idle member
+        does not wake up for them.
         """
         next_at = self._deadlines.next_at
         if self._backlog.count and self._gossip_at < next_at and len(self._table) > 1:
@@ -120,43 +121,43 @@ class Swim:
         return next_at
 
     def incarnation_of(self, name: MemberName) -> Incarnation | None:
-        """The stored incarnation of a remembered member."""
+        """Return a member's incarnation, or None if it is not in the member table."""
         entry = self._table.get(name)
         return entry.incarnation if entry is not None else None
 
     def start(self, *, now: float) -> None:
-        """Become a member and begin probing, gossiping and exchanging."""
+        """Announce the local member and start probing, gossiping and periodic push/pull."""
         self._claims.announce(self._shared.local.meta, now=now)
         self._gossip_at = now + self._rng.random() * self._config.gossip_interval_s
         self._prober.start(now + self._rng.random() * self._config.probe_interval_s)
         self._exchanges.start(now=now)
 
     def adopt(self, nodes: Iterable[PushPullNode], *, now: float) -> None:
-        """Know members as alive, as if we had heard it long ago; names that are known stay."""
+        """Add members as alive without broadcasting them. Known names are skipped."""
         self._table.adopt(nodes, now=now)
 
     def handle_timer(self, *, now: float) -> None:
-        """Do what is due. An early call does nothing."""
+        """Run due timers and, if due, a gossip round. An early call does nothing."""
         late_s = now - self._deadlines.next_at
         if late_s >= self._config.stall_s_min:
             self._note_stall(late_s, now=now)
         self._deadlines.run_due(now)
         if self._backlog.count and now >= self._gossip_at and len(self._table) > 1:
-            # Differs from memberlist: a tick that had nothing to send is taken as soon as there
-            # is something. Rounds are never closer than the interval.
+            # Differs from memberlist: after an idle period, a round runs as soon as there is
+            # something to send. Rounds are still at least one interval apart.
             self._gossip_at = now + self._config.gossip_interval_s
             self._gossip(now=now)
 
     def handle_stall(self, stalled_s: float, *, now: float) -> None:
-        """Our process did not run for `stalled_s`, until now."""
+        """Handle a stall of the local process that lasted `stalled_s` and ended at `now`."""
         if stalled_s >= self._config.stall_s_min:
             self._note_stall(stalled_s, now=now)
 
     def handle_message(self, message: PacketMessage, *, source: Address, now: float) -> None:
-        """Take one message of a datagram that came from `source`."""
+        """Process one message from a datagram sent by `source`."""
         if silence_s := self._hearing.hear(now):
             self._handle_silence(silence_s, now=now)
-        # What comes all the time goes first, and without `match`, which takes three times as long.
+        # Test the frequent types first, and avoid `match`, which takes three times as long.
         if isinstance(message, Ping):
             self._handle_ping(message, source=source, now=now)
         elif isinstance(message, Ack):
@@ -167,34 +168,34 @@ class Swim:
             self._handle_rare(message, source=source, now=now)
 
     def handle_tcp_ping(self, ping: Ping) -> Ack | None:
-        """Answer a ping that came by stream; None closes it without an answer (6.2)."""
+        """Return the ack for a TCP ping, or None if the ping is for a different name (6.2)."""
         return None if ping.node and ping.node != self._name else Ack(ping.seq_no)
 
     def handle_tcp_ack(self, stream_id: int, ack: Ack, *, now: float) -> None:
-        """The answer to an `OpenTcpPing`."""
+        """Process the ack received for an `OpenTcpPing` request."""
         self._hear(now)
         self._prober.handle_tcp_ack(stream_id, ack)
         self._dialer.handle_ack(stream_id, ack, now=now)
         self._claims.returns.handle_tcp_ack(stream_id, ack, now=now)
 
     def handle_refused(self, address: Address, *, now: float) -> None:
-        """A datagram of ours reached a host where nobody listens (ICMP port unreachable)."""
+        """Handle an ICMP port unreachable error for a datagram sent to `address`."""
         self._claims.handle_refused(address, now=now)
 
     def handle_push_pull(
         self, request: PushPull, *, source: Address, now: float
     ) -> PushPull | ErrorReply:
-        """Answer a push/pull with our state from before merging it (6.1), or why it is refused."""
+        """Merge an incoming push/pull. Return the pre-merge local state or an error (6.1)."""
         self._hear(now)
         return self._exchanges.handle_request(request, source=source, now=now)
 
     def handle_push_pull_reply(self, stream_id: int, reply: PushPull, *, now: float) -> None:
-        """Merge the answer to an `OpenPushPull`."""
+        """Merge the reply to an `OpenPushPull` request."""
         self._hear(now)
         self._exchanges.handle_reply(stream_id, reply, now=now)
 
     def handle_stream_failed(self, stream_id: int, reason: str, *, now: float) -> None:
-        """A stream we asked for was refused, timed out or broke."""
+        """Handle an outgoing stream that was refused, timed out or broke."""
         self._prober.handle_tcp_failure(stream_id, reason)
         self._dialer.handle_failure(stream_id, reason, now=now)
         self._exchanges.handle_failure(stream_id, reason)
@@ -202,27 +203,27 @@ class Swim:
     def push_pull(
         self, to: Address, *, own_join: bool, now: float, expects: Expects | None = None
     ) -> int:
-        """Contact an address with the join flag: to join (`own_join`), or to reconnect.
+        """Start a push/pull to join (`own_join`) or reconnect, and return its stream ID.
 
-        With `expects` our state is told only to whom it accepts.
+        If `expects` is given, the local state is sent only if it accepts the peer's member list.
         """
         return self._exchanges.open(to, join=True, own_join=own_join, now=now, expects=expects)
 
     def set_meta(self, meta: bytes, *, now: float) -> None:
-        """Announce other metadata at the next incarnation (8.8)."""
+        """Broadcast new local metadata with the next incarnation (8.8)."""
         self._claims.announce(meta, now=now)
 
     def leave(self, *, now: float) -> None:
-        """Tell the others that we leave; `is_leave_spread` says when they know (8.8)."""
+        """Broadcast that this member is leaving. `is_leave_spread` reports completion (8.8)."""
         self._leave_rumor = self._claims.leave(now=now)
 
     def _note_stall(self, stalled_s: float, *, now: float) -> None:
-        """Blame ourselves, and give the others the time that we did not have.
+        """Worsen the local health score, and extend the running probe and suspicions.
 
-        Beyond Lifeguard, which notices a slow member by its missing acks and nacks only: after it
-        has accused somebody.
+        This goes beyond Lifeguard, where a slow member notices only through missed acks and nacks,
+        after it has already suspected a peer.
         """
-        # One stall is found twice, by the shell and by a deadline that was missed.
+        # The same stall can be detected twice: by the driver and by a missed deadline.
         if not self._config.own_stalls or now - stalled_s < self._stalled_until:
             return
         self._stalled_until = now
@@ -245,7 +246,7 @@ class Swim:
 
         def wants_rumors(entry: MemberEntry) -> bool:
             if entry.state == MemberState.DEAD:
-                # Whoever is dead by mistake gets the chance to see it and refute.
+                # Give a member that was wrongly declared dead a chance to refute.
                 return entry.changed_at >= dead_since
             return entry.state != MemberState.LEFT and entry.name != self._name
 
@@ -294,13 +295,14 @@ class Swim:
     def _answer_address(
         self, name: MemberName, addr: bytes, port: int, source: Address, *, now: float
     ) -> Address | None:
-        """Where an answer goes: the advertised source where there is one (5.1).
+        """Return the address to reply to: the advertised one if given, else `source` (5.1).
 
-        None: nowhere, because strangers have been answered too much.
+        Return None if that is not a member's address and the rate limit for non-members is
+        exceeded.
         """
         sender = self._table.get(name)
         if sender is not None and sender.addr == addr and sender.port == port:
-            return sender.address  # nearly always; a member is no stranger
+            return sender.address  # the common case; members are not rate limited
         to = Address.from_packed(addr, port) if addr and port else source
         return to if self._may_send_to(to, now=now) else None
 

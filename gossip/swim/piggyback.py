@@ -1,6 +1,6 @@
-"""Datagrams, and the rumors piggybacked on every one that has room for them (9.2, 9.3).
+"""Builds datagrams and piggybacks rumors in their remaining space (9.2, 9.3).
 
-It knows sizes and overheads; who gets a packet, and why, is decided by its callers.
+This module accounts for sizes and overheads. Callers choose the recipients.
 """
 
 from typing import Final
@@ -30,14 +30,14 @@ from gossip.wire.messages import (
 
 _COMPOUND_HEADER_BYTES = 2
 _PART_BYTES = 2
-"""What a compound's length table adds for each part."""
+"""Bytes that each part adds to a compound message's length table."""
 _CRC_BYTES = 5
 _USER_TYPE = b"\x08"
 _USER_PART_BYTES = _PART_BYTES + len(_USER_TYPE)
 
 
 def packet_room_bytes(config: GossipConfig, *, keyring_overhead_bytes: int) -> int:
-    """What is left of a datagram for a compound's parts and their lengths, CRC allowed for."""
+    """Return the bytes available in a datagram for compound message parts and their lengths."""
     label_bytes = len(config.pool.label.encode())
     label_overhead = 2 + label_bytes if label_bytes else 0
     return (
@@ -50,26 +50,26 @@ def packet_room_bytes(config: GossipConfig, *, keyring_overhead_bytes: int) -> i
 
 
 def user_rumor_bytes_max(room_bytes: int) -> int:
-    """The largest user message that a packet with `room_bytes` carries."""
+    """Return the size of the largest user message that fits in `room_bytes`."""
     return room_bytes - _USER_PART_BYTES
 
 
 class PacketBuilder:
-    """Fills packets and emits them."""
+    """Combines messages with piggybacked rumors and emits `SendPacket` requests."""
 
     def __init__(
         self, shared: SwimContext, user_rumors: UserRumors, *, room_bytes: int, emit: Emit
     ) -> None:
         self._room_bytes = room_bytes
         self.rumor_bytes_max: Final = room_bytes - _PART_BYTES
-        """The largest claim that a packet carries."""
+        """Size of the largest alive, suspect or dead message that fits in a packet."""
         self._retransmit_mult = shared.config.swim.retransmit_mult
         self._table, self._rumors, self._user_rumors = shared.table, shared.rumors, user_rumors
         self._backlog = shared.backlog
         self._emit = emit
 
     def send(self, to: Address, message: Ping | IndirectPing | Ack | Nack) -> None:
-        """Send a message with whatever rumors fit beside it."""
+        """Send a message, piggybacking as many rumors as fit."""
         body = encode_message(message)
         if not self._backlog.count:
             self._emit(make(SendPacket, (to, (body,), False, message)))
@@ -79,12 +79,12 @@ class PacketBuilder:
         self._emit(SendPacket(to, (body, *rumors), message=message))
 
     def send_exactly(self, to: MemberEntry, *messages: PacketMessage) -> None:
-        """Send these messages to a member in one packet, and nothing else."""
+        """Send `messages` to a member in one packet, without piggybacked rumors."""
         parts = tuple(encode_message(message) for message in messages)
         self._emit(SendPacket(to.address, parts, crc=pmax(to.vsn) >= PMAX_CRC))
 
     def send_claim(self, to: Address, claim: Alive | Suspect | Dead) -> None:
-        """Send one claim, perhaps to an address that no member has."""
+        """Send one alive, suspect or dead message. `to` need not be a member's address."""
         self._emit(SendPacket(to, (encode_message(claim),)))
 
     def send_rumors(self, to: MemberEntry) -> None:

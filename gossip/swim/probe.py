@@ -1,7 +1,7 @@
-"""One probe round: direct ping, then relays and TCP together, then a verdict (8.2; SWIM 3.1).
+"""One probe round: a direct ping, then indirect pings and a TCP ping in parallel (8.2; SWIM 3.1).
 
-The round knows its instants and its witnesses. Who is probed, what is sent and what a verdict
-leads to is decided in `prober.py`.
+A round tracks its deadlines and responses. `prober.py` chooses the target, sends the messages and
+acts on the result.
 """
 
 from enum import Enum, auto
@@ -11,26 +11,26 @@ from gossip.types import Incarnation, MemberName, SeqNo
 
 
 class ProbeStep(Enum):
-    """What a round's deadline asks for."""
+    """The next action or the result when a probe round's deadline expires."""
 
     ASK_OTHERS = auto()
     """No ack so far: send indirect pings and try TCP."""
     PASSED_BY_TCP = auto()
-    """The member lives, but UDP did not reach it."""
+    """The member is alive, but responded only over TCP."""
     FAILED = auto()
 
 
 class ProbeRound:
-    """Waits for proof of life of `target`. Every round is a new object: nothing is reset.
+    """Waits for an ack from `target`. Create a new instance for each round.
 
-    Invariant: `deadline_at` is the end of the direct phase until others were asked, then that of
-    the round.
+    Invariant: `deadline_at` is the end of the direct phase until indirect probing starts, and the
+    end of the round afterward.
     """
 
-    # How every round begins; most end with the first ack, and never change these.
+    # Class-level defaults: most rounds end with the first ack and never change them.
     tcp_stream_id: int | None = None
     tcp_refused = False
-    """The fallback ping met a host where nobody listens."""
+    """Whether the connection for the TCP fallback ping was refused."""
     _is_measured = True
     _others_asked = False
     _tcp_acked = False
@@ -47,48 +47,48 @@ class ProbeRound:
         period_s: float,
         now: float,
     ) -> None:
-        """Begin with the direct ping at `now`; `period_s` is the whole round (8.2 step 1)."""
+        """Start the round at `now`. `period_s` is its total duration (8.2 step 1)."""
         self.target, self.incarnation, self.seq_no = target, incarnation, seq_no
         self.begun_at = now
         self.deadline_at = now + timeout_s
         self._timeout_s, self._others_s = timeout_s, period_s - timeout_s
 
     def is_direct(self) -> bool:
-        """Whether an ack that comes now answers the direct ping: it measures the round trip."""
+        """Return True if an ack received now would be a valid round-trip time sample."""
         return self._is_measured and not self._others_asked
 
     @property
     def failure_delta(self) -> int:
-        """What this round's failure says about our own health."""
+        """The local health score penalty if this round fails."""
         return failed_probe_delta(
             nacks_expected=self._nacks_expected, nacks_received=self._nacks_received
         )
 
     def expect_nacks(self, count: int) -> None:
-        """Note how many of the relays that were asked will send a nack if they get no answer."""
+        """Record how many relays will send a nack if the target does not respond."""
         self._nacks_expected = count
 
     def handle_nack(self) -> bool:
-        """A relay reached us, but not the target; False if no more nacks were owed."""
+        """Count a nack from a relay. Return False if it exceeds the expected number."""
         self._nacks_received += 1
         return self._nacks_received <= self._nacks_expected
 
     def handle_tcp_ack(self) -> None:
-        """The target answered by TCP. A UDP ack may still come until the round ends."""
+        """Record a TCP ack. A UDP ack may still arrive before the round ends."""
         self._tcp_acked = True
 
     def handle_stall(self, *, now: float) -> None:
-        """Our own process did not run: whatever was to come has the whole timeout again."""
+        """Allow at least a full probe timeout from `now`, after the local process stalled."""
         self.deadline_at = max(self.deadline_at, now + self._timeout_s)
         self._is_measured = False
 
     def handle_timer(self, *, now: float) -> ProbeStep:
-        """Advance past the deadline, which has been reached."""
+        """Advance the round after `deadline_at` is reached, and return the next step."""
         assert now >= self.deadline_at
         if self._others_asked:
             return ProbeStep.PASSED_BY_TCP if self._tcp_acked else ProbeStep.FAILED
         self._others_asked = True
-        # Counted from now, not from the start: if we woke up late, the verdict waits for the
-        # others instead of blaming the target for our own slowness (Lifeguard).
+        # Measure from now rather than from the start of the round. If this process woke up late,
+        # the relays still get their full time and the target is not blamed for it (Lifeguard).
         self.deadline_at = now + self._others_s
         return ProbeStep.ASK_OTHERS

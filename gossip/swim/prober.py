@@ -1,6 +1,6 @@
-"""Failure detection: whom to probe when, what to ask of whom, and pinging for others (8.2).
+"""Failure detection: schedules probe rounds and relays indirect pings (8.2).
 
-One round runs at a time. A failed one becomes an accusation, which `state_merge.py` judges.
+One round runs at a time. A failed round produces a suspect message for `state_merge.py`.
 """
 
 from typing import Final
@@ -23,21 +23,23 @@ from gossip.types import Address, MemberName, MemberState, SeqNo
 from gossip.wire.messages import Ack, IndirectPing, Nack, Ping, Suspect, make
 
 RELAYED_PINGS_MAX = 1024
-"""Indirect pings under way at once; more are dropped."""
+"""Maximum concurrent relayed pings. Further requests are dropped."""
 
-_SUSPECT: Final = MemberState.SUSPECT  # looking into an enum takes long, for every round
+_SUSPECT: Final = MemberState.SUSPECT  # enum attribute lookup is too slow for every round
 
 NACK_SHARE: Final = 0.8
-"""The part of the probe timeout after which a relay says that it got no answer (Lifeguard, IV-A).
-A later ack is passed on all the same."""
+"""Fraction of the probe timeout after which a relay sends a nack (Lifeguard, IV-A).
+
+An ack that arrives later is still forwarded.
+"""
 
 
 class _RelayedPing(Struct, eq=False):
-    """A ping on behalf of somebody, until its ack comes or `ProbeTimeout` is over."""
+    """A ping relayed for another member, pending until its ack or the probe timeout."""
 
     requester: Address
     seq_no: SeqNo
-    """The number of the requester's ping."""
+    """The sequence number of the requester's ping."""
     deadline: Deadline
 
 
@@ -68,7 +70,7 @@ class Prober:
         self._next_tick_at = 0.0
         self._round: ProbeRound | None = None
         self._timer = Deadline()
-        """The round's next step while one runs, else the next tick."""
+        """Fires for the next step of the running round, or for the next tick if none is running."""
         self._failed: ProbeRound | None = None
         """The last round that failed."""
         self._relayed: dict[SeqNo, _RelayedPing] = {}
@@ -79,13 +81,13 @@ class Prober:
         self._deadlines.arm(self._timer, first_tick_at, self._tick)
 
     def handle_stall(self, *, now: float) -> None:
-        """Our own process did not run: the round under way gets that time back."""
+        """Extend the running probe round after a stall of the local process."""
         if self._round is not None:
             self._round.handle_stall(now=now)
             self._deadlines.arm(self._timer, self._round.deadline_at, self._handle_round_timer)
 
     def handle_ack(self, ack: Ack, *, now: float) -> None:
-        """Take proof of life. Late and unknown ones are ordinary."""
+        """Match an ack to the current probe, a relayed ping or a rejoin check, if any."""
         probe = self._round
         seq_no, payload = ack
         if probe is not None and seq_no == probe.seq_no:
@@ -99,24 +101,24 @@ class Prober:
             self._claims.returns.handle_ack(seq_no, now=now)
 
     def handle_nack(self, nack: Nack) -> None:
-        """A relay did its duty without success."""
+        """Count a nack: a relay was reachable but got no response from the target."""
         if self._round is not None and nack.seq_no == self._round.seq_no:
             self._round.handle_nack()
             return
         late = self._failed
-        # A relay of memberlist's answers as the round ends: too late for the verdict, in time to
-        # show that our own network works.
+        # A memberlist relay sends its nack just as the round ends. That is too late for the result,
+        # but still shows that the local network works.
         if late is not None and nack.seq_no == late.seq_no and late.handle_nack():
             self._awareness.apply(-1)
 
     def handle_tcp_ack(self, stream_id: int, ack: Ack) -> None:
-        """The fallback ping was answered."""
+        """Record a TCP ack if it belongs to the current round's fallback ping."""
         probe = self._round
         if probe is not None and (probe.tcp_stream_id, probe.seq_no) == (stream_id, ack.seq_no):
             probe.handle_tcp_ack()
 
     def handle_tcp_failure(self, stream_id: int, reason: str) -> None:
-        """A stream was refused, timed out or broke, perhaps the fallback ping's."""
+        """Record whether the current round's TCP ping was refused. Ignore other streams."""
         if self._round is not None and self._round.tcp_stream_id == stream_id:
             self._round.tcp_refused = reason == REFUSED
 
@@ -138,8 +140,8 @@ class Prober:
 
         forget_at = now + self._config.probe_timeout_s
         if request.nack:
-            # Differs from memberlist, whose relays wait for the whole timeout: their nack then
-            # arrives after the requester's verdict, and it blames itself for relays that did well.
+            # Differs from memberlist, whose relays wait for the full timeout. Their nacks arrive
+            # after the round has failed, so the requester wrongly worsens its own health score.
             nack_at = now + NACK_SHARE * self._config.probe_timeout_s
             deadline = self._deadlines.call_at(nack_at, give_up)
         else:
@@ -149,8 +151,8 @@ class Prober:
         self._carrier.send(target, self._ping(seq_no, request.node))
 
     def _tick(self, now: float) -> None:
-        # Ticks that passed while a round ran, or while we were asleep, are skipped. Adding at least
-        # one interval keeps rounding from finding the same tick due for ever.
+        # Skip ticks that were missed during a round or a stall. Always add at least one interval,
+        # so that rounding cannot leave the same tick due forever.
         interval_s = self._config.probe_interval_s
         missed = (now - self._next_tick_at) // interval_s if now > self._next_tick_at else 0.0
         self._next_tick_at += (missed + 1) * interval_s
@@ -175,7 +177,7 @@ class Prober:
         self._dialer.get_acquainted(target, now=now)
         ping = self._ping(probe.seq_no, target.name)
         if target.state is _SUSPECT and self._config.lifeguard:
-            # The accusation rides along so that the accused can refute at once.
+            # Include the suspect message so that the target can refute immediately (buddy system).
             self._carrier.send_exactly(target, ping, self._accusation(probe))
         else:
             self._carrier.send(target.address, ping)
@@ -189,7 +191,7 @@ class Prober:
                 self._ask_others(probe, now=now)
                 self._deadlines.arm(self._timer, probe.deadline_at, self._handle_round_timer)
             case ProbeStep.PASSED_BY_TCP:
-                why = f"{probe.target}: is UDP blocked on the way?"
+                why = f"{probe.target}: check whether UDP is blocked"
                 self._emit(MessageDropped(drops.TCP_PING_ONLY, why))
                 self._end_round(-1, now=now)
             case ProbeStep.FAILED:

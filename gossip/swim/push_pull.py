@@ -1,6 +1,6 @@
-"""Push/pull: exchanging whole states by stream, to join and to repair (6.1, 8.7, 8.8).
+"""Push/pull: full state exchange over TCP, for joins and anti-entropy (6.1, 8.7, 8.8).
 
-The upper layer's part goes through unread. What the entries change is decided in `state_merge.py`.
+The user state is passed through undecoded. `state_merge.py` applies the member entries.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -24,41 +24,41 @@ from gossip.wire.messages import ErrorReply, PushPull, PushPullNode
 
 
 def push_pull_scale(node_count: int) -> int:
-    """How many intervals lie between two exchanges: more members share the work (8.8)."""
+    """Return the multiplier for the push/pull interval, which grows with pool size (8.8)."""
     return 1 if node_count <= 32 else ceil(log2(node_count) - 5) + 1
 
 
 Expects = Callable[[Sequence[PushPullNode]], bool]
-"""Whether those who answered are whom we meant to reach."""
+"""Returns True if a peer's member list identifies the pool that we meant to reach."""
 
 PAUSE_S: Final = 0.001
-"""Between parts of a large state that are applied."""
+"""Pause between batches when merging a large state."""
 
-ANOTHER_POOL: Final = "another pool listens there"
-"""How an exchange ends whose answer was not `expects`."""
+ANOTHER_POOL: Final = "the address belongs to a different gossip pool"
+"""The error of a push/pull whose reply was rejected by its `expects` callback."""
 
 
 class _OpenExchange(Struct, frozen=True):
     to: Address
     is_look: bool
-    """It only asks who is there: our state follows if they are admitted and expected."""
+    """Fetch the peer's state only. The local state follows if the peer is admitted and expected."""
     expects: Expects | None = None
 
 
 class _Merge(Struct, frozen=True):
-    """A state that is being applied."""
+    """A remote state that is being merged in batches."""
 
     nodes: Iterator[PushPullNode]
     """The nodes that are still to be merged."""
     user_state: bytes
     stream_id: int | None = None
-    """Of the exchange of ours that it is the answer to."""
+    """The stream of the outgoing push/pull, or None if the peer initiated the exchange."""
     source: Address | None = None
-    """Where its sender listens, if we know."""
+    """The sender's listen address, if known."""
 
 
 class PushPullSync:
-    """Starts, answers and merges push/pulls. The shell reports each one that it was asked for."""
+    """Starts, serves and merges push/pulls. The driver must report each stream's result."""
 
     def __init__(
         self, shared: SwimContext, delegate: Delegate, *, claims: StateMerger, emit: Emit
@@ -70,7 +70,7 @@ class PushPullSync:
         self._open: dict[int, _OpenExchange] = {}
 
     def start(self, *, now: float) -> None:
-        """Exchange with a random member every interval, the first time at random within it."""
+        """Start periodic push/pull with random members, after a random initial delay."""
         if self._config.push_pull_interval_s > 0:
             delay_s = self._shared.rng.random() * self._config.push_pull_interval_s
             self._deadlines.call_at(now + delay_s, self._tick)
@@ -84,13 +84,14 @@ class PushPullSync:
         now: float,
         expects: Expects | None = None,
     ) -> int:
-        """Ask the shell for an exchange; the id of its stream.
+        """Request a push/pull from the driver and return its stream ID.
 
-        `own_join` says that it is asked for by `join`, not by the periodic exchange or a reconnect.
+        `own_join` is True for an explicit join, and False for periodic sync and reconnects.
         """
         stream_id = next(self._shared.stream_ids)
-        # Differs from memberlist: with an admission hook, or somebody to be found, we look before
-        # we tell. Else a pool that we refuse, or that got an old address, would list us as theirs.
+        # Differs from memberlist: with an admission hook or an expected peer, pull before pushing.
+        # Otherwise a pool that we reject, or one that took over an old address, would list us as a
+        # member.
         is_look = expects is not None or (own_join and self._admit is not None)
         state = PushPull(join, ()) if is_look else self._local_state(join=join)
         self._start(stream_id, _OpenExchange(to, is_look, expects), state, now=now)
@@ -99,17 +100,17 @@ class PushPullSync:
     def handle_request(
         self, request: PushPull, *, source: Address, now: float
     ) -> PushPull | ErrorReply:
-        """Merge a peer's state; the reply is our state from before that."""
+        """Merge a peer's state. Return the pre-merge local state, or an error if rejected."""
         if (why := self._refusal(request, source=source)) is not None:
-            # Differs from Consul, which gives its state to whom it refuses: the other side would
-            # list us, and its operator not learn why we do not list it.
+            # Differs from Consul, which sends its state even to a peer that it rejects. That peer
+            # would list us, and its operator would not learn why we do not list it.
             return ErrorReply(why)
         reply = self._local_state(join=request.join, objections_to=request.nodes)
         self._merge(request, source=source, now=now)
         return reply
 
     def handle_reply(self, stream_id: int, reply: PushPull, *, now: float) -> None:
-        """Merge the answer to an exchange of ours."""
+        """Process the reply to an outgoing push/pull."""
         exchange = self._open.pop(stream_id, None)
         if exchange is None:
             self._emit(MessageDropped(drops.UNKNOWN_STREAM, str(stream_id)))
@@ -127,7 +128,7 @@ class PushPullSync:
             self._emit(PushPullFinished(stream_id, exchange.to, error))
 
     def handle_failure(self, stream_id: int, reason: str) -> None:
-        """An exchange of ours came to nothing. Other streams' failures are not ours to report."""
+        """Report the failure of an outgoing push/pull. Ignore other streams."""
         exchange = self._open.pop(stream_id, None)
         if exchange is not None:
             self._emit(PushPullFinished(stream_id, exchange.to, reason))
@@ -158,7 +159,7 @@ class PushPullSync:
         )
 
     def _refusal(self, remote: PushPull, *, source: Address) -> str | None:
-        """Why the admission hook does not want a pool that joins, or is joined."""
+        """Return the admission hook's reason for rejecting a join, or None if accepted."""
         if remote.join and self._admit is not None and (why := self._admit(remote.nodes)):
             self._emit(MessageDropped(drops.MERGE_NOT_ADMITTED, f"{source}: {why}"))
             return why
@@ -167,20 +168,20 @@ class PushPullSync:
     def _merge(
         self, remote: PushPull, *, source: Address, stream_id: int | None = None, now: float
     ) -> str | None:
-        """Begin to apply a remote state, or say why not; `stream_id` is as in `_Merge`."""
+        """Start merging a remote state. Return an error if its versions are incompatible."""
         nodes = remote.nodes
         if self._claims.has_same(nodes):
             nodes = ()
         elif (why := merge_obstacle(self._table, nodes)) is not None:
             self._emit(MessageDropped(drops.MERGE_INCOMPATIBLE, f"{source}: {why}"))
             return why
-        # A peer that asks does so from another port than it listens on.
+        # The source port of an incoming connection is not the peer's listen port.
         listens_at = None if stream_id is None else source
         self._merge_on(_Merge(iter(nodes), remote.user_state, stream_id, listens_at), now)
         return None
 
     def _merge_on(self, merge: _Merge, now: float) -> None:
-        """Apply some of a state, and the rest in turn with everything else that is to be done."""
+        """Merge one batch of entries and schedule the rest, so that other work can run."""
         if self._claims.handle_state(merge.nodes, now=now, source=merge.source):
             self._deadlines.call_at(now + PAUSE_S, partial(self._merge_on, merge))
             return

@@ -1,11 +1,11 @@
-"""A token bucket: how many answers may go to addresses that no member has (14.3).
+"""A token bucket rate limiter (14.3).
 
-A forged source address makes us send to a stranger; the bucket bounds what we can be used for.
+It limits how much traffic a spoofed source address can make this member send to a third party.
 """
 
 
 class TokenBucket:
-    """Grants `rate_per_s` on average and `burst` at once. `now` is monotonic seconds."""
+    """A rate limiter: `rate_per_s` on average, up to `burst` at once. `now` is monotonic."""
 
     __slots__ = ("_at", "_burst", "_rate_per_s", "_tokens")
 
@@ -14,7 +14,7 @@ class TokenBucket:
         self._tokens, self._at = burst, now
 
     def take(self, *, now: float) -> bool:
-        """Use one token; False when none is left."""
+        """Consume one token. Return False if none is available."""
         self._tokens = min(self._burst, self._tokens + (now - self._at) * self._rate_per_s)
         self._at = now
         if self._tokens < 1.0:

@@ -1,8 +1,9 @@
-"""Dead members that say themselves that they live: they have to answer a ping first.
+"""Requires a dead member that announces itself as alive to ack a ping first.
 
-A host to which packets are dropped may still reach others. With every exchange it hears that it is
-dead and denies it, and would be back until it has missed the next pings, for ever. Whoever tells of
-somebody else is believed as always: others have heard an answer, or do not ask for one.
+A host whose inbound packets are dropped may still reach other members. It learns from each
+push/pull that it was declared dead, refutes, and fails the next probes, so it would flap forever.
+Alive messages relayed by a third member are accepted as usual: that member has either received an
+ack or does not implement this check.
 """
 
 from collections.abc import Callable
@@ -21,22 +22,22 @@ from gossip.types import Address, MemberName, SeqNo
 from gossip.wire.messages import Ack, Alive, Ping
 
 RETURNS_MAX: Final = 1024
-"""Members asked at once; more are believed."""
+"""Maximum concurrent rejoin checks. Further members are accepted without a check."""
 
 
 class _Return(Struct, eq=False):
-    """A member that was asked."""
+    """A rejoining member whose ack is awaited."""
 
     alive: Alive
-    """The latest that it has said."""
+    """The member's most recent alive message."""
     seq_no: SeqNo
     deadline: Deadline
     stream_id: int | None = None
-    """Of the ping by TCP, where no datagram was answered."""
+    """The stream of the TCP ping that is sent if the UDP ping times out."""
 
 
 class RejoinCheck:
-    """Asks members. `accept(alive, now)` is told of those that have answered."""
+    """Pings dead members that claim to be alive, and calls `accept(alive, now)` on an ack."""
 
     def __init__(
         self,
@@ -49,10 +50,10 @@ class RejoinCheck:
         self._shared, self._carrier, self._emit, self._accept = shared, carrier, emit, accept
         self._asked: dict[MemberName, _Return] = {}
         self._names: dict[SeqNo, MemberName] = {}
-        """Who was sent which ping."""
+        """The member to which each pending ping was sent."""
 
     def ask(self, alive: Alive, *, now: float) -> bool:
-        """Have a member show that it hears us; False if it is to be believed as it is."""
+        """Start or update a member's check. Return False if too many checks are pending."""
         asked = self._asked.get(alive.node)
         if asked is not None:
             if alive.incarnation > asked.alive.incarnation:
@@ -72,7 +73,7 @@ class RejoinCheck:
         return True
 
     def handle_ack(self, seq_no: SeqNo, *, now: float) -> None:
-        """An answer to a ping, perhaps to one of ours."""
+        """Accept the rejoining member if `seq_no` belongs to a pending check."""
         name = self._names.pop(seq_no, None)
         if name is not None:
             asked = self._asked.pop(name)
@@ -80,7 +81,7 @@ class RejoinCheck:
             self._accept(asked.alive, now)
 
     def handle_tcp_ack(self, stream_id: int, ack: Ack, *, now: float) -> None:
-        """An answer to a ping by stream, perhaps to one of ours."""
+        """Accept the rejoining member if the TCP ack belongs to a pending check."""
         asked = self._asked.get(self._names.get(ack.seq_no, MemberName("")))
         if asked is not None and asked.stream_id == stream_id:
             self.handle_ack(ack.seq_no, now=now)

@@ -1,21 +1,20 @@
-"""The merge rules: what an alive, suspect or dead claim changes, and what is passed on (8.3-8.6).
+"""Rules for applying and rebroadcasting alive, suspect and dead messages (8.3-8.6).
 
-    state     claim at incarnation i     condition        becomes
+    state     message at incarnation i   condition        result
     any       alive                      i > stored       alive
-    alive     suspect                    i >= stored      suspect, and a timed suspicion begins
-    suspect   suspect, another accuser   i >= stored      suspect, its time shortens
-    present   dead                       i >= stored      dead; left, if said by the member itself
-    present   alive, at another address  i > stored       a name conflict; from one host, suspect
-    dead      alive, by the member       i > stored       alive, once it has answered a ping
-    dead      alive, at another address  i > stored       alive there, if it is the same host
-    dead      alive, at another address  any              alive there, once the name is free
+    alive     suspect                    i >= stored      suspect; the suspicion timer starts
+    suspect   suspect, new accuser       i >= stored      suspect; the timeout shrinks
+    present   dead                       i >= stored      dead; left if sent by the member itself
+    present   alive, different address   i > stored       name conflict; suspect if the same host
+    dead      alive, from the member     i > stored       alive, after it acks a ping
+    dead      alive, different address   i > stored       alive at that address, if the same host
+    dead      alive, different address   any              alive at that address, once reclaimable
     gone      suspect, dead              i > stored       unchanged, but the incarnation is stored
-    any       any                        i < stored       unchanged, and the claimant is told
-    suspect   its time is over           -                dead
+    any       any                        i < stored       unchanged; a correction is sent
+    suspect   suspicion timeout          -                dead
 
-How long a suspicion lasts is decided in `suspicion_tracker.py`.
-A claim against ourselves is refuted with a higher incarnation instead. Who is probed and where
-claims come from is decided in `machine.py`.
+"Present" means alive or suspect, and "gone" means dead or left. A suspect or dead message about the
+local member is refuted with a higher incarnation. `suspicion_tracker.py` runs the suspicion timers.
 """
 
 from collections.abc import Iterable, Iterator
@@ -43,18 +42,21 @@ from gossip.wire.limits import INCARNATION_MARGIN, META_BYTES_MAX, NAME_BYTES_MA
 from gossip.wire.messages import Alive, Dead, PushPullNode, Suspect
 
 MOVED_S: Final = 60.0
-"""How long it is remembered that a member was said to be elsewhere: as soon as its name is free at
-its former place, it is there."""
+"""How long an alive message from a conflicting address is retained.
+
+It is applied if the name becomes free within this time.
+"""
 
 NEWS_MAX: Final = 100
-"""Members of a state that are looked at in one go: some milliseconds' work, with what comes of it
-in the layers above."""
+"""Changed entries merged per push/pull batch: a few milliseconds of work, including the layers
+above.
+"""
 
 _state_of = attrgetter("state")
 
 
 class StateMerger:
-    """Applies claims to the member table, for ourselves with our own incarnation."""
+    """Applies alive, suspect and dead messages to the member table, and refutes suspicions."""
 
     def __init__(
         self,
@@ -72,7 +74,7 @@ class StateMerger:
         self._admit, self._is_same_host = delegate.admit, delegate.is_same_host
         self._carrier, self._dialer, self._emit = carrier, dialer, emit
         self._moved: dict[MemberName, tuple[Alive, float]] = {}
-        """Members that are said to be elsewhere, and when, while their former place counts."""
+        """Alive messages from a conflicting address, with arrival times, until the name is free."""
         self._corrections = Corrections(shared, carrier, now=now)
         self.returns = RejoinCheck(shared, carrier=carrier, emit=emit, accept=self._handle_proven)
         self._away_s = delegate.away_s
@@ -81,7 +83,7 @@ class StateMerger:
         )
 
     def announce(self, meta: bytes, *, now: float) -> RumorNo | None:
-        """Claim ourselves alive with `meta`, at the next incarnation if we are known already."""
+        """Broadcast the local member as alive, with a new incarnation after the first call."""
         known = self._table.get(self._shared.name)
         incarnation = self._shared.local.incarnation
         if known is not None and incarnation < U32_MAX:
@@ -92,15 +94,15 @@ class StateMerger:
         return self._accept_alive(known, self._shared.local, now=now)
 
     def leave(self, *, now: float) -> RumorNo | None:
-        """Declare that we leave on purpose; the rumor that says so, None when we had left."""
+        """Broadcast a graceful leave. Return the queued rumor, or None if already left."""
         self.is_leaving = True
         me = self._shared.local
         return self.handle_dead(Dead(me.incarnation, me.node, me.node), now=now)
 
     def objections(self, nodes: Iterable[PushPullNode]) -> list[PushPullNode]:
-        """The members that `nodes` have as present, and that are dead or left.
+        """Return the tombstones of members that `nodes` lists as alive or suspect.
 
-        The table has forgotten them. To be added to our state, lest they seem alive again.
+        They are added to the push/pull reply so that the peer learns that these members are gone.
         """
         if not len(self._tombstones):
             return []
@@ -108,7 +110,7 @@ class StateMerger:
         return [entry.as_node() for entry in present if entry is not None]
 
     def has_same(self, nodes: tuple[PushPullNode, ...]) -> bool:
-        """Whether a peer's state equals ours, with everybody alive: there is nothing to merge."""
+        """Return True if merging is unnecessary: identical states, all alive, no rumors queued."""
         return (
             nodes == self._table.nodes()
             and not len(self._rumors)
@@ -118,9 +120,9 @@ class StateMerger:
     def handle_state(
         self, nodes: Iterator[PushPullNode], *, now: float, source: Address | None = None
     ) -> bool:
-        """Apply entries of a push/pull (6.1 step 3); whether there may be more.
+        """Merge one batch of push/pull entries (6.1 step 3). Return True if more may remain.
 
-        `source` is where its sender listens.
+        `source` is the sender's listen address, if known.
         """
         recall, own_name, rumors = self._table.get, self._shared.name, self._rumors
         news = 0
@@ -133,20 +135,20 @@ class StateMerger:
                     return True
             elif rumors.is_about(node.name):
                 self._note_known(entry, source)
-            # What is left is most of every exchange: both sides know it.
+            # Most entries need no work, because both sides already agree.
         return False
 
     def _handle_node(self, node: PushPullNode, *, now: float, source: Address | None) -> None:
         state = MemberState(node.state)
-        # Differs from memberlist, which takes no notice of a suspect member that it does not know:
-        # of many that are restarted at once, the first one back would miss the others.
+        # Differs from memberlist, which ignores unknown suspect members. If many members restart
+        # together, the first one back would otherwise miss the others.
         is_new = state is MemberState.SUSPECT and self._recall(node.name) is None
         if state is MemberState.ALIVE or is_new:
             self.handle_alive(
                 Alive(node.incarnation, node.name, node.addr, node.port, node.meta, node.vsn),
                 now=now,
                 source=source,
-                # Whom we have asked has answered.
+                # The peer replied to our push/pull, so no rejoin check is needed.
                 is_proven=source is not None,
             )
         match state:
@@ -155,7 +157,7 @@ class StateMerger:
             case MemberState.LEFT:
                 self.handle_dead(Dead(node.incarnation, node.name, node.name), now=now)
             case MemberState.SUSPECT | MemberState.DEAD:
-                # Also for dead ones: hearsay starts a suspicion, which they may still refute.
+                # A dead entry also only starts a suspicion, so that the member can still refute.
                 suspect = Suspect(node.incarnation, node.name, self._shared.name)
                 self.handle_suspect(suspect, now=now, is_hearsay=True)
 
@@ -167,9 +169,10 @@ class StateMerger:
         source: Address | None = None,
         is_proven: bool = False,
     ) -> None:
-        """Apply an alive claim (8.4); `source` is who told us, None if that was by stream.
+        """Apply an alive message (8.4).
 
-        `is_proven`: the member has answered us.
+        `source` is the sender's listen address, or None if unknown. `is_proven` skips the rejoin
+        check for a member that was declared dead.
         """
         is_us = alive.node == self._shared.name
         if is_us and self.is_leaving:
@@ -180,7 +183,7 @@ class StateMerger:
         is_elsewhere = entry is not None and (entry.addr, entry.port) != (alive.addr, alive.port)
         is_old = entry is not None and alive.incarnation <= entry.incarnation
         if entry is not None and is_old and not is_elsewhere and not is_us:
-            # Whatever the hook says could not change this, so it is not asked about old claims.
+            # A stale message is never applied, so the admission hook is not called.
             if alive.incarnation < entry.incarnation or entry.is_gone:
                 self._corrections.contradict(entry, source, now=now)
             elif entry.state == MemberState.ALIVE:
@@ -189,7 +192,7 @@ class StateMerger:
         if (reason := self._alive_flaw(alive)) is not None:
             self._emit(MessageDropped(reason, alive.node))
             return
-        # Differs from memberlist: we need nobody's leave to be a member ourselves.
+        # Differs from memberlist: the admission hook does not apply to the local member.
         if self._admit is not None and not is_us and (why := self._admit([_as_node(alive)])):
             self._emit(MessageDropped(drops.NOT_ADMITTED, f"{alive.node}: {why}"))
             return
@@ -203,7 +206,7 @@ class StateMerger:
         if entry is None:
             entry = self._enter(alive, now=now)
         elif is_forgotten:
-            # Whoever holds the name now, and wherever, it has been free for long.
+            # A reaped member's name is free, so any address may claim it.
             self._tombstones.remove(alive.node)
             self._table.add(entry)
         elif is_elsewhere and not self._may_take_over(entry, alive, now=now):
@@ -217,9 +220,9 @@ class StateMerger:
     def _has_to_answer(
         self, entry: MemberEntry | None, alive: Alive, source: Address | None
     ) -> bool:
-        """Whether a member that was declared dead may have told us this itself.
+        """Return True if `alive` may have come directly from a member that was declared dead.
 
-        Differs from memberlist, for which a member that hears nobody comes and goes.
+        Differs from memberlist, where a member that can send but not receive keeps flapping.
         """
         return (
             entry is not None
@@ -239,7 +242,11 @@ class StateMerger:
         source: Address | None = None,
         is_hearsay: bool = False,
     ) -> None:
-        """Apply an accusation (8.5); `is_hearsay`: read from a push/pull, and spread as our own."""
+        """Apply a suspect message (8.5).
+
+        `is_hearsay` marks a suspicion that was inferred, usually from a push/pull, and is broadcast
+        in the local member's name.
+        """
         entry = self._recall(suspect.node)
         if entry is None:
             return
@@ -255,8 +262,8 @@ class StateMerger:
                 self._spread(suspect, suspect.node, known_by=self._members_at(source))
             return
         if entry.is_gone:
-            # Differs from memberlist: the incarnation is kept, so that an alive claim older than
-            # the accusation cannot revive the member.
+            # Differs from memberlist: store the incarnation, so that an alive message older than
+            # the suspicion cannot revive the member.
             self._table.set_incarnation(entry, suspect.incarnation)
             return
         self._note(Step.SUSPECTED, suspect, is_hearsay=is_hearsay, now=now)
@@ -269,15 +276,15 @@ class StateMerger:
         self._suspicions.begin(entry, suspect, now=now)
 
     def handle_silence(self, lasted_s: float, *, now: float) -> None:
-        """Give suspects back the time in which no message reached us."""
+        """Extend all suspicions by the `lasted_s` seconds in which no message arrived."""
         self._suspicions.grant(lasted_s, now=now)
 
     def handle_stall(self, *, now: float) -> None:
-        """Our own process did not run: give suspects time again, their refutations may wait."""
+        """Postpone suspicion timeouts after a local stall, since refutations may be unread."""
         self._suspicions.postpone(until=now + self._config.probe_interval_s)
 
     def handle_refused(self, address: Address, *, now: float) -> None:
-        """Nobody takes datagrams where members are said to listen."""
+        """Check the members at `address` by TCP after an ICMP port unreachable error."""
         for entry in self._table.at(address):
             if not entry.is_gone and entry.name != self._shared.name:
                 self._suspicions.investigate(entry, now=now)
@@ -285,7 +292,7 @@ class StateMerger:
     def handle_dead(
         self, dead: Dead, *, now: float, source: Address | None = None
     ) -> RumorNo | None:
-        """Apply a declaration of death or departure (8.6); the rumor if it is passed on."""
+        """Apply a dead or leave message (8.6). Return the rumor if it is rebroadcast."""
         entry = self._recall(dead.node)
         if entry is None:
             return None
@@ -299,7 +306,7 @@ class StateMerger:
         if entry.is_gone:
             if dead.incarnation == entry.incarnation and dead.node != self._shared.name:
                 self._note_known(entry, source)
-            # Differs from memberlist: as for an accusation, a higher incarnation is kept.
+            # Differs from memberlist: store a higher incarnation, as for suspect messages.
             self._table.set_incarnation(entry, dead.incarnation)
             return None
         has_left = dead.from_node == dead.node
@@ -307,7 +314,7 @@ class StateMerger:
         if dead.node == self._shared.name and not self.is_leaving:
             self._refute(dead.incarnation, source, now=now)
             return None
-        # The subject of a death has to hear of it, to refute it.
+        # A member that is declared dead must receive the message so that it can refute.
         known_by = self._members_at(source, entry.address if has_left else None)
         rumor = self._spread(dead, dead.node, known_by=known_by)
         self._table.set_incarnation(entry, dead.incarnation)
@@ -321,13 +328,13 @@ class StateMerger:
         return rumor
 
     def _let_move(self, name: MemberName, *, now: float) -> None:
-        """Look again at what was said last of a member that is gone where it was."""
+        """Retry a recent alive message from a conflicting address, as the name may now be free."""
         moved, at = self._moved.pop(name, (None, now))
         if moved is not None and now - at < MOVED_S:
             self.handle_alive(moved, now=now)
 
     def _alive_flaw(self, alive: Alive) -> str | None:
-        """Why an alive claim is not to be believed by anybody (8.4 step 2, 14.3)."""
+        """Return the drop reason for an invalid alive message, or None (8.4 step 2, 14.3)."""
         if not alive.node or len(alive.node.encode(errors="surrogateescape")) > NAME_BYTES_MAX:
             return drops.BAD_NAME
         if len(alive.meta) > META_BYTES_MAX:
@@ -337,10 +344,10 @@ class StateMerger:
         if not versions.is_wellformed(alive.vsn):
             return drops.BAD_VSN
         if not versions.are_compatible(self._shared.local.vsn, alive.vsn):
-            # Differs from memberlist: with such a member no state could be merged any more.
+            # Differs from memberlist: one such member would block all later push/pull merges.
             return drops.INCOMPATIBLE_VERSIONS
         if alive.incarnation == 0:
-            # Differs from memberlist: an entry that nobody may see is not made.
+            # Differs from memberlist, which creates an entry that never becomes visible.
             return drops.INCARNATION_ZERO
         return None
 
@@ -359,10 +366,10 @@ class StateMerger:
         return entry
 
     def _may_take_over(self, entry: MemberEntry, alive: Alive, *, now: float) -> bool:
-        """Whether a claim from another address has a member's name from now on."""
+        """Return True if `alive`, from a different address, may take over the entry's name."""
         if entry.state == MemberState.LEFT:
             return True
-        # Differs from memberlist, which has the host itself wait too.
+        # Differs from memberlist, where even the same host must wait for the reclaim time.
         is_later = alive.incarnation > entry.incarnation
         is_expected = entry.is_gone or self._away_s(entry.meta) > 0
         if is_expected and is_later and self._is_same_host(entry.meta, alive.meta):
@@ -373,16 +380,16 @@ class StateMerger:
     def _note_elsewhere(
         self, entry: MemberEntry, alive: Alive, source: Address | None, *, now: float
     ) -> None:
-        """Judge a claim that a member is elsewhere, which does not have its name."""
+        """Handle an alive message from a different address that cannot take over the name."""
         is_same = self._is_same_host(entry.meta, alive.meta)
         if is_same and alive.incarnation <= entry.incarnation:
             if entry.state == MemberState.DEAD:
-                # Consul's agents begin at 1 again: it refutes this, and then it is back.
+                # Consul agents restart at incarnation 1. Refuting this lets the agent rejoin.
                 place = Address.from_packed(alive.addr, alive.port)
                 suspect = Suspect(entry.incarnation, entry.name, self._shared.name)
                 self._corrections.tell(place, suspect, now=now)
             else:
-                # It was there before it moved.
+                # The message predates the member's move.
                 self._corrections.contradict(entry, source, now=now)
             return
         self._emit(NameConflict(alive.node, entry.address, alive))
@@ -390,14 +397,14 @@ class StateMerger:
             return
         self._moved[alive.node] = (alive, now)
         if is_same:
-            # It has moved, unless somebody runs a copy of it: then the first one refutes.
+            # The member has moved, unless this is a clone, in which case the original refutes.
             suspect = Suspect(entry.incarnation, entry.name, self._shared.name)
             self.handle_suspect(suspect, now=now, is_hearsay=True)
 
     def _accept_alive(
         self, entry: MemberEntry, alive: Alive, *, now: float, source: Address | None = None
     ) -> RumorNo | None:
-        """Take over a newer claim, or the first one of a name's new holder (8.4 steps 8-11)."""
+        """Store and rebroadcast an accepted alive message (8.4 steps 8-11)."""
         self._suspicions.end(alive.node)
         if entry.state != MemberState.ALIVE and entry.incarnation > 0:
             step = Step.RETURNED if entry.is_gone else Step.REFUTED
@@ -437,13 +444,13 @@ class StateMerger:
         )
 
     def _recall(self, name: MemberName) -> MemberEntry | None:
-        """What is known of a member, also of one that the table has forgotten."""
+        """Return a member's entry from the member table or the tombstones."""
         return self._table.get(name) or self._tombstones.get(name)
 
     def _refute(self, accused: Incarnation, source: Address | None, *, now: float) -> None:
-        """Deny what is claimed of us at incarnation `accused` by a higher one (8.3).
+        """Refute a message about the local member with an incarnation above `accused` (8.3).
 
-        The accuser is told at once, in case no rumor of ours reaches it.
+        The refutation is also sent directly to `source`, in case the broadcast does not reach it.
         """
         own = self._shared.local.incarnation
         if own == U32_MAX or (accused > own and accused > U32_MAX - INCARNATION_MARGIN):
@@ -467,11 +474,11 @@ class StateMerger:
         self._corrections.tell(source, self._shared.local, now=now)
 
     def _members_at(self, *addresses: Address | None) -> list[Address]:
-        """Those of `addresses` that members have: strangers cannot make us remember theirs."""
+        """Return the `addresses` that belong to members, so that others cannot use up memory."""
         return [at for at in addresses if at is not None and self._table.has_address(at)]
 
     def _note_known(self, entry: MemberEntry, source: Address | None) -> None:
-        """Spare a member the rumor that it has just told us."""
+        """Record that `source` already knows the queued rumor about `entry`."""
         for member in self._members_at(source):
             self._rumors.note_known(entry.name, member)
 
@@ -482,7 +489,7 @@ class StateMerger:
         if len(body) > self._carrier.rumor_bytes_max:
             self._emit(MessageDropped(drops.RUMOR_TOO_LARGE, about))
             return None
-        # That we leave goes before all that we hand on for others: there is only so much time.
+        # Our own leave precedes all other broadcasts, because the process is about to exit.
         is_urgent = about == self._shared.name and self.is_leaving
         return self._rumors.queue(body, name=about, known_by=known_by, is_urgent=is_urgent)
 

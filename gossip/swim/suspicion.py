@@ -1,7 +1,7 @@
-"""How long a member is suspected before it is declared dead (Lifeguard, "dynamic suspicion"; 8.5).
+"""The suspicion timeout before a member is declared dead (Lifeguard, "dynamic suspicion"; 8.5).
 
-Every independent confirmation shortens the wait from a generous maximum towards a minimum that
-grows with the logarithm of the pool. Who is told about it is decided in `state_merge.py`.
+Each independent confirmation shortens the timeout from a maximum toward a minimum that grows with
+the logarithm of the pool size. `state_merge.py` broadcasts the resulting messages.
 """
 
 from math import floor, log, log10
@@ -10,7 +10,7 @@ from gossip.types import MemberName
 
 
 def suspicion_s_min(node_count: int, *, mult: int, probe_interval_s: float) -> float:
-    """The wait once enough others have confirmed; `node_count` includes remembered dead ones."""
+    """Return the minimum suspicion timeout. `node_count` includes unreaped dead members."""
     scale = max(1.0, log10(max(1, node_count)))
     return mult * floor(scale * 1000) * probe_interval_s / 1000
 
@@ -18,7 +18,7 @@ def suspicion_s_min(node_count: int, *, mult: int, probe_interval_s: float) -> f
 def suspicion_timeout_s(
     confirmations: int, *, confirmations_wanted: int, s_min: float, s_max: float
 ) -> float:
-    """The whole wait after `confirmations` others, between `s_max` and `s_min`."""
+    """Return the total suspicion timeout, which confirmations reduce from `s_max` to `s_min`."""
     if confirmations_wanted < 1:
         return s_min
     progress = log(confirmations + 1) / log(confirmations_wanted + 1)
@@ -26,16 +26,16 @@ def suspicion_timeout_s(
 
 
 def confirmations_wanted(node_count: int, *, mult: int) -> int:
-    """How many confirmations bring the wait to its minimum; 0 where the pool is too small."""
+    """Return the confirmations needed for the minimum timeout, or 0 if the pool is too small."""
     wanted = mult - 2
     return wanted if wanted > 0 and node_count - 2 >= wanted else 0
 
 
 class Suspicion:
-    """One suspicion of one member. Every suspicion is a new object: nothing is reset.
+    """The timeout and confirmations of one suspicion. Create a new instance for each.
 
-    Invariants: at most `wanted` confirmations are counted, from distinct members, none of them
-    the one that raised the suspicion; only `grant` moves `deadline_at` later.
+    Invariants: at most `wanted` confirmations are counted, from distinct members other than the
+    original accuser; only `extend` moves `deadline_at` later.
     """
 
     __slots__ = ("_confirmers", "_s_max", "_s_min", "_started_at", "_wanted", "deadline_at")
@@ -50,17 +50,17 @@ class Suspicion:
 
     @property
     def latest_at(self) -> float:
-        """The deadline that it has, or had, without confirmations."""
+        """The deadline that applies without any confirmations."""
         return self._started_at + (self._s_max if self._wanted else self._s_min)
 
     def grant(self, lost_s: float, *, now: float) -> None:
-        """Prolong the wait by lost time, as far as the suspicion was running then."""
+        """Extend the timeout by `lost_s`, but by no more than the suspicion's age."""
         lost_s = min(lost_s, now - self._started_at)
         self._started_at += lost_s
         self.deadline_at += lost_s
 
     def confirm(self, witness: MemberName) -> bool:
-        """Count `witness` unless it is known already or enough were heard; True if it counted."""
+        """Count a confirmation. Return False if it is a duplicate or no more are needed."""
         if len(self._confirmers) > self._wanted or witness in self._confirmers:
             return False
         self._confirmers.add(witness)

@@ -1,14 +1,14 @@
-"""The running suspicions: how long each suspect member has, and what shortens that (8.5).
+"""Timers for active suspicions (8.5).
 
-Two clocks may run for a suspect. Lifeguard's says how long it may be silent (`suspicion.py`). The
-other one needs crash evidence (`crash_evidence.py`), compatible with members that know nothing of it:
+Each suspect has a Lifeguard timeout (`suspicion.py`). Crash evidence (`crash_evidence.py`) can end
+the suspicion sooner, and is compatible with members that do not implement it:
 
-    the first refusal is heard of           the chosen witnesses dial, and report a refusal
-    we and another member were refused      after the floor we dial once more
-    that is refused                         the suspect is declared dead
-    anything else comes of it               the evidence is void, Lifeguard's time goes on
+    first refused connection is reported    the chosen witnesses ping by TCP and report refusals
+    we and another member were refused      after `crash_floor_s`, we send a final TCP ping
+    the final ping is refused               the suspect is declared dead
+    the final ping has any other result     the evidence is void; the Lifeguard timeout continues
 
-Whom to believe, and what a declaration leads to, is decided in `state_merge.py`.
+`state_merge.py` validates and applies the resulting suspect and dead messages.
 """
 
 from collections.abc import Callable
@@ -34,25 +34,25 @@ class _Case(Struct, eq=False):
     refusals: CrashEvidence
     timeout: Deadline | None = None
     verdict: Deadline | None = None
-    """Armed once the evidence is complete."""
+    """Armed once the crash evidence is sufficient."""
     silent_until: float = 0.0
-    """Its silence counts for nothing before: we did not listen."""
+    """The suspicion must not time out before this time, because the local process stalled."""
 
 
 class SuspicionHandler(Protocol):
-    """Who applies what a suspicion comes to: `StateMerger`."""
+    """Applies the messages that `SuspicionTracker` produces. Implemented by `StateMerger`."""
 
     def handle_suspect(self, suspect: Suspect, *, now: float) -> None:
-        """A connection of ours to a member was refused."""
+        """Apply a suspect message created because a member refused our connection."""
 
     def handle_dead(self, dead: Dead, *, now: float) -> object:
-        """A suspicion has ended without a refutation."""
+        """Apply a dead message created because a suspicion was not refuted."""
 
 
 class SuspicionTracker:
-    """Every suspicion under way.
+    """Tracks the timeouts and crash evidence of all suspect members.
 
-    Invariant: a suspicion runs exactly while its member is suspect.
+    Invariant: a member has an active suspicion exactly while its state is suspect.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class SuspicionTracker:
         handler: SuspicionHandler,
         away_s: Callable[[bytes], float],
     ) -> None:
-        """`away_s` tells from a member's metadata for how long it asks not to be missed."""
+        """`restart_grace_s` returns the restart grace period in a member's metadata."""
         self._away_s = away_s
         self._config, self._own_name = shared.config.swim, shared.name
         self._shared, self._table, self._history = shared, shared.table, shared.history
@@ -77,7 +77,7 @@ class SuspicionTracker:
         return name in self._cases
 
     def begin(self, entry: MemberEntry, suspect: Suspect, *, now: float) -> None:
-        """Suspect a member on this accusation."""
+        """Start the suspicion timer for a member."""
         suspicion = self._new_suspicion(entry, suspect.from_node, now=now)
         refusals = CrashEvidence(self._own_name, floor_s=self._config.crash_floor_s)
         self._cases[entry.name] = case = _Case(entry, suspicion, refusals)
@@ -85,42 +85,43 @@ class SuspicionTracker:
         self._hear_refusal(case, suspect, now=now)
 
     def hear(self, suspect: Suspect, *, now: float) -> bool:
-        """Take another accusation of a suspect; True if it is news."""
+        """Apply a further suspect message. Return True if it adds a confirmation or evidence."""
         case = self._cases[suspect.node]
         confirms = case.suspicion.confirm(suspect.from_node)
         if confirms:
             at = max(case.suspicion.deadline_at, case.silent_until)
             if self._config.fair_hearing:
-                # Differs from memberlist, which declares at once whom it has suspected for long:
-                # members that were cut off together agree before the suspect has heard of it.
+                # Differs from memberlist, which declares a long-suspected member dead immediately.
+                # Members that were partitioned together would then agree before the suspect learns
+                # of the suspicion.
                 at = max(at, now + self._config.probe_interval_s)
             self._arm_timeout(case, at)
         return self._hear_refusal(case, suspect, now=now) or confirms
 
     def grant(self, lost_s: float, *, now: float) -> None:
-        """Prolong every suspicion by time in which no refutation could have reached us."""
+        """Extend every suspicion by `lost_s`, a period in which no refutation could arrive."""
         for case in self._cases.values():
             case.suspicion.grant(lost_s, now=now)
             self._arm_timeout(case, max(case.suspicion.deadline_at, case.silent_until))
 
     def postpone(self, *, until: float) -> None:
-        """Declare nobody dead for silence before `until`."""
+        """Prevent all current suspicions from timing out before `until`."""
         for case in self._cases.values():
             if case.timeout is not None and case.timeout.at < until:
                 self._arm_timeout(case, until)
             case.silent_until = until
 
     def end(self, name: MemberName) -> None:
-        """End a suspicion: the member has refuted, or is gone."""
+        """Cancel a member's suspicion, if any, because it refuted, died or left."""
         if (case := self._cases.pop(name, None)) is not None:
             for deadline in (case.timeout, case.verdict):
                 if deadline is not None:
                     self._deadlines.cancel(deadline)
 
     def investigate(self, entry: MemberEntry, *, now: float) -> None:
-        """A datagram to a member was refused: see whether connections are, too.
+        """Send a TCP ping to a member whose UDP port was reported unreachable.
 
-        A firewall may refuse datagrams while the member is well, so that alone proves nothing.
+        A firewall may reject UDP to a healthy member, so the ICMP error alone proves nothing.
         """
         case = self._cases.get(entry.name)
         is_known = case is not None and not case.refusals.wants_own
@@ -137,7 +138,7 @@ class SuspicionTracker:
         if not suspect.refused or not self._shared.heeds_refusals:
             return False
         if self._away_s(case.entry.meta):
-            # It has said that nobody would listen there for a moment.
+            # The member announced a restart, so refused connections are expected.
             return False
         is_first = len(case.refusals) == 0
         if not case.refusals.note(suspect.from_node, now=now):
@@ -156,7 +157,7 @@ class SuspicionTracker:
         )
         for chosen in choose_witnesses(accused.name, accused.incarnation, candidates):
             if suspect.from_node == self._own_name:
-                # They would hear of it by gossip; told directly they are sooner.
+                # Gossip would also reach the witnesses, but a direct message is faster.
                 self._carrier.send_exactly(chosen, suspect)
             elif chosen.name == self._own_name:
                 self._witness(accused, now=now)
@@ -223,7 +224,7 @@ class SuspicionTracker:
             self._deadlines.cancel(case.timeout)
 
         def expire(now: float) -> None:
-            # Beyond Lifeguard: confirmations shorten the wait of those who would hear a refutation.
+            # Beyond Lifeguard: ignore confirmations while isolated, as no refutation could arrive.
             is_unfair = self._config.fair_hearing and self._hearing.is_deaf(now)
             if is_unfair and at < case.suspicion.latest_at:
                 self._arm_timeout(case, case.suspicion.latest_at)

@@ -1,6 +1,6 @@
-"""The member table: what is known of each member, and the ring in which they are probed (8.1, 8.2).
+"""The member table, and the ring that determines the probe order (8.1, 8.2).
 
-It stores and chooses; when a claim changes an entry is decided in `state_merge.py`.
+`state_merge.py` decides when an entry changes.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -15,14 +15,14 @@ GONE = (MemberState.DEAD, MemberState.LEFT)
 _ALIVE = MemberState.ALIVE
 
 _node = lru_cache(maxsize=8192)(PushPullNode)
-"""Equal ones are one object: a simulated pool of thousands would have millions of them."""
+"""Interns equal nodes. A simulated pool of thousands would otherwise hold millions of copies."""
 
 
 @dataclass(slots=True, eq=False)
 class MemberEntry:
-    """One member as SWIM knows it. Address bytes and metadata are as they came (8.4).
+    """SWIM's record of one member. `addr` and `meta` are stored as received (8.4).
 
-    Invariant: `incarnation` never falls while the name belongs to the same address.
+    Invariant: `incarnation` never decreases while the name belongs to the same address.
     """
 
     name: MemberName
@@ -35,19 +35,19 @@ class MemberEntry:
     changed_at: float
     """When `state` last changed, monotonic seconds."""
     tcp_reached: bool = False
-    """Whether we have ever reached it by TCP at this address."""
+    """Whether a TCP ping to the member has ever succeeded at this address."""
     address: Address = field(init=False)
     _node_said: PushPullNode | None = None
-    """What `as_node` last made, or was made of; exchanges of large pools ask again and again."""
+    """Cached result of `as_node`, which every push/pull calls for every member."""
 
     def __post_init__(self) -> None:
         self.address = address_of(self.addr, self.port)
 
     @classmethod
     def adopted(cls, node: PushPullNode, *, now: float) -> "MemberEntry":
-        """Make a member that lives and was reached for long."""
+        """Create the entry of an alive member that is assumed to be reachable by TCP."""
         name, addr, port, meta, incarnation, _, vsn = node
-        # By position, because a large simulated pool makes millions of them before it begins.
+        # Positional arguments are faster, and a large simulation creates millions of entries.
         return cls(name, addr, port, meta, vsn, incarnation, _ALIVE, now, True, node)
 
     @property
@@ -55,13 +55,12 @@ class MemberEntry:
         return self.state in GONE
 
     def move(self, addr: bytes, port: int) -> None:
-        """Change the address."""
         self.addr, self.port = addr, port
         self.tcp_reached = False
         self.address = Address.from_packed(addr, port)
 
     def agrees_with(self, node: PushPullNode) -> bool:
-        """Whether a peer's entry, of a member that lives, is no news."""
+        """Return True if both entries are alive with the same incarnation and address."""
         return (
             self.state is MemberState.ALIVE
             and node.state == MemberState.ALIVE
@@ -71,7 +70,7 @@ class MemberEntry:
         )
 
     def as_node(self) -> PushPullNode:
-        """The entry as a push/pull carries it (6.1)."""
+        """Return the entry in push/pull format (6.1)."""
         said = self._node_said
         if (
             said is None
@@ -89,14 +88,14 @@ class MemberEntry:
 
 
 class MemberTable:
-    """Every remembered member, dead and left ones included, in probing order.
+    """All known members in probe order, including dead and left ones not yet reaped.
 
-    Invariants: ring and index hold the same entries; `present` counts those neither dead nor left;
-    the addresses are those of the entries.
+    Invariants: the ring and the name index hold the same entries; `present` counts members that are
+    neither dead nor left; the address index matches the entries.
     """
 
     def __init__(self, own_name: MemberName, *, rng: Random) -> None:
-        """`rng` orders the ring and chooses partners, and nothing else."""
+        """`rng` is used only to shuffle the ring and to choose peers."""
         self._own_name, self._rng = own_name, rng
         self._by_name: dict[MemberName, MemberEntry] = {}
         self._ring: list[MemberEntry] = []
@@ -104,10 +103,10 @@ class MemberTable:
         self._addresses: dict[Address, int] = {}
         self.present = 0
         self._nodes: tuple[PushPullNode, ...] | None = None
-        """What `nodes` last made; None since an entry changed."""
+        """Cached result of `nodes`, or None if an entry has changed since."""
 
     def __len__(self) -> int:
-        """The node count of the document: n."""
+        """Return the node count, called n in the protocol specification."""
         return len(self._ring)
 
     def __iter__(self) -> Iterator[MemberEntry]:
@@ -115,12 +114,12 @@ class MemberTable:
 
     @property
     def others_present(self) -> int:
-        """How many are neither dead nor left, ourselves not counted."""
+        """The number of members that are neither dead nor left, excluding the local one."""
         me = self._by_name.get(self._own_name)
         return self.present - (me is not None and not me.is_gone)
 
     def nodes(self) -> tuple[PushPullNode, ...]:
-        """What a push/pull says of everybody, by name, so that equal tables say the same."""
+        """Return all entries in push/pull format, sorted so that equal tables compare equal."""
         if self._nodes is None:
             self._nodes = tuple(sorted([entry.as_node() for entry in self._ring]))
         return self._nodes
@@ -129,17 +128,17 @@ class MemberTable:
         return self._by_name.get(name)
 
     def has_address(self, address: Address) -> bool:
-        """Whether some member listens there."""
+        """Return True if any member in the table has this address."""
         return address in self._addresses
 
     def at(self, address: Address) -> list[MemberEntry]:
-        """The members that listen there, usually one. Goes through all of them."""
+        """Return the members with this address, usually one. Scans the whole table."""
         if address not in self._addresses:
             return []
         return [entry for entry in self._ring if entry.address == address]
 
     def add(self, entry: MemberEntry) -> None:
-        """Enter a member that is not known, at a random place of the ring."""
+        """Insert a new member at a random position in the ring."""
         assert entry.name not in self._by_name
         self._by_name[entry.name] = entry
         self._nodes = None
@@ -151,7 +150,7 @@ class MemberTable:
         self.present += not entry.is_gone
 
     def adopt(self, nodes: Iterable[PushPullNode], *, now: float) -> None:
-        """Enter members that live, at random places of the ring; names that are known stay."""
+        """Add members as alive and shuffle the ring. Known names are skipped."""
         by_name, addresses = self._by_name, self._addresses
         adopted = [MemberEntry.adopted(node, now=now) for node in nodes if node.name not in by_name]
         for entry in adopted:
@@ -159,29 +158,28 @@ class MemberTable:
             addresses[entry.address] = addresses.get(entry.address, 0) + 1
         self._nodes = None
         self._ring += adopted
-        assert len(by_name) == len(self._ring), "a name was given twice"
+        assert len(by_name) == len(self._ring), "duplicate member name"
         self._shuffle()
         self.present += len(adopted)
 
     def set_state(self, entry: MemberEntry, state: MemberState, *, now: float) -> None:
-        """Change a member's state and note when."""
+        """Set a member's state and record the time of the change."""
         self._nodes = None
         self.present -= not entry.is_gone
         entry.state, entry.changed_at = state, now
         self.present += not entry.is_gone
 
     def set_incarnation(self, entry: MemberEntry, incarnation: Incarnation) -> None:
-        """Note a later incarnation."""
         self._nodes = None
         entry.incarnation = incarnation
 
     def take_over(self, entry: MemberEntry, alive: Alive) -> None:
-        """Note all that a claim says of a member, but for where and how it is."""
+        """Copy the versions, metadata and incarnation from `alive`, but not the address."""
         self._nodes = None
         entry.vsn, entry.meta, entry.incarnation = alive.vsn, alive.meta, alive.incarnation
 
     def move(self, entry: MemberEntry, addr: bytes, port: int) -> None:
-        """Give a member another address."""
+        """Change a member's address."""
         self._nodes = None
         self._count_address(entry.address, -1)
         entry.move(addr, port)
@@ -190,11 +188,11 @@ class MemberTable:
     def next_to_probe(
         self, *, forget_before: float, forget: Callable[[MemberEntry], None]
     ) -> MemberEntry | None:
-        """Walk the ring to the next member that is neither ourselves, dead nor left (8.2).
+        """Return the next member in the ring that is not local, dead or left (8.2).
 
-        At its end the ring forgets who has been gone since before `forget_before`, telling `forget`
-        of each, and is shuffled. The wrap-around counts as one look, so in a pool of two a round
-        may find nobody.
+        At the end of the ring, members that died or left before `forget_before` are reaped and
+        passed to `forget`, and the ring is shuffled. Wrapping around counts as one step, so the
+        result may be None even in a pool of two.
         """
         looks = 0
         while looks < len(self._ring):
@@ -217,7 +215,7 @@ class MemberTable:
             shuffled = rng.sample(ring, len(ring))
             return [entry for entry in shuffled if eligible(entry)][:count]
         chosen: list[MemberEntry] = []
-        # Drawing beats filtering the ring: nearly everybody is eligible in a healthy pool.
+        # Sampling is faster than filtering, as nearly all members of a healthy pool are eligible.
         for _ in range(3 * len(ring)):
             if len(chosen) >= count:
                 break
@@ -227,12 +225,12 @@ class MemberTable:
         return chosen
 
     def _shuffle(self) -> None:
-        # By random keys: `Random.shuffle` takes four times as long.
+        # Sort by random keys, because `Random.shuffle` takes four times as long.
         random = self._rng.random
         self._ring.sort(key=lambda _entry: random())
 
     def _forget_gone(self, before: float, forget: Callable[[MemberEntry], None]) -> None:
-        # Differs from memberlist 0.2: left members are forgotten like dead ones.
+        # Differs from memberlist 0.2: left members are reaped like dead ones.
         def is_over(entry: MemberEntry) -> bool:
             return entry.is_gone and entry.changed_at < before and entry.name != self._own_name
 

@@ -1,7 +1,7 @@
-"""TCP pings beside the probe rounds: does anybody listen at a member's address?
+"""TCP pings outside probe rounds, which test whether a member's port is open.
 
-It keeps what is under way and what has ever been reached. Why somebody is dialled, and what an
-outcome means, is decided by the callers.
+This module tracks pending pings and marks members as reachable by TCP. Callers decide when to ping
+and how to interpret the result.
 """
 
 from collections.abc import Callable
@@ -19,16 +19,16 @@ from gossip.types import Address, Incarnation, MemberName, SeqNo
 from gossip.wire.messages import Ack, Ping
 
 DIALS_MAX: Final = 128
-"""Dials under way at once; more are not made."""
+"""Maximum concurrent TCP pings. Further pings are skipped."""
 
 REFUSED: Final = "refused"
-"""The shell's reason for a stream that was refused."""
+"""The failure reason that the driver reports for a refused connection."""
 
 ACQUAINTANCES_PER_S: Final = 20
-"""How many members dial a newcomer in a second, and how many it dials, until all have."""
+"""Average rate of the initial TCP pings that a new member receives, and of those it sends."""
 
 Then = Callable[[bool, float], None]
-"""Told whether the connection was refused, and when."""
+"""Called with whether the connection was refused, and the current time."""
 
 
 class _Dial(Struct, frozen=True):
@@ -40,7 +40,7 @@ class _Dial(Struct, frozen=True):
 
 
 class TcpPinger:
-    """Dials members. Invariant: at most `DIALS_MAX` dials are under way."""
+    """Sends TCP pings to members. Invariant: at most `DIALS_MAX` are pending."""
 
     def __init__(self, shared: SwimContext, emit: Emit) -> None:
         self._shared, self._emit = shared, emit
@@ -48,7 +48,10 @@ class TcpPinger:
         self._open: dict[int, _Dial] = {}
 
     def get_acquainted_soon(self, entry: MemberEntry, *, now: float) -> None:
-        """Do so at a random moment, long before all have probed a newcomer: it may crash soon."""
+        """Schedule a TCP ping to a new member after a short random delay.
+
+        Waiting for the member's first probe would take too long, since it may crash before then.
+        """
         if entry.name == self._shared.name:
             return
         within_s = len(self._shared.table) / ACQUAINTANCES_PER_S
@@ -58,18 +61,18 @@ class TcpPinger:
         )
 
     def get_acquainted(self, entry: MemberEntry, *, now: float) -> None:
-        """Find out whether a member can be reached by TCP at all, unless that is known.
+        """Ping a member by TCP if crash evidence is enabled and no TCP ping has reached it yet.
 
-        Where a firewall refuses every connection, a refusal says nothing about the member.
+        Refused connections are evidence only after a success, since a firewall may refuse them all.
         """
         if self._config.crash_evidence and not entry.tcp_reached and not entry.is_gone:
             self.dial(entry, now=now, then=_ignore)
 
     def dial(self, entry: MemberEntry, *, now: float, then: Then) -> None:
-        """Ping a member by TCP; `then` is called once, at once if nothing can be dialled.
+        """Ping a member by TCP and call `then` once, immediately if the ping cannot be sent.
 
-        An outcome counts as refused only while the member is the one that was dialled: at the same
-        address and incarnation, not gone, and reached there by TCP before.
+        A refusal is reported only if the member still has the same address and incarnation, is not
+        dead or left, and was previously reachable by TCP at that address.
         """
         if not self._config.tcp_pings or pmax(entry.vsn) < PMAX_TCP_PING:
             then(False, now)
@@ -87,7 +90,7 @@ class TcpPinger:
         self._emit(OpenTcpPing(stream_id, entry.address, ping, deadline_at))
 
     def handle_ack(self, stream_id: int, ack: Ack, *, now: float) -> None:
-        """The member answered, if the stream is one of ours."""
+        """Complete a pending TCP ping and mark the member reachable. Ignore other streams."""
         dial = self._open.pop(stream_id, None)
         if dial is None:
             return
@@ -96,7 +99,7 @@ class TcpPinger:
         dial.then(False, now)
 
     def handle_failure(self, stream_id: int, reason: str, *, now: float) -> None:
-        """A stream was refused, timed out or broke, perhaps one of ours."""
+        """Complete a pending TCP ping that failed. Ignore other streams."""
         dial = self._open.pop(stream_id, None)
         if dial is not None:
             dial.then(reason == REFUSED and self._is_current(dial), now)
@@ -112,4 +115,4 @@ class TcpPinger:
 
 
 def _ignore(_refused: bool, _now: float) -> None:
-    """Only whether the member was reached is of interest, which its entry keeps."""
+    """Ignore the result: `handle_ack` already records success in the member's entry."""

@@ -1,7 +1,7 @@
-"""Protocol versions: what a peer understands, and which states may be merged (section 7).
+"""Protocol version compatibility between members (section 7).
 
-`Vsn` is [pmin, pmax, pcur, dmin, dmax, dcur]: p for the membership protocol, d for the layer
-above ("delegate"). Features are used by a peer's pmax, never by its pcur.
+`Vsn` is [pmin, pmax, pcur, dmin, dmax, dcur], where p is the membership protocol and d the delegate
+protocol (Serf). A peer's pmax, never its pcur, determines which features are used.
 """
 
 from collections.abc import Iterable
@@ -19,22 +19,22 @@ PMAX_RELAY = 5
 
 
 def own_vsn(delegate_version: int) -> bytes:
-    """The `Vsn` we announce."""
+    """Return the `Vsn` that the local member advertises."""
     return bytes((1, 5, 2, 2, 5, delegate_version))
 
 
 def pmax(vsn: bytes) -> int:
-    """The newest protocol version a member understands."""
+    """Return the highest protocol version that a member supports."""
     return vsn[1]
 
 
 def is_wellformed(vsn: bytes) -> bool:
-    """Whether an alive message may carry it (8.4 step 2)."""
+    """Return True if `vsn` is valid in an alive message (8.4 step 2)."""
     return len(vsn) == VSN_BYTES and 0 < vsn[0] <= vsn[1]
 
 
 def are_compatible(own: bytes, theirs: bytes) -> bool:
-    """Whether each understands what the other speaks. Both are well-formed."""
+    """Return True if each side supports the other's current versions. Both must be valid."""
     return all(
         a[low] <= b[low + 2] <= a[low + 1]
         for a, b in ((own, theirs), (theirs, own))
@@ -46,11 +46,11 @@ _Member = MemberEntry | PushPullNode
 
 
 def merge_obstacle(local: Iterable[_Member], remote: Iterable[_Member]) -> str | None:
-    """Why two states must not be merged, None when they may (section 7).
+    """Return why two states have incompatible versions, or None if they can merge (section 7).
 
-    Everybody's current versions, dead ones' too, have to be understood by everybody alive.
+    All alive members must support the current versions of all members, including dead ones.
     """
-    # Large pools hold few different versions, so the members are gone through once only.
+    # Even large pools have few distinct versions, so deduplicate them in one pass.
     local, remote = list(local), list(remote)
     kinds = {(member.vsn, member.state) for member in chain(local, remote)}
     speaking = {
@@ -66,6 +66,6 @@ def merge_obstacle(local: Iterable[_Member], remote: Iterable[_Member]) -> str |
             continue
         name = next(member.name for member in chain(local, remote) if member.vsn == vsn)
         if not p_low <= p_cur <= p_high:
-            return f"{name!r} speaks protocol {p_cur}, allowed are {p_low} to {p_high}"
-        return f"{name!r} speaks delegate {d_cur}, allowed are {d_low} to {d_high}"
+            return f"{name!r} speaks protocol {p_cur}, but the pool supports {p_low} to {p_high}"
+        return f"{name!r} speaks delegate {d_cur}, but the pool supports {d_low} to {d_high}"
     return None

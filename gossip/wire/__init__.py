@@ -1,8 +1,8 @@
-"""Bytes to messages and back: the wire format of memberlist and Serf. No I/O, no clock.
+"""Encoding and decoding of the memberlist and Serf wire formats, without I/O or clocks.
 
-`PacketCodec` is for datagrams, `StreamEncoder` and `StreamDecoder` for TCP, `Keyring` for
-encryption; the functions read and write single messages. Reading gives a message or raises
-`DecodeError`, whatever the bytes are.
+`PacketCodec` handles datagrams, `StreamEncoder` and `StreamDecoder` TCP, and `Keyring` encryption.
+The functions handle single messages. For any input, decoding either returns a message or reports a
+`DecodeError`.
 """
 
 from gossip.wire.codec import decode_message_untrusted, encode_message

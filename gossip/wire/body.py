@@ -1,9 +1,9 @@
-"""msgpack bodies as the reference writes and reads them (gossip protocol, 3).
+"""msgpack message bodies, compatible with memberlist and Serf (gossip protocol, 3).
 
-`pack` writes the old families (no str8, no bin) from dicts whose keys stand in ascending order.
-Reading checks every field: the converters below are one per field kind and implement the table
-of section 3.2. Text in the bin families is taken too, as current upstream does: msgpack's raw
-mode, which section 3.3 asks for, does not tell them apart.
+`pack` writes the old msgpack formats (no str8 or bin), and callers pass dicts with sorted keys.
+Decoding validates every field, with one converter per field type as in the table of section 3.2.
+Like current upstream versions, it also accepts text in the bin formats, which msgpack's raw mode
+(required by section 3.3) does not distinguish.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,17 +17,17 @@ from gossip.wire import limits, reasons
 pack: Final[Callable[[object], bytes]] = Packer(
     use_bin_type=False, unicode_errors="surrogateescape"
 ).pack
-"""Encodes a value; bytes that came in as surrogate escapes leave as they were.
+"""Encodes a value as msgpack. Surrogate escapes are written as the original bytes.
 
-One packer for all, because a new one reserves its buffer each time; it keeps nothing between calls.
+The packer is shared because each new one allocates a buffer. It has no state between calls.
 """
 
 
 def unpack_untrusted(data: bytes) -> object:
-    """Decode the first object of `data`; what follows it is ignored.
+    """Decode the first msgpack object in `data`, ignoring any trailing bytes.
 
     Raises:
-        DecodeError: There is no whole object, or it breaks a bound.
+        DecodeError: The object is invalid or truncated, or exceeds a limit.
     """
     try:
         value: object = unpackb(
@@ -35,13 +35,13 @@ def unpack_untrusted(data: bytes) -> object:
         )
     except ExtraData as extra:
         value = extra.unpacked
-    except Exception as error:  # msgpack has no common root for what bad input makes it raise
+    except Exception as error:  # msgpack's decoding errors have no common base class
         raise DecodeError(reasons.BAD_BODY, repr(error)) from error
     return value
 
 
 def new_unpacker(buffer_bytes_max: int) -> Unpacker:
-    """An incremental reader with this package's settings."""
+    """Create a streaming msgpack decoder with this package's settings and limits."""
     return Unpacker(
         raw=True,
         strict_map_key=False,
@@ -51,19 +51,18 @@ def new_unpacker(buffer_bytes_max: int) -> Unpacker:
 
 
 def fields_untrusted(body: object, names: tuple[bytes, ...]) -> Sequence[object]:
-    """The values of `names` in that order, None where absent.
+    """Return the values of the fields `names` in order, with None for missing ones.
 
-    A map may hold more keys, and an array more items; an array is read in declaration order, which
-    is that of `names`.
+    `body` is a map, or an array in the order of `names`. Extra keys and items are ignored.
 
     Raises:
-        DecodeError: `body` is neither.
+        DecodeError: `body` is neither a map nor an array.
     """
     if type(body) is dict:
         return [*map(body.get, names)]
     if type(body) is list:
         return (body + [None] * len(names))[: len(names)]
-    raise DecodeError(reasons.BAD_BODY, f"a {type(body).__name__} where a map belongs")
+    raise DecodeError(reasons.BAD_BODY, f"expected a map, got {type(body).__name__}")
 
 
 def _unsigned(value_max: int) -> Callable[[object], int]:
@@ -84,7 +83,7 @@ u64: Final = _unsigned(0xFFFF_FFFF_FFFF_FFFF)
 
 
 def i64(value: object) -> int:
-    """A signed field."""
+    """Validate a signed 64-bit integer field. nil becomes 0."""
     if type(value) is int and -(1 << 63) <= value < 1 << 63:
         return value
     if value is None:
@@ -93,7 +92,7 @@ def i64(value: object) -> int:
 
 
 def flag(value: object) -> bool:
-    """A bool field; 0 and 1 are taken too."""
+    """Validate a bool field. 0 and 1 are also accepted, and nil becomes False."""
     if value is True or value is False:
         return value
     if value is None:
@@ -104,7 +103,7 @@ def flag(value: object) -> bool:
 
 
 def real(value: object) -> float:
-    """A float field; integers are taken too. NaN and infinities are values."""
+    """Validate a float field. Integers, NaN and infinities are accepted; nil becomes 0."""
     if type(value) is float:
         return value
     if type(value) is int:
@@ -115,7 +114,7 @@ def real(value: object) -> float:
 
 
 def text(value: object) -> str:
-    """A text field; bytes that are not UTF-8 become surrogate escapes."""
+    """Decode a string field. Invalid UTF-8 becomes surrogate escapes, and nil becomes ""."""
     if type(value) is bytes:
         return value.decode("utf-8", "surrogateescape")
     if value is None:
@@ -124,24 +123,24 @@ def text(value: object) -> str:
 
 
 def blob(value: object) -> bytes:
-    """A byte field; an array of small integers is taken too, nil is empty."""
+    """Validate a bytes field. An array of byte values is also accepted; nil becomes empty."""
     return nullable_blob(value) or b""
 
 
 def nullable_blob(value: object) -> bytes | None:
-    """A byte field in which nil has a meaning of its own."""
+    """Validate a bytes field like `blob`, but return None for nil."""
     if type(value) is bytes or value is None:
         return value
     if type(value) is list:
         try:
             return bytes(value)
         except (TypeError, ValueError) as error:
-            raise DecodeError(reasons.BAD_FIELD, "an array of other than bytes") from error
+            raise DecodeError(reasons.BAD_FIELD, "array items are not bytes") from error
     raise DecodeError(reasons.BAD_FIELD, "not bytes")
 
 
 def items(value: object) -> list[object]:
-    """An array field; nil is empty."""
+    """Validate an array field. nil becomes an empty list."""
     if type(value) is list:
         return value
     if value is None:

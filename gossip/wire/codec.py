@@ -1,7 +1,7 @@
-"""memberlist's messages with their type byte (gossip protocol, 2 and 5).
+"""Encodes and decodes memberlist messages, including the type byte (gossip protocol, 2 and 5).
 
-What a stream adds (headers, following bytes) is in `stream_encoder.py` and `stream_decoder.py`,
-the layers around packets in `packet.py`, Serf's messages in `serf.py`.
+TCP framing is in `stream_encoder.py` and `stream_decoder.py`, packet layers are in `packet.py`, and
+Serf messages are in `serf.py`.
 """
 
 from collections.abc import Callable
@@ -71,8 +71,8 @@ _ACK: Final = (b"SeqNo", b"Payload")
 
 
 def encode_message(message: PacketMessage | ErrorReply) -> bytes:
-    """Encode one message, type byte first, as a datagram or a compound's part has it."""
-    # What comes all the time goes first.
+    """Encode one message with its type byte, for a datagram or a compound message part."""
+    # Test the most frequent types first.
     if isinstance(message, Ping):
         return encode_ping(message)
     if isinstance(message, Ack):
@@ -85,10 +85,10 @@ def encode_message(message: PacketMessage | ErrorReply) -> bytes:
 
 
 def decode_message_untrusted(data: bytes) -> PacketMessage:
-    """Read one message that has no layers left around it. Bytes after its body are ignored.
+    """Decode one message whose outer layers are removed. Trailing bytes are ignored.
 
     Raises:
-        DecodeError: It is empty, of a type that datagrams do not carry, or breaks a rule.
+        DecodeError: The message is empty or invalid, or its type is not allowed in datagrams.
     """
     if not data:
         raise DecodeError(reasons.EMPTY)
@@ -105,7 +105,7 @@ def decode_message_untrusted(data: bytes) -> PacketMessage:
 
 
 def ping_from_body(body: object) -> Ping:
-    """Check an unpacked ping body, from a datagram or a stream."""
+    """Validate an unpacked ping body and return the `Ping`."""
     seq_no, node, source_addr, source_port, source_node = fields_untrusted(body, _PING)
     return make(
         Ping,
@@ -120,14 +120,13 @@ def ping_from_body(body: object) -> Ping:
 
 
 def ack_from_body(body: object) -> Ack:
-    """Check an unpacked ack body, from a datagram or a stream."""
+    """Validate an unpacked ack body and return the `Ack`."""
     seq_no, payload = fields_untrusted(body, _ACK)
     return make(Ack, (u32(seq_no), nullable_blob(payload)))
 
 
-# How pings and acks, which idle members send all the time, are written (gossip protocol, 5).
-#
-# They are put together of pieces, because most of a member's pings are equal but for the number.
+# Even idle members send pings and acks constantly (gossip protocol, 5). They are assembled from
+# cached fragments, because most of a member's pings differ only in the sequence number.
 
 _NUMBER: Final = b"\xa5SeqNo"
 
@@ -147,7 +146,7 @@ def encode_ack(ack: Ack) -> bytes:
 
 @lru_cache(maxsize=4096)
 def _source_pieces(addr: bytes, node: MemberName, port: int) -> tuple[bytes, bytes]:
-    """What comes before the name of a ping's target, and what after its number."""
+    """Return the encoded ping bytes before the target's name and after the sequence number."""
     given = {"SourceAddr": addr, "SourceNode": node, "SourcePort": port}
     fields = {key: value for key, value in given.items() if value}
     return b"\x00" + bytes((0x82 + len(fields),)) + b"\xa4Node", pack(fields)[1:]

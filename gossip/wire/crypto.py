@@ -1,7 +1,7 @@
-"""AES-GCM around packets and streams, and the keys for it (gossip protocol, 4.2).
+"""The keyring and AES-GCM encryption of packets and streams (gossip protocol, 4.2).
 
-Nonces are handed in: this package draws no randomness of its own. The shell takes 12 fresh
-bytes from the operating system for every payload; a repeated nonce breaks the cipher.
+Callers supply the nonces. The driver reads 12 random bytes from the operating system for every
+payload, because a repeated nonce breaks the cipher.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,23 +19,23 @@ ENCRYPTION_OVERHEAD_BYTES: Final = 1 + NONCE_BYTES + 16
 KEY_BYTES: Final = (16, 24, 32)
 _BLOCK_BYTES: Final = 16
 _PAYLOAD_BYTES_MIN: Final = (ENCRYPTION_OVERHEAD_BYTES + _BLOCK_BYTES, ENCRYPTION_OVERHEAD_BYTES)
-"""By version: an empty message of version 0 still has a block of padding."""
+"""Indexed by encryption version. Even an empty version 0 message has a block of padding."""
 
 NonceSource = Callable[[], bytes]
-"""Gives `NONCE_BYTES` bytes that were never given before."""
+"""Returns a unique nonce of `NONCE_BYTES` bytes on every call."""
 
 
 class Keyring:
-    """The pool's keys in order: the first one encrypts, all of them decrypt.
+    """The gossip encryption keys. The first (primary) key encrypts, and all keys decrypt.
 
-    Never empty; a pool without encryption has no keyring.
+    A keyring is never empty; a pool without encryption has none.
     """
 
     def __init__(self, keys: Sequence[bytes]) -> None:
-        """Take the keys, the primary one first; repeated ones count once.
+        """Install `keys`, with the primary key first. Duplicates are ignored.
 
         Raises:
-            ConfigError: There is none, or one has other than 16, 24 or 32 bytes.
+            ConfigError: `keys` is empty, or a key is not 16, 24 or 32 bytes long.
         """
         if not keys:
             raise ConfigError("keyring: needs at least one key")
@@ -54,13 +54,13 @@ class Keyring:
         return next(iter(self._ciphers))
 
     def add(self, key: bytes) -> None:
-        """Install `key` behind the others; nothing changes if it is there.
+        """Install `key` as a secondary key. Do nothing if it is already installed.
 
         Raises:
-            ConfigError: It has other than 16, 24 or 32 bytes. The keyring is unchanged.
+            ConfigError: The key is not 16, 24 or 32 bytes long. The keyring is unchanged.
         """
         if len(key) not in KEY_BYTES:
-            raise ConfigError(f"key: 16, 24 or 32 bytes, got {len(key)}")
+            raise ConfigError(f"key: must be 16, 24 or 32 bytes, got {len(key)}")
         self._ciphers.setdefault(bytes(key), _cipher(key))
 
     def use(self, key: bytes) -> None:
@@ -75,7 +75,7 @@ class Keyring:
         self._ciphers = {key: cipher, **self._ciphers}
 
     def remove(self, key: bytes) -> None:
-        """Forget `key`; nothing changes if it is not there.
+        """Remove `key`. Do nothing if it is not installed.
 
         Raises:
             StateError: It is the primary key. The keyring is unchanged.
@@ -85,14 +85,14 @@ class Keyring:
         self._ciphers.pop(key, None)
 
     def restore(self, keys: Sequence[bytes]) -> None:
-        """Go back to the keys of an earlier moment, the primary one first."""
+        """Replace all keys with an earlier value of `keys`, primary key first."""
         assert keys
         self._ciphers = {key: _cipher(key) for key in keys}
 
     def encrypt(self, plaintext: bytes, *, aad: bytes, nonce: bytes, version: int = 1) -> bytes:
-        """Seal `plaintext` with the primary key.
+        """Encrypt `plaintext` with the primary key.
 
-        Version 0 is for pools that speak memberlist protocol 1; nobody else sends it.
+        Version 0 is used only by pools that speak memberlist protocol 1.
         """
         assert plaintext, "receivers may stop at an empty plaintext"
         assert len(nonce) == NONCE_BYTES
@@ -104,15 +104,15 @@ class Keyring:
         return bytes((version,)) + nonce + cipher.encrypt(nonce, plaintext, aad)
 
     def decrypt_untrusted(self, payload: bytes, *, aad: bytes) -> bytes:
-        """Open `payload` with the first key that authenticates it. Never returns empty bytes.
+        """Decrypt `payload` with the first key that authenticates it. The result is not empty.
 
         Raises:
-            DecodeError: No key does, or the payload's form is wrong (`bad-encryption`).
+            DecodeError: No key authenticates the payload, or it is malformed.
         """
         return self.open_untrusted(payload, aad=aad)[0]
 
     def open_untrusted(self, payload: bytes, *, aad: bytes) -> tuple[bytes, bytes]:
-        """As `decrypt_untrusted`, with the key that opened it."""
+        """Decrypt like `decrypt_untrusted`, and return the plaintext and the matching key."""
         from cryptography.exceptions import InvalidTag
 
         if not payload:
@@ -130,11 +130,11 @@ class Keyring:
                 continue
             is_padded = version == 0
             return _unpadded_untrusted(plaintext) if is_padded else _not_empty(plaintext), key
-        raise DecodeError(reasons.DECRYPT_FAILED, "no key opens it")
+        raise DecodeError(reasons.DECRYPT_FAILED, "no installed key can decrypt the message")
 
 
 def _cipher(key: bytes) -> "AESGCM":
-    # Imported with the first key: a pool without encryption never needs the library.
+    # Imported lazily, because a pool without encryption never needs the library.
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
     return AESGCM(key)
@@ -149,5 +149,5 @@ def _unpadded_untrusted(plaintext: bytes) -> bytes:
 
 def _not_empty(plaintext: bytes) -> bytes:
     if not plaintext:
-        raise DecodeError(reasons.EMPTY, "encryption of nothing")
+        raise DecodeError(reasons.EMPTY, "decrypted message is empty")
     return plaintext

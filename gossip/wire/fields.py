@@ -1,7 +1,7 @@
-"""Fields with a rule of this protocol beyond their kind (gossip protocol, 14.2 and 14.3).
+"""Validation of fields with protocol-specific rules (gossip protocol, 14.2 and 14.3).
 
-Each converter takes what msgpack has read, as those of `body.py` do, and raises `DecodeError` for
-what breaks its rule.
+Like the converters in `body.py`, each takes an unpacked msgpack value and raises `DecodeError` if
+it is invalid.
 """
 
 from functools import lru_cache
@@ -14,28 +14,28 @@ from gossip.wire.body import blob, text
 
 @lru_cache(maxsize=16384)
 def _name_of_bytes(value: bytes) -> MemberName:
-    # Remembered, because a pool has few names and says them in every packet; and each is held once
-    # in memory, however many messages and tables it is in.
+    # Cached because the same few names occur in every packet. This also interns them, so all
+    # messages and tables share one string per name.
     if len(value) > limits.NAME_BYTES_MAX:
         raise DecodeError(reasons.BAD_NAME, f"{len(value)} bytes")
     return MemberName(text(value))
 
 
 def member_name(value: object) -> MemberName:
-    """A node name, possibly empty, of bounded length."""
+    """Decode a member name of at most `NAME_BYTES_MAX` bytes, which may be empty."""
     return _name_of_bytes(value) if type(value) is bytes else MemberName(text(value))
 
 
 def given_name(value: object) -> MemberName:
-    """The name of a member that is being announced: never empty."""
+    """Decode a member name that must not be empty."""
     name = member_name(value)
     if not name:
-        raise DecodeError(reasons.BAD_NAME, "an announced member without a name")
+        raise DecodeError(reasons.BAD_NAME, "member name is empty")
     return name
 
 
 def wire_address(value: object) -> bytes:
-    """An IP address of 4 or 16 bytes."""
+    """Validate a packed IP address of 4 or 16 bytes."""
     address = blob(value)
     if len(address) not in (4, 16):
         raise DecodeError(reasons.BAD_ADDRESS, f"{len(address)} bytes")
@@ -43,14 +43,14 @@ def wire_address(value: object) -> bytes:
 
 
 def wire_source_addr(value: object) -> bytes:
-    """Where to answer; empty means the packet's own source (5.1)."""
+    """Validate a packed reply address. Empty means the packet's source address (5.1)."""
     if type(value) is bytes and len(value) == 4:
-        return value  # what nearly every packet has
+        return value  # the common case
     return b"" if value is None or value == b"" else wire_address(value)
 
 
 def wire_meta(value: object) -> bytes:
-    """A member's metadata, of bounded length."""
+    """Validate member metadata of at most `META_BYTES_MAX` bytes."""
     meta = blob(value)
     if len(meta) > limits.META_BYTES_MAX:
         raise DecodeError(reasons.BAD_META, f"{len(meta)} bytes")
@@ -58,7 +58,7 @@ def wire_meta(value: object) -> bytes:
 
 
 def full_vsn(value: object) -> bytes:
-    """All six versions. Fewer would poison the members that take them over (section 7)."""
+    """Validate that a `Vsn` has all six versions. Fewer would break peers' merges (section 7)."""
     vsn = blob(value)
     if len(vsn) != 6:
         raise DecodeError(reasons.BAD_VSN, f"{len(vsn)} versions")

@@ -1,4 +1,4 @@
-"""The layers that need no key: label, checksum, compound, compress (gossip protocol, 4)."""
+"""The label, checksum, compound and compression layers of a packet (gossip protocol, 4)."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -10,15 +10,15 @@ from gossip.wire.body import blob, fields_untrusted, u64
 
 CRC_OVERHEAD_BYTES: Final = 5
 COMPOUND_OVERHEAD_BYTES: Final = 2
-"""Type and count."""
+"""The type byte and the part count of a compound message."""
 PART_OVERHEAD_BYTES: Final = 2
-"""Each part's length."""
+"""The length field of each part of a compound message."""
 _COMPRESS: Final = (b"Algo", b"Buf")
 _ALGO_LZW: Final = 0
 
 
 def label_header(label: str) -> bytes:
-    """What stands in front of every datagram and every dialled stream; nothing without label."""
+    """Return the label header for datagrams and outgoing streams, or b"" without a label."""
     if not label:
         return b""
     encoded = label.encode()
@@ -26,10 +26,10 @@ def label_header(label: str) -> bytes:
 
 
 def split_label_untrusted(data: bytes) -> tuple[bytes, bytes]:
-    """Take the label, possibly empty, off `data`.
+    """Split `data` into its label, which is empty if absent, and the remaining bytes.
 
     Raises:
-        DecodeError: There is a header, and it is cut or its label is empty.
+        DecodeError: The label header is truncated or has an empty label.
     """
     if not data or data[0] != message_types.LABEL:
         return b"", data
@@ -40,40 +40,40 @@ def split_label_untrusted(data: bytes) -> tuple[bytes, bytes]:
 
 
 def check_label(found: bytes, *, expected: bytes, skip_check: bool) -> None:
-    """Compare a peer's label with the pool's (section 4.1).
+    """Check a peer's label against the pool's (section 4.1).
 
     Raises:
-        DecodeError: It belongs to another pool, or is there although the check is skipped.
+        DecodeError: The labels differ or, with `skip_check`, the peer sent any label.
     """
     if found != (b"" if skip_check else expected):
         raise DecodeError(reasons.WRONG_LABEL)
 
 
 def add_crc(message: bytes) -> bytes:
-    """Put a checksum in front of a whole packet."""
+    """Prepend a CRC-32 header to a packet."""
     return b"\x0c" + crc32(message).to_bytes(4, "big") + message
 
 
 def strip_crc_untrusted(data: bytes) -> bytes:
-    """Check and take off the checksum, if there is one.
+    """Verify and remove the CRC-32 header, if there is one.
 
     Raises:
-        DecodeError: It is wrong, or nothing follows it.
+        DecodeError: The checksum is wrong or truncated, or no message follows it.
     """
     if not data or data[0] != message_types.CRC:
         return data
     if len(data) < CRC_OVERHEAD_BYTES:
-        raise DecodeError(reasons.UNKNOWN_TYPE, "a cut checksum")
+        raise DecodeError(reasons.UNKNOWN_TYPE, "truncated checksum")
     message = data[CRC_OVERHEAD_BYTES:]
     if not message:
-        raise DecodeError(reasons.EMPTY, "a checksum of nothing")
+        raise DecodeError(reasons.EMPTY, "no message after the checksum")
     if crc32(message) != int.from_bytes(data[1:CRC_OVERHEAD_BYTES], "big"):
         raise DecodeError(reasons.BAD_CRC)
     return message
 
 
 def join_parts(parts: Sequence[bytes]) -> bytes:
-    """Make one packet of encoded messages; a single one stands for itself."""
+    """Combine encoded messages into a compound message. A single one is returned as is."""
     if len(parts) == 1:
         return parts[0]
     assert 2 <= len(parts) <= limits.COMPOUND_PARTS_MAX
@@ -83,15 +83,15 @@ def join_parts(parts: Sequence[bytes]) -> bytes:
 
 
 def split_compound_untrusted(data: bytes) -> tuple[list[bytes], bool]:
-    """The parts that are whole, in order, and whether the last ones were cut.
+    """Return the complete parts of a compound message, and whether it was truncated.
 
     Raises:
-        DecodeError: The table of lengths itself is cut, or there are no parts.
+        DecodeError: The length table is truncated, or the part count is zero.
     """
     count = data[1] if len(data) > 1 else 0
     position = COMPOUND_OVERHEAD_BYTES + count * PART_OVERHEAD_BYTES
     if not count or len(data) < position:
-        raise DecodeError(reasons.COMPOUND_CUT, "no parts or a cut table")
+        raise DecodeError(reasons.COMPOUND_CUT, "no parts, or truncated length table")
     parts: list[bytes] = []
     for entry in range(COMPOUND_OVERHEAD_BYTES, position, PART_OVERHEAD_BYTES):
         end = position + (data[entry] << 8 | data[entry + 1])
@@ -103,10 +103,10 @@ def split_compound_untrusted(data: bytes) -> tuple[list[bytes], bool]:
 
 
 def compressed_bytes_from_body(body: object) -> bytes:
-    """Check an unpacked compress body and give its LZW input.
+    """Validate an unpacked compress message and return its LZW data.
 
     Raises:
-        DecodeError: A field is wrong or the algorithm is not LZW.
+        DecodeError: A field is invalid or the algorithm is not LZW.
     """
     algorithm, compressed = fields_untrusted(body, _COMPRESS)[:2]
     if u64(algorithm) != _ALGO_LZW:

@@ -1,8 +1,8 @@
-"""Reading LZW as the gossip protocol uses it (4.4): least significant bit first, 8-bit literals.
+"""LZW decompression for gossip (4.4): least significant bit first, 8-bit literals.
 
-The GIF variant: codes start at 9 bits and grow to 12 without "early change". It works in slices,
-because a large stream takes Python longer than an event loop may stand still. We send nothing
-compressed: that would take longer than the bytes are worth, and every member reads plain messages.
+This is the GIF variant: codes grow from 9 to 12 bits without "early change". Decoding is
+incremental so that a large stream does not block the event loop. There is no compressor: it would
+cost more time than it saves, and all members accept uncompressed messages.
 """
 
 from typing import Final
@@ -15,14 +15,14 @@ _END: Final = 257
 _FIRST_WIDTH: Final = 9
 _WIDTH_MAX: Final = 12
 _LITERALS: Final = [bytes((byte,)) for byte in range(256)] + [b"", b""]
-"""Expansions by code; those of the two control codes are never asked for."""
+"""The initial expansion of each code. The entries for the two control codes are unused."""
 
 
 def decompress_untrusted(compressed: bytes, *, output_bytes_max: int) -> bytes:
-    """Decode `compressed` in one go; for datagrams.
+    """Decompress `compressed` in one step, as is suitable for datagrams.
 
     Raises:
-        DecodeError: The codes are wrong or cut, or the output would pass `output_bytes_max`.
+        DecodeError: The data is invalid or truncated, or expands beyond `output_bytes_max`.
     """
     decoder = LzwDecoder(compressed, output_bytes_max=output_bytes_max)
     is_finished = decoder.advance(codes_max=len(compressed) + 1)
@@ -31,10 +31,10 @@ def decompress_untrusted(compressed: bytes, *, output_bytes_max: int) -> bytes:
 
 
 class LzwDecoder:
-    """Expands one code stream, as far per call as asked, into `output`.
+    """Incrementally decompresses one LZW stream into `output`.
 
-    Invariant: while a previous code is remembered, the next free code is `len(table)`, so an
-    entry exists exactly for the codes below that.
+    Invariant: while there is a previous code, the next free code is `len(table)`, so exactly the
+    codes below it have entries.
     """
 
     def __init__(self, compressed: bytes, *, output_bytes_max: int) -> None:
@@ -49,10 +49,10 @@ class LzwDecoder:
         self._table = _LITERALS.copy()
 
     def advance(self, *, codes_max: int) -> bool:
-        """Expand at most `codes_max` codes; True when the end code was read.
+        """Decode at most `codes_max` codes. Return True when the end code is reached.
 
         Raises:
-            DecodeError: A code is wrong, the input is cut, or the output would be too large.
+            DecodeError: A code is invalid, the input is truncated, or the output is too large.
         """
         data, size = self._input, len(self._input)
         position, bits, bit_count = self._position, self._bits, self._bit_count

@@ -1,4 +1,4 @@
-"""The numbers that tell messages and layers apart (gossip protocol, 2 and 10.1)."""
+"""The type bytes of messages and packet layers (gossip protocol, 2 and 10.1)."""
 
 from typing import Final
 
@@ -19,7 +19,7 @@ CRC: Final = 12
 ERROR: Final = 13
 LABEL: Final = 244
 
-# Serf's, inside user messages, user state and query payloads.
+# Serf's message types, used inside user messages, user state and query payloads.
 SERF_LEAVE: Final = 0
 SERF_JOIN: Final = 1
 SERF_STATE: Final = 2

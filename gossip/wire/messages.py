@@ -1,11 +1,10 @@
-"""Every message of the gossip protocol as a value (gossip protocol, sections 5, 6 and 10).
+"""The message types of the gossip protocol (sections 5, 6 and 10). Codecs are in `codec.py`.
 
-Addresses and metadata stay the bytes that were on the wire: two encodings of one address are
-different claims (section 8.4), and metadata is forwarded unchanged. Codecs are in `codec.py`.
+Addresses and metadata remain raw bytes, because two encodings of one address count as different
+addresses (section 8.4) and metadata is forwarded unchanged.
 
-What idle members send each other all the time are named tuples, which are made and compared in a
-third of the time that a frozen dataclass takes. Where every packet comes by, they are unpacked: one
-of their fields takes as long to look up as all of them.
+The most frequent messages are named tuples, which are created and compared three times as fast as
+frozen dataclasses. Hot paths unpack them, which costs no more than looking up one field.
 """
 
 from typing import Final, NamedTuple
@@ -17,13 +16,13 @@ from gossip.types import Incarnation, LamportTime, MemberName, SeqNo
 NO_NAME = MemberName("")
 
 make: Final = tuple.__new__
-"""Makes a named tuple, `make(Ack, (seq_no, payload))`, in half the time that calling it takes."""
+"""Creates a named tuple twice as fast as its constructor: `make(Ack, (seq_no, payload))`."""
 
 
 class Ping(NamedTuple):
     seq_no: SeqNo
     node: MemberName
-    """Intended target; empty means anyone."""
+    """The intended recipient; empty matches any member."""
     source_addr: bytes = b""
     source_port: int = 0
     source_node: MemberName = NO_NAME
@@ -59,7 +58,10 @@ class Suspect(Struct, frozen=True):
     node: MemberName
     from_node: MemberName
     refused: bool = False
-    """`from_node` was refused a connection: ours, the reference ignores and strips it."""
+    """Whether the suspect refused a connection from `from_node`.
+
+    This is an extension that memberlist ignores and strips.
+    """
 
 
 class Dead(Struct, frozen=True):
@@ -68,7 +70,7 @@ class Dead(Struct, frozen=True):
     from_node: MemberName
     """The accuser; equal to `node` when the member left on purpose."""
     refused: bool = False
-    """Declared on crash evidence rather than for silence: ours, as in `Suspect`."""
+    """Whether the cause was crash evidence rather than a timeout. An extension, as in `Suspect`."""
 
 
 class Alive(Struct, frozen=True):
@@ -92,7 +94,7 @@ class PushPullNode(NamedTuple):
     meta: bytes
     incarnation: Incarnation
     state: int
-    """A `MemberState` number; other numbers are refused when decoding."""
+    """A `MemberState` value. The decoder rejects other numbers."""
     vsn: bytes
 
 
@@ -103,10 +105,10 @@ class PushPull(Struct, frozen=True):
 
 
 PacketMessage = Ping | IndirectPing | Ack | Nack | Suspect | Alive | Dead | UserMessage
-"""What a datagram can carry once its layers are peeled off."""
+"""The messages that a datagram can contain after its outer layers are removed."""
 
 StreamMessage = Ping | Ack | PushPull | UserMessage | ErrorReply
-"""What one direction of a TCP exchange can carry."""
+"""The messages that can be sent over TCP."""
 
 Message = PacketMessage | StreamMessage
 
@@ -201,31 +203,31 @@ class Relay(Struct, frozen=True):
     dest_port: int
     dest_name: MemberName
     inner: bytes
-    """The Serf message to pass on unchanged, from its type byte on."""
+    """The Serf message to forward unchanged, including its type byte."""
 
 
-# What Serf carries as opaque bytes inside the messages above.
+# Values that Serf encodes as opaque bytes inside the messages above.
 
 
 class NodeFilter(Struct, frozen=True):
-    """A query is for these members only (section 10.11)."""
+    """Restricts a query to the named members (section 10.11)."""
 
     names: tuple[MemberName, ...]
 
 
 class TagFilter(Struct, frozen=True):
-    """A query is for members whose tag matches, as an unanchored search (section 10.11)."""
+    """Restricts a query to members whose tag matches an unanchored regex (section 10.11)."""
 
     tag: str
     expression: str
-    """In Go's RE2 syntax; never to be run without a bound."""
+    """In RE2 syntax. It is untrusted, so evaluate it only with resource limits."""
 
 
 QueryFilter = NodeFilter | TagFilter
 
 
 class Coordinate(NamedTuple):
-    """Where a member is in the latency space (section 11), as an ack carries it. Seconds."""
+    """A Vivaldi network coordinate (section 11). `error` is relative; the rest is in seconds."""
 
     vec: tuple[float, ...]
     error: float

@@ -28,18 +28,18 @@ from gossip.wire.messages import PacketMessage
 
 
 class DecodedPacket(Struct, frozen=True):
-    """What one datagram held: the good messages in order, and why the rest was dropped."""
+    """The valid messages of one datagram, in order, and the errors for any dropped parts."""
 
     messages: list[PacketMessage]
     drops: list[DecodeError]
     key: bytes | None = None
-    """What opened it; None for plain text."""
+    """The key that decrypted the datagram, or None for plaintext."""
 
 
 class PacketCodec:
-    """Wraps messages into datagrams and unwraps them, for one pool.
+    """Encodes and decodes the datagrams of one pool.
 
-    The keyring is shared: a change of keys is in force from the next packet on.
+    The keyring is shared with the caller, so key changes apply from the next packet.
     """
 
     def __init__(
@@ -55,13 +55,13 @@ class PacketCodec:
         self._label_header = label_header(pool.label)
 
     def room_bytes(self, udp_buffer_bytes: int) -> int:
-        """What is left for messages in a datagram of that size, before checksum and compound."""
+        """Return the space in a datagram of this size after label and encryption overhead."""
         sealed = self._keyring is not None and self._pool.verify_outgoing
         overhead = ENCRYPTION_OVERHEAD_BYTES if sealed else 0
         return udp_buffer_bytes - len(self._label_header) - overhead
 
     def encode(self, parts: Sequence[bytes], *, crc: bool) -> bytes:
-        """Make a datagram of 1 to 255 encoded messages."""
+        """Build a datagram from 1 to 255 encoded messages."""
         packet = join_parts(parts)
         if crc:
             packet = add_crc(packet)
@@ -70,7 +70,7 @@ class PacketCodec:
         return self._label_header + packet
 
     def decode_untrusted(self, datagram: bytes) -> DecodedPacket:
-        """Read a datagram. Nothing in it makes this raise; what is bad ends up in `drops`."""
+        """Decode a datagram. Errors are returned in `drops` and never raised."""
         decoded = DecodedPacket([], [])
         try:
             opened, key = self._open_untrusted(datagram)
@@ -86,7 +86,7 @@ class PacketCodec:
         return decoded
 
     def _open_untrusted(self, datagram: bytes) -> tuple[bytes, bytes | None]:
-        """Take off label and encryption; also the key."""
+        """Remove the label and decrypt. Return the packet and its key, or None if plaintext."""
         label, packet = split_label_untrusted(datagram)
         if label or self._label:
             check_label(label, expected=self._label, skip_check=self._pool.skip_inbound_label_check)
@@ -101,7 +101,7 @@ class PacketCodec:
 
 
 class _Unwrapping:
-    """Takes one packet apart, under the bounds that hold for it as a whole (14.3)."""
+    """Unwraps the nested layers of one packet, enforcing the per-packet limits (14.3)."""
 
     def __init__(self, decoded: DecodedPacket) -> None:
         self._decoded = decoded
@@ -146,5 +146,5 @@ def _expand_untrusted(packet: bytes) -> bytes:
         output_bytes_max=limits.PACKET_EXPANSION_BYTES_MAX,
     )
     if not expanded:
-        raise DecodeError(reasons.EMPTY, "compression of nothing")
+        raise DecodeError(reasons.EMPTY, "decompressed message is empty")
     return expanded

@@ -1,7 +1,6 @@
-"""The reasons for refusing bytes: short, stable, one metric each.
+"""Values of `DecodeError.reason`: short, stable identifiers that each have a metric.
 
-They are the `reason` of `DecodeError`; its text may say more. Drops that a machine above decides
-on have reasons of their own.
+Reasons for dropping well-formed messages are in `gossip.swim.drops` and `gossip.serf.drops`.
 """
 
 # Layers.

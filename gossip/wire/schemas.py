@@ -1,4 +1,4 @@
-"""Messages of which each field is named once: written as maps, read from maps or arrays."""
+"""Declarative message codecs, which encode msgpack maps and decode maps or arrays."""
 
 from collections.abc import Callable
 from operator import call
@@ -14,7 +14,7 @@ _NIL_IF_EMPTY: Final = {"Filters", "Keys", "Payload"}
 
 
 class MessageSchema(Generic[M_co]):
-    """How messages of one kind are written and read."""
+    """The encoder and decoder for one message type."""
 
     def __init__(
         self,
@@ -24,9 +24,9 @@ class MessageSchema(Generic[M_co]):
         omits: tuple[str, ...] = (),
         **fields: Callable[[object], Any],
     ) -> None:
-        """`fields` gives the readers by name on the wire, in the order in which `kind` has them.
+        """`fields` maps wire names to converters, in the field order of `kind`.
 
-        Those in `omits` are left out if they are empty.
+        Fields in `omits` are not encoded if they are empty.
         """
         self.number, self.kind = number, kind
         self._type_byte = bytes((number,))
@@ -37,7 +37,7 @@ class MessageSchema(Generic[M_co]):
         self._omits = omits
 
     def encode(self, message: object) -> bytes:
-        """Write a message of this kind, its type byte first."""
+        """Encode a message, including its type byte."""
         body = {name: getattr(message, attribute) for name, attribute in self._attributes}
         for name in self._nil_if_empty:
             body[name] = body[name] or None
@@ -47,10 +47,10 @@ class MessageSchema(Generic[M_co]):
         return self._type_byte + pack(body)
 
     def decode_untrusted(self, body: bytes) -> M_co:
-        """Read what follows the type byte.
+        """Decode a message body, which excludes the type byte.
 
         Raises:
-            DecodeError: It is no such message.
+            DecodeError: The body is not a valid message of this type.
         """
         values = fields_untrusted(unpack_untrusted(body), self._names)
         return self.kind(*map(call, self._readers, values))

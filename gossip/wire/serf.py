@@ -1,8 +1,8 @@
-"""Serf's messages with their type byte (gossip protocol, 10).
+"""Encodes and decodes Serf messages, including the type byte (gossip protocol, 10).
 
-An empty payload, filter list or key list is written as nil, as the reference does; both read as
-empty. Tags, query filters and coordinates, which Serf carries as opaque bytes, are in
-`serf_values.py`; the state of a push/pull, the one message that can be large, in `serf_state.py`.
+As in Serf, an empty payload, filter list or key list is encoded as nil, and nil decodes as empty.
+Tags, query filters and coordinates are in `serf_values.py`. The push/pull state, which can be
+large, is in `serf_state.py`.
 """
 
 from typing import Final
@@ -113,10 +113,10 @@ def encode_serf(message: SerfMessage) -> bytes:
 
 
 def decode_serf_untrusted(data: bytes) -> SerfMessage:
-    """Read one Serf message, its type byte first. Bytes after its body are ignored.
+    """Decode one Serf message, including its type byte. Trailing bytes are ignored.
 
     Raises:
-        DecodeError: It is empty, of an unknown type, or breaks a rule.
+        DecodeError: The message is empty, invalid or of an unknown type.
     """
     if not data:
         raise DecodeError(reasons.EMPTY)

@@ -1,7 +1,7 @@
-"""Serf's state in a push/pull (gossip protocol, 10.8), the one Serf message that can be large.
+"""Serf's state in a push/pull (gossip protocol, 10.8), the only Serf message that can be large.
 
-It is read piece by piece rather than unpacked as a whole: its arrays may be as long as the pool
-is large, and a general bound that high would let nested arrays reserve gigabytes.
+It is decoded field by field. Its arrays grow with the pool, and a general array limit that high
+would let nested arrays allocate gigabytes.
 """
 
 from collections.abc import Callable
@@ -21,7 +21,7 @@ T = TypeVar("T")
 _NIL: Final = 0xC0
 _ltime: Final = cast("Callable[[object], LamportTime]", u64)
 _LONG_MAPS: Final = {0xDE: 2, 0xDF: 4}
-"""How long a count follows their first byte (msgpack: map 16, map 32)."""
+"""Size of the count field for msgpack's map 16 and map 32 formats, by first byte."""
 _SLOT: Final = (b"LTime", b"Events")
 _EVENT: Final = (b"Name", b"Payload")
 _FIELDS: Final = (
@@ -35,7 +35,7 @@ _FIELDS: Final = (
 
 
 def encode_state(state: SerfState) -> bytes:
-    """Encode the body. Only used event slots are written; a short array is fine."""
+    """Encode a Serf state without the type byte. Unused event slots are omitted."""
     events = [
         {
             "Events": [{"Name": e.name, "Payload": e.payload or None} for e in slot.events],
@@ -56,24 +56,24 @@ def encode_state(state: SerfState) -> bytes:
 
 
 def decode_state_untrusted(data: bytes) -> SerfState:
-    """Read the body.
+    """Decode a Serf state that has no type byte.
 
-    Names that are too long, slots and events beyond the bounds of section 14.3 are left out: one
-    member's excess must not keep us from the rest of the pool's state.
+    Names, slots and events that exceed the limits of section 14.3 are skipped, so that one bad
+    entry does not block the rest of the state.
 
     Raises:
-        DecodeError: It is undecodable, or names more members than any pool has.
+        DecodeError: The data is malformed or lists more than `STATUS_LTIMES_MAX` members.
     """
     try:
         return _StateReader(data).read()
     except DecodeError:
         raise
-    except Exception as error:  # msgpack has no common root for what bad input makes it raise
+    except Exception as error:  # msgpack's decoding errors have no common base class
         raise DecodeError(reasons.BAD_BODY, repr(error)) from error
 
 
 class _StateReader:
-    """Walks one body; every array and map of it is counted before it is read."""
+    """Decodes one Serf state, checking the length of each collection before reading it."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -123,8 +123,8 @@ class _StateReader:
         if self._skipped_nil():
             return {}
         self._bounded(self._map_count())
-        # All in one: entry by entry takes four times as long, and it is most of a large state.
-        # Other than an array, a map reserves nothing for what it only announces.
+        # Unpack the whole map at once: it is most of a large state, and reading each entry takes
+        # four times as long. Unlike an array, a map is not preallocated from its declared length.
         table = self._unpacker.unpack()
         return {
             member_name(name): _ltime(ltime)
@@ -133,7 +133,7 @@ class _StateReader:
         }
 
     def _map_count(self) -> int:
-        """How many entries the map has that comes next; it stays unread."""
+        """Return the entry count of the next map without consuming it."""
         byte, at = self._next_byte(), self._unpacker.tell() + 1
         if byte in _LONG_MAPS:
             return int.from_bytes(self._data[at : at + _LONG_MAPS[byte]], "big")

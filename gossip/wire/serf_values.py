@@ -1,4 +1,4 @@
-"""What Serf carries as opaque bytes: tags (10.2), query filters (10.11), coordinates (11.2)."""
+"""Codecs for Serf's tags (10.2), query filters (10.11) and coordinates (11.2)."""
 
 from collections.abc import Mapping
 from math import isfinite
@@ -16,7 +16,7 @@ _FILTER_TAG: Final = 1
 _TAG_FILTER: Final = (b"Tag", b"Expr")
 _COORDINATE: Final = (b"Vec", b"Error", b"Adjustment", b"Height")
 _COORDINATE_FRAME: Final = Struct(">14sd7sd8sd6sd" + "cd" * 7)
-"""How we and the reference write one of eight dimensions: what announces a double, the double."""
+"""The layout of an eight-dimensional coordinate: fixed msgpack markers alternating with doubles."""
 _COORDINATE_MARKS: Final = (
     b"\x01\x84\xaaAdjustment\xcb",
     b"\xa5Error\xcb",
@@ -27,24 +27,26 @@ _COORDINATE_MARKS: Final = (
 
 
 def encode_tags(tags: Mapping[str, str]) -> bytes:
-    """Encode `tags` as a member's metadata, in the order of their names.
+    """Encode `tags` as member metadata, sorted by name.
 
     Raises:
-        ConfigError: They are not text, or take more than the 512 bytes that metadata may have.
+        ConfigError: A name or value is not a string, or the result exceeds 512 bytes.
     """
     if not all(isinstance(text, str) for pair in tags.items() for text in pair):
-        raise ConfigError(f"tags: names and values are text, got {dict(tags)}")
+        raise ConfigError(f"tags: names and values must be strings, got {dict(tags)}")
     meta = bytes((message_types.TAGS_MAGIC,)) + pack(dict(sorted(tags.items())))
     if len(meta) > limits.META_BYTES_MAX:
-        raise ConfigError(f"tags: at most {limits.META_BYTES_MAX} bytes encoded, got {len(meta)}")
+        raise ConfigError(
+            f"tags: must be at most {limits.META_BYTES_MAX} bytes encoded, got {len(meta)}"
+        )
     return meta
 
 
 def decode_tags_untrusted(meta: bytes) -> dict[str, str]:
-    """Read a member's metadata. What does not begin as a tag map is the value of `role`.
+    """Decode member metadata into tags. Without the magic byte, it is the `role` tag's value.
 
     Raises:
-        DecodeError: It begins as a tag map but is none.
+        DecodeError: The magic byte is not followed by a valid tag map.
     """
     if not meta or meta[0] != message_types.TAGS_MAGIC:
         return {"role": text(meta)}
@@ -55,10 +57,10 @@ def decode_tags_untrusted(meta: bytes) -> dict[str, str]:
 
 
 def tags_from_map(value: object) -> dict[str, str]:
-    """Check an unpacked map of text to text.
+    """Convert an unpacked msgpack map into tags.
 
     Raises:
-        DecodeError: It is something else.
+        DecodeError: `value` is not a map of strings to strings.
     """
     if type(value) is not dict:
         raise DecodeError(reasons.BAD_TAGS, "not a map")
@@ -66,7 +68,7 @@ def tags_from_map(value: object) -> dict[str, str]:
 
 
 def encode_filter(query_filter: QueryFilter) -> bytes:
-    """Encode one filter of a query, its kind first."""
+    """Encode a query filter, including its type byte."""
     match query_filter:
         case NodeFilter(names):
             return bytes((_FILTER_NODES,)) + pack(list(names))
@@ -75,10 +77,10 @@ def encode_filter(query_filter: QueryFilter) -> bytes:
 
 
 def decode_filter_untrusted(data: bytes) -> QueryFilter:
-    """Read one filter of a query.
+    """Decode a query filter.
 
     Raises:
-        DecodeError: It is empty, of an unknown kind or undecodable: the query is not for us.
+        DecodeError: The filter is empty, malformed, too long or of an unknown type.
     """
     if not data:
         raise DecodeError(reasons.BAD_FILTER, "empty")
@@ -101,13 +103,13 @@ def encode_coordinate(coordinate: Coordinate) -> bytes:
 
 
 def decode_coordinate_untrusted(payload: bytes) -> Coordinate:
-    """Read the payload of an ack. How many dimensions fit is the caller's business.
+    """Decode the coordinate in an ack payload. The caller must check its dimensions.
 
     Raises:
-        DecodeError: It is empty, of another version, undecodable, or has a NaN or infinity.
+        DecodeError: The payload is empty, malformed, of an unknown version, or not finite.
     """
     if len(payload) == _COORDINATE_FRAME.size:
-        # Every ack brings one; read by its places it takes half the time.
+        # Every ack has a coordinate, and decoding at fixed offsets takes half the time.
         places = _COORDINATE_FRAME.unpack(payload)
         if places[::2] == _COORDINATE_MARKS:
             adjustment, error, height = places[1:6:2]
@@ -124,7 +126,7 @@ def decode_coordinate_untrusted(payload: bytes) -> Coordinate:
 def _finite_coordinate(
     vec: tuple[float, ...], error: float, adjustment: float, height: float
 ) -> Coordinate:
-    # A finite sum has finite terms. The other way round that is not so, and each is looked at.
+    # A finite sum implies finite terms. The sum may overflow, so then check each term.
     if not isfinite(sum(vec, error + adjustment + height)) and not all(
         map(isfinite, (*vec, error, adjustment, height))
     ):

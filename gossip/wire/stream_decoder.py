@@ -1,7 +1,7 @@
-"""One direction of a TCP exchange, read as it arrives (gossip protocol, 4 and 6).
+"""Incremental decoding of one direction of a TCP stream (gossip protocol, 4 and 6).
 
-The reader is fed chunks and advanced in slices, so that neither a slow peer nor a large state
-holds anything up. Time limits are the shell's; every bound on size is here.
+The decoder is fed chunks and advanced in small steps, so that neither a slow peer nor a large state
+blocks the event loop. It enforces size limits; the driver enforces timeouts.
 """
 
 from collections.abc import Callable, Generator
@@ -38,20 +38,20 @@ _REPLIES: Final = (message_types.ACK, message_types.PUSH_PULL, message_types.ERR
 
 
 class StreamLayerError(DecodeError):
-    """An outer layer of a request is unreadable, and the peer deserves to hear it (6.4)."""
+    """A request cannot be decrypted or decompressed. The peer gets an error reply (6.4)."""
 
 
 class Progress(Enum):
-    """What a decoder needs next."""
+    """The state of a `StreamDecoder` after a call to `advance`."""
 
     NEED_BYTES = "need bytes"
     BUSY = "busy"
-    """Nothing; advance it again after letting others run."""
+    """More work remains. Yield to the event loop, then call `advance` again."""
     DONE = "done"
 
 
 class _Source:
-    """Bytes that are there, and whether more may come."""
+    """A buffer of received bytes, and whether the input is complete."""
 
     def __init__(self, *, is_whole: bool, data: bytes = b"") -> None:
         self.buffer = bytearray(data)
@@ -73,15 +73,15 @@ class _Source:
 
 
 class StreamDecoder:
-    """Reads one message from one direction of one connection.
+    """Decodes one message from one direction of a TCP connection.
 
-    `dialled` says whether we opened the connection: then this is the reply, which has no label,
-    and requests are not understood. After a `DecodeError` the decoder is of no further use.
+    `dialled` is True if the local member opened the connection. The message must then be a reply,
+    which has no label. The decoder is unusable after a `DecodeError`.
     """
 
     def __init__(self, pool: PoolConfig, keyring: Keyring | None, *, dialled: bool) -> None:
         self.skipped_nodes: list[DecodeError] = []
-        """Why nodes of a push/pull were left out: one bad entry must not block a join."""
+        """Errors for skipped push/pull entries. One invalid entry must not block a join."""
         self._pool, self._keyring, self._dialled = pool, keyring, dialled
         self._source = _Source(is_whole=False)
         self._received_bytes = 0
@@ -91,20 +91,20 @@ class StreamDecoder:
 
     @property
     def message(self) -> StreamMessage:
-        """The message, once `advance` said that it is done."""
+        """The decoded message, available after `advance` returns `DONE`."""
         assert self._message is not None
         return self._message
 
     @property
     def held_bytes(self) -> int:
-        """About how much memory this stream takes, for the shell's common budget."""
+        """The approximate memory used by this stream, for the driver's overall limit."""
         return self._received_bytes + self._expanded_bytes
 
     def feed(self, chunk: bytes) -> None:
-        """Hand in bytes as they arrive.
+        """Add bytes received from the connection.
 
         Raises:
-            DecodeError: The stream is longer than any may be.
+            DecodeError: The stream exceeds `STREAM_BYTES_MAX`.
         """
         self._received_bytes += len(chunk)
         if self._received_bytes > limits.STREAM_BYTES_MAX:
@@ -112,15 +112,15 @@ class StreamDecoder:
         self._source.buffer += chunk
 
     def feed_end(self) -> None:
-        """The peer will send no more."""
+        """Signal that the peer has closed its side of the connection."""
         self._source.is_whole = True
 
     def advance(self) -> Progress:
-        """Do a few milliseconds of work at most.
+        """Continue decoding for at most a few milliseconds.
 
         Raises:
-            StreamLayerError: As its class says.
-            DecodeError: The message is bad, or cut by the end of the stream.
+            StreamLayerError: The stream cannot be decrypted or decompressed.
+            DecodeError: The message is invalid or truncated.
         """
         try:
             return next(self._run)
@@ -154,7 +154,7 @@ class StreamDecoder:
                 return (yield from self._push_pull(reader))
 
     def _take_label(self) -> Generator[Progress, None, None]:
-        """Take off the header of a dialled stream, unless it begins without one."""
+        """Consume the label header of an incoming stream, if any, and check the label."""
         found = b""
         source = self._source
         first = yield from source.take(1)
@@ -172,17 +172,17 @@ class StreamDecoder:
         )
 
     def _decrypted(self) -> Generator[Progress, None, _Source]:
-        """The plaintext, whole if it was a frame."""
+        """Return the source of plaintext bytes, decrypting the frame if there is one."""
         source = self._source
         first = yield from source.take(1)
         if first[0] != message_types.ENCRYPT:
             if self._keyring is not None and self._pool.verify_incoming:
-                why = _described(first[0], source.buffer, "the other has no gossip key")
+                why = _described(first[0], source.buffer, "the sender has no gossip key")
                 raise StreamLayerError(reasons.NOT_ENCRYPTED, why)
             source.buffer[:0] = first
             return source
         if self._keyring is None:
-            raise StreamLayerError(reasons.UNEXPECTEDLY_ENCRYPTED, "we have no gossip key")
+            raise StreamLayerError(reasons.UNEXPECTEDLY_ENCRYPTED, "the receiver has no gossip key")
         size = int.from_bytes((yield from source.take(_FRAME_HEADER_BYTES - 1)), "big")
         if size > limits.FRAME_BYTES_MAX:
             raise StreamLayerError(reasons.FRAME_TOO_LONG, f"{size} bytes")
@@ -192,7 +192,9 @@ class StreamDecoder:
             plaintext = self._keyring.decrypt_untrusted(payload, aad=aad)
         except DecodeError as error:
             if error.reason in (reasons.BAD_ENCRYPTION, reasons.DECRYPT_FAILED):
-                raise StreamLayerError(error.reason, "the other has another gossip key") from error
+                raise StreamLayerError(
+                    error.reason, "the sender has a different gossip key"
+                ) from error
             raise
         yield Progress.BUSY
         return _Source(is_whole=True, data=plaintext)
@@ -210,7 +212,7 @@ class StreamDecoder:
         except DecodeError as error:
             raise StreamLayerError(error.reason, "the stream cannot be decompressed") from error
         if not decoder.output:
-            raise DecodeError(reasons.EMPTY, "compression of nothing")
+            raise DecodeError(reasons.EMPTY, "decompressed message is empty")
         return _Source(is_whole=True, data=bytes(decoder.output))
 
     def _push_pull(self, reader: "_Reader") -> Generator[Progress, None, PushPull]:
@@ -241,9 +243,9 @@ _SKIPPED_NODE_REASONS: Final = frozenset(
 
 
 def _described(kind: int, rest: bytearray, otherwise: str) -> str:
-    """What is wrong with a stream that begins so: who speaks HTTP there is known by its words."""
+    """Describe an unexpected stream, quoting its first line if it is text such as HTTP."""
     line = (bytes([kind]) + rest[:_SHOWN_BYTES]).decode("latin-1").partition("\r\n")[0]
-    return f"no gossip, but {line!r}" if line.isascii() and line.isprintable() else otherwise
+    return f"expected gossip, got {line!r}" if line.isascii() and line.isprintable() else otherwise
 
 
 def _node(body: object) -> PushPullNode:
@@ -252,7 +254,7 @@ def _node(body: object) -> PushPullNode:
     if state not in _MEMBER_STATES:
         raise DecodeError(reasons.BAD_STATE, f"state {state}")
     vsn = blob(values[6])
-    if len(vsn) not in (0, 6):  # the empty one is for the version check (section 7) to judge
+    if len(vsn) not in (0, 6):  # an empty Vsn is left to the version check (section 7)
         raise DecodeError(reasons.BAD_VSN, f"{len(vsn)} versions")
     return PushPullNode(
         name=given_name(values[0]),
@@ -273,9 +275,9 @@ def _user_message(reader: "_Reader") -> Generator[Progress, None, UserMessage]:
 
 
 class _Reader:
-    """Takes msgpack objects and raw bytes, in turn, from a source that may still be filling.
+    """Reads msgpack objects and raw bytes from a source that may still be receiving data.
 
-    The unpacker keeps an object it has begun, so nothing is parsed twice.
+    The unpacker retains a partially read object, so nothing is parsed twice.
     """
 
     def __init__(self, source: _Source) -> None:
@@ -294,7 +296,7 @@ class _Reader:
             except OutOfData:
                 if self._source.is_whole:
                     raise DecodeError(reasons.STREAM_CUT) from None
-            except Exception as error:  # msgpack has no common root for what bad input raises
+            except Exception as error:  # msgpack's decoding errors have no common base class
                 raise DecodeError(reasons.BAD_BODY, repr(error)) from error
             yield Progress.NEED_BYTES
 

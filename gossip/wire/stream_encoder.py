@@ -1,6 +1,6 @@
-"""One direction of a TCP exchange, written (gossip protocol, 4 and 6).
+"""Encoding of one direction of a TCP stream (gossip protocol, 4 and 6).
 
-[label, from the dialling side] [encryption frame] message and what follows it
+[label, from the connecting side only] [encryption frame] message and its trailing data
 """
 
 from collections.abc import Iterator
@@ -26,7 +26,7 @@ _NODES_PER_SLICE = 256
 
 
 class StreamEncoder:
-    """Writes streams for one pool."""
+    """Encodes TCP messages with the pool's label and encryption."""
 
     def __init__(
         self,
@@ -39,10 +39,10 @@ class StreamEncoder:
         self._new_nonce = new_nonce
 
     def encode(self, message: StreamMessage, *, dialled: bool) -> Iterator[bytes]:
-        """Yield the stream in pieces, each after at most a few milliseconds of work.
+        """Yield the encoded message in chunks, each after at most a few milliseconds of work.
 
-        A piece may be empty: a caller with an event loop lets others run after every one.
-        `dialled` says whether we opened the connection, and so write the label.
+        Chunks may be empty; callers should yield to the event loop after each. `dialled` is True if
+        the local member opened the connection, in which case the label is included.
         """
         if dialled and self._pool.label:
             yield label_header(self._pool.label)
@@ -62,7 +62,7 @@ class StreamEncoder:
 
 
 def frame_header(payload_bytes: int) -> bytes:
-    """Type and length in front of an encrypted payload; part of its authenticated data."""
+    """Return the type and length header of an encrypted frame, which is also authenticated."""
     return bytes((ENCRYPT,)) + payload_bytes.to_bytes(4, "big")
 
 

@@ -1,4 +1,4 @@
-"""One machine under test, and hand-made messages of the members around it."""
+"""A test bench for one Serf state machine, and builders for its peers' messages."""
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -100,9 +100,9 @@ class Sent:
 
 
 class Bench:
-    """A started machine, virtual time, and everything it asked for.
+    """A started state machine on simulated time, with a record of all its effects.
 
-    The members around it answer each ping, also by TCP, at once, unless `peers_answer` is cleared.
+    Simulated peers ack every UDP and TCP ping immediately, unless `peers_answer` is False.
     """
 
     def __init__(
@@ -151,14 +151,14 @@ class Bench:
         return self.note(self.machine.handle_message(message, source=source, now=self.now))
 
     def exchange(self, request: PushPull, *, source: Address = STRANGER) -> PushPull:
-        """Have a peer push and pull; the machine's state in return."""
+        """Deliver a peer's push/pull and return the state machine's reply."""
         reply, effects = self.machine.handle_push_pull(request, source=source, now=self.now)
         self.note(effects)
         assert isinstance(reply, PushPull)
         return reply
 
     def step(self) -> Sequence[Effect]:
-        """Run the machine's next timer when it is due."""
+        """Advance time to the next deadline and run the timers."""
         at = self.machine.next_deadline_at
         assert at is not None
         self.now = max(self.now, at)
@@ -172,7 +172,7 @@ class Bench:
         return effects
 
     def run_for(self, duration_s: float) -> list[Effect]:
-        """Run the machine's timers, each exactly when it is due."""
+        """Advance time by `duration_s`, running each timer exactly when it is due."""
         end, effects = self.now + duration_s, list[Effect]()
         while (at := self.machine.next_deadline_at) is not None and at <= end:
             effects += self.step()
@@ -180,17 +180,17 @@ class Bench:
         return effects
 
     def run_until_probe(self) -> Sent:
-        """Run until a direct ping is sent; the packet."""
+        """Run until a direct ping is sent, and return its packet."""
         end = self.now + 5.0
         while self.now <= end:
             for packet in sent(self.step()):
                 if isinstance(packet.messages[0], Ping):
                     return packet
-        raise AssertionError("nobody was probed")
+        raise AssertionError("no probe was sent")
 
 
 def sent(effects: Iterable[Effect]) -> list[Sent]:
-    """The packets among effects, decoded."""
+    """Return the decoded packets in `effects`."""
     return [
         Sent(e.to, tuple(decode_message_untrusted(part) for part in e.parts), e.crc)
         for e in effects
@@ -199,7 +199,7 @@ def sent(effects: Iterable[Effect]) -> list[Sent]:
 
 
 def messages(effects: Iterable[Effect]) -> list[PacketMessage]:
-    """All messages of all packets among effects."""
+    """Return the messages of all packets in `effects`."""
     return [message for packet in sent(effects) for message in packet.messages]
 
 

@@ -1,4 +1,4 @@
-"""Settings are refused by name, or a member works with them."""
+"""Each setting value either works or is rejected with an error that names the setting."""
 
 from dataclasses import fields
 from math import isnan, nan

@@ -1,4 +1,4 @@
-"""A few real members on loopback addresses, and waiting for what they come to see."""
+"""Helpers that run real members on loopback addresses."""
 
 import gc
 import os
@@ -28,7 +28,7 @@ FAST = GossipConfig(
         probe_interval_s=0.1,
         probe_timeout_s=0.05,
         gossip_interval_s=0.02,
-        retransmit_mult=6,  # so that a rumor is not used up on one member before the other is told
+        retransmit_mult=6,  # so that a rumor does not expire before it reaches every member
         tcp_timeout_s=1.0,
         suspicion_mult=2,
         suspicion_max_mult=2,
@@ -36,12 +36,12 @@ FAST = GossipConfig(
     serf=SerfConfig(broadcast_timeout_s=1.0, leave_propagate_delay_s=0.1),
 )
 FAST_UNACQUAINTED = replace(FAST, swim=replace(FAST.swim, crash_evidence=False))
-"""Nobody dials to see whether another can be reached: every stream is one that the test knows."""
+"""Disables TCP reachability checks, so that tests can count streams."""
 FAST_LABELLED = replace(FAST, pool=PoolConfig(label="pool"))
 
 
 class Witness:
-    """A member and the events it told."""
+    """A running member and the events it delivered."""
 
     gossip: Gossip
 
@@ -100,6 +100,6 @@ async def started(
 
 
 def open_descriptors() -> int:
-    # What other tests left to be collected is not to go while one counts.
+    # Collect garbage from earlier tests first, so that it cannot change the count later.
     gc.collect()
     return len(os.listdir("/proc/self/fd"))

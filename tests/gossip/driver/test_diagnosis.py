@@ -1,4 +1,4 @@
-"""Measuring how members are reached, and seeing who encrypts, on real sockets."""
+"""Reachability tests and tracking of peers' encryption keys, on real sockets."""
 
 import asyncio
 import socket
@@ -42,7 +42,7 @@ async def test_a_member_that_is_gone_is_reached_in_none() -> None:
 async def test_a_member_whose_datagrams_are_lost_still_shows_by_tcp() -> None:
     async with started("a") as a, started("b") as b:
         await a.gossip.join([b.where])
-        # What closes the datagram socket alone: nobody answers there, and the listener does.
+        # Replace only the UDP socket with one that never responds. TCP keeps working.
         b.gossip._packets.close()
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as silent:
             silent.bind(b.gossip.address)

@@ -1,4 +1,4 @@
-"""Strangers on the port: floods, slow and endless streams, garbage, too many connections."""
+"""Hostile traffic: floods, slow streams, garbage and too many connections."""
 
 import asyncio
 import logging
@@ -33,7 +33,7 @@ def encoded(message: StreamMessage) -> bytes:
 
 
 async def talk(member: Witness, data: bytes, *, half_close: bool = True) -> bytes:
-    """Send `data` on a connection of its own and read until the member closes it."""
+    """Send `data` on a new connection, and read until the member closes it."""
     reader, writer = await asyncio.open_connection(*member.gossip.address)
     try:
         writer.write(data)
@@ -131,7 +131,7 @@ async def test_streams_share_a_bound_on_memory(monkeypatch: pytest.MonkeyPatch) 
         writer.write(message[600_000:])
         assert await reader.read() == b""
         await until(lambda: a.events)
-        # What the refused stream held is free again.
+        # The rejected stream's memory has been released.
         await talk(a, message)
         assert a.gossip.counters["dropped.stream-memory"] == 1
         writer.close()
@@ -147,7 +147,7 @@ def test_a_large_stream_does_not_stall_the_loop() -> None:
             await talk(a, data)
             assert len(a.events) > 0
 
-    assert longest_turn(main) < 200_000  # in one go it is a million
+    assert longest_turn(main) < 200_000  # decoding in one step would take a million
 
 
 async def test_garbage_on_both_ports_leaves_a_member_that_still_joins() -> None:
@@ -186,7 +186,7 @@ async def test_real_packets_of_other_agents_do_no_harm() -> None:
         sock.setblocking(False)
         loop = asyncio.get_running_loop()
         async with asyncio.timeout(60):
-            # Stale claims among them are answered, before the ping is.
+            # Corrections of stale messages arrive before the ack.
             while (await loop.sock_recv(sock, 2000))[0] not in (2, 7):
                 pass
         sock.close()

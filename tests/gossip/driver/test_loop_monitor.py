@@ -1,4 +1,4 @@
-"""The event loop's own stalls, measured on a real one."""
+"""Measuring stalls of a real event loop."""
 
 import asyncio
 import selectors
@@ -36,7 +36,7 @@ def test_a_watched_loop_tells_of_a_long_turn_at_once_and_without_a_timer() -> No
         monitor = LoopMonitor(told.append)
         await asyncio.sleep(0)
         time.sleep(0.05)  # noqa: ASYNC251  # this is the fault
-        # Two turns: one that the long turn ends with, one in which it is told.
+        # Two iterations: one ends the slow iteration, and the next runs the callback.
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         assert max(told) >= 0.04
@@ -47,7 +47,7 @@ def test_a_watched_loop_tells_of_a_long_turn_at_once_and_without_a_timer() -> No
 
 
 def test_a_wait_that_ends_late_is_a_stall_of_the_process() -> None:
-    # Read when it is made, and at the begin and end of each wait.
+    # The clock is read on creation, and at the start and end of each wait.
     selector = WatchedSelector(clock=iter((10.0, 10.001, 10.002, 10.003, 10.703)).__next__)
     told: list[float] = []
     selector.listen(told.append)
@@ -95,7 +95,7 @@ def test_a_quiet_watched_loop_does_not_wake_up() -> None:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(loop.watched, "select", counted)
             await asyncio.sleep(0.5)
-        # One for the sleep itself, others only if the machine is so busy that there was a stall.
+        # One for the sleep itself, and more only if the host is busy enough to cause a stall.
         assert turns <= 3
         monitor.close()
 
@@ -124,6 +124,6 @@ def watched(scenario: Coroutine[None, None, None]) -> None:
 def run(
     scenario: Coroutine[None, None, None], kind: Callable[[], asyncio.AbstractEventLoop]
 ) -> None:
-    """On a loop that has stalls, unlike the patient one of other tests."""
+    """Run on a loop that is subject to real stalls, unlike the default loop of other tests."""
     with asyncio.Runner(loop_factory=kind) as runner:
         runner.run(scenario)

@@ -1,4 +1,4 @@
-"""Members on real sockets find, tell and lose each other."""
+"""Joining, messaging, failing and leaving between members on real sockets."""
 
 import asyncio
 import gc
@@ -160,7 +160,7 @@ async def test_a_refused_join_says_so_as_the_reference_does() -> None:
 async def test_a_join_by_name_with_a_silent_target_succeeds_where_it_can() -> None:
     async with started("a") as a, started("b") as b:
         port = b.gossip.address.port
-        silent = socket.create_server(("127.0.0.1", 0))  # connects, and never answers
+        silent = socket.create_server(("127.0.0.1", 0))  # accepts connections but never responds
         silent_port = silent.getsockname()[1]
         result = await a.gossip.join([f"b/localhost:{port}", f"127.0.0.1:{silent_port}"])
         silent.close()
@@ -210,7 +210,7 @@ async def test_members_with_different_keys_do_not_meet() -> None:
         assert (by_key.contacted, plain.contacted) == (0, 0)
         assert a.gossip.counters["dropped.decrypt-failed"] == 1
         assert a.gossip.counters["dropped.not-encrypted"] == 1
-        # Each refusal comes encrypted, by a key that the other does not have.
+        # Each error reply is encrypted with a key that the joiner does not have.
         assert "decrypt-failed" in by_key.errors[0][1]
         assert "unexpectedly-encrypted" in plain.errors[0][1]
 
@@ -317,7 +317,7 @@ def test_a_connection_accepted_just_before_closing_is_closed_too(
         before = open_descriptors()
         async with started("a") as a:
             with socket.create_connection(a.gossip.address, timeout=5) as client:
-                # We run between the accepting and the first step of the task that would serve it.
+                # Close after the accept, but before the serving task takes its first step.
                 while not a.gossip.counters["streams_in"]:  # noqa: ASYNC110 - turn by turn
                     await asyncio.sleep(0)
                 await a.gossip.close()
@@ -343,7 +343,7 @@ def test_a_failing_event_handler_does_not_cost_the_member(
             await until(lambda: joined(a, b))
 
     asyncio.run(scenario())
-    assert "the event handler failed" in caplog.text
+    assert "the gossip event handler failed" in caplog.text
 
 
 async def test_a_handler_may_call_back_from_within_an_event() -> None:

@@ -30,7 +30,7 @@ async def join_all(first: Witness, *others: Witness) -> None:
 
 
 def answering(witness: Witness, payload: bytes) -> None:
-    """Have a member answer every query it hears."""
+    """Make a member respond to every query with `payload`."""
 
     def on_event(event: Event) -> None:
         if isinstance(event, QueryReceived):
@@ -110,7 +110,7 @@ async def test_keys_are_rotated_across_the_pool() -> None:
         assert list(report.keys.values()) == [3]
         assert report.keys == report.primary_keys
         assert saved == [[OLD, NEW], [NEW, OLD], [NEW]]
-        # The new key is what they talk with.
+        # Gossip still works with the new key.
         ltime = a.gossip.user_event("after", b"")
         await until(lambda: c.of(UserEventReceived) == [UserEventReceived("after", b"", ltime)])
 
@@ -123,7 +123,7 @@ async def test_a_member_that_refuses_is_named() -> None:
         await join_all(a, b)
         report = await a.gossip.change_keys(KeyOperation.USE, NEW)
         assert (report.answers, list(report.failures)) == (2, ["b"])
-        # Nobody has switched: b would not understand the others any more.
+        # No member has switched keys, because b would be cut off.
         listed = await b.gossip.change_keys(KeyOperation.LIST)
         assert list(listed.primary_keys.values()) == [2]
         report = await a.gossip.change_keys(KeyOperation.REMOVE, OLD)
@@ -195,11 +195,11 @@ async def test_a_restarted_member_hears_what_it_missed_and_nothing_twice() -> No
             await b.gossip.join([a.where], replay=True)
             missed = UserEventReceived("deploy", b"missed", ltime)
             assert b.of(UserEventReceived) == [missed]
-            # What is still being spread may reach a newcomer before its own join is through.
+            # An event that is still queued could reach a new member before its join completes.
             await until(lambda: not a.gossip.stats()["event_queue"])
         async with started("c", host="127.0.0.3") as c:
             await c.gossip.join([a.where])
             assert c.of(UserEventReceived) == []
-            # Its clock has caught up: what it says is news to the others.
+            # Its clock has caught up, so the others accept its events as new.
             assert c.gossip.user_event("new", b"") > ltime
             await until(lambda: len(a.of(UserEventReceived)) == 3)

@@ -1,4 +1,4 @@
-"""Datagrams that a host refuses are told apart from those that are lost (IP_RECVERR)."""
+"""ICMP port unreachable errors are reported for sent datagrams (IP_RECVERR)."""
 
 import socket
 import sys
@@ -19,12 +19,12 @@ from gossip.wire.messages import PacketMessage
 from tests.networks import needs_ipv6
 from tests.patience import until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports them")
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports ICMP errors")
 
 
 @dataclass
 class Listener:
-    """A packet socket, and what it told."""
+    """A packet socket and the callbacks it made."""
 
     address: Address
     refused: list[Address] = field(default_factory=list)
@@ -56,7 +56,7 @@ async def listening(host: str) -> AsyncIterator[Listener]:
 
 
 def nobody(host: str) -> Address:
-    """An address where nobody listens any more."""
+    """Return an address on `host` whose UDP port is closed."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as sock:
         sock.bind((host, 0))

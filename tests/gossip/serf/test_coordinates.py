@@ -1,4 +1,4 @@
-"""Who has moved is told without a look at everybody."""
+"""Listing the members whose coordinates changed, without scanning all of them."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""Crashes in whole pools: noticed soon where hosts refuse, as ever where they are silent."""
+"""Crash detection in simulated pools: fast if hosts refuse connections, normal if they are down."""
 
 from dataclasses import replace
 from statistics import median
@@ -13,7 +13,7 @@ EVIDENCE_OFF = GossipConfig(swim=replace(lan(), crash_evidence=False))
 
 
 def settled_pool(seed: int, *, members: int = 20, config: GossipConfig | None = None) -> Pool:
-    """A pool in which everybody has been reached by TCP by everybody."""
+    """Return a pool in which all members have reached each other by TCP."""
     pool = Pool(seed=seed, config=config)
     pool.add_joined(members)
     pool.run_for(2.0 * members)
@@ -21,7 +21,7 @@ def settled_pool(seed: int, *, members: int = 20, config: GossipConfig | None = 
 
 
 def failed_after_s(pool: Pool, victim: SimulatedMember, since: float) -> list[float]:
-    """When each other member told that the victim failed."""
+    """Return the seconds after `since` at which each member reported the victim as failed."""
     return [
         at - since
         for member in pool.running()
@@ -127,7 +127,7 @@ def test_many_that_are_restarted_at_once_are_not_missed_by_each_other_either(see
     restarted = pool.members[4:12]
     since = pool.clock.now
     for member in restarted:
-        # Of this life alone: it comes back without them.
+        # The tag applies only to this run and is gone after the restart.
         member.drive(lambda machine, now: machine.set_tags({"away": "10"}, now=now))
     pool.run_for(0.5)
     for member in restarted:
@@ -136,7 +136,7 @@ def test_many_that_are_restarted_at_once_are_not_missed_by_each_other_either(see
     for member in restarted:
         member.restart()
         pool.run_for(0.5)
-        # The others are away, or back: it knows them in any case.
+        # The others are restarting or back, and are listed as alive in either case.
         assert set(member.statuses().values()) == {MemberStatus.ALIVE}
         assert len(member.statuses()) == len(pool.members)
     assert pool.run_until(pool.all_see_all_alive, limit_s=30)

@@ -1,4 +1,4 @@
-"""The address book of lost peers: whom it keeps, and how often each is dialled."""
+"""Which failed peers are tracked, and how often reconnects are attempted."""
 
 from random import Random
 

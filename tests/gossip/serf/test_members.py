@@ -51,7 +51,7 @@ def status(bench: Bench, number: int) -> MemberStatus | None:
 
 
 def state_of(bench: Bench) -> SerfState:
-    """The machine's part of a push/pull."""
+    """Return the Serf state in the bench's push/pull reply."""
     state = decode_serf_untrusted(bench.exchange(PushPull(False, ())).user_state)
     assert isinstance(state, SerfState)
     return state
@@ -65,7 +65,7 @@ def give_state(bench: Bench, state: SerfState) -> None:
 
 
 def handed_on(bench: Bench, duration_s: float = 0.3) -> list[SerfMessage]:
-    """The Serf messages gossiped next."""
+    """Return the Serf messages gossiped in the next `duration_s`."""
     found = of_type(UserMessage, messages(bench.run_for(duration_s)))
     return [decode_serf_untrusted(each.payload) for each in found]
 
@@ -249,7 +249,7 @@ class TestReaping:
         for number in range(1, 9):
             bench.take(alive(number))
             bench.take(dead(name(number), 1, "x"))
-            bench.run_for(60)  # SWIM has forgotten the name, Serf would keep it for a day
+            bench.run_for(60)  # SWIM has reaped the member; Serf would retain it for a day
         assert bench.machine.stats()["members"] == 4
         assert reaped_names(bench.effects) == [name(n) for n in range(1, 6)]
 

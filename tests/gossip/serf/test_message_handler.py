@@ -1,4 +1,4 @@
-"""User events, queries and relays of others (gossip protocol, 10.1, 10.10 to 10.12, 14.3)."""
+"""Incoming user events, queries and relays (gossip protocol, 10.1, 10.10 to 10.12, 14.3)."""
 
 from gossip.config import SerfConfig
 from gossip.serf.dedup import EVENTS_BYTES_MAX, EventBuffer
@@ -99,7 +99,7 @@ class TestUserEvents:
         assert drop_reasons(bench.take(user(event(50)))) == []
 
     def test_old_events_in_a_peers_state_are_ordinary(self) -> None:
-        # A Consul server goes on sending events from before our join with every exchange.
+        # A Consul server resends events from before our join in every push/pull.
         bench = quiet_bench()
         bench.effects.clear()
         slot = UserEventSlot(LamportTime(5), (UserEventEntry("consul:new-leader", b"cs"),))

@@ -1,4 +1,4 @@
-"""Asking and answering (10.11, 10.12), and the pool's own queries (10.9, 10.13)."""
+"""Sending and responding to queries (10.11, 10.12), and internal queries (10.9, 10.13)."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -182,7 +182,7 @@ class TestAnswering:
         bench = quiet_bench()
         bench.take(user(query(filters=[*map(encode_filter, filters)], flags=ACK)))
         assert bool(received(bench)) is is_for_us
-        # It is handed on either way.
+        # The query is rebroadcast whether or not it matches.
         assert len(handed_on(bench)) > 0
 
     @pytest.mark.parametrize(

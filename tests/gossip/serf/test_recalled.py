@@ -1,4 +1,4 @@
-"""Failed members of an earlier run, as the next one lists them."""
+"""Failed members that are restored after a restart."""
 
 from gossip.config import SerfConfig
 from gossip.serf.events import Effect, Member, MemberReaped, MemberStatus
@@ -34,7 +34,7 @@ def test_a_peer_that_does_not_know_one_has_seen_it_go() -> None:
     members, effects = recalled(N1, N2)
     members.confirm_recalled({N2: LamportTime(3)})
     assert effects == [MemberReaped(failed(N1))]
-    # Whoever is asked later may have come after it.
+    # Only the first peer counts, since later ones may have joined after the failure.
     members.confirm_recalled({})
     assert [member.name for member, _ in members.failed()] == [N2]
 

@@ -1,4 +1,4 @@
-"""Whatever peers send in whatever order: nothing raises, and what is kept stays bounded."""
+"""No sequence of peer messages raises an exception or grows state without bound."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -99,7 +99,7 @@ def test_no_sequence_of_messages_raises(history: list[PacketMessage]) -> None:
 
 
 class AnyPeers(RuleBasedStateMachine):
-    """A member among peers that say anything, at any time."""
+    """A member whose peers send arbitrary messages at arbitrary times."""
 
     def __init__(self) -> None:
         super().__init__()

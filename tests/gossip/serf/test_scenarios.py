@@ -1,4 +1,4 @@
-"""Whole pools in virtual time: what members see of each other when things go wrong."""
+"""Simulated pools under failures, partitions, restarts and leaves."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -162,7 +162,7 @@ class TestFailing:
         pool = Pool(seed=seed)
         members = pool.add_joined(6)
         members[2].pause()
-        # Long enough for some of the others to probe it in vain, too short for a verdict.
+        # Long enough for some probes to fail, but shorter than the suspicion timeout.
         pool.run_for(4.0)
         members[2].resume()
         pool.run_for(30)
@@ -268,7 +268,7 @@ class TestPartitions:
         assert pool.run_until(pool.all_see_all_alive, limit_s=30)
         pool.run_for(60)
         assert pool.all_see_all_alive()
-        # Nobody was taken for dead on the way back.
+        # No member was declared dead while the partition healed.
         for member in members:
             failed = member.events_of(MemberFailed)
             assert [at for at, _ in failed if at > healed_from] == []
@@ -344,7 +344,7 @@ class TestLeaving:
         pool.run_for(15)
         ((left_at, _),) = members[3].events_of(MemberLeft)
         ((finished_at, _),) = members[3].events_of(LeaveFinished)
-        # Four transmissions of each word, three in a round of 0.2 s.
+        # Four transmissions of each leave message, three per round of 0.2 s.
         assert left_at - start < 0.7
         assert 1.0 <= finished_at - left_at < 1.7
 
@@ -357,7 +357,7 @@ class TestLeaving:
         assert finished_at == pytest.approx(3.0)
 
     def test_with_nobody_listening_it_ends_after_both_timeouts(self, seed: int) -> None:
-        # A gossip interval beyond the timeouts: neither word is ever handed on often enough.
+        # The gossip interval exceeds the timeouts, so neither leave broadcast completes.
         slow = replace(lan(), gossip_interval_s=60.0)
         pool = Pool(seed=seed, config=GossipConfig(swim=slow))
         members = pool.add_joined(2)

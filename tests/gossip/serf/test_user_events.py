@@ -1,4 +1,4 @@
-"""User events of our own, what is told of all of them, and coalescing (10.10)."""
+"""Sending, delivering and coalescing user events (10.10)."""
 
 import pytest
 from msgspec.structs import replace
@@ -111,7 +111,7 @@ class TestCoalescing:
         for ltime in range(3, 13):
             self.burst(bench, ltime)
             bench.run_for(0.5)
-        # At 3.0 s the seventh, of 3.0 s, has come; the rest is a burst of its own.
+        # The first six events are flushed at 3.0 s, and the rest form a new burst.
         assert [e.ltime for e in told(bench)] == [8]
 
     def test_names_are_coalesced_separately(self) -> None:

@@ -1,4 +1,4 @@
-"""Network coordinates: the formulas, and whether members find their places (11.1)."""
+"""Network coordinates: formulas, convergence and validation (11.1)."""
 
 from math import sqrt
 from random import Random
@@ -50,7 +50,7 @@ class TestOneStep:
         x, y = -0.6 * force, -0.8 * force
         apart = sqrt((x - 0.03) ** 2 + (y - 0.04) ** 2)
         assert own.adjustment == pytest.approx((0.1 - apart - height - 1.0e-5) / 40)
-        # Gravity is (distance to the origin / 150)^2: far below what is seen here.
+        # Gravity is (distance to the origin / 150)^2, far below the tolerance.
         assert own.vec[:2] == pytest.approx((x, y), rel=1e-5)
         assert own.height == pytest.approx(height, rel=1e-4)
 
@@ -86,7 +86,7 @@ def test_members_find_places_that_predict_their_round_trips() -> None:
 
 def test_a_position_that_became_meaningless_is_begun_anew() -> None:
     vivaldi = Vivaldi(rng=Random(1))
-    # A tall peer that is almost where we are: the height rises by force / distance.
+    # A nearby peer with a large height makes ours rise by force / distance.
     vivaldi.update(at(2.0e-6, height=1.0), 10.0)
     assert vivaldi.coordinate == ORIGIN
 
@@ -121,7 +121,7 @@ class TestCache:
         fixture.ack(at(0.02), 5.0)
         fixture.coordinates.forget(PEER)
         assert fixture.coordinates.cached(PEER) is None
-        # Not even its latencies: of 5.0 and 0.01 the filter would have taken 5.0, and pushed.
+        # If the 5.0 s sample had remained, the filter would pick it and move away from the peer.
         before = fixture.coordinates.own
         fixture.ack(at(0.02), 0.0)
         assert distance_s(fixture.coordinates.own, at(0.02)) < distance_s(before, at(0.02))

@@ -21,7 +21,7 @@ class NaiveRumor:
 
 
 def naive_draw(rumors: list[NaiveRumor], room_bytes: int) -> list[bytes]:
-    """Section 9.2 word by word: look at everything for each choice."""
+    """A literal implementation of section 9.2, which scans all rumors for each choice."""
     waiting, drawn = list(rumors), []
     while fitting := [r for r in waiting if room_bytes > 2 and len(r.body) <= room_bytes - 2]:
         best = min(fitting, key=lambda r: (r.sent, -len(r.body), -r.no))

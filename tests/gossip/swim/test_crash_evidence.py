@@ -1,4 +1,4 @@
-"""Crash evidence: refused connections shorten a suspicion, silence never does."""
+"""Crash evidence: refused connections shorten a suspicion, but timeouts do not."""
 
 from dataclasses import replace
 
@@ -29,7 +29,7 @@ from tests.gossip.machines import (
 )
 
 LIFEGUARD_S = 24.0
-"""What a member of a small pool has without confirmations: 6 times 4 seconds."""
+"""The suspicion timeout in a small pool without confirmations: 6 times 4 seconds."""
 
 
 def refused(accused: int, witness: MemberName, incarnation: int = 1) -> Suspect:
@@ -37,7 +37,7 @@ def refused(accused: int, witness: MemberName, incarnation: int = 1) -> Suspect:
 
 
 def acquainted(members: int = 3, swim: SwimConfig | None = None) -> Bench:
-    """A machine that has reached everybody by TCP, and whose first rumors are used up."""
+    """Return a bench that has reached all members by TCP and sent its initial rumors."""
     bench = Bench(members=members, swim=swim or lan())
     bench.run_for(6.0 * members)
     bench.peers_answer = False
@@ -196,7 +196,7 @@ class TestTheFloor:
             bench.machine.handle_tcp_ack(dial.stream_id, Ack(dial.ping.seq_no), now=bench.now)
         )
         bench.take(refused(1, name(3)))
-        # Four seconds in all: three members confirm, as they would without any evidence.
+        # Four seconds in total: three members confirm, as they would without crash evidence.
         assert failed(bench.run_for(2.0)) == []
         assert failed(bench.run_for(1.0)) == [name(1)]
 
@@ -251,15 +251,15 @@ class TestTheFloor:
     )
 )
 def test_evidence_is_complete_exactly_with_our_own_refusal_and_another(
-    heard: list[tuple[str, float]],
+    reports: list[tuple[str, float]],
 ) -> None:
-    heard.sort(key=lambda pair: pair[1])
+    reports.sort(key=lambda pair: pair[1])
     refusals = CrashEvidence(MemberName("me"), floor_s=1.5)
-    for witness, at in heard:
+    for witness, at in reports:
         refusals.note(MemberName(witness), now=at)
-    who = {witness for witness, _ in heard}
+    who = {witness for witness, _ in reports}
     if "me" in who and len(who) >= 2:
-        assert refusals.due_at == heard[0][1] + 1.5
+        assert refusals.due_at == reports[0][1] + 1.5
     else:
         assert refusals.due_at is None
 

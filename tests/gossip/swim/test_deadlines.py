@@ -1,4 +1,4 @@
-"""The machines' timers."""
+"""The timer heap of the state machines."""
 
 from collections.abc import Callable
 from math import inf

@@ -1,4 +1,4 @@
-"""Who hears nobody cannot hear a refutation: what that means for suspicions."""
+"""Suspicions are extended while the local member is isolated and could miss a refutation."""
 
 from dataclasses import replace
 
@@ -8,7 +8,7 @@ from gossip.swim.context import LastContact
 from tests.gossip.machines import Bench, alive, name, of_type, suspect
 
 QUIET = replace(lan(), crash_evidence=False, own_stalls=False, push_pull_interval_s=0.0)
-"""Minimum 4 s and maximum 24 s in a pool of ten; two confirmations are wanted."""
+"""In a pool of ten, suspicions last 4 s with two confirmations and 24 s with none."""
 
 
 def pool(swim: SwimConfig = QUIET) -> Bench:
@@ -20,7 +20,7 @@ def failed(bench: Bench) -> list[str]:
 
 
 def confirmed(bench: Bench) -> None:
-    """m1 is accused by three, at once."""
+    """Deliver suspect messages about m1 from three members."""
     for accuser in ("m2", "m3", "m4"):
         bench.take(suspect(name(1), 1, accuser))
 
@@ -60,7 +60,7 @@ def test_time_in_which_nobody_was_heard_does_not_count() -> None:
     bench.run_for(20)
     bench.take(alive(3))
     bench.peers_answer = True
-    bench.run_for(4.5)  # the longest suspicion, 24 s, would be over by now
+    bench.run_for(4.5)  # the maximum timeout of 24 s would have expired by now
     assert "m1" not in failed(bench)
     bench.run_for(24)
     assert "m1" in failed(bench)

@@ -1,4 +1,4 @@
-"""Nobody stays dead by mistake, and nobody returns by mistake (stale claims, forgotten members)."""
+"""Stale messages and reaped members: no member stays dead, or is revived, by mistake."""
 
 from collections.abc import Sequence
 from random import Random
@@ -30,7 +30,7 @@ DAY_S = 24 * 3600.0
 
 
 def told(effects: Sequence[Effect], to: Address) -> list[PacketMessage]:
-    """The claims that were sent to one address."""
+    """Return the alive, suspect and dead messages sent to one address."""
     return [
         message
         for packet in sent(effects)
@@ -41,7 +41,7 @@ def told(effects: Sequence[Effect], to: Address) -> list[PacketMessage]:
 
 
 def forgotten(claim: Dead, **settings: object) -> Bench:
-    """A machine whose table has forgotten a member that is gone."""
+    """Return a bench that has reaped m1 from its member table."""
     bench = Bench(members=3, **settings)
     bench.take(alive(1, claim.incarnation))
     bench.take(claim)

@@ -1,4 +1,4 @@
-"""Gossip rounds and what a packet holds (gossip protocol, 8.8, section 9)."""
+"""Gossip rounds and packet contents (gossip protocol, 8.8, section 9)."""
 
 from dataclasses import replace
 from itertools import pairwise
@@ -30,7 +30,7 @@ NO_PROBES = replace(lan(), probe_interval_s=10_000.0, push_pull_interval_s=0.0)
 
 
 def about(number: int, packets: list[Sent]) -> list[Sent]:
-    """Packets with an alive claim about one member."""
+    """Return the packets that contain an alive message about one member."""
     return [p for p in packets if name(number) in [m.node for m in of_type(Alive, p.messages)]]
 
 
@@ -93,7 +93,7 @@ def test_without_rumors_a_member_wakes_for_nothing_but_probes_and_exchanges() ->
     while bench.now < end:
         bench.step()
         steps += 1
-    # 60 probes, 2 exchanges, 4 reaps and 2 reconnects, and each ack's cancelled timer.
+    # 60 probes, 2 push/pulls, 4 reaps, 2 reconnects, and each ack's canceled timer.
     assert steps < 75
 
 

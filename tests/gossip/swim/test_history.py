@@ -1,4 +1,4 @@
-"""The memory of accusations: every step of a member's standing, its author and its reason."""
+"""The history of each member's state changes, with their originators and reasons."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""What is left of failure detection with `lifeguard` off: SWIM alone, to compare with."""
+"""Failure detection with `lifeguard` disabled (plain SWIM)."""
 
 from dataclasses import replace
 
@@ -51,5 +51,5 @@ def test_a_suspect_is_pinged_without_telling_it_first() -> None:
     bench.take(suspect(name(1), 1, "a"))
     packet = bench.run_until_probe()
     assert isinstance(packet.messages[0], Ping)
-    # The rumor rides along as on any packet; it is not an accusation of our own.
+    # The rumor is piggybacked as usual, but no suspect message of our own is added.
     assert suspect(name(1), 1, ME) not in of_type(Suspect, packet.messages)

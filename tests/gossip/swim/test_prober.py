@@ -1,4 +1,4 @@
-"""Probe rounds: messages and instants (gossip protocol, 8.2)."""
+"""The messages and timing of probe rounds (gossip protocol, 8.2)."""
 
 from dataclasses import replace
 
@@ -39,9 +39,9 @@ NO_TCP = replace(lan(), tcp_pings=False)
 
 
 def silent_bench(members: int, swim: SwimConfig = NO_TCP) -> tuple[Bench, Ping]:
-    """A machine whose first probe goes unanswered; the ping, at the instant it was sent."""
+    """Return a bench whose peers have stopped responding, and the ping it has just sent."""
     bench = Bench(members=members, swim=swim)
-    bench.run_for(20)  # the rumors of the beginning are used up
+    bench.run_for(20)  # drain the initial rumors
     bench.peers_answer = False
     (direct,) = of_type(Ping, bench.run_until_probe().messages)
     return bench, direct
@@ -69,7 +69,7 @@ class TestDirectPing:
         assert numbers == list(range(1, len(numbers) + 1))
 
     def test_nearly_every_interval_has_a_probe_in_a_pool_of_three(self) -> None:
-        # A walk that meets the end of the ring and ourselves twice is given up (8.2).
+        # A tick probes no member if it hits the end of the ring and the local member twice (8.2).
         bench = Bench(members=2)
         assert 26 <= len(of_type(Ping, messages(bench.run_for(30)))) <= 30
 
@@ -214,7 +214,7 @@ class TestTcpFallback:
 class TestLateWakeUps:
     def test_a_prober_that_overslept_gives_the_others_their_full_time(self) -> None:
         bench, direct = silent_bench(4)
-        bench.now += 5.0  # the process stood still
+        bench.now += 5.0  # simulate a stall
         bench.note(bench.machine.handle_timer(now=bench.now))
         assert suspect(direct.node, 1, ME) not in messages(bench.run_for(0.45))
 
@@ -226,7 +226,7 @@ class TestLateWakeUps:
 
 
 def test_rounding_never_makes_one_tick_due_for_ever() -> None:
-    # Found by letting a day pass: (a + b) - a can be less than b.
+    # With floats, (a + b) - a can be less than b.
     odd = replace(NO_TCP, probe_interval_s=0.1, probe_timeout_s=0.03, push_pull_interval_s=0.0)
     bench = Bench(members=2, swim=odd)
     start, steps = bench.now, 0

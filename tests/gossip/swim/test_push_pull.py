@@ -70,7 +70,7 @@ def test_a_large_pool_is_taken_in_by_parts_and_the_join_finished_with_the_last()
     reply = PushPull(True, tuple(node(number) for number in range(3 * NEWS_MAX)))
     begun = bench.machine.handle_push_pull_reply(stream_id, reply, now=bench.now)
     assert len(of_type(MemberJoined, begun)) == NEWS_MAX
-    # What is heard meanwhile is newer, and stays.
+    # A newer message that arrives during the merge is not overwritten.
     bench.take(alive(3 * NEWS_MAX - 1, 7))
     parts = [begun]
     while not of_type(PushPullFinished, parts[-1]):
@@ -86,7 +86,7 @@ def test_members_that_both_sides_know_alike_are_not_looked_at_one_by_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     bench, looked_at = Bench(members=2), list[MemberEntry]()
-    bench.run_for(20.0)  # until there are no news
+    bench.run_for(20.0)  # drain the rumors
     ours = bench.exchange(PushPull(False, ()))
     monkeypatch.setattr(
         MemberEntry, "agrees_with", lambda entry, _: looked_at.append(entry) or True

@@ -1,4 +1,4 @@
-"""A member that was declared dead and says that it lives has to answer before it is believed."""
+"""A dead member that announces itself as alive must ack a ping before it is accepted."""
 
 from gossip.serf.events import MemberJoined, MemberStatus
 from gossip.swim.effects import OpenTcpPing, SendPacket

@@ -1,4 +1,4 @@
-"""A member that did not run blames itself, and nobody else for that time."""
+"""A stall worsens the local health score and is not held against other members."""
 
 from dataclasses import replace
 
@@ -18,7 +18,7 @@ def health(bench: Bench) -> int:
 
 
 def stalled(bench: Bench, duration_s: float) -> list[object]:
-    """Let the time pass without running the machine, then wake it."""
+    """Advance time without running the state machine, then run its timers."""
     bench.now += duration_s
     return [*bench.note(bench.machine.handle_timer(now=bench.now))]
 
@@ -55,7 +55,7 @@ def test_a_stall_that_the_shell_measured_lowers_it_too_but_not_twice() -> None:
 
 def test_a_probe_that_ended_while_we_did_not_run_accuses_nobody() -> None:
     bench, ping = probing(4)
-    bench.run_for(0.6)  # relays were asked; the verdict is due in 0.4 s
+    bench.run_for(0.6)  # indirect pings were sent; the round ends in 0.4 s
     woken = stalled(bench, 5.0)
     assert of_type(Suspect, messages(woken)) == []
     bench.run_for(0.4)

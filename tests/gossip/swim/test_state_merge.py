@@ -38,13 +38,13 @@ from tests.gossip.machines import (
 
 
 def swim_view(bench: Bench, number: int) -> PushPullNode | None:
-    """What the machine tells others of a member: the state in its push/pull."""
+    """Return a member's entry in the state machine's push/pull state."""
     reply = bench.exchange(PushPull(False, ()))
     return next((n for n in reply.nodes if n.name == name(number)), None)
 
 
 def rumors(bench: Bench) -> list[PacketMessage]:
-    """What the machine gossips next, itself joining aside."""
+    """Return the alive, suspect and dead messages sent in the next half second."""
     return [m for m in messages(bench.run_for(0.5)) if isinstance(m, Alive | Suspect | Dead)]
 
 
@@ -166,7 +166,7 @@ class TestNameConflicts:
             bench.take(dead(name(number), 5, "m3"))
         bench.run_for(9.5)
         assert of_type(NameConflict, bench.take(alive(1, 1, at=self.elsewhere)))
-        # Whoever has asked for it is not asked to do so again.
+        # m1 takes over its name without resending its alive message.
         found = [*bench.run_for(1), *bench.take(alive(2, 1, at=self.elsewhere))]
         joined = [one.member for one in of_type(MemberJoined, found)]
         assert [(one.name, one.address, one.incarnation) for one in joined] == [
@@ -192,7 +192,7 @@ class TestNameConflicts:
         bench = self.bench_with_identities()
         bench.take(dead(name(1), 2, "m2"))
         assert of_type(NameConflict, bench.take(self.moved(3, "another host")))
-        # Whoever has forgotten its incarnation learns it, and can refute.
+        # A host that lost its incarnation is sent the current one, so that it can refute.
         (told,) = sent(bench.take(self.moved(1, "a")))
         assert (told.to, told.messages) == (self.elsewhere, (suspect(name(1), 2, "me"),))
         (joined,) = of_type(MemberJoined, bench.take(self.moved(3, "a")))
@@ -214,7 +214,7 @@ class TestNameConflicts:
         member = bench.machine.member(name(1))
         assert member is not None
         assert (member.address, member.status) == (address(1), MemberStatus.ALIVE)
-        # What the copy says now is old news: it is told what is right.
+        # The clone's message is now stale, so it gets a correction.
         assert [type(one) for one in bench.take(self.moved(3, "a"))] == [SendPacket]
 
     def bench_with_identities(self) -> Bench:
@@ -424,7 +424,7 @@ def test_at_one_incarnation_dead_beats_suspect_beats_alive_in_any_order(incarnat
     ]
     for subset, winner in ((trio[:2], SUSPECT), (trio, DEAD)):
         for order in permutations(subset):
-            # First known at the claimed incarnation: a brand-new member ignores accusations.
+            # Add the member first, because messages about unknown members are ignored.
             bench = Bench(members=3)
             bench.take(alive(1, incarnation))
             for claim in order:

@@ -48,8 +48,8 @@ def test_between_two_shuffles_everybody_is_probed_once(members: int, seed: int) 
 
 
 def test_in_a_pool_of_two_about_every_second_tick_probes_nobody() -> None:
-    # The wrap-around counts as one of the two looks: a shuffle that puts ourselves first has
-    # used them up.
+    # Wrapping around uses one of the two steps, and the local member uses the other if the shuffle
+    # puts it first.
     found = probed(table_of(entry(1)), 2000)
     assert 0.35 < found.count(None) / len(found) < 0.55
 

@@ -1,4 +1,4 @@
-"""Which states may be merged (gossip protocol, section 7)."""
+"""Version compatibility checks for push/pull merges (gossip protocol, section 7)."""
 
 import pytest
 
@@ -25,8 +25,8 @@ def test_ours_is_what_serf_or_consul_agents_send() -> None:
         (b"", SUSPECT, True),
         (bytes((3, 5, 3, 2, 5, 5)), ALIVE, True),  # its pmin is above what we speak
         (bytes((1, 1, 1, 2, 5, 5)), ALIVE, True),  # its pmax is below what we speak
-        (bytes((1, 1, 1, 2, 5, 5)), DEAD, False),  # a dead one's range binds nobody
-        (bytes((1, 5, 6, 2, 5, 5)), DEAD, True),  # but what it spoke must be understood
+        (bytes((1, 1, 1, 2, 5, 5)), DEAD, False),  # a dead member's range is ignored
+        (bytes((1, 5, 6, 2, 5, 5)), DEAD, True),  # but its current version must be supported
         (bytes((1, 5, 2, 2, 4, 4)), ALIVE, True),  # its dmax is below our dcur
         (bytes((1, 5, 2, 2, 5, 6)), DEAD, True),
     ],

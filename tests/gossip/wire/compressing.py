@@ -1,4 +1,4 @@
-"""What members that compress send: LZW as the reference writes it, and the message around it."""
+"""An LZW compressor compatible with memberlist, for building compressed test messages."""
 
 from gossip.wire.body import pack
 
@@ -50,5 +50,5 @@ def compress(plain: bytes) -> bytes:
 
 
 def compressed(message: bytes) -> bytes:
-    """The compress message (type 9) around `message`."""
+    """Wrap `message` in a compress message (type 9)."""
     return b"\x09" + pack({"Algo": 0, "Buf": compress(message)})

@@ -1,4 +1,4 @@
-"""Bodies: what section 3 accepts and refuses, and the rules of section 14 about fields."""
+"""Message bodies: the formats of section 3 and the field limits of section 14."""
 
 from itertools import permutations
 from math import inf, nan
@@ -48,7 +48,7 @@ ALIVE = {
 
 
 def packed(kind: int, body: object) -> bytes:
-    """Modern msgpack (str8, bin), unlike what is sent."""
+    """Encode a message in modern msgpack (str8, bin), which members never send."""
     data: bytes = msgpack.packb(body, use_bin_type=True)
     return bytes((kind,)) + data
 

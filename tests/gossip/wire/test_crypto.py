@@ -11,7 +11,7 @@ NONCE = bytes(range(12))
 
 
 def sealed(plaintext: bytes, *, version: int, key: bytes = A, aad: bytes = b"") -> bytes:
-    """A payload made without the code under test, so that it may be one that we never send."""
+    """Encrypt independently of the code under test, so that invalid payloads can be built."""
     return bytes((version,)) + NONCE + AESGCM(key).encrypt(NONCE, plaintext, aad)
 
 

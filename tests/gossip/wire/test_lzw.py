@@ -25,7 +25,7 @@ def test_what_is_compressed_expands_to_itself(plain: bytes) -> None:
 
 
 def test_a_table_that_stays_full_without_a_clear_code_is_read() -> None:
-    """A valid stream that the reference never writes: 12-bit codes go on after code 4095."""
+    """A valid stream that memberlist never writes: 12-bit codes continue after code 4095."""
     plain = bytes(range(256)) * 20
     bits, count = 256, 9
     last_code, width = 257, 9

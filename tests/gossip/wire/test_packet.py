@@ -1,4 +1,4 @@
-"""Datagrams: layers in the stated order, and every bound of section 14 about packets."""
+"""Datagrams: the order of layers, and the packet limits of section 14."""
 
 import zlib
 
@@ -96,14 +96,14 @@ def test_a_message_that_fills_the_room_fills_the_datagram(
     ("packet", "reason"),
     [
         pytest.param(b"", "empty", id="nothing"),
-        pytest.param(b"\x0c" + bytes(4), "empty", id="checksum of nothing"),
-        pytest.param(b"\x0c\x00", "unknown-type", id="cut checksum"),
+        pytest.param(b"\x0c" + bytes(4), "empty", id="empty after checksum"),
+        pytest.param(b"\x0c\x00", "unknown-type", id="truncated checksum"),
         pytest.param(b"\x0c" + bytes(4) + NACK, "bad-crc", id="wrong checksum"),
         pytest.param(compound(b"\x0c" + bytes(4) + NACK), "unknown-type", id="checksum inside"),
         pytest.param(b"\x07", "compound-cut", id="compound without count"),
         pytest.param(b"\x07\x00", "compound-cut", id="compound of no parts"),
-        pytest.param(b"\x07\x02\x00\x05\x00", "compound-cut", id="cut table"),
-        pytest.param(compressed(b""), "empty", id="compression of nothing"),
+        pytest.param(b"\x07\x02\x00\x05\x00", "compound-cut", id="truncated table"),
+        pytest.param(compressed(b""), "empty", id="empty when decompressed"),
         pytest.param(b"\x09\x82\xa4Algo\x01\xa3Buf\xa0", "bad-compression", id="algorithm"),
         pytest.param(b"\x09\x82\xa4Algo\x00\xa3Buf\xa0", "bad-compression", id="no codes"),
         pytest.param(compressed(bytes(65537)), "expansion-too-large", id="bomb"),
@@ -150,7 +150,7 @@ def test_a_packet_holds_at_most_1024_parts() -> None:
 
     decoded = codec_of().decode_untrusted(packet)
 
-    # The compounds are parts themselves, and those behind the bound are refused one by one.
+    # The compounds count as parts too, and each one above the limit is rejected separately.
     assert len(decoded.messages) + 5 == 1024
     assert set(reasons(decoded)) == {"too-many-parts"}
 

@@ -1,4 +1,4 @@
-"""Pings and acks are written in pieces: together they must be the map of their fields."""
+"""Pings and acks assembled from cached fragments equal their plain msgpack encoding."""
 
 from hypothesis import given
 

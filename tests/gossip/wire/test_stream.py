@@ -1,4 +1,4 @@
-"""Streams: what is written is read, in any slicing, within the bounds of section 14."""
+"""TCP streams: round trips with any chunking, and the limits of section 14."""
 
 from collections.abc import Iterable
 
@@ -164,7 +164,7 @@ def test_who_speaks_something_else_than_gossip_is_known_by_it(
 
     error = refusal(answer, decoder_of(key=key, dialled=True))
 
-    assert str(error) == f"{reason}: no gossip, but 'HTTP/1.1 400 Bad Request'"
+    assert str(error) == f"{reason}: expected gossip, got 'HTTP/1.1 400 Bad Request'"
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Packets and streams of real agents decode to their stated meaning and encode back to it."""
+"""Recorded packets and streams of real agents decode to their expected values and back."""
 
 from typing import Any
 
@@ -59,7 +59,7 @@ def packet_codec(vector: Vector) -> PacketCodec:
 
 
 def read_stream(vector: Vector, data: bytes) -> StreamMessage:
-    """As the side that the vector was sent to would read it."""
+    """Decode `data` as the recipient of the vector would."""
     dialled = vector.decoded[0]["message"] in ("ack", "error") or vector.id.endswith("response")
     decoder = StreamDecoder(
         PoolConfig(label=vector.label),
@@ -74,7 +74,7 @@ def read_stream(vector: Vector, data: bytes) -> StreamMessage:
 
 
 def assert_means(message: Message, entry: dict[str, Any]) -> None:
-    """Compare a decoded message, and what it carries, with a vector's words."""
+    """Compare a decoded message, including its payload, with a vector's expected values."""
     if isinstance(message, UserMessage):
         assert_serf_means(message.payload, entry if "serf" in entry else entry["inner"])
         return
@@ -224,7 +224,7 @@ def test_a_stream_that_trickles_in_means_the_same(vector: Vector) -> None:
 
 @st.composite
 def mutated(draw: st.DrawFn) -> tuple[Vector, bytes]:
-    """A vector with some bytes flipped, cut out or repeated."""
+    """Generate a vector with some bytes changed, removed or repeated."""
     vector = draw(st.sampled_from(VECTORS))
     data = bytearray(vector.data[:2000])
     for _ in range(draw(st.integers(1, 6))):
@@ -280,7 +280,7 @@ def test_arbitrary_bytes_give_messages_or_decode_errors_and_nothing_else(
 
 
 def read_carried(message: Message) -> None:
-    """Decode what a message carries as opaque bytes."""
+    """Decode the opaque bytes inside a message, ignoring `DecodeError`."""
     try:
         match message:
             case Alive(meta=meta):

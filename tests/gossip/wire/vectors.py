@@ -1,7 +1,6 @@
-"""The golden vectors of the gossip protocol, and a second, naive reading of their layers.
+"""The golden vectors of the gossip protocol, and an independent, naive decoder for their layers.
 
-Nothing here uses the package under test except its message types, which only hold what the
-vectors state in words.
+This module uses only the message types of the package under test, to hold expected values.
 """
 
 import json
@@ -55,7 +54,7 @@ STREAMS: Final = [v for v in VECTORS if v.transport == "tcp"]
 
 @dataclass(frozen=True)
 class Sealed:
-    """One encrypted payload and what went into it."""
+    """An encrypted payload and the inputs that produced it."""
 
     version: int
     nonce: bytes
@@ -79,7 +78,7 @@ def find_sealed(vector: Vector) -> Sealed:
 
 
 def peel(vector: Vector) -> list[bytes]:
-    """The messages left when the stated layers are taken off."""
+    """Return the messages that remain after removing the vector's layers."""
     data = vector.data
     for layer in vector.layers:
         if layer == "label":
@@ -106,7 +105,7 @@ def peel(vector: Vector) -> list[bytes]:
 
 
 def naive_lzw_decompress(data: bytes) -> bytes:
-    """Section 4.4's decoder word by word, over one big integer; slow and short."""
+    """A literal implementation of section 4.4's decoder, using one big integer."""
     bits, position = int.from_bytes(data, "little"), 0
     out = bytearray()
     table: dict[int, bytes] = {}
@@ -139,7 +138,7 @@ def naive_lzw_decompress(data: bytes) -> bytes:
                 last, hi = b"", hi - 1
 
 
-# From a vector's words to the message they state.
+# Build the expected messages from a vector's description.
 
 
 def stated_message(entry: dict[str, Any]) -> m.Message:
