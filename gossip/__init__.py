@@ -104,7 +104,7 @@ __all__ = [
     "wan",
 ]
 
-_HOMES = (
+_EXPORTING_MODULES = (
     "gossip.config",
     "gossip.driver",
     "gossip.errors",
@@ -123,9 +123,9 @@ if not TYPE_CHECKING:
     def __getattr__(name: str) -> object:
         """Import public names lazily, so that validating settings does not load asyncio."""
         if name in __all__:
-            for home in map(import_module, _HOMES):
-                if hasattr(home, name):
-                    return getattr(home, name)
+            for module in map(import_module, _EXPORTING_MODULES):
+                if hasattr(module, name):
+                    return getattr(module, name)
         if not name.startswith("_"):
             # Programs may access submodules as attributes after importing only the package.
             with suppress(ModuleNotFoundError):

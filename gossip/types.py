@@ -50,8 +50,8 @@ def address_of(packed: bytes, port: int) -> Address:
         return Address(str(IPv4Address(packed)), port)
     if len(packed) != 16:
         raise ValueError(f"IP address must have 4 or 16 bytes, not {len(packed)}")
-    six = IPv6Address(packed)
-    return Address(str(six.ipv4_mapped or six), port)
+    ipv6 = IPv6Address(packed)
+    return Address(str(ipv6.ipv4_mapped or ipv6), port)
 
 
 class Peer(NamedTuple):

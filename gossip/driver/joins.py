@@ -97,7 +97,9 @@ class Joins:
             return 0, [(target, str(error))]
         outcomes = await _staggered([self._join_address(to, replay=replay) for to in addresses])
         failures = [
-            (to.host, why) for to, why in zip(addresses, outcomes, strict=True) if why is not None
+            (to.host, reason)
+            for to, reason in zip(addresses, outcomes, strict=True)
+            if reason is not None
         ]
         return len(addresses) - len(failures), failures
 
@@ -119,19 +121,19 @@ def _printable(text: str) -> str:
     return "".join(c if c.isprintable() else "?" for c in text[:ERROR_CHARACTERS_MAX])
 
 
-async def _staggered(works: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
+async def _staggered(coroutines: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
     """Run coroutines in order, starting the next early if one takes over `STAGGER_S`."""
     tasks: list[asyncio.Task[T]] = []
     try:
-        for work in works:
-            tasks.append(asyncio.create_task(work))
+        for coroutine in coroutines:
+            tasks.append(asyncio.create_task(coroutine))
             await asyncio.wait(tasks[-1:], timeout=STAGGER_S)
         return await asyncio.gather(*tasks)
     finally:
         for task in tasks:
             task.cancel()
-        for work in works[len(tasks) :]:
-            work.close()
+        for coroutine in coroutines[len(tasks) :]:
+            coroutine.close()
 
 
 # A join target is `host`, `host:port` or `[v6]:port`, with an optional `name/` prefix (8.7).
@@ -202,7 +204,7 @@ def _look_up(host: str, port: int) -> asyncio.Future[list[Any]]:
     loop = asyncio.get_running_loop()
     found: asyncio.Future[list[Any]] = loop.create_future()
 
-    def tell(result: list[Any] | OSError | UnicodeError) -> None:
+    def complete(result: list[Any] | OSError | UnicodeError) -> None:
         if found.done():
             return  # the caller timed out or was canceled
         if isinstance(result, list):
@@ -217,7 +219,7 @@ def _look_up(host: str, port: int) -> asyncio.Future[list[Any]]:
         except (OSError, UnicodeError) as error:
             result = error
         with suppress(RuntimeError):  # the loop was closed in the meantime
-            loop.call_soon_threadsafe(tell, result)
+            loop.call_soon_threadsafe(complete, result)
 
     threading.Thread(target=work, name="resolver", daemon=True).start()
     return found

@@ -19,7 +19,7 @@ from gossip.wire.serf import decode_serf_untrusted
 SaveKeys = Callable[[Sequence[bytes]], Awaitable[None]]
 """Persists a changed keyring, primary key first. Raises `OSError` on failure."""
 
-AskAboutKeys = Callable[[KeyOperation, bytes, QueryOptions], tuple[QueryCall, set[MemberName]]]
+SendKeyQuery = Callable[[KeyOperation, bytes, QueryOptions], tuple[QueryCall, set[MemberName]]]
 """Starts a key query; returns it and the members that are expected to answer."""
 
 KEY_MISSING: Final = "the key is not in the keyring"
@@ -92,8 +92,8 @@ class KeyReport:
 class KeyManager:
     """Runs pool-wide keyring operations, and applies incoming ones to the local keyring."""
 
-    def __init__(self, keyring: Keyring | None, save: SaveKeys | None, ask: AskAboutKeys) -> None:
-        self._keyring, self._save, self._ask = keyring, save, ask
+    def __init__(self, keyring: Keyring | None, save: SaveKeys | None, ask: SendKeyQuery) -> None:
+        self._keyring, self._save, self._send_query = keyring, save, ask
         self._lock = asyncio.Lock()
 
     async def change(self, operation: KeyOperation, key: bytes, relay_factor: int) -> KeyReport:
@@ -128,7 +128,7 @@ class KeyManager:
     async def _collect(
         self, operation: KeyOperation, key: bytes, options: QueryOptions
     ) -> KeyReport:
-        call, waiting = self._ask(operation, key, options)
+        call, waiting = self._send_query(operation, key, options)
         report = KeyReport(len(waiting))
         try:
             async for answer in call:

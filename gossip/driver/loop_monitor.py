@@ -57,7 +57,7 @@ class WatchedSelector(DefaultSelector):
         """Wait for I/O events, and report any delay to the listeners."""
         began_at = self._clock()
         if began_at - self._returned_at >= LATE_S_MIN and self._listeners:
-            self._tell(began_at - self._returned_at)
+            self._notify(began_at - self._returned_at)
             # The loop computed this timeout before the listeners scheduled their callbacks.
             timeout = 0.0
         ready = super().select(timeout)
@@ -66,10 +66,10 @@ class WatchedSelector(DefaultSelector):
             # Python does not poll again after an interruption that outlasts the timeout. Poll now,
             # or a resumed process would run its timeouts before reading the data that has arrived.
             ready = ready or super().select(0.0)
-            self._tell(ended_at - began_at - max(0.0, timeout))
+            self._notify(ended_at - began_at - max(0.0, timeout))
         return ready
 
-    def _tell(self, late_s: float) -> None:
+    def _notify(self, late_s: float) -> None:
         for on_late in self._listeners:
             on_late(late_s)
 
@@ -110,27 +110,27 @@ class LoopMonitor:
         self._source: StallSource = (
             self._loop.watched if isinstance(self._loop, WatchedEventLoop) else Ticks(self._loop)
         )
-        self._source.listen(self._note)
+        self._source.listen(self._record)
         self._worst_s = self._worst_before_s = 0.0
         self._window_ends_at = self._loop.time() + WINDOW_S
 
     @property
     def worst_s(self) -> float:
         """The longest event loop delay in the last 30 to 60 seconds."""
-        self._turn_window()
+        self._rotate_window()
         return max(self._worst_s, self._worst_before_s)
 
     def close(self) -> None:
         """Stop monitoring the event loop."""
-        self._source.forget(self._note)
+        self._source.forget(self._record)
 
-    def _note(self, late_s: float) -> None:
-        self._turn_window()
+    def _record(self, late_s: float) -> None:
+        self._rotate_window()
         self._worst_s = max(self._worst_s, late_s)
         # Defer the callback, so that the loop rather than the selector handles its exceptions.
         self._loop.call_soon(self._on_late, late_s)
 
-    def _turn_window(self) -> None:
+    def _rotate_window(self) -> None:
         now = self._loop.time()
         if now >= self._window_ends_at:
             is_next = now < self._window_ends_at + WINDOW_S

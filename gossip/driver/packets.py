@@ -97,7 +97,7 @@ class PacketSocket:
                 has_reports = True
                 continue
             has_reports = False
-            self._take_datagram(bytes(self._buffer[:size]), self._family.from_sockaddr(sockaddr))
+            self._handle_datagram(bytes(self._buffer[:size]), self._family.from_sockaddr(sockaddr))
             if not self._is_open:
                 return
             # Usually only one datagram is queued, and FIONREAD is cheaper than a BlockingIOError.
@@ -125,7 +125,7 @@ class PacketSocket:
             if self._is_open:
                 self._refused(address)
 
-    def _take_datagram(self, datagram: bytes, source: Address) -> None:
+    def _handle_datagram(self, datagram: bytes, source: Address) -> None:
         self._counters["packets_in"] += 1
         self._counters["bytes_in"] += len(datagram)
         decoded = self._codec.decode_untrusted(datagram)

@@ -29,31 +29,31 @@ class QueryCall:
         """The members that acknowledged the query, if `wants_acks` was set."""
         self._end = end
         self._answers: deque[QueryAnswer] = deque()
-        self._is_over = False
-        self._news = asyncio.Event()
+        self._is_finished = False
+        self._changed = asyncio.Event()
 
     def __aiter__(self) -> AsyncIterator[QueryAnswer]:
         return self
 
     async def __anext__(self) -> QueryAnswer:
         while not self._answers:
-            if self._is_over:
+            if self._is_finished:
                 raise StopAsyncIteration
-            self._news.clear()
-            await self._news.wait()
+            self._changed.clear()
+            await self._changed.wait()
         return self._answers.popleft()
 
     async def finished(self) -> list[QueryAnswer]:
         """Wait for the query to finish, and return the responses not yet consumed."""
-        while not self._is_over:
-            self._news.clear()
-            await self._news.wait()
+        while not self._is_finished:
+            self._changed.clear()
+            await self._changed.wait()
         answers, self._answers = [*self._answers], deque()
         return answers
 
     def close(self) -> None:
         """Stop waiting for responses. Those already received can still be consumed."""
-        if not self._is_over:
+        if not self._is_finished:
             self._end(self.id)
 
     def take(self, event: QueryAcked | QueryAnswered | QueryFinished) -> None:
@@ -64,8 +64,8 @@ class QueryCall:
             case QueryAnswered():
                 self._answers.append(QueryAnswer(event.member, event.payload))
             case QueryFinished():
-                self._is_over = True
-        self._news.set()
+                self._is_finished = True
+        self._changed.set()
 
 
 class QueryCalls:

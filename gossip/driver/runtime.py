@@ -136,7 +136,7 @@ class Gossip:
             counters=self._counters,
             drops=self._drops,
         )
-        self._diagnostician = ReachabilityTester(
+        self._reachability = ReachabilityTester(
             self._packets,
             self._streams,
             self._codec,
@@ -153,7 +153,7 @@ class Gossip:
             lookup_timeout_s=config.swim.tcp_timeout_s,
         )
         self._queries = QueryCalls(end=self._end_query)
-        self._keys = KeyManager(keyring, save_keys, self._ask_about_keys)
+        self._keys = KeyManager(keyring, save_keys, self._send_key_query)
         self._payloads = PayloadSender(
             self._packets,
             self._streams,
@@ -212,7 +212,7 @@ class Gossip:
             OSError: The address cannot be bound. The message gives the address and reason.
         """
         family = AddressFamily(bind.host)
-        seals = keyring is not None and config.pool.verify_outgoing
+        encrypts = keyring is not None and config.pool.verify_outgoing
         listener, datagrams, port = listen(bind, family)
         try:
             public = advertise or bind
@@ -230,7 +230,7 @@ class Gossip:
                 rng=rng or Random(),
                 now=asyncio.get_running_loop().time(),
                 admit=admit,
-                keyring_overhead_bytes=ENCRYPTION_OVERHEAD_BYTES if seals else 0,
+                keyring_overhead_bytes=ENCRYPTION_OVERHEAD_BYTES if encrypts else 0,
             )
         except BaseException:
             listener.close()
@@ -283,7 +283,7 @@ class Gossip:
         member = self._machine.member(name)
         if member is None:
             raise StateError(f"no member is named {name!r}")
-        return await self._diagnostician.diagnose(member.name, member.address)
+        return await self._reachability.diagnose(member.name, member.address)
 
     def seal_key(self, address: Address) -> bytes | None:
         """Return the key that encrypted the last packet from `address`.
@@ -528,8 +528,8 @@ class Gossip:
 
     def _receive(self, message: PacketMessage, source: Address) -> None:
         """Process one message of a batch. The timer is rearmed when the batch ends."""
-        is_ours = isinstance(message, Ack) and self._diagnostician.take_ack(message)
-        if self._is_open and not is_ours:
+        is_diagnostic = isinstance(message, Ack) and self._reachability.take_ack(message)
+        if self._is_open and not is_diagnostic:
             self._perform(self._machine.handle_message(message, source=source, now=self._now()))
 
     def _handle_delay(self, late_s: float) -> None:
@@ -580,7 +580,7 @@ class Gossip:
                 case OpenTcpPing():
                     spawn(self._tcp_ping(effect), self._tasks)
                 case _:
-                    self._tell(effect)
+                    self._dispatch_event(effect)
 
     def _arm_timer(self) -> None:
         at = self._machine.next_deadline_at
@@ -594,7 +594,7 @@ class Gossip:
             self._timer.cancel()
         self._timer = self._loop.call_at(at, self._wake)
 
-    def _tell(self, event: Event) -> None:
+    def _dispatch_event(self, event: Event) -> None:
         if isinstance(event, UserPayloadReceived):
             pass  # the most frequent event, which only the application handles
         elif isinstance(event, MessageDropped):
@@ -616,33 +616,37 @@ class Gossip:
         except Exception:  # an application bug must not take this member down
             logger.exception("the gossip event handler failed")
 
-    async def _push_pull(self, wish: OpenPushPull) -> None:
+    async def _push_pull(self, request: OpenPushPull) -> None:
         try:
-            reply = await self._streams.exchange(wish.to, wish.state, deadline_at=wish.deadline_at)
+            reply = await self._streams.exchange(
+                request.to, request.state, deadline_at=request.deadline_at
+            )
             if not isinstance(reply, PushPull):
                 raise StreamFailedError("unexpected reply", "the reply is not a push/pull")
         except StreamFailedError as error:
-            self._joins.note_failure(wish.stream_id, str(error))
-            self._fail(wish.stream_id, error)
+            self._joins.note_failure(request.stream_id, str(error))
+            self._fail(request.stream_id, error)
         else:
             now = self._now()
-            self._act(self._machine.handle_push_pull_reply(wish.stream_id, reply, now=now))
+            self._act(self._machine.handle_push_pull_reply(request.stream_id, reply, now=now))
 
-    async def _tcp_ping(self, wish: OpenTcpPing) -> None:
+    async def _tcp_ping(self, request: OpenTcpPing) -> None:
         try:
-            reply = await self._streams.exchange(wish.to, wish.ping, deadline_at=wish.deadline_at)
+            reply = await self._streams.exchange(
+                request.to, request.ping, deadline_at=request.deadline_at
+            )
             if not isinstance(reply, Ack):
                 raise StreamFailedError("unexpected reply", "the reply is not an ack")
         except StreamFailedError as error:
-            self._fail(wish.stream_id, error)
+            self._fail(request.stream_id, error)
         else:
-            self._act(self._machine.handle_tcp_ack(wish.stream_id, reply, now=self._now()))
+            self._act(self._machine.handle_tcp_ack(request.stream_id, reply, now=self._now()))
 
     def _end_query(self, query: QueryId) -> None:
         if self._is_open:
             self._act(self._machine.end_query(query, now=self._now()))
 
-    def _ask_about_keys(
+    def _send_key_query(
         self, operation: KeyOperation, key: bytes, options: QueryOptions
     ) -> tuple[QueryCall, set[MemberName]]:
         self._require_open()
@@ -652,10 +656,10 @@ class Gossip:
         self._act(effects)
         return call, members
 
-    async def _answer_key_query(self, wish: KeyQueryReceived) -> None:
-        response = await self._keys.carry_out(wish.operation, wish.key)
+    async def _answer_key_query(self, event: KeyQueryReceived) -> None:
+        response = await self._keys.carry_out(event.operation, event.key)
         now = self._now()
-        self._act(self._machine.respond_to_key_query(wish.query, response, now=now))
+        self._act(self._machine.respond_to_key_query(event.query, response, now=now))
 
     def _fail(self, stream_id: int, error: StreamFailedError) -> None:
         self._act(self._machine.handle_stream_failed(stream_id, error.reason, now=self._now()))

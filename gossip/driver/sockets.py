@@ -100,7 +100,7 @@ def listen(bind: Address, family: AddressFamily) -> tuple[socket.socket, socket.
         return listener, packets, port
 
 
-def ask_for_refusals(sock: socket.socket) -> None:
+def enable_icmp_errors(sock: socket.socket) -> None:
     """Queue ICMP errors on the socket for `next_refusal`. This works only on Linux."""
     for level, option in _REPORTS:
         with suppress(OSError):  # one of the options belongs to the other address family
@@ -133,7 +133,7 @@ def _bound(address: Address, family: AddressFamily, kind: socket.SocketKind) -> 
             # Not for UDP, where it would let a second process bind the same port silently.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         else:
-            ask_for_refusals(sock)
+            enable_icmp_errors(sock)
             with suppress(OSError):  # best effort: the system limit may be lower
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
         sock.bind((address.host, address.port))

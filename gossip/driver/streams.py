@@ -110,7 +110,7 @@ class Streams:
         if not self._family.reaches(to.host) or not to.port:
             raise StreamFailedError("unreachable", f"dial tcp {to}: no suitable address")
         self._counters["streams_out"] += 1
-        doing = "dial"
+        operation = "dial"
         try:
             sock = self._family.new_stream_socket()
         except OSError as error:
@@ -118,27 +118,29 @@ class Streams:
         try:
             async with asyncio.timeout_at(deadline_at):
                 await self._loop.sock_connect(sock, self._family.to_sockaddr(to))
-                doing = "write"
+                operation = "write"
                 await self._write(sock, message, dialled=True)
-                doing = "read"
+                operation = "read"
                 if not wants_reply:
                     return None
                 return await self._read(sock, dialled=True, source=to)
         except TimeoutError as error:
-            raise StreamFailedError("timeout", f"{doing} tcp {to}: i/o timeout") from error
+            raise StreamFailedError("timeout", f"{operation} tcp {to}: i/o timeout") from error
         except ConnectionRefusedError as error:
             text = f"dial tcp {to}: connect: connection refused"
             raise StreamFailedError("refused", text) from error
         except ConnectionError as error:
-            raise StreamFailedError("closed", f"{doing} tcp {to}: connection closed") from error
+            raise StreamFailedError("closed", f"{operation} tcp {to}: connection closed") from error
         except OSError as error:
             # asyncio's message repeats the address and omits the cause.
-            why = os.strerror(error.errno).lower() if error.errno else str(error)
-            text = f"{doing} tcp {to}: {why}"
+            cause = os.strerror(error.errno).lower() if error.errno else str(error)
+            text = f"{operation} tcp {to}: {cause}"
             raise StreamFailedError(text, text) from error
         except DecodeError as error:
-            is_cut = error.reason == reasons.STREAM_CUT
-            reason, text = ("closed", "connection closed") if is_cut else (str(error), str(error))
+            is_truncated = error.reason == reasons.STREAM_CUT
+            reason, text = (
+                ("closed", "connection closed") if is_truncated else (str(error), str(error))
+            )
             raise StreamFailedError(reason, f"read tcp {to}: {text}") from error
         finally:
             sock.close()
@@ -181,7 +183,7 @@ class Streams:
                     await self._write(sock, reply, dialled=False)
         except StreamLayerError as error:
             self._drop(error.reason, source, str(error))
-            await self._refuse(sock, str(error))
+            await self._reject(sock, str(error))
         except DecodeError as error:
             self._drop(error.reason, source, str(error))
         except TimeoutError:
@@ -189,7 +191,7 @@ class Streams:
         except OSError as error:
             self._drop("stream-broken", source, error.strerror or "")
 
-    async def _refuse(self, sock: socket.socket, text: str) -> None:
+    async def _reject(self, sock: socket.socket, text: str) -> None:
         """Send an error reply (6.4), then drain the socket so that no reset discards it."""
         try:
             async with asyncio.timeout(LINGER_S):
@@ -235,12 +237,12 @@ class Streams:
             self._held_bytes -= charged_bytes
 
     async def _write(self, sock: socket.socket, message: StreamMessage, *, dialled: bool) -> None:
-        for number, piece in enumerate(self._encoder.encode(message, dialled=dialled)):
+        for number, chunk in enumerate(self._encoder.encode(message, dialled=dialled)):
             if number:
                 await asyncio.sleep(0)
-            if piece:
-                await self._loop.sock_sendall(sock, piece)
-                self._counters["stream_bytes_out"] += len(piece)
+            if chunk:
+                await self._loop.sock_sendall(sock, chunk)
+                self._counters["stream_bytes_out"] += len(chunk)
 
     def _drop(self, reason: str, source: Address, detail: str = "") -> None:
         self._drops.record(reason, now=self._loop.time(), source=source, detail=detail)

@@ -33,11 +33,11 @@ class Coordinates:
         self._emit = emit
         # Coordinates stay encoded and latencies are tuples because a simulated pool has one entry
         # per pair of members, and most are replaced before they are read.
-        self._heard: dict[MemberName, tuple[bytes, tuple[float, ...]]] = {}
+        self._cache: dict[MemberName, tuple[bytes, tuple[float, ...]]] = {}
         """Each member's latest encoded coordinate and recent round-trip times, most recently
         updated last.
         """
-        self._times_heard = 0
+        self._update_count = 0
         self._payload: bytes | None = None
         """The encoded local coordinate, cached until it changes."""
 
@@ -54,8 +54,8 @@ class Coordinates:
 
     def cached(self, name: MemberName) -> Coordinate | None:
         """Return the coordinate from a member's latest ack, or None if there is none."""
-        heard = self._heard.get(name)
-        return None if heard is None else decode_coordinate_untrusted(heard[0])
+        entry = self._cache.get(name)
+        return None if entry is None else decode_coordinate_untrusted(entry[0])
 
     def news(self, after: int) -> tuple[int, list[MemberName]]:
         """Return the update count and the members whose coordinates may have changed.
@@ -63,8 +63,10 @@ class Coordinates:
         `after` is the count that the previous call returned. A count above the current one predates
         a restart, so all cached members are returned.
         """
-        since = self._times_heard - after
-        return self._times_heard, list(islice(reversed(self._heard), since if since >= 0 else None))
+        since = self._update_count - after
+        return self._update_count, list(
+            islice(reversed(self._cache), since if since >= 0 else None)
+        )
 
     def handle_ack(self, name: MemberName, payload: bytes, rtt_s: float) -> None:
         """Cache the coordinate in a member's ack, and update the local one using `rtt_s`."""
@@ -78,19 +80,19 @@ class Coordinates:
             return
         if len(payload) > _PAYLOAD_BYTES_MAX:
             payload = encode_coordinate(coordinate)
-        heard = self._heard.pop(name, None)
-        self._times_heard += 1
-        samples = () if heard is None else heard[1]
+        entry = self._cache.pop(name, None)
+        self._update_count += 1
+        samples = () if entry is None else entry[1]
         if not 0.0 <= rtt_s <= RTT_S_MAX:
-            self._heard[name] = (payload, samples)
+            self._cache[name] = (payload, samples)
             self._emit(MessageDropped(drops.ABSURD_RTT, name))
             return
         samples = (*samples[1 - _LATENCY_SAMPLES :], rtt_s)
-        self._heard[name] = (payload, samples)
+        self._cache[name] = (payload, samples)
         # Use the median of recent samples, so that one stall on either side has no effect.
         self._vivaldi.update(coordinate, sorted(samples)[len(samples) // 2])
         self._payload = None
 
     def forget(self, name: MemberName) -> None:
         """Remove a member's cached coordinate and latency samples."""
-        self._heard.pop(name, None)
+        self._cache.pop(name, None)

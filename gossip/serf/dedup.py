@@ -65,11 +65,11 @@ class EventBuffer:
         entry_bytes = len(event.name.encode(errors="surrogateescape")) + len(event.payload)
         if entry_bytes > EVENT_BYTES_MAX:
             return DedupResult(False, drops.EVENT_TOO_LARGE)
-        place = event.ltime % self._slots
-        slot = self._ring.get(place)
+        index = event.ltime % self._slots
+        slot = self._ring.get(index)
         if slot is None or slot.ltime != event.ltime:
-            self._drop(place)
-            slot = self._ring[place] = _EventSlot(event.ltime)
+            self._drop(index)
+            slot = self._ring[index] = _EventSlot(event.ltime)
         elif entry in slot.entries:
             return _DUPLICATE
         elif len(slot.entries) >= EVENTS_PER_SLOT_MAX:
@@ -92,9 +92,9 @@ class EventBuffer:
         return self._as_slots
 
     def _drop_oldest(self) -> None:
-        place = min(self._ring, key=lambda place: self._ring[place].ltime)
-        self.ignore_before(LamportTime(self._ring[place].ltime + 1))
-        self._drop(place)
+        index = min(self._ring, key=lambda index: self._ring[index].ltime)
+        self.ignore_before(LamportTime(self._ring[index].ltime + 1))
+        self._drop(index)
 
     def _drop(self, place: int) -> None:
         slot = self._ring.pop(place, None)
@@ -124,10 +124,10 @@ class QueryBuffer:
         """Store a query's ID if it is new. `clock` must already have witnessed its time."""
         if query.ltime < self._ltime_min or _is_too_old(query.ltime, clock, self._slots):
             return DedupResult(False, drops.QUERY_TOO_OLD)
-        place = query.ltime % self._slots
-        slot = self._ring.get(place)
+        index = query.ltime % self._slots
+        slot = self._ring.get(index)
         if slot is None or slot.ltime != query.ltime:
-            slot = self._ring[place] = _QuerySlot(query.ltime)
+            slot = self._ring[index] = _QuerySlot(query.ltime)
         elif query.id in slot.ids:
             return _DUPLICATE
         elif len(slot.ids) >= EVENTS_PER_SLOT_MAX:

@@ -20,7 +20,7 @@ EAGER_S: Final = 600.0
 """Time after a failure at which the pool-wide reconnect rate reaches one per interval."""
 STEADY_S: Final = 24 * 3600.0
 """Time after a failure at which the reconnect rate starts to fall below one per interval."""
-COMPANY_S: Final = 60.0
+COHORT_S: Final = 60.0
 """Peers that failed within this time of each other form a cohort that may return together."""
 SWEEP_AFTER_S: Final = 8.0
 """After a peer returns, how long to wait for gossip about its cohort before reconnecting."""
@@ -114,7 +114,7 @@ class FailedPeers:
         Each of the `present` members makes its share of the pool-wide attempts. A member that has
         lost most of its peers is limited by `DIAL_PAUSE_S_MIN`.
         """
-        if (peer := self._next_of_company(now=now)) is not None:
+        if (peer := self._next_in_cohort(now=now)) is not None:
             return peer, DIAL_PAUSE_S_MIN
         peers = list(self._peers.values())
         weights = [eagerness(now - peer.lost_at) for peer in peers]
@@ -126,14 +126,14 @@ class FailedPeers:
             return None, pause_s
         return rng.choices(peers, weights)[0], pause_s
 
-    def _next_of_company(self, *, now: float) -> FailedPeer | None:
+    def _next_in_cohort(self, *, now: float) -> FailedPeer | None:
         """Return the next peer that failed at about the same time as one that returned."""
         if self._returned is not None and now >= self._sweep_at:
             lost_at = self._returned.lost_at
             self._to_try = [
                 peer.name
                 for peer in self._peers.values()
-                if abs(peer.lost_at - lost_at) <= COMPANY_S
+                if abs(peer.lost_at - lost_at) <= COHORT_S
             ]
             self._returned, self._sweep_at = None, inf
         while self._to_try:

@@ -6,7 +6,7 @@ from gossip.types import LamportTime, MemberName
 from gossip.wire.messages import JoinIntent, LeaveIntent
 
 
-class _Noted(Struct, frozen=True):
+class _BufferedIntent(Struct, frozen=True):
     intent: JoinIntent | LeaveIntent
     at: float
 
@@ -20,37 +20,41 @@ class RecentIntents:
 
     def __init__(self, *, size_max: int) -> None:
         self._size_max = size_max
-        self._noted: dict[MemberName, _Noted] = {}
+        self._intents: dict[MemberName, _BufferedIntent] = {}
 
     def __len__(self) -> int:
-        return len(self._noted)
+        return len(self._intents)
 
     def note(self, intent: JoinIntent | LeaveIntent, *, now: float) -> bool:
         """Store an intent if it is the newest for its member. Return True if it was stored."""
-        known = self._noted.get(intent.node)
+        known = self._intents.get(intent.node)
         if known is not None:
             if intent.ltime <= known.intent.ltime:
                 return False
-            del self._noted[intent.node]
-        elif len(self._noted) >= self._size_max:
-            del self._noted[next(iter(self._noted))]
-        self._noted[intent.node] = _Noted(intent, now)
+            del self._intents[intent.node]
+        elif len(self._intents) >= self._size_max:
+            del self._intents[next(iter(self._intents))]
+        self._intents[intent.node] = _BufferedIntent(intent, now)
         return True
 
     def join_ltime(self, name: MemberName) -> LamportTime | None:
         """Return the Lamport time of the buffered join intent for `name`, or None."""
-        noted = self._noted.get(name)
-        return noted.intent.ltime if noted and isinstance(noted.intent, JoinIntent) else None
+        buffered = self._intents.get(name)
+        return (
+            buffered.intent.ltime if buffered and isinstance(buffered.intent, JoinIntent) else None
+        )
 
     def leave_ltime(self, name: MemberName) -> LamportTime | None:
         """Return the Lamport time of the buffered leave intent for `name`, or None."""
-        noted = self._noted.get(name)
-        return noted.intent.ltime if noted and isinstance(noted.intent, LeaveIntent) else None
+        buffered = self._intents.get(name)
+        return (
+            buffered.intent.ltime if buffered and isinstance(buffered.intent, LeaveIntent) else None
+        )
 
-    def forget_before(self, instant: float) -> None:
+    def forget_before(self, cutoff_at: float) -> None:
         """Purge intents that arrived before `cutoff_at`."""
-        while self._noted:
-            name = next(iter(self._noted))
-            if self._noted[name].at >= instant:
+        while self._intents:
+            name = next(iter(self._intents))
+            if self._intents[name].at >= cutoff_at:
                 return
-            del self._noted[name]
+            del self._intents[name]

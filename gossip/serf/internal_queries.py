@@ -53,7 +53,7 @@ class InternalQueries:
         emit: Callable[[Effect], None],
     ) -> None:
         self._name, self._members = own_name, members
-        self._answerer, self._emit = answerer, emit
+        self._responder, self._emit = answerer, emit
 
     def handle(self, query: IncomingQuery, *, now: float) -> None:
         """Respond to a conflict query, or emit a key query for the driver."""
@@ -82,9 +82,9 @@ class InternalQueries:
             # The members that claim the name do not vote.
             return
         record = self._members.get(name)
-        payload = _UNKNOWN_MEMBER if record is None else _known(record.member)
+        payload = _UNKNOWN_MEMBER if record is None else _encode_conflict_response(record.member)
         try:
-            self._answerer.answer(query, payload, now=now)
+            self._responder.answer(query, payload, now=now)
         except TooLargeError as error:
             self._emit(MessageDropped(drops.ANSWER_TOO_LARGE, str(error)))
 
@@ -116,7 +116,7 @@ class NameVote(Struct):
         return NameVoteFinished(is_ours, self.matching, self.answers)
 
 
-def _known(member: Member) -> bytes:
+def _encode_conflict_response(member: Member) -> bytes:
     return encode_serf(
         ConflictResponse(
             member.name,

@@ -25,7 +25,7 @@ def perform(keyring: Keyring | None, operation: KeyOperation, key: bytes) -> Key
     try:
         match operation:
             case KeyOperation.LIST:
-                keys = tuple(key_text(each) for each in keyring.keys)
+                keys = tuple(key_text(key_bytes) for key_bytes in keyring.keys)
                 return KeyResponse(True, "", keys, keys[0])
             case KeyOperation.INSTALL:
                 keyring.add(key)
@@ -45,14 +45,16 @@ def encode_answer(response: KeyResponse, *, bytes_max: int) -> bytes:
         ValueError: The response does not fit even without keys.
     """
     encoded = encode_serf(response)
-    kept = len(response.keys)
+    key_count = len(response.keys)
     while len(encoded) > bytes_max:
-        if not kept:
+        if not key_count:
             raise ValueError("key response exceeds the size limit even without keys")
-        kept -= 1
-        text = f"truncated key list response, showing first {kept} of {len(response.keys)} keys"
+        key_count -= 1
+        text = (
+            f"truncated key list response, showing first {key_count} of {len(response.keys)} keys"
+        )
         encoded = encode_serf(
-            KeyResponse(response.result, text, response.keys[:kept], response.primary_key)
+            KeyResponse(response.result, text, response.keys[:key_count], response.primary_key)
         )
     return encoded
 

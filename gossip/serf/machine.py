@@ -135,20 +135,20 @@ class Serf:
         self._tags = dict(local.tags)
         query_rng = Random(rng.getrandbits(64))
         self._effects: list[Effect] = []
-        self._told: list[SwimEffect] = []
+        self._swim_effects: list[SwimEffect] = []
         """Effects emitted by SWIM and not yet processed."""
         self._own_joins: dict[int, bool] = {}
         """The `replay` flag of each pending join, by stream ID."""
         self._replays = local.clocks is not None
-        self._departure: GracefulLeave | None = None
+        self._leave: GracefulLeave | None = None
         self._intent_rumor: RumorNo | None = None
-        shared = SwimContext(config, self._first_claim(local), rng=rng, now=now)
-        self._deadlines, self._backlog = shared.deadlines, shared.backlog
-        self._history = shared.history
+        context = SwimContext(config, self._initial_alive(local), rng=rng, now=now)
+        self._deadlines, self._backlog = context.deadlines, context.backlog
+        self._history = context.history
         self._members = Members(
             config.serf,
             members_max=config.swim.members_max,
-            history=shared.history,
+            history=context.history,
             emit=self._emit,
         )
         for peer in local.known_peers:
@@ -157,45 +157,47 @@ class Serf:
         self._coordinates = Coordinates(rng=Random(rng.getrandbits(64)), emit=self._emit)
         room_bytes = packet_room_bytes(config, keyring_overhead_bytes=keyring_overhead_bytes)
         self._rumors = SerfBroadcasts(
-            shared.backlog,
+            context.backlog,
             rumor_bytes_max=user_rumor_bytes_max(room_bytes),
             depth_max=config.serf.queue_depth_max,
             retransmit_mult=config.swim.retransmit_mult,
             member_count=self._members.__len__,
         )
         self._asker = QueryTracker(
-            deadlines=shared.deadlines, members_max=config.swim.members_max, emit=self._emit
+            deadlines=context.deadlines, members_max=config.swim.members_max, emit=self._emit
         )
-        self._answerer = QueryResponder(
-            shared,
+        self._responder = QueryResponder(
+            context,
             members=self._members,
             asker=self._asker,
             rng=query_rng,
             emit=self._emit,
             now=now,
         )
-        self._intake = MessageHandler(
-            shared,
+        self._handler = MessageHandler(
+            context,
             members=self._members,
             rumors=self._rumors,
             asker=self._asker,
-            answerer=self._answerer,
+            answerer=self._responder,
             emit=self._emit,
         )
         if local.clocks is not None:
-            self._intake.resume(local.clocks)
-        self._redials = Reconnector(shared, self._members, dial=self._dial_lost, emit=self._emit)
-        self._questions = OutgoingQueries(
-            shared,
+            self._handler.resume(local.clocks)
+        self._reconnector = Reconnector(
+            context, self._members, dial=self._dial_lost, emit=self._emit
+        )
+        self._outgoing_queries = OutgoingQueries(
+            context,
             members=self._members,
-            intake=self._intake,
+            intake=self._handler,
             asker=self._asker,
             rng=query_rng,
             emit=self._emit,
         )
         delegate = Delegate(
             rumors=self._rumors,
-            local_state=self._intake.local_state,
+            local_state=self._handler.local_state,
             ack_payload=self._coordinates.ack_payload if config.serf.coordinates else _no_payload,
             ping_answered=self._handle_ping_answered,
             is_same_host=partial(_is_same_host, local.identity_tag),
@@ -203,10 +205,10 @@ class Serf:
             admit=None if admit is None else _node_hook(admit),
         )
         self._swim = Swim(
-            shared,
+            context,
             delegate,
             keyring_overhead_bytes=keyring_overhead_bytes,
-            emit=self._told.append,
+            emit=self._swim_effects.append,
             now=now,
         )
 
@@ -218,7 +220,7 @@ class Serf:
     @property
     def clocks(self) -> LamportTimes:
         """The latest Lamport times seen. Persist them so that a restart can resume from them."""
-        return self._intake.clocks
+        return self._handler.clocks
 
     @property
     def local(self) -> Member:
@@ -280,7 +282,7 @@ class Serf:
 
         They stay listed as failed until they return, are reaped, or a peer no longer lists them.
         """
-        self._members.recall(one for one in failed if one[0].name != self._name)
+        self._members.recall(entry for entry in failed if entry[0].name != self._name)
 
     def peers(self) -> list[Peer]:
         """Return the other alive and failed peers, to persist for rejoining after a restart."""
@@ -295,9 +297,9 @@ class Serf:
         """Return the health score, Lamport times, queue lengths and member counts."""
         return {
             "health_score": self._swim.health_score,
-            "member_time": self._intake.member_clock.time,
-            "event_time": self._intake.event_clock.time,
-            "query_time": self._intake.query_clock.time,
+            "member_time": self._handler.member_clock.time,
+            "event_time": self._handler.event_clock.time,
+            "query_time": self._handler.query_clock.time,
             "intent_queue": len(self._rumors.intents),
             "event_queue": len(self._rumors.events),
             "query_queue": len(self._rumors.queries),
@@ -311,8 +313,8 @@ class Serf:
         """Start as the only member of a pool, until a join."""
         self._swim.start(now=now)
         self._deadlines.call_at(now + self._config.serf.reap_interval_s, self._reap)
-        self._redials.start(now=now)
-        return self._take_effects(now=now)
+        self._reconnector.start(now=now)
+        return self._drain_effects(now=now)
 
     def adopt(self, known: Sequence[tuple[PushPullNode, Member]], *, now: float) -> None:
         """Add members as alive without emitting events or broadcasts.
@@ -320,7 +322,7 @@ class Serf:
         The simulator uses this to start from a converged pool. Build the pairs with `as_member`.
         """
         self._swim.adopt([node for node, _ in known], now=now)
-        self._intake.adopt()
+        self._handler.adopt()
         self._members.adopt(member for _, member in known)
 
     def join(self, to: Address, *, replay: bool = False, now: float) -> tuple[int, list[Effect]]:
@@ -335,19 +337,19 @@ class Serf:
         self._require_present("join")
         stream_id = self._swim.push_pull(to, own_join=True, now=now)
         self._own_joins[stream_id] = replay
-        return stream_id, self._take_effects(now=now)
+        return stream_id, self._drain_effects(now=now)
 
     def leave(self, *, now: float) -> list[Effect]:
         """Start a graceful leave, which ends with `LeaveFinished`. A second call does nothing.
 
         Keep driving the state machine until then, so that it responds and broadcasts the leave.
         """
-        if self._departure is None:
-            self._departure = GracefulLeave(self._config.serf, now=now)
+        if self._leave is None:
+            self._leave = GracefulLeave(self._config.serf, now=now)
             others = self._swim.others_present > 0
-            self._intent_rumor = self._intake.leave(spread=others, now=now)
-            self._arm_departure()
-        return self._take_effects(now=now)
+            self._intent_rumor = self._handler.leave(spread=others, now=now)
+            self._arm_leave_timer()
+        return self._drain_effects(now=now)
 
     def set_tags(self, tags: Mapping[str, str], *, now: float) -> list[Effect]:
         """Replace the local tags and broadcast them if they changed.
@@ -361,7 +363,7 @@ class Serf:
         if dict(tags) != self._tags:
             self._tags = dict(tags)
             self._swim.set_meta(meta, now=now)
-        return self._take_effects(now=now)
+        return self._drain_effects(now=now)
 
     def heed_refusals(self, *, is_heeded: bool) -> None:
         """Enable or disable crash evidence. It stays off if the configuration disables it."""
@@ -377,8 +379,8 @@ class Serf:
             StateError: The local member is leaving or has left.
         """
         self._require_present("send an event")
-        ltime = self._intake.user_event(name, payload, coalesce=coalesce, now=now)
-        return ltime, self._take_effects(now=now)
+        ltime = self._handler.user_event(name, payload, coalesce=coalesce, now=now)
+        return ltime, self._drain_effects(now=now)
 
     def query(
         self, name: str, payload: bytes, options: QueryOptions, *, now: float
@@ -393,8 +395,8 @@ class Serf:
         if name.startswith(INTERNAL_PREFIX):
             raise ValueError(f"query names starting with {INTERNAL_PREFIX} are reserved")
         self._require_present("send a query")
-        query = self._questions.ask(name, payload, options, now=now)
-        return query, self._take_effects(now=now)
+        query = self._outgoing_queries.ask(name, payload, options, now=now)
+        return query, self._drain_effects(now=now)
 
     def key_query(
         self, operation: KeyOperation, key: bytes, options: QueryOptions, *, now: float
@@ -406,13 +408,13 @@ class Serf:
         """
         self._require_present("send a key query")
         payload = encode_serf(KeyRequest(key))
-        query = self._questions.ask(operation, payload, options, now=now)
-        return query, self._take_effects(now=now)
+        query = self._outgoing_queries.ask(operation, payload, options, now=now)
+        return query, self._drain_effects(now=now)
 
     def end_query(self, query: QueryId, *, now: float) -> list[Effect]:
         """Stop waiting for responses. Emits `QueryFinished` if the query was still running."""
         self._asker.end(query)
-        return self._take_effects(now=now)
+        return self._drain_effects(now=now)
 
     def respond(self, query: IncomingQuery, payload: bytes, *, now: float) -> list[Effect]:
         """Respond to a query delivered by `QueryReceived`.
@@ -421,16 +423,16 @@ class Serf:
             TooLargeError: The response is too large. A smaller one may still be sent.
             StateError: The query already has a response, or its deadline has passed.
         """
-        self._answerer.respond(query, payload, now=now)
-        return self._take_effects(now=now)
+        self._responder.respond(query, payload, now=now)
+        return self._drain_effects(now=now)
 
     def respond_to_key_query(
         self, query: IncomingQuery, response: KeyResponse, *, now: float
     ) -> list[Effect]:
         """Respond to a key query. Call this only after any keyring change is persisted."""
-        room_bytes = self._answerer.room_bytes(query)
-        self._answerer.answer(query, encode_answer(response, bytes_max=room_bytes), now=now)
-        return self._take_effects(now=now)
+        room_bytes = self._responder.room_bytes(query)
+        self._responder.answer(query, encode_answer(response, bytes_max=room_bytes), now=now)
+        return self._drain_effects(now=now)
 
     def force_leave(self, name: MemberName, *, prune: bool, now: float) -> list[Effect]:
         """Mark a failed member as left on all members, or remove it entirely with `prune`.
@@ -439,13 +441,13 @@ class Serf:
             StateError: The local member is leaving or has left.
         """
         self._require_present("force a leave")
-        self._intake.force_leave(name, prune=prune, now=now)
-        return self._take_effects(now=now)
+        self._handler.force_leave(name, prune=prune, now=now)
+        return self._drain_effects(now=now)
 
     def handle_timer(self, *, now: float) -> list[Effect]:
         """Run due timers. An early call does nothing."""
         self._swim.handle_timer(now=now)  # This also runs Serf's timers.
-        return self._take_effects(now=now)
+        return self._drain_effects(now=now)
 
     def handle_stall(self, stalled_s: float, *, now: float) -> list[Effect]:
         """Handle a stall of the local process that lasted `stalled_s` and ended at `now`.
@@ -453,14 +455,14 @@ class Serf:
         Reporting a stall that `handle_timer` also detects is harmless.
         """
         self._swim.handle_stall(stalled_s, now=now)
-        return self._take_effects(now=now)
+        return self._drain_effects(now=now)
 
     def handle_message(
         self, message: PacketMessage, *, source: Address, now: float
     ) -> list[Effect]:
         """Process one message from a datagram sent by `source`."""
         self._swim.handle_message(message, source=source, now=now)
-        return self._take_effects(now=now)
+        return self._drain_effects(now=now)
 
     def handle_push_pull(
         self, request: PushPull, *, source: Address, now: float
@@ -470,24 +472,24 @@ class Serf:
         The reply is the local state before the merge, or an error if the peer is rejected.
         """
         reply = self._swim.handle_push_pull(request, source=source, now=now)
-        return reply, self._take_effects(now=now)
+        return reply, self._drain_effects(now=now)
 
     def handle_push_pull_reply(
         self, stream_id: int, reply: PushPull, *, now: float
     ) -> list[Effect]:
         """Merge the reply to an `OpenPushPull` request."""
         self._swim.handle_push_pull_reply(stream_id, reply, now=now)
-        return self._take_effects(now=now)
+        return self._drain_effects(now=now)
 
     def handle_stream_failed(self, stream_id: int, reason: str, *, now: float) -> list[Effect]:
         """Handle a failed outgoing stream. `reason` is "refused", "timeout", "closed" or other."""
         self._swim.handle_stream_failed(stream_id, reason, now=now)
-        return self._take_effects(now=now)
+        return self._drain_effects(now=now)
 
     def handle_refused(self, address: Address, *, now: float) -> list[Effect]:
         """Handle an ICMP port unreachable error for a datagram sent to `address`."""
         self._swim.handle_refused(address, now=now)
-        return self._take_effects(now=now)
+        return self._drain_effects(now=now)
 
     def handle_tcp_ping(self, ping: Ping, *, now: float) -> Ack | None:
         """Return the ack for a TCP ping, or None if the ping is for a different name."""
@@ -496,29 +498,29 @@ class Serf:
     def handle_tcp_ack(self, stream_id: int, ack: Ack, *, now: float) -> list[Effect]:
         """Process the ack received for an `OpenTcpPing` request."""
         self._swim.handle_tcp_ack(stream_id, ack, now=now)
-        return self._take_effects(now=now)
+        return self._drain_effects(now=now)
 
-    def _digest(self, *, now: float) -> None:
+    def _process_swim_effects(self, *, now: float) -> None:
         """Pass SWIM's I/O requests through, and convert its events into Serf's."""
-        told = self._told.copy()
-        self._told.clear()
-        for effect in told:
+        swim_effects = self._swim_effects.copy()
+        self._swim_effects.clear()
+        for effect in swim_effects:
             match effect:
                 case SendPacket():
                     # First, because most effects are packets.
                     self._effects.append(effect)
                 case UserMessageReceived(payload, source):
-                    self._intake.handle_user_message(payload, source=source, now=now)
+                    self._handler.handle_user_message(payload, source=source, now=now)
                 case NodeJoined(node):
                     if self._members.handle_joined(node, now=now):
-                        self._redials.handle_return(now=now)
+                        self._reconnector.handle_return(now=now)
                 case NodeUpdated(node):
                     self._members.handle_updated(node)
                 case NodeGone(node):
                     self._members.handle_gone(node, now=now)
                 case UserStateReceived(state, stream_id):
                     replay = stream_id is None or self._own_joins.get(stream_id, True)
-                    self._intake.merge_state(state, ignore_old=not replay, now=now)
+                    self._handler.merge_state(state, ignore_old=not replay, now=now)
                 case PushPullFinished():
                     self._effects.append(effect)
                     self._handle_exchange_finished(effect, now=now)
@@ -538,17 +540,17 @@ class Serf:
             self._coordinates.handle_ack(name, payload, rtt_s)
 
     def _handle_name_conflict(self, conflict: NameConflict, *, now: float) -> None:
-        is_ours = conflict.name == self._name and self._departure is None
-        if is_ours and self._config.serf.resolve_name_conflicts:
-            self._questions.hold_name_vote(now=now)
+        is_local = conflict.name == self._name and self._leave is None
+        if is_local and self._config.serf.resolve_name_conflicts:
+            self._outgoing_queries.hold_name_vote(now=now)
 
     def _handle_exchange_finished(self, finished: PushPullFinished, *, now: float) -> None:
-        self._redials.handle_finished(finished, now=now)
+        self._reconnector.handle_finished(finished, now=now)
         if finished.stream_id not in self._own_joins:
             return
         del self._own_joins[finished.stream_id]
-        if finished.error is None and self._departure is None:
-            self._intake.broadcast_join(now=now)
+        if finished.error is None and self._leave is None:
+            self._handler.broadcast_join(now=now)
 
     def _reap(self, now: float) -> None:
         self._members.reap(now=now)
@@ -556,7 +558,7 @@ class Serf:
 
     def _dial_lost(self, to: Address, expects: Expects, now: float) -> int | None:
         """Start a push/pull with a failed peer. Return its stream ID, or None if leaving."""
-        if self._departure is not None:
+        if self._leave is not None:
             return None
         # For a member that knows no others, a reconnect counts as a join.
         is_join = len(self._members) == 1
@@ -565,20 +567,20 @@ class Serf:
             self._own_joins[stream_id] = self._replays
         return stream_id
 
-    def _arm_departure(self) -> None:
-        assert self._departure is not None
-        if self._departure.deadline_at is not None:
+    def _arm_leave_timer(self) -> None:
+        assert self._leave is not None
+        if self._leave.deadline_at is not None:
             # Every input checks the leave's progress. This timer ensures one by the deadline.
-            self._deadlines.call_at(self._departure.deadline_at, lambda _now: None)
+            self._deadlines.call_at(self._leave.deadline_at, lambda _now: None)
 
-    def _advance_departure(self, departure: GracefulLeave, *, now: float) -> None:
-        while departure.advance(now=now, is_spread=self._is_spread(departure.step)):
-            if departure.step == LeaveStep.SPREADING_LEAVE:
+    def _advance_leave(self, leave: GracefulLeave, *, now: float) -> None:
+        while leave.advance(now=now, is_spread=self._is_spread(leave.step)):
+            if leave.step == LeaveStep.SPREADING_LEAVE:
                 self._swim.leave(now=now)
-                self._digest(now=now)
-            elif departure.step == LeaveStep.FINISHED:
+                self._process_swim_effects(now=now)
+            elif leave.step == LeaveStep.FINISHED:
                 self._emit(LeaveFinished())
-            self._arm_departure()
+            self._arm_leave_timer()
 
     def _is_spread(self, step: LeaveStep) -> bool:
         if step == LeaveStep.SPREADING_INTENT:
@@ -592,7 +594,7 @@ class Serf:
             record.member = replace(record.member, incarnation=incarnation)
         return record.member
 
-    def _first_claim(self, local: LocalMember) -> Alive:
+    def _initial_alive(self, local: LocalMember) -> Alive:
         """Build the local member's first alive message."""
         host, port = local.address.packed, local.address.port
         meta, vsn = self._encode_meta(local.tags), own_vsn(self._config.serf.delegate_version)
@@ -604,7 +606,7 @@ class Serf:
         return encode_tags(tags)
 
     def _require_present(self, what: str) -> None:
-        if self._departure is not None:
+        if self._leave is not None:
             raise StateError(f"cannot {what}: this member is leaving or has left")
 
     def _emit(self, effect: Effect) -> None:
@@ -612,21 +614,23 @@ class Serf:
             self._coordinates.forget(effect.member.name)
         self._effects.append(effect)
 
-    def _take_effects(self, *, now: float) -> list[Effect]:
+    def _drain_effects(self, *, now: float) -> list[Effect]:
         effects: list[Effect]
-        told = self._told
+        swim_effects = self._swim_effects
         if (
             not self._effects
-            and self._departure is None
-            and (not told or (len(told) == 1 and type(told[0]) is SendPacket))
+            and self._leave is None
+            and (
+                not swim_effects or (len(swim_effects) == 1 and type(swim_effects[0]) is SendPacket)
+            )
         ):
             # Fast path: most inputs, such as pings and timers, produce at most one packet.
-            effects = told.copy()  # type: ignore[assignment]  # a cast would cost a call
-            told.clear()
+            effects = swim_effects.copy()  # type: ignore[assignment]  # a cast would cost a call
+            swim_effects.clear()
             return effects
-        self._digest(now=now)
-        if self._departure is not None:
-            self._advance_departure(self._departure, now=now)
+        self._process_swim_effects(now=now)
+        if self._leave is not None:
+            self._advance_leave(self._leave, now=now)
         effects = self._effects.copy()
         self._effects.clear()
         return effects
@@ -651,7 +655,7 @@ def _is_same_host(tag: str, meta: bytes, other: bytes) -> bool:
     if not tag:
         return False
     try:
-        value, other_value = (decode_tags_untrusted(one).get(tag) for one in (meta, other))
+        value, other_value = (decode_tags_untrusted(encoded).get(tag) for encoded in (meta, other))
     except DecodeError:
         return False
     return bool(value) and value == other_value

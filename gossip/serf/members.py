@@ -115,8 +115,8 @@ class Members:
 
     def confirm_recalled(self, known: Container[MemberName]) -> None:
         """Reap restored failed members that are not in `known`, a peer's newer member list."""
-        recalled, self._recalled = self._recalled, set()
-        for name in sorted(recalled.intersection(self._failed)):
+        restored, self._recalled = self._recalled, set()
+        for name in sorted(restored.intersection(self._failed)):
             if name not in known:
                 self._erase(name)
 
@@ -143,11 +143,11 @@ class Members:
 
         Every push/pull lists all members, and in a large pool nearly all are already up to date.
         """
-        recall = self._records.get
+        lookup = self._records.get
         return [
             (name, ltime)
             for name, ltime in ltimes.items()
-            if (record := recall(name)) is None or ltime > record.status_ltime
+            if (record := lookup(name)) is None or ltime > record.status_ltime
         ]
 
     def handle_joined(self, node: PushPullNode, *, now: float) -> bool:
@@ -238,11 +238,11 @@ class Members:
         self.lost.forget(intent.node)
         match record.member.status:
             case MemberStatus.ALIVE:
-                self._note(Step.LEAVING, record.member, now=now)
+                self._record(Step.LEAVING, record.member, now=now)
                 record.member = replace(record.member, status=MemberStatus.LEAVING)
                 return True
             case MemberStatus.FAILED:
-                self._note(Step.LEFT, record.member, now=now)
+                self._record(Step.LEFT, record.member, now=now)
                 self._unlist(intent.node)
                 record.member = replace(record.member, status=MemberStatus.LEFT)
                 # Differs from Serf: the tombstone timeout starts now rather than at the failure.
@@ -273,7 +273,7 @@ class Members:
                 self._erase(next(iter(gone)))
         self._intents.forget_before(now - self._config.recent_intent_timeout_s)
 
-    def _note(self, step: Step, member: Member, *, now: float) -> None:
+    def _record(self, step: Step, member: Member, *, now: float) -> None:
         self._history.note(
             member.name,
             step,

@@ -45,7 +45,7 @@ class MessageHandler:
 
     def __init__(
         self,
-        shared: SwimContext,
+        context: SwimContext,
         *,
         members: Members,
         rumors: SerfBroadcasts,
@@ -57,23 +57,25 @@ class MessageHandler:
         self.event_clock = LamportClock()
         self.query_clock = LamportClock()
         self.is_leaving = False
-        self._has_met_others = False
+        self._has_synced = False
         self._state = b""
         """Cached result of `local_state`. `_state_basis` holds the inputs it was built from."""
         self._state_basis: tuple[object, ...] | None = None
-        self._config = config = shared.config.serf
-        self._own_name, self._deadlines = shared.name, shared.deadlines
-        self._is_member_address = shared.table.has_address
+        self._config = config = context.config.serf
+        self._own_name, self._deadlines = context.name, context.deadlines
+        self._is_member_address = context.table.has_address
         self._members, self._rumors, self._emit = members, rumors, emit
-        self._asker, self._answerer = asker, answerer
-        self._internal = InternalQueries(shared.name, members=members, answerer=answerer, emit=emit)
+        self._asker, self._responder = asker, answerer
+        self._internal = InternalQueries(
+            context.name, members=members, answerer=answerer, emit=emit
+        )
         self._events = EventBuffer(config.event_buffer)
         self._coalescer: EventCoalescer | None = None
         if config.coalesce_period_s:
             self._coalescer = EventCoalescer(
                 period_s=config.coalesce_period_s,
                 quiet_s=config.coalesce_quiet_s,
-                deadlines=shared.deadlines,
+                deadlines=context.deadlines,
                 emit=emit,
             )
         self._queries = QueryBuffer(config.query_buffer)
@@ -85,11 +87,11 @@ class MessageHandler:
 
     def adopt(self) -> None:
         """Act as an established member, so that the first push/pull is not treated as a join."""
-        self._has_met_others = True
+        self._has_synced = True
 
     def resume(self, clocks: LamportTimes) -> None:
         """Restore the clocks after a restart, and ignore events and queries up to them (10.14)."""
-        self._has_met_others = True
+        self._has_synced = True
         self.member_clock.resume(clocks.member)
         self.event_clock.resume(clocks.event)
         self.query_clock.resume(clocks.query)
@@ -111,18 +113,26 @@ class MessageHandler:
             return
         match message:
             case JoinIntent():
-                is_news = self._handle_join_intent(message, now=now)
-                self._take_rumor(self._rumors.intents, payload, is_news=is_news, source=source)
+                should_broadcast = self._handle_join_intent(message, now=now)
+                self._rebroadcast_if_new(
+                    self._rumors.intents, payload, is_news=should_broadcast, source=source
+                )
             case LeaveIntent():
-                is_news = self._handle_leave_intent(message, now=now)
-                self._take_rumor(self._rumors.intents, payload, is_news=is_news, source=source)
+                should_broadcast = self._handle_leave_intent(message, now=now)
+                self._rebroadcast_if_new(
+                    self._rumors.intents, payload, is_news=should_broadcast, source=source
+                )
             case UserEvent():
-                is_news = self._handle_event(message, now=now)
-                self._take_rumor(self._rumors.events, payload, is_news=is_news, source=source)
+                should_broadcast = self._handle_event(message, now=now)
+                self._rebroadcast_if_new(
+                    self._rumors.events, payload, is_news=should_broadcast, source=source
+                )
             case Query():
                 is_new = self._handle_query(message, now=now)
-                is_news = is_new and not message.flags & NO_REBROADCAST
-                self._take_rumor(self._rumors.queries, payload, is_news=is_news, source=source)
+                should_broadcast = is_new and not message.flags & NO_REBROADCAST
+                self._rebroadcast_if_new(
+                    self._rumors.queries, payload, is_news=should_broadcast, source=source
+                )
             case QueryResponse():
                 self._asker.handle_response(message)
             case Relay():
@@ -152,7 +162,7 @@ class MessageHandler:
         With `ignore_old`, the peer's past events are never delivered. The same applies to the first
         push/pull, because a new member may be contacted before its own join completes.
         """
-        is_quiet = self._has_met_others and not ignore_old and not self._members.left_count
+        is_quiet = self._has_synced and not ignore_old and not self._members.left_count
         if is_quiet and payload == self.local_state():
             return  # nothing new, as in most exchanges of a stable pool
         try:
@@ -178,7 +188,7 @@ class MessageHandler:
             if name not in left:
                 self._handle_join_intent(JoinIntent(ltime, name), now=now)
         self._members.confirm_recalled(state.status_ltimes)
-        is_first, self._has_met_others = not self._has_met_others, True
+        is_first, self._has_synced = not self._has_synced, True
         if (ignore_old or is_first) and self.event_clock.allows(state.event_ltime):
             self._events.ignore_before(state.event_ltime)
         for slot in state.events:
@@ -189,13 +199,13 @@ class MessageHandler:
                 # accept, and resends them in every exchange.
                 event = UserEvent(slot.ltime, entry.name, entry.payload, False)
                 if self._events.see(event, clock=self.event_clock.time).is_new:
-                    self._tell(event, now=now)
+                    self._deliver(event, now=now)
 
     def broadcast_join(self, *, now: float) -> None:
         """Broadcast a join intent for the local member at the current member time (10.5)."""
         intent = JoinIntent(self.member_clock.time, self._own_name)
         self._handle_join_intent(intent, now=now)
-        self._hand_on(self._rumors.intents, encode_serf(intent))
+        self._broadcast(self._rumors.intents, encode_serf(intent))
 
     def user_event(self, name: str, payload: bytes, *, coalesce: bool, now: float) -> LamportTime:
         """Broadcast a user event, deliver it locally and return its Lamport time (10.10).
@@ -213,7 +223,7 @@ class MessageHandler:
             )
         self.event_clock.increment()
         self._handle_event(event, now=now)
-        self._hand_on(self._rumors.events, encoded, name=encoded)
+        self._broadcast(self._rumors.events, encoded, name=encoded)
         return event.ltime
 
     def encode_query(self, query: Query) -> bytes:
@@ -234,7 +244,7 @@ class MessageHandler:
         """Process a query locally, then broadcast it. It must have the current query time."""
         self.query_clock.increment()
         self._handle_query(query, now=now)
-        self._hand_on(self._rumors.queries, encoded, name=encoded)
+        self._broadcast(self._rumors.queries, encoded, name=encoded)
 
     def leave(self, *, spread: bool, now: float) -> RumorNo | None:
         """Apply the local leave intent. If `spread`, broadcast it and return the rumor."""
@@ -244,14 +254,14 @@ class MessageHandler:
         self._handle_leave_intent(intent, now=now)
         if not spread:
             return None
-        return self._hand_on(self._rumors.intents, encode_serf(intent), is_urgent=True)
+        return self._broadcast(self._rumors.intents, encode_serf(intent), is_urgent=True)
 
     def force_leave(self, name: MemberName, *, prune: bool, now: float) -> None:
         """Broadcast a leave intent for another member (10.6), which refutes it if alive."""
         intent = LeaveIntent(self.member_clock.time, name, prune)
         self.member_clock.increment()
         self._handle_leave_intent(intent, now=now)
-        self._hand_on(self._rumors.intents, encode_serf(intent))
+        self._broadcast(self._rumors.intents, encode_serf(intent))
 
     def _handle_join_intent(self, intent: JoinIntent, *, now: float) -> bool:
         if not self._witness(self.member_clock, intent.ltime):
@@ -268,34 +278,34 @@ class MessageHandler:
             if me is not None and intent.ltime >= me.status_ltime:
                 self.broadcast_join(now=now)
             return False
-        is_news = self._members.handle_leave_intent(intent, now=now)
-        if is_news and intent.prune and self._members.get(intent.node) is not None:
+        is_new = self._members.handle_leave_intent(intent, now=now)
+        if is_new and intent.prune and self._members.get(intent.node) is not None:
             # The member is still alive, so allow the time that a graceful leave takes.
             delay_s = self._config.broadcast_timeout_s + self._config.leave_propagate_delay_s
             self._deadlines.call_at(now + delay_s, lambda _now: self._members.prune(intent.node))
-        return is_news
+        return is_new
 
     def _handle_event(self, event: UserEvent, *, now: float) -> bool:
         if not self._witness(self.event_clock, event.ltime):
             return False
         is_new = self._is_new(self._events.see(event, clock=self.event_clock.time), event.name)
         if is_new:
-            self._tell(event, now=now)
+            self._deliver(event, now=now)
         return is_new
 
-    def _tell(self, event: UserEvent, *, now: float) -> None:
-        told = UserEventReceived(event.name, event.payload, event.ltime)
+    def _deliver(self, event: UserEvent, *, now: float) -> None:
+        received = UserEventReceived(event.name, event.payload, event.ltime)
         if event.coalesce and self._coalescer is not None:
-            self._coalescer.take(told, now=now)
+            self._coalescer.take(received, now=now)
         else:
-            self._emit(told)
+            self._emit(received)
 
     def _handle_query(self, query: Query, *, now: float) -> bool:
         if not self._witness(self.query_clock, query.ltime):
             return False
         is_new = self._is_new(self._queries.see(query, clock=self.query_clock.time), query.name)
         if is_new:
-            internal = self._answerer.handle_query(query, now=now)
+            internal = self._responder.handle_query(query, now=now)
             if internal is not None:
                 self._internal.handle(internal, now=now)
         return is_new
@@ -326,18 +336,18 @@ class MessageHandler:
             self._drop(seen.drop_reason, name)
         return seen.is_new
 
-    def _take_rumor(
+    def _rebroadcast_if_new(
         self, queue: BroadcastQueue, payload: bytes, *, is_news: bool, source: Address
     ) -> None:
         """Queue a new rumor for rebroadcast, and record that `source` already knows it."""
         is_member = self._is_member_address(source)
         if is_news:
             known_by = (source,) if is_member else ()
-            self._hand_on(queue, payload, name=payload, known_by=known_by)
+            self._broadcast(queue, payload, name=payload, known_by=known_by)
         elif is_member:
             queue.note_known(payload, source)
 
-    def _hand_on(
+    def _broadcast(
         self,
         queue: BroadcastQueue,
         payload: bytes,

@@ -22,7 +22,7 @@ class OutgoingQueries:
 
     def __init__(
         self,
-        shared: SwimContext,
+        context: SwimContext,
         *,
         members: Members,
         intake: MessageHandler,
@@ -30,9 +30,9 @@ class OutgoingQueries:
         rng: Random,
         emit: Callable[[Effect], None],
     ) -> None:
-        self._config = shared.config
-        self._name, self._address = shared.name, shared.address
-        self._members, self._intake, self._asker = members, intake, asker
+        self._config = context.config
+        self._name, self._address = context.name, context.address
+        self._members, self._handler, self._asker = members, intake, asker
         self._rng, self._emit = rng, emit
         self._name_vote: NameVote | None = None
 
@@ -43,7 +43,7 @@ class OutgoingQueries:
             TooLargeError: The query exceeds the configured size limit or the packet size.
             StateError: Too many queries are running.
         """
-        return self._ask(name, payload, options, listen=self._asker.begin, now=now)
+        return self._send(name, payload, options, listen=self._asker.begin, now=now)
 
     def hold_name_vote(self, *, now: float) -> None:
         """Start a vote on which member owns the local name, unless one is already running."""
@@ -61,7 +61,7 @@ class OutgoingQueries:
 
         payload = self._name.encode("utf-8", "surrogateescape")
         try:
-            self._ask(CONFLICT, payload, QueryOptions(), listen=listen, now=now)
+            self._send(CONFLICT, payload, QueryOptions(), listen=listen, now=now)
         except StateError as error:
             self._name_vote = None
             self._emit(MessageDropped(drops.VOTE_NOT_HELD, str(error)))
@@ -71,7 +71,7 @@ class OutgoingQueries:
         self._emit(self._name_vote.finish())
         self._name_vote = None
 
-    def _ask(
+    def _send(
         self,
         name: str,
         payload: bytes,
@@ -81,7 +81,7 @@ class OutgoingQueries:
         now: float,
     ) -> QueryId:
         """Send a query, after calling `listen` with its ID and deadline."""
-        query_id = QueryId(self._intake.query_clock.time, self._rng.getrandbits(32))
+        query_id = QueryId(self._handler.query_clock.time, self._rng.getrandbits(32))
         timeout_s = options.timeout_s or self._timeout_s()
         query = new_query(
             name,
@@ -92,9 +92,9 @@ class OutgoingQueries:
             source=self._name,
             timeout_s=timeout_s,
         )
-        encoded = self._intake.encode_query(query)
+        encoded = self._handler.encode_query(query)
         listen(query_id, now + timeout_s)
-        self._intake.ask(query, encoded, now=now)
+        self._handler.ask(query, encoded, now=now)
         return query_id
 
     def _timeout_s(self) -> float:

@@ -46,12 +46,12 @@ ACK_WANTED: Final = 1
 NO_REBROADCAST: Final = 2
 _ACK: Final = 1
 
-ASKED_MAX: Final = 1024
+PENDING_QUERIES_MAX: Final = 1024
 """Maximum concurrent outgoing queries."""
 UNANSWERED_MAX: Final = 1024
 """Maximum incoming queries awaiting a response. Above it, the oldest can no longer be answered."""
 TIMEOUT_S_MAX: Final = 3600.0
-STRANGER_ANSWERS_PER_S: Final = 64.0
+NON_MEMBER_RESPONSES_PER_S: Final = 64.0
 """Rate limit for responses to addresses that do not belong to a member."""
 
 
@@ -86,7 +86,7 @@ AnswerHandler = Callable[[MemberName, bytes], None]
 
 
 @dataclass(slots=True)
-class _Asked:
+class _PendingQuery:
     """An outgoing query. Invariant: `deadline` is armed while `QueryTracker` holds it."""
 
     on_ack: Callable[[MemberName], None]
@@ -104,10 +104,10 @@ class QueryTracker:
         self, *, deadlines: Deadlines, members_max: int, emit: Callable[[Effect], None]
     ) -> None:
         self._deadlines, self._members_max, self._emit = deadlines, members_max, emit
-        self._asked: dict[QueryId, _Asked] = {}
+        self._pending: dict[QueryId, _PendingQuery] = {}
 
     def __len__(self) -> int:
-        return len(self._asked)
+        return len(self._pending)
 
     def begin(self, query: QueryId, ends_at: float) -> None:
         """Track a query until `ends_at`, emitting its acks and responses as events.
@@ -137,36 +137,36 @@ class QueryTracker:
         Raises:
             StateError: Too many queries are running.
         """
-        if len(self._asked) >= ASKED_MAX:
-            raise StateError(f"too many queries: at most {ASKED_MAX} can run at a time")
+        if len(self._pending) >= PENDING_QUERIES_MAX:
+            raise StateError(f"too many queries: at most {PENDING_QUERIES_MAX} can run at a time")
         deadline = self._deadlines.call_at(ends_at, lambda _now: self.end(query))
-        self._asked[query] = _Asked(on_ack, on_answer, on_end, deadline)
+        self._pending[query] = _PendingQuery(on_ack, on_answer, on_end, deadline)
 
     def end(self, query: QueryId) -> None:
         """Stop waiting for a query's responses and call its `on_end` callback."""
-        asked = self._asked.pop(query, None)
-        if asked is not None:
-            self._deadlines.cancel(asked.deadline)
-            asked.on_end()
+        pending = self._pending.pop(query, None)
+        if pending is not None:
+            self._deadlines.cancel(pending.deadline)
+            pending.on_end()
 
     def handle_response(self, response: QueryResponse) -> None:
         """Process a direct or relayed response or ack."""
-        asked = self._asked.get(QueryId(response.ltime, response.id))
-        if asked is None:
+        pending = self._pending.get(QueryId(response.ltime, response.id))
+        if pending is None:
             self._emit(MessageDropped(drops.LATE_ANSWER, response.from_node))
             return
         is_ack = bool(response.flags & _ACK)
-        heard = asked.acked if is_ack else asked.answered
-        if response.from_node in heard:
+        senders = pending.acked if is_ack else pending.answered
+        if response.from_node in senders:
             return
-        if len(heard) >= self._members_max:
+        if len(senders) >= self._members_max:
             self._emit(MessageDropped(drops.TOO_MANY_ANSWERS, response.from_node))
             return
-        heard.add(response.from_node)
+        senders.add(response.from_node)
         if is_ack:
-            asked.on_ack(response.from_node)
+            pending.on_ack(response.from_node)
         else:
-            asked.on_answer(response.from_node, response.payload)
+            pending.on_answer(response.from_node, response.payload)
 
 
 def new_query(
@@ -205,7 +205,7 @@ class QueryResponder:
 
     def __init__(
         self,
-        shared: SwimContext,
+        context: SwimContext,
         *,
         members: Members,
         asker: QueryTracker,
@@ -213,13 +213,13 @@ class QueryResponder:
         emit: Callable[[Effect], None],
         now: float,
     ) -> None:
-        self._config = shared.config.serf
-        self._name, self._address = shared.name, shared.address
-        self._members, self._is_member_address = members, shared.table.has_address
+        self._config = context.config.serf
+        self._name, self._address = context.name, context.address
+        self._members, self._is_member_address = members, context.table.has_address
         self._asker, self._rng, self._emit = asker, rng, emit
         self._unanswered: dict[QueryId, None] = {}
-        self._strangers = TokenBucket(
-            rate_per_s=STRANGER_ANSWERS_PER_S, burst=STRANGER_ANSWERS_PER_S, now=now
+        self._non_member_responses = TokenBucket(
+            rate_per_s=NON_MEMBER_RESPONSES_PER_S, burst=NON_MEMBER_RESPONSES_PER_S, now=now
         )
 
     def handle_query(self, query: Query, *, now: float) -> IncomingQuery | None:
@@ -232,7 +232,7 @@ class QueryResponder:
             tags = {} if me is None else me.member.tags
             if not passes_untrusted(query.filters, self._name, tags):
                 return None
-            asker = Address.from_packed(query.addr, query.port)
+            reply_to = Address.from_packed(query.addr, query.port)
         except DecodeError as error:
             self._drop(error.reason, query.name)
             return None
@@ -244,7 +244,7 @@ class QueryResponder:
             query.name,
             query.payload,
             query.source_node,
-            asker,
+            reply_to,
             now + min(max(query.timeout_ns / 1e9, 0.0), TIMEOUT_S_MAX),
             query.relay_factor,
         )
@@ -301,13 +301,15 @@ class QueryResponder:
         if query.asker == self._address:
             self._asker.handle_response(response)
             return
-        if not self._is_member_address(query.asker) and not self._strangers.take(now=now):
+        if not self._is_member_address(query.asker) and not self._non_member_responses.take(
+            now=now
+        ):
             self._drop(drops.ANSWER_TO_STRANGER, str(query.asker))
             return
         self._emit(SendPacket(query.asker, (encode_message(UserMessage(encoded)),)))
-        self._send_detours(query, encoded)
+        self._send_via_relays(query, encoded)
 
-    def _send_detours(self, query: IncomingQuery, encoded: bytes) -> None:
+    def _send_via_relays(self, query: IncomingQuery, encoded: bytes) -> None:
         """Also send the response through other members, in case the direct one is lost (10.12)."""
         if not query.relay_factor or len(self._members) < query.relay_factor + 1:
             return
@@ -315,14 +317,14 @@ class QueryResponder:
         if len(relay) > self._config.response_bytes_max:
             self._drop(drops.RELAY_UNFIT, f"{len(relay)} bytes")
             return
-        able = [
+        candidates = [
             record.member
             for record in self._members
             if record.member.status is MemberStatus.ALIVE
             and pmax(record.member.vsn) >= PMAX_RELAY
             and record.member.name != self._name
         ]
-        for member in self._rng.sample(able, min(query.relay_factor, len(able))):
+        for member in self._rng.sample(candidates, min(query.relay_factor, len(candidates))):
             self._emit(SendPacket(member.address, (encode_message(UserMessage(relay)),)))
 
     def _drop(self, reason: str, detail: str) -> None:

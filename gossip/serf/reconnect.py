@@ -26,13 +26,13 @@ class Reconnector:
     """Reconnects to failed peers and emits `PeerFound` on success."""
 
     def __init__(
-        self, shared: SwimContext, members: Members, *, dial: Dial, emit: Callable[[Effect], None]
+        self, context: SwimContext, members: Members, *, dial: Dial, emit: Callable[[Effect], None]
     ) -> None:
-        self._interval_s = shared.config.serf.reconnect_interval_s
-        self._rng, self._deadlines = shared.rng, shared.deadlines
+        self._interval_s = context.config.serf.reconnect_interval_s
+        self._rng, self._deadlines = context.rng, context.deadlines
         self._members, self._dial, self._emit = members, dial, emit
         self._next = Deadline()
-        self._dialled: dict[int, FailedPeer] = {}
+        self._pending: dict[int, FailedPeer] = {}
         """The peer of each pending reconnect, by stream ID."""
 
     def start(self, *, now: float) -> None:
@@ -48,7 +48,7 @@ class Reconnector:
 
     def handle_finished(self, finished: PushPullFinished, *, now: float) -> None:
         """Handle the result of a push/pull if it was a reconnect attempt."""
-        peer = self._dialled.pop(finished.stream_id, None)
+        peer = self._pending.pop(finished.stream_id, None)
         if peer is not None and finished.error is None:
             self._emit(PeerFound(Peer(peer.name, peer.address), now - peer.lost_at))
         elif peer is not None and finished.error == ANOTHER_POOL:
@@ -62,12 +62,12 @@ class Reconnector:
             now=now,
         )
         if peer is not None:
-            stream_id = self._dial(peer.address, self._are_ours, now)
+            stream_id = self._dial(peer.address, self._is_same_pool, now)
             if stream_id is not None:
-                self._dialled[stream_id] = peer
+                self._pending[stream_id] = peer
         self._deadlines.arm(self._next, now + pause_s, self._dial_next)
 
-    def _are_ours(self, nodes: Sequence[PushPullNode]) -> bool:
+    def _is_same_pool(self, nodes: Sequence[PushPullNode]) -> bool:
         """Return True if any alive or suspect node has a name and address that we know.
 
         IP addresses get reassigned, so the responding peer may belong to an unrelated pool.

@@ -110,8 +110,8 @@ class Vivaldi:
             if height < HEIGHT_MIN:
                 height = HEIGHT_MIN
         else:
-            way = self._any_direction()
-            moved = [x + y * force for x, y in zip(vec, way, strict=True)]
+            direction = self._any_direction()
+            moved = [x + y * force for x, y in zip(vec, direction, strict=True)]
         self._adjustments.append(rtt_s - apart - height - peer_height)
         adjustment = sum(self._adjustments) / (2.0 * _ADJUSTMENT_SAMPLES)
         # Gravity counters drift of the whole pool, and grows with the distance from the origin.

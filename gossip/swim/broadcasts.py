@@ -145,36 +145,36 @@ class BroadcastQueue:
             return []
         # Differs from memberlist, which also sends a rumor to its subject and its sender. In a
         # small pool that can use up all transmissions, so that a third member never receives it.
-        taken: list[tuple[RumorNo, _Rumor]] = []
-        wasted: list[tuple[RumorNo, _Rumor]] = []
+        selected: list[tuple[RumorNo, _Rumor]] = []
+        skipped: list[tuple[RumorNo, _Rumor]] = []
         for transmits in sorted(self._tiers):
             tier = self._tiers[transmits]
             while (
                 room_bytes > overhead_bytes
-                and len(taken) < count_max
-                and len(wasted) < PASSED_OVER_MAX
+                and len(selected) < count_max
+                and len(skipped) < PASSED_OVER_MAX
             ):
-                place = bisect_right(tier, (room_bytes - overhead_bytes, self._last_no)) - 1
-                if place < 0:
+                index = bisect_right(tier, (room_bytes - overhead_bytes, self._last_no)) - 1
+                if index < 0:
                     break
-                length, no = tier.pop(place)
+                length, no = tier.pop(index)
                 rumor = self._rumors[no]
                 if rumor.is_wasted_on(to, others_present=others_present):
-                    wasted.append((no, rumor))
+                    skipped.append((no, rumor))
                     continue
                 room_bytes -= overhead_bytes + length
-                taken.append((no, rumor))
+                selected.append((no, rumor))
             if not tier:
                 del self._tiers[transmits]
-        for no, rumor in wasted:
+        for no, rumor in skipped:
             self._insert(no, rumor)
-        for no, rumor in taken:
+        for no, rumor in selected:
             rumor.transmits += 1
             if rumor.transmits >= limit:
                 self._forget(no)
             else:
                 self._insert(no, rumor)
-        return [rumor.body for _, rumor in taken]
+        return [rumor.body for _, rumor in selected]
 
     def _insert(self, no: RumorNo, rumor: _Rumor) -> None:
         insort(self._tiers.setdefault(rumor.tier, []), (len(rumor.body), no))

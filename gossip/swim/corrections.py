@@ -22,9 +22,11 @@ CORRECTIONS_BURST: Final = 2048.0
 class Corrections:
     """Sends a member's current state in reply to stale messages, subject to a rate limit."""
 
-    def __init__(self, shared: SwimContext, carrier: PacketBuilder, *, now: float) -> None:
-        self._shared, self._carrier = shared, carrier
-        self._allowed = TokenBucket(rate_per_s=CORRECTIONS_PER_S, burst=CORRECTIONS_BURST, now=now)
+    def __init__(self, context: SwimContext, carrier: PacketBuilder, *, now: float) -> None:
+        self._shared, self._packets = context, carrier
+        self._rate_limit = TokenBucket(
+            rate_per_s=CORRECTIONS_PER_S, burst=CORRECTIONS_BURST, now=now
+        )
 
     def contradict(self, entry: MemberEntry, source: Address | None, *, now: float) -> None:
         """Reply to a stale message about `entry` with the member's current state."""
@@ -47,8 +49,8 @@ class Corrections:
 
     def tell(self, to: Address | None, claim: Alive | Suspect | Dead, *, now: float) -> None:
         """Send a message, unless `to` is None or the rate limit is exceeded."""
-        if to is not None and self._allowed.take(now=now):
-            self._carrier.send_claim(to, claim)
+        if to is not None and self._rate_limit.take(now=now):
+            self._packets.send_claim(to, claim)
 
 
 def _as_alive(entry: MemberEntry) -> Alive:

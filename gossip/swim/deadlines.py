@@ -45,7 +45,7 @@ class Deadlines:
         """
         self._heap: list[tuple[float, int, Deadline]] = []
         self._order = count(1)
-        self._out_of_date = 0
+        self._stale_count = 0
 
     def __len__(self) -> int:
         """Return the number of heap entries, including stale ones not yet purged."""
@@ -71,13 +71,13 @@ class Deadlines:
         if at < self.next_at:
             self.next_at = at
         if before:
-            self._note_out_of_date()
+            self._count_stale()
 
     def cancel(self, deadline: Deadline) -> None:
         """Cancel a timer. Do nothing if it has already run or been canceled."""
         if deadline.number:
             deadline.action, deadline.number = None, 0
-            self._note_out_of_date()
+            self._count_stale()
             self._find_next()
 
     def run_due(self, now: float) -> None:
@@ -90,12 +90,12 @@ class Deadlines:
             assert action is not None
             action(now)
 
-    def _note_out_of_date(self) -> None:
-        self._out_of_date += 1
-        if self._out_of_date > 64 and self._out_of_date * 2 > len(self._heap):
+    def _count_stale(self) -> None:
+        self._stale_count += 1
+        if self._stale_count > 64 and self._stale_count * 2 > len(self._heap):
             self._heap = [entry for entry in self._heap if entry[1] == entry[2].number]
             heapify(self._heap)
-            self._out_of_date = 0
+            self._stale_count = 0
 
     def _find_next(self) -> None:
         heap = self._heap
@@ -105,5 +105,5 @@ class Deadlines:
                 self.next_at = at
                 return
             heappop(heap)
-            self._out_of_date -= 1
+            self._stale_count -= 1
         self.next_at = inf

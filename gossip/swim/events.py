@@ -46,9 +46,9 @@ class UserStateReceived(Struct, frozen=True):
     """The stream of the outgoing push/pull, or None if the peer initiated the exchange."""
 
 
-SwimFact = NodeJoined | NodeUpdated | NodeGone | UserMessageReceived | UserStateReceived
+SwimEvent = NodeJoined | NodeUpdated | NodeGone | UserMessageReceived | UserStateReceived
 SwimEffect = (
-    ShellRequest | PushPullFinished | MessageDropped | NameConflict | StallNoticed | SwimFact
+    ShellRequest | PushPullFinished | MessageDropped | NameConflict | StallNoticed | SwimEvent
 )
 
 Emit = Callable[[SwimEffect], None]

@@ -38,7 +38,7 @@ from gossip.wire.messages import (
     make,
 )
 
-STRANGER_ANSWERS_PER_S = 256.0
+NON_MEMBER_REPLIES_PER_S = 256.0
 """Rate limit for packets to non-members, whose addresses may be spoofed (14.3)."""
 
 
@@ -51,7 +51,7 @@ class Swim:
 
     def __init__(
         self,
-        shared: SwimContext,
+        context: SwimContext,
         delegate: Delegate,
         *,
         keyring_overhead_bytes: int,
@@ -62,26 +62,34 @@ class Swim:
 
         `keyring_overhead_bytes` is what encryption adds to a packet: 29 with a key, otherwise 0.
         """
-        self._shared, self._config = shared, shared.config.swim
-        self._table, self._rumors, self._backlog = shared.table, shared.rumors, shared.backlog
-        self._deadlines, self._hearing, self._rng = shared.deadlines, shared.hearing, shared.rng
-        self._name, self._ack_payload = shared.name, delegate.ack_payload
+        self._shared, self._config = context, context.config.swim
+        self._table, self._rumors, self._backlog = context.table, context.rumors, context.backlog
+        self._deadlines, self._last_contact, self._rng = (
+            context.deadlines,
+            context.hearing,
+            context.rng,
+        )
+        self._name, self._ack_payload = context.name, delegate.ack_payload
         self._emit = emit
-        self._stranger_answers = TokenBucket(
-            rate_per_s=STRANGER_ANSWERS_PER_S, burst=STRANGER_ANSWERS_PER_S, now=now
+        self._non_member_replies = TokenBucket(
+            rate_per_s=NON_MEMBER_REPLIES_PER_S, burst=NON_MEMBER_REPLIES_PER_S, now=now
         )
         self._gossip_at = now
         self._leave_rumor: RumorNo | None = None
         self._stalled_until = now
-        room_bytes = packet_room_bytes(shared.config, keyring_overhead_bytes=keyring_overhead_bytes)
-        carrier = PacketBuilder(shared, delegate.rumors, room_bytes=room_bytes, emit=emit)
-        dialer = TcpPinger(shared, emit)
-        claims = StateMerger(shared, delegate, carrier=carrier, dialer=dialer, emit=emit, now=now)
-        self._carrier, self._dialer, self._claims = carrier, dialer, claims
-        self._prober = Prober(
-            shared, delegate, claims=claims, carrier=carrier, dialer=dialer, emit=emit
+        room_bytes = packet_room_bytes(
+            context.config, keyring_overhead_bytes=keyring_overhead_bytes
         )
-        self._exchanges = PushPullSync(shared, delegate, claims=claims, emit=emit)
+        packets = PacketBuilder(context, delegate.rumors, room_bytes=room_bytes, emit=emit)
+        tcp_pinger = TcpPinger(context, emit)
+        merger = StateMerger(
+            context, delegate, carrier=packets, dialer=tcp_pinger, emit=emit, now=now
+        )
+        self._packets, self._tcp_pinger, self._claims = packets, tcp_pinger, merger
+        self._prober = Prober(
+            context, delegate, claims=merger, carrier=packets, dialer=tcp_pinger, emit=emit
+        )
+        self._push_pull = PushPullSync(context, delegate, claims=merger, emit=emit)
 
     @property
     def health_score(self) -> int:
@@ -130,7 +138,7 @@ class Swim:
         self._claims.announce(self._shared.local.meta, now=now)
         self._gossip_at = now + self._rng.random() * self._config.gossip_interval_s
         self._prober.start(now + self._rng.random() * self._config.probe_interval_s)
-        self._exchanges.start(now=now)
+        self._push_pull.start(now=now)
 
     def adopt(self, nodes: Iterable[PushPullNode], *, now: float) -> None:
         """Add members as alive without broadcasting them. Known names are skipped."""
@@ -140,7 +148,7 @@ class Swim:
         """Run due timers and, if due, a gossip round. An early call does nothing."""
         late_s = now - self._deadlines.next_at
         if late_s >= self._config.stall_s_min:
-            self._note_stall(late_s, now=now)
+            self._compensate_for_stall(late_s, now=now)
         self._deadlines.run_due(now)
         if self._backlog.count and now >= self._gossip_at and len(self._table) > 1:
             # Differs from memberlist: after an idle period, a round runs as soon as there is
@@ -151,11 +159,11 @@ class Swim:
     def handle_stall(self, stalled_s: float, *, now: float) -> None:
         """Handle a stall of the local process that lasted `stalled_s` and ended at `now`."""
         if stalled_s >= self._config.stall_s_min:
-            self._note_stall(stalled_s, now=now)
+            self._compensate_for_stall(stalled_s, now=now)
 
     def handle_message(self, message: PacketMessage, *, source: Address, now: float) -> None:
         """Process one message from a datagram sent by `source`."""
-        if silence_s := self._hearing.hear(now):
+        if silence_s := self._last_contact.hear(now):
             self._handle_silence(silence_s, now=now)
         # Test the frequent types first, and avoid `match`, which takes three times as long.
         if isinstance(message, Ping):
@@ -173,9 +181,9 @@ class Swim:
 
     def handle_tcp_ack(self, stream_id: int, ack: Ack, *, now: float) -> None:
         """Process the ack received for an `OpenTcpPing` request."""
-        self._hear(now)
+        self._record_contact(now)
         self._prober.handle_tcp_ack(stream_id, ack)
-        self._dialer.handle_ack(stream_id, ack, now=now)
+        self._tcp_pinger.handle_ack(stream_id, ack, now=now)
         self._claims.returns.handle_tcp_ack(stream_id, ack, now=now)
 
     def handle_refused(self, address: Address, *, now: float) -> None:
@@ -186,19 +194,19 @@ class Swim:
         self, request: PushPull, *, source: Address, now: float
     ) -> PushPull | ErrorReply:
         """Merge an incoming push/pull. Return the pre-merge local state or an error (6.1)."""
-        self._hear(now)
-        return self._exchanges.handle_request(request, source=source, now=now)
+        self._record_contact(now)
+        return self._push_pull.handle_request(request, source=source, now=now)
 
     def handle_push_pull_reply(self, stream_id: int, reply: PushPull, *, now: float) -> None:
         """Merge the reply to an `OpenPushPull` request."""
-        self._hear(now)
-        self._exchanges.handle_reply(stream_id, reply, now=now)
+        self._record_contact(now)
+        self._push_pull.handle_reply(stream_id, reply, now=now)
 
     def handle_stream_failed(self, stream_id: int, reason: str, *, now: float) -> None:
         """Handle an outgoing stream that was refused, timed out or broke."""
         self._prober.handle_tcp_failure(stream_id, reason)
-        self._dialer.handle_failure(stream_id, reason, now=now)
-        self._exchanges.handle_failure(stream_id, reason)
+        self._tcp_pinger.handle_failure(stream_id, reason, now=now)
+        self._push_pull.handle_failure(stream_id, reason)
 
     def push_pull(
         self, to: Address, *, own_join: bool, now: float, expects: Expects | None = None
@@ -207,7 +215,7 @@ class Swim:
 
         If `expects` is given, the local state is sent only if it accepts the peer's member list.
         """
-        return self._exchanges.open(to, join=True, own_join=own_join, now=now, expects=expects)
+        return self._push_pull.open(to, join=True, own_join=own_join, now=now, expects=expects)
 
     def set_meta(self, meta: bytes, *, now: float) -> None:
         """Broadcast new local metadata with the next incarnation (8.8)."""
@@ -217,7 +225,7 @@ class Swim:
         """Broadcast that this member is leaving. `is_leave_spread` reports completion (8.8)."""
         self._leave_rumor = self._claims.leave(now=now)
 
-    def _note_stall(self, stalled_s: float, *, now: float) -> None:
+    def _compensate_for_stall(self, stalled_s: float, *, now: float) -> None:
         """Worsen the local health score, and extend the running probe and suspicions.
 
         This goes beyond Lifeguard, where a slow member notices only through missed acks and nacks,
@@ -233,8 +241,8 @@ class Swim:
         self._claims.handle_stall(now=now)
         self._emit(StallNoticed(stalled_s))
 
-    def _hear(self, now: float) -> None:
-        if silence_s := self._hearing.hear(now):
+    def _record_contact(self, now: float) -> None:
+        if silence_s := self._last_contact.hear(now):
             self._handle_silence(silence_s, now=now)
 
     def _handle_silence(self, lasted_s: float, *, now: float) -> None:
@@ -251,7 +259,7 @@ class Swim:
             return entry.state != MemberState.LEFT and entry.name != self._name
 
         for entry in self._table.sample(self._config.gossip_nodes, wants_rumors):
-            self._carrier.send_rumors(entry)
+            self._packets.send_rumors(entry)
 
     def _handle_rare(
         self,
@@ -279,12 +287,12 @@ class Swim:
         if node and node != self._name:
             self._emit(MessageDropped(drops.PING_FOR_ANOTHER_NAME, node))
             return
-        to = self._answer_address(sender, addr, port, source, now=now)
+        to = self._reply_address(sender, addr, port, source, now=now)
         if to is not None:
-            self._carrier.send(to, make(Ack, (seq_no, self._ack_payload())))
+            self._packets.send(to, make(Ack, (seq_no, self._ack_payload())))
 
     def _handle_indirect_ping(self, request: IndirectPing, *, source: Address, now: float) -> None:
-        requester = self._answer_address(
+        requester = self._reply_address(
             request.source_node, request.source_addr, request.source_port, source, now=now
         )
         port = request.port or self._shared.local.port
@@ -292,7 +300,7 @@ class Swim:
         if requester is not None and self._may_send_to(target, now=now):
             self._prober.handle_indirect_ping(request, target=target, requester=requester, now=now)
 
-    def _answer_address(
+    def _reply_address(
         self, name: MemberName, addr: bytes, port: int, source: Address, *, now: float
     ) -> Address | None:
         """Return the address to reply to: the advertised one if given, else `source` (5.1).
@@ -307,7 +315,7 @@ class Swim:
         return to if self._may_send_to(to, now=now) else None
 
     def _may_send_to(self, address: Address, *, now: float) -> bool:
-        if self._table.has_address(address) or self._stranger_answers.take(now=now):
+        if self._table.has_address(address) or self._non_member_replies.take(now=now):
             return True
         self._emit(MessageDropped(drops.ANSWER_RATE, str(address)))
         return False

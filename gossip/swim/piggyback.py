@@ -58,14 +58,14 @@ class PacketBuilder:
     """Combines messages with piggybacked rumors and emits `SendPacket` requests."""
 
     def __init__(
-        self, shared: SwimContext, user_rumors: UserRumors, *, room_bytes: int, emit: Emit
+        self, context: SwimContext, user_rumors: UserRumors, *, room_bytes: int, emit: Emit
     ) -> None:
         self._room_bytes = room_bytes
         self.rumor_bytes_max: Final = room_bytes - _PART_BYTES
         """Size of the largest alive, suspect or dead message that fits in a packet."""
-        self._retransmit_mult = shared.config.swim.retransmit_mult
-        self._table, self._rumors, self._user_rumors = shared.table, shared.rumors, user_rumors
-        self._backlog = shared.backlog
+        self._retransmit_mult = context.config.swim.retransmit_mult
+        self._table, self._rumors, self._user_rumors = context.table, context.rumors, user_rumors
+        self._backlog = context.backlog
         self._emit = emit
 
     def send(self, to: Address, message: Ping | IndirectPing | Ack | Nack) -> None:
@@ -99,12 +99,12 @@ class PacketBuilder:
         if self._user_rumors.has_urgent:
             first = self._draw_user(to, room_bytes, count_max)
             room_bytes -= sum(map(len, first)) + _PART_BYTES * len(first)
-            return first + self._draw_claims(to, room_bytes, count_max - len(first))
-        first = self._draw_claims(to, room_bytes, count_max)
+            return first + self._draw_swim(to, room_bytes, count_max - len(first))
+        first = self._draw_swim(to, room_bytes, count_max)
         room_bytes -= sum(map(len, first)) + _PART_BYTES * len(first)
         return first + self._draw_user(to, room_bytes, count_max - len(first))
 
-    def _draw_claims(self, to: Address, room_bytes: int, count_max: int) -> list[bytes]:
+    def _draw_swim(self, to: Address, room_bytes: int, count_max: int) -> list[bytes]:
         return self._rumors.draw(
             room_bytes=room_bytes,
             overhead_bytes=_PART_BYTES,

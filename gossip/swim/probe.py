@@ -32,7 +32,7 @@ class ProbeRound:
     tcp_refused = False
     """Whether the connection for the TCP fallback ping was refused."""
     _is_measured = True
-    _others_asked = False
+    _is_indirect = False
     _tcp_acked = False
     _nacks_expected = 0
     _nacks_received = 0
@@ -51,11 +51,11 @@ class ProbeRound:
         self.target, self.incarnation, self.seq_no = target, incarnation, seq_no
         self.begun_at = now
         self.deadline_at = now + timeout_s
-        self._timeout_s, self._others_s = timeout_s, period_s - timeout_s
+        self._timeout_s, self._indirect_s = timeout_s, period_s - timeout_s
 
     def is_direct(self) -> bool:
         """Return True if an ack received now would be a valid round-trip time sample."""
-        return self._is_measured and not self._others_asked
+        return self._is_measured and not self._is_indirect
 
     @property
     def failure_delta(self) -> int:
@@ -85,10 +85,10 @@ class ProbeRound:
     def handle_timer(self, *, now: float) -> ProbeStep:
         """Advance the round after `deadline_at` is reached, and return the next step."""
         assert now >= self.deadline_at
-        if self._others_asked:
+        if self._is_indirect:
             return ProbeStep.PASSED_BY_TCP if self._tcp_acked else ProbeStep.FAILED
-        self._others_asked = True
+        self._is_indirect = True
         # Measure from now rather than from the start of the round. If this process woke up late,
         # the relays still get their full time and the target is not blamed for it (Lifeguard).
-        self.deadline_at = now + self._others_s
+        self.deadline_at = now + self._indirect_s
         return ProbeStep.ASK_OTHERS

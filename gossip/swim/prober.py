@@ -52,7 +52,7 @@ class Prober:
 
     def __init__(
         self,
-        shared: SwimContext,
+        context: SwimContext,
         delegate: Delegate,
         *,
         claims: StateMerger,
@@ -60,13 +60,13 @@ class Prober:
         dialer: TcpPinger,
         emit: Emit,
     ) -> None:
-        self._shared, self._config = shared, shared.config.swim
-        self._table, self._tombstones = shared.table, shared.tombstones
-        self._deadlines, self._awareness = shared.deadlines, shared.awareness
+        self._shared, self._config = context, context.config.swim
+        self._table, self._tombstones = context.table, context.tombstones
+        self._deadlines, self._awareness = context.deadlines, context.awareness
         self._ping_answered = delegate.ping_answered
-        self._claims, self._carrier, self._dialer = claims, carrier, dialer
+        self._claims, self._packets, self._tcp_pinger = claims, carrier, dialer
         self._emit = emit
-        self._seq_nos = shared.seq_nos
+        self._seq_nos = context.seq_nos
         self._next_tick_at = 0.0
         self._round: ProbeRound | None = None
         self._timer = Deadline()
@@ -96,7 +96,7 @@ class Prober:
             self._end_round(-1, now=now)
         elif (relayed := self._relayed.pop(seq_no, None)) is not None:
             self._deadlines.cancel(relayed.deadline)
-            self._carrier.send(relayed.requester, Ack(relayed.seq_no))
+            self._packets.send(relayed.requester, Ack(relayed.seq_no))
         else:
             self._claims.returns.handle_ack(seq_no, now=now)
 
@@ -134,8 +134,8 @@ class Prober:
         def forget(_now: float) -> None:
             del self._relayed[seq_no]
 
-        def give_up(_now: float) -> None:
-            self._carrier.send(requester, Nack(request.seq_no))
+        def send_nack(_now: float) -> None:
+            self._packets.send(requester, Nack(request.seq_no))
             relayed.deadline = self._deadlines.call_at(forget_at, forget)
 
         forget_at = now + self._config.probe_timeout_s
@@ -143,12 +143,12 @@ class Prober:
             # Differs from memberlist, whose relays wait for the full timeout. Their nacks arrive
             # after the round has failed, so the requester wrongly worsens its own health score.
             nack_at = now + NACK_SHARE * self._config.probe_timeout_s
-            deadline = self._deadlines.call_at(nack_at, give_up)
+            deadline = self._deadlines.call_at(nack_at, send_nack)
         else:
             deadline = self._deadlines.call_at(forget_at, forget)
         relayed = _RelayedPing(requester, request.seq_no, deadline)
         self._relayed[seq_no] = relayed
-        self._carrier.send(target, self._ping(seq_no, request.node))
+        self._packets.send(target, self._ping(seq_no, request.node))
 
     def _tick(self, now: float) -> None:
         # Skip ticks that were missed during a round or a stall. Always add at least one interval,
@@ -174,13 +174,13 @@ class Prober:
             period_s=self._awareness.scaled_s(self._config.probe_interval_s),
             now=now,
         )
-        self._dialer.get_acquainted(target, now=now)
+        self._tcp_pinger.get_acquainted(target, now=now)
         ping = self._ping(probe.seq_no, target.name)
         if target.state is _SUSPECT and self._config.lifeguard:
             # Include the suspect message so that the target can refute immediately (buddy system).
-            self._carrier.send_exactly(target, ping, self._accusation(probe))
+            self._packets.send_exactly(target, ping, self._suspect_message(probe))
         else:
-            self._carrier.send(target.address, ping)
+            self._packets.send(target.address, ping)
         self._deadlines.arm(self._timer, probe.deadline_at, self._handle_round_timer)
 
     def _handle_round_timer(self, now: float) -> None:
@@ -188,18 +188,18 @@ class Prober:
         assert probe is not None
         match probe.handle_timer(now=now):
             case ProbeStep.ASK_OTHERS:
-                self._ask_others(probe, now=now)
+                self._probe_indirectly(probe, now=now)
                 self._deadlines.arm(self._timer, probe.deadline_at, self._handle_round_timer)
             case ProbeStep.PASSED_BY_TCP:
-                why = f"{probe.target}: check whether UDP is blocked"
-                self._emit(MessageDropped(drops.TCP_PING_ONLY, why))
+                detail = f"{probe.target}: check whether UDP is blocked"
+                self._emit(MessageDropped(drops.TCP_PING_ONLY, detail))
                 self._end_round(-1, now=now)
             case ProbeStep.FAILED:
                 self._failed = probe
                 self._end_round(probe.failure_delta, now=now)
-                self._claims.handle_suspect(self._accusation(probe), now=now)
+                self._claims.handle_suspect(self._suspect_message(probe), now=now)
 
-    def _ask_others(self, probe: ProbeRound, *, now: float) -> None:
+    def _probe_indirectly(self, probe: ProbeRound, *, now: float) -> None:
         target = self._table.get(probe.target)
         if target is None:
             return
@@ -223,7 +223,7 @@ class Prober:
                 local.port,
                 local.node,
             )
-            self._carrier.send(relay.address, request)
+            self._packets.send(relay.address, request)
         if self._config.tcp_pings and pmax(target.vsn) >= PMAX_TCP_PING:
             probe.tcp_stream_id = next(self._shared.stream_ids)
             ping = self._ping(probe.seq_no, target.name)
@@ -235,7 +235,7 @@ class Prober:
         tick_at = self._next_tick_at
         self._deadlines.arm(self._timer, tick_at if tick_at > now else now, self._tick)
 
-    def _accusation(self, probe: ProbeRound) -> Suspect:
+    def _suspect_message(self, probe: ProbeRound) -> Suspect:
         target = self._table.get(probe.target)
         is_refused = (
             self._shared.heeds_refusals

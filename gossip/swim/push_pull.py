@@ -61,10 +61,10 @@ class PushPullSync:
     """Starts, serves and merges push/pulls. The driver must report each stream's result."""
 
     def __init__(
-        self, shared: SwimContext, delegate: Delegate, *, claims: StateMerger, emit: Emit
+        self, context: SwimContext, delegate: Delegate, *, claims: StateMerger, emit: Emit
     ) -> None:
-        self._shared, self._config = shared, shared.config.swim
-        self._table, self._deadlines = shared.table, shared.deadlines
+        self._shared, self._config = context, context.config.swim
+        self._table, self._deadlines = context.table, context.deadlines
         self._delegate, self._admit = delegate, delegate.admit
         self._claims, self._emit = claims, emit
         self._open: dict[int, _OpenExchange] = {}
@@ -92,19 +92,19 @@ class PushPullSync:
         # Differs from memberlist: with an admission hook or an expected peer, pull before pushing.
         # Otherwise a pool that we reject, or one that took over an old address, would list us as a
         # member.
-        is_look = expects is not None or (own_join and self._admit is not None)
-        state = PushPull(join, ()) if is_look else self._local_state(join=join)
-        self._start(stream_id, _OpenExchange(to, is_look, expects), state, now=now)
+        is_pull_only = expects is not None or (own_join and self._admit is not None)
+        state = PushPull(join, ()) if is_pull_only else self._local_state(join=join)
+        self._start(stream_id, _OpenExchange(to, is_pull_only, expects), state, now=now)
         return stream_id
 
     def handle_request(
         self, request: PushPull, *, source: Address, now: float
     ) -> PushPull | ErrorReply:
         """Merge a peer's state. Return the pre-merge local state, or an error if rejected."""
-        if (why := self._refusal(request, source=source)) is not None:
+        if (reason := self._rejection_reason(request, source=source)) is not None:
             # Differs from Consul, which sends its state even to a peer that it rejects. That peer
             # would list us, and its operator would not learn why we do not list it.
-            return ErrorReply(why)
+            return ErrorReply(reason)
         reply = self._local_state(join=request.join, objections_to=request.nodes)
         self._merge(request, source=source, now=now)
         return reply
@@ -115,7 +115,7 @@ class PushPullSync:
         if exchange is None:
             self._emit(MessageDropped(drops.UNKNOWN_STREAM, str(stream_id)))
             return
-        error = self._refusal(reply, source=exchange.to)
+        error = self._rejection_reason(reply, source=exchange.to)
         if error is None and exchange.expects is not None and not exchange.expects(reply.nodes):
             error = ANOTHER_POOL
         if error is None and exchange.is_look:
@@ -158,11 +158,11 @@ class PushPullSync:
             join, (*nodes, *objections) if objections else nodes, self._delegate.local_state()
         )
 
-    def _refusal(self, remote: PushPull, *, source: Address) -> str | None:
+    def _rejection_reason(self, remote: PushPull, *, source: Address) -> str | None:
         """Return the admission hook's reason for rejecting a join, or None if accepted."""
-        if remote.join and self._admit is not None and (why := self._admit(remote.nodes)):
-            self._emit(MessageDropped(drops.MERGE_NOT_ADMITTED, f"{source}: {why}"))
-            return why
+        if remote.join and self._admit is not None and (reason := self._admit(remote.nodes)):
+            self._emit(MessageDropped(drops.MERGE_NOT_ADMITTED, f"{source}: {reason}"))
+            return reason
         return None
 
     def _merge(
@@ -172,18 +172,18 @@ class PushPullSync:
         nodes = remote.nodes
         if self._claims.has_same(nodes):
             nodes = ()
-        elif (why := merge_obstacle(self._table, nodes)) is not None:
-            self._emit(MessageDropped(drops.MERGE_INCOMPATIBLE, f"{source}: {why}"))
-            return why
+        elif (reason := merge_obstacle(self._table, nodes)) is not None:
+            self._emit(MessageDropped(drops.MERGE_INCOMPATIBLE, f"{source}: {reason}"))
+            return reason
         # The source port of an incoming connection is not the peer's listen port.
         listens_at = None if stream_id is None else source
-        self._merge_on(_Merge(iter(nodes), remote.user_state, stream_id, listens_at), now)
+        self._merge_batch(_Merge(iter(nodes), remote.user_state, stream_id, listens_at), now)
         return None
 
-    def _merge_on(self, merge: _Merge, now: float) -> None:
+    def _merge_batch(self, merge: _Merge, now: float) -> None:
         """Merge one batch of entries and schedule the rest, so that other work can run."""
         if self._claims.handle_state(merge.nodes, now=now, source=merge.source):
-            self._deadlines.call_at(now + PAUSE_S, partial(self._merge_on, merge))
+            self._deadlines.call_at(now + PAUSE_S, partial(self._merge_batch, merge))
             return
         if merge.user_state:
             self._emit(UserStateReceived(merge.user_state, merge.stream_id))

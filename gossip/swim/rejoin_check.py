@@ -21,11 +21,11 @@ from gossip.swim.versions import PMAX_TCP_PING, pmax
 from gossip.types import Address, MemberName, SeqNo
 from gossip.wire.messages import Ack, Alive, Ping
 
-RETURNS_MAX: Final = 1024
+PENDING_CHECKS_MAX: Final = 1024
 """Maximum concurrent rejoin checks. Further members are accepted without a check."""
 
 
-class _Return(Struct, eq=False):
+class _PendingCheck(Struct, eq=False):
     """A rejoining member whose ack is awaited."""
 
     alive: Alive
@@ -41,66 +41,66 @@ class RejoinCheck:
 
     def __init__(
         self,
-        shared: SwimContext,
+        context: SwimContext,
         *,
         carrier: PacketBuilder,
         emit: Emit,
         accept: Callable[[Alive, float], None],
     ) -> None:
-        self._shared, self._carrier, self._emit, self._accept = shared, carrier, emit, accept
-        self._asked: dict[MemberName, _Return] = {}
+        self._shared, self._packets, self._emit, self._accept = context, carrier, emit, accept
+        self._pending: dict[MemberName, _PendingCheck] = {}
         self._names: dict[SeqNo, MemberName] = {}
         """The member to which each pending ping was sent."""
 
     def ask(self, alive: Alive, *, now: float) -> bool:
         """Start or update a member's check. Return False if too many checks are pending."""
-        asked = self._asked.get(alive.node)
-        if asked is not None:
-            if alive.incarnation > asked.alive.incarnation:
-                asked.alive = alive
+        check = self._pending.get(alive.node)
+        if check is not None:
+            if alive.incarnation > check.alive.incarnation:
+                check.alive = alive
             return True
-        if len(self._asked) >= RETURNS_MAX:
+        if len(self._pending) >= PENDING_CHECKS_MAX:
             return False
         seq_no = next(self._shared.seq_nos)
         timeout_s = self._shared.config.swim.probe_timeout_s
         name = alive.node
         deadline = self._shared.deadlines.call_at(
-            now + timeout_s, lambda now: self._ask_by_stream(name, now)
+            now + timeout_s, lambda now: self._ping_by_tcp(name, now)
         )
-        self._asked[name] = _Return(alive, seq_no, deadline)
+        self._pending[name] = _PendingCheck(alive, seq_no, deadline)
         self._names[seq_no] = name
-        self._carrier.send(_address(alive), self._ping(alive, seq_no))
+        self._packets.send(_address(alive), self._ping(alive, seq_no))
         return True
 
     def handle_ack(self, seq_no: SeqNo, *, now: float) -> None:
         """Accept the rejoining member if `seq_no` belongs to a pending check."""
         name = self._names.pop(seq_no, None)
         if name is not None:
-            asked = self._asked.pop(name)
-            self._shared.deadlines.cancel(asked.deadline)
-            self._accept(asked.alive, now)
+            check = self._pending.pop(name)
+            self._shared.deadlines.cancel(check.deadline)
+            self._accept(check.alive, now)
 
     def handle_tcp_ack(self, stream_id: int, ack: Ack, *, now: float) -> None:
         """Accept the rejoining member if the TCP ack belongs to a pending check."""
-        asked = self._asked.get(self._names.get(ack.seq_no, MemberName("")))
-        if asked is not None and asked.stream_id == stream_id:
+        check = self._pending.get(self._names.get(ack.seq_no, MemberName("")))
+        if check is not None and check.stream_id == stream_id:
             self.handle_ack(ack.seq_no, now=now)
 
-    def _ask_by_stream(self, name: MemberName, now: float) -> None:
-        asked, config = self._asked[name], self._shared.config.swim
-        if not config.tcp_pings or pmax(asked.alive.vsn) < PMAX_TCP_PING:
+    def _ping_by_tcp(self, name: MemberName, now: float) -> None:
+        check, config = self._pending[name], self._shared.config.swim
+        if not config.tcp_pings or pmax(check.alive.vsn) < PMAX_TCP_PING:
             self._give_up(name, now)
             return
-        asked.stream_id = next(self._shared.stream_ids)
+        check.stream_id = next(self._shared.stream_ids)
         deadline_at = now + config.probe_timeout_s
-        asked.deadline = self._shared.deadlines.call_at(
+        check.deadline = self._shared.deadlines.call_at(
             deadline_at, lambda now: self._give_up(name, now)
         )
-        ping = self._ping(asked.alive, asked.seq_no)
-        self._emit(OpenTcpPing(asked.stream_id, _address(asked.alive), ping, deadline_at))
+        ping = self._ping(check.alive, check.seq_no)
+        self._emit(OpenTcpPing(check.stream_id, _address(check.alive), ping, deadline_at))
 
     def _give_up(self, name: MemberName, _now: float) -> None:
-        del self._names[self._asked.pop(name).seq_no]
+        del self._names[self._pending.pop(name).seq_no]
         self._emit(MessageDropped(drops.HEARS_NOTHING, name))
 
     def _ping(self, alive: Alive, seq_no: SeqNo) -> Ping:

@@ -60,7 +60,7 @@ class StateMerger:
 
     def __init__(
         self,
-        shared: SwimContext,
+        context: SwimContext,
         delegate: Delegate,
         *,
         carrier: PacketBuilder,
@@ -69,17 +69,21 @@ class StateMerger:
         now: float,
     ) -> None:
         self.is_leaving = False
-        self._shared, self._config = shared, shared.config.swim
-        self._table, self._tombstones, self._rumors = shared.table, shared.tombstones, shared.rumors
+        self._shared, self._config = context, context.config.swim
+        self._table, self._tombstones, self._rumors = (
+            context.table,
+            context.tombstones,
+            context.rumors,
+        )
         self._admit, self._is_same_host = delegate.admit, delegate.is_same_host
-        self._carrier, self._dialer, self._emit = carrier, dialer, emit
+        self._packets, self._tcp_pinger, self._emit = carrier, dialer, emit
         self._moved: dict[MemberName, tuple[Alive, float]] = {}
         """Alive messages from a conflicting address, with arrival times, until the name is free."""
-        self._corrections = Corrections(shared, carrier, now=now)
-        self.returns = RejoinCheck(shared, carrier=carrier, emit=emit, accept=self._handle_proven)
-        self._away_s = delegate.away_s
+        self._corrections = Corrections(context, carrier, now=now)
+        self.returns = RejoinCheck(context, carrier=carrier, emit=emit, accept=self._handle_proven)
+        self._restart_grace_s = delegate.away_s
         self._suspicions = SuspicionTracker(
-            shared, carrier=carrier, dialer=dialer, handler=self, away_s=self._away_s
+            context, carrier=carrier, dialer=dialer, handler=self, away_s=self._restart_grace_s
         )
 
     def announce(self, meta: bytes, *, now: float) -> RumorNo | None:
@@ -90,7 +94,7 @@ class StateMerger:
             incarnation = Incarnation(incarnation + 1)
         self._shared.local = replace(self._shared.local, incarnation=incarnation, meta=meta)
         if known is None:
-            known = self._enter(self._shared.local, now=now)
+            known = self._add_entry(self._shared.local, now=now)
         return self._accept_alive(known, self._shared.local, now=now)
 
     def leave(self, *, now: float) -> RumorNo | None:
@@ -124,17 +128,17 @@ class StateMerger:
 
         `source` is the sender's listen address, if known.
         """
-        recall, own_name, rumors = self._table.get, self._shared.name, self._rumors
-        news = 0
+        lookup, own_name, rumors = self._table.get, self._shared.name, self._rumors
+        changed = 0
         for node in nodes:
-            entry = recall(node.name)
+            entry = lookup(node.name)
             if entry is None or not entry.agrees_with(node) or node.name == own_name:
                 self._handle_node(node, now=now, source=source)
-                news += 1
-                if news == NEWS_MAX:
+                changed += 1
+                if changed == NEWS_MAX:
                     return True
             elif rumors.is_about(node.name):
-                self._note_known(entry, source)
+                self._mark_known(entry, source)
             # Most entries need no work, because both sides already agree.
         return False
 
@@ -174,50 +178,54 @@ class StateMerger:
         `source` is the sender's listen address, or None if unknown. `is_proven` skips the rejoin
         check for a member that was declared dead.
         """
-        is_us = alive.node == self._shared.name
-        if is_us and self.is_leaving:
+        is_local = alive.node == self._shared.name
+        if is_local and self.is_leaving:
             return
         if alive.port == 0:
             alive = replace(alive, port=self._shared.local.port)
         entry = self._recall(alive.node)
         is_elsewhere = entry is not None and (entry.addr, entry.port) != (alive.addr, alive.port)
-        is_old = entry is not None and alive.incarnation <= entry.incarnation
-        if entry is not None and is_old and not is_elsewhere and not is_us:
+        is_stale = entry is not None and alive.incarnation <= entry.incarnation
+        if entry is not None and is_stale and not is_elsewhere and not is_local:
             # A stale message is never applied, so the admission hook is not called.
             if alive.incarnation < entry.incarnation or entry.is_gone:
                 self._corrections.contradict(entry, source, now=now)
             elif entry.state == MemberState.ALIVE:
-                self._note_known(entry, source)
+                self._mark_known(entry, source)
             return
-        if (reason := self._alive_flaw(alive)) is not None:
+        if (reason := self._alive_drop_reason(alive)) is not None:
             self._emit(MessageDropped(reason, alive.node))
             return
         # Differs from memberlist: the admission hook does not apply to the local member.
-        if self._admit is not None and not is_us and (why := self._admit([_as_node(alive)])):
-            self._emit(MessageDropped(drops.NOT_ADMITTED, f"{alive.node}: {why}"))
+        if (
+            self._admit is not None
+            and not is_local
+            and (rejection := self._admit([_as_node(alive)]))
+        ):
+            self._emit(MessageDropped(drops.NOT_ADMITTED, f"{alive.node}: {rejection}"))
             return
-        is_forgotten = entry is not None and self._table.get(alive.node) is None
-        if (entry is None or is_forgotten) and len(self._table) >= self._config.members_max:
+        is_reaped = entry is not None and self._table.get(alive.node) is None
+        if (entry is None or is_reaped) and len(self._table) >= self._config.members_max:
             self._emit(MessageDropped(drops.MEMBERS_MAX, alive.node))
             return
-        has_to_answer = not is_proven and self._has_to_answer(entry, alive, source)
-        if has_to_answer and self.returns.ask(alive, now=now):
+        needs_check = not is_proven and self._needs_rejoin_check(entry, alive, source)
+        if needs_check and self.returns.ask(alive, now=now):
             return
         if entry is None:
-            entry = self._enter(alive, now=now)
-        elif is_forgotten:
+            entry = self._add_entry(alive, now=now)
+        elif is_reaped:
             # A reaped member's name is free, so any address may claim it.
             self._tombstones.remove(alive.node)
             self._table.add(entry)
         elif is_elsewhere and not self._may_take_over(entry, alive, now=now):
-            self._note_elsewhere(entry, alive, source, now=now)
+            self._handle_address_conflict(entry, alive, source, now=now)
             return
-        if not is_us:
+        if not is_local:
             self._accept_alive(entry, alive, now=now, source=source)
         elif alive.incarnation >= self._shared.local.incarnation and alive != self._shared.local:
             self._refute(alive.incarnation, source, now=now)
 
-    def _has_to_answer(
+    def _needs_rejoin_check(
         self, entry: MemberEntry | None, alive: Alive, source: Address | None
     ) -> bool:
         """Return True if `alive` may have come directly from a member that was declared dead.
@@ -258,19 +266,19 @@ class StateMerger:
             return
         if suspect.node in self._suspicions:
             if self._suspicions.hear(suspect, now=now):
-                self._note(Step.CONFIRMED, suspect, is_hearsay=is_hearsay, now=now)
-                self._spread(suspect, suspect.node, known_by=self._members_at(source))
+                self._record(Step.CONFIRMED, suspect, is_hearsay=is_hearsay, now=now)
+                self._broadcast(suspect, suspect.node, known_by=self._members_at(source))
             return
         if entry.is_gone:
             # Differs from memberlist: store the incarnation, so that an alive message older than
             # the suspicion cannot revive the member.
             self._table.set_incarnation(entry, suspect.incarnation)
             return
-        self._note(Step.SUSPECTED, suspect, is_hearsay=is_hearsay, now=now)
+        self._record(Step.SUSPECTED, suspect, is_hearsay=is_hearsay, now=now)
         if suspect.node == self._shared.name:
             self._refute(suspect.incarnation, source, now=now)
             return
-        self._spread(suspect, suspect.node, known_by=self._members_at(source))
+        self._broadcast(suspect, suspect.node, known_by=self._members_at(source))
         self._table.set_incarnation(entry, suspect.incarnation)
         self._table.set_state(entry, MemberState.SUSPECT, now=now)
         self._suspicions.begin(entry, suspect, now=now)
@@ -305,35 +313,35 @@ class StateMerger:
         self._suspicions.end(dead.node)
         if entry.is_gone:
             if dead.incarnation == entry.incarnation and dead.node != self._shared.name:
-                self._note_known(entry, source)
+                self._mark_known(entry, source)
             # Differs from memberlist: store a higher incarnation, as for suspect messages.
             self._table.set_incarnation(entry, dead.incarnation)
             return None
         has_left = dead.from_node == dead.node
-        self._note(Step.LEFT if has_left else Step.FAILED, dead, now=now)
+        self._record(Step.LEFT if has_left else Step.FAILED, dead, now=now)
         if dead.node == self._shared.name and not self.is_leaving:
             self._refute(dead.incarnation, source, now=now)
             return None
         # A member that is declared dead must receive the message so that it can refute.
         known_by = self._members_at(source, entry.address if has_left else None)
-        rumor = self._spread(dead, dead.node, known_by=known_by)
+        rumor = self._broadcast(dead, dead.node, known_by=known_by)
         self._table.set_incarnation(entry, dead.incarnation)
         self._table.set_state(entry, MemberState.LEFT if has_left else MemberState.DEAD, now=now)
         self._emit(NodeGone(entry.as_node()))
-        self._let_move(dead.node, now=now)
+        self._apply_pending_move(dead.node, now=now)
         if (reclaim_s := self._config.dead_node_reclaim_s) > 0:
             self._shared.deadlines.call_at(
-                now + reclaim_s, lambda now: self._let_move(dead.node, now=now)
+                now + reclaim_s, lambda now: self._apply_pending_move(dead.node, now=now)
             )
         return rumor
 
-    def _let_move(self, name: MemberName, *, now: float) -> None:
+    def _apply_pending_move(self, name: MemberName, *, now: float) -> None:
         """Retry a recent alive message from a conflicting address, as the name may now be free."""
         moved, at = self._moved.pop(name, (None, now))
         if moved is not None and now - at < MOVED_S:
             self.handle_alive(moved, now=now)
 
-    def _alive_flaw(self, alive: Alive) -> str | None:
+    def _alive_drop_reason(self, alive: Alive) -> str | None:
         """Return the drop reason for an invalid alive message, or None (8.4 step 2, 14.3)."""
         if not alive.node or len(alive.node.encode(errors="surrogateescape")) > NAME_BYTES_MAX:
             return drops.BAD_NAME
@@ -351,7 +359,7 @@ class StateMerger:
             return drops.INCARNATION_ZERO
         return None
 
-    def _enter(self, alive: Alive, *, now: float) -> MemberEntry:
+    def _add_entry(self, alive: Alive, *, now: float) -> MemberEntry:
         entry = MemberEntry(
             name=alive.node,
             addr=alive.addr,
@@ -371,13 +379,13 @@ class StateMerger:
             return True
         # Differs from memberlist, where even the same host must wait for the reclaim time.
         is_later = alive.incarnation > entry.incarnation
-        is_expected = entry.is_gone or self._away_s(entry.meta) > 0
+        is_expected = entry.is_gone or self._restart_grace_s(entry.meta) > 0
         if is_expected and is_later and self._is_same_host(entry.meta, alive.meta):
             return True
         reclaim_s = self._config.dead_node_reclaim_s
         return entry.is_gone and reclaim_s > 0 and now - entry.changed_at >= reclaim_s
 
-    def _note_elsewhere(
+    def _handle_address_conflict(
         self, entry: MemberEntry, alive: Alive, source: Address | None, *, now: float
     ) -> None:
         """Handle an alive message from a different address that cannot take over the name."""
@@ -385,9 +393,9 @@ class StateMerger:
         if is_same and alive.incarnation <= entry.incarnation:
             if entry.state == MemberState.DEAD:
                 # Consul agents restart at incarnation 1. Refuting this lets the agent rejoin.
-                place = Address.from_packed(alive.addr, alive.port)
+                new_address = Address.from_packed(alive.addr, alive.port)
                 suspect = Suspect(entry.incarnation, entry.name, self._shared.name)
-                self._corrections.tell(place, suspect, now=now)
+                self._corrections.tell(new_address, suspect, now=now)
             else:
                 # The message predates the member's move.
                 self._corrections.contradict(entry, source, now=now)
@@ -415,17 +423,17 @@ class StateMerger:
         self._table.take_over(entry, alive)
         if (entry.addr, entry.port) != (alive.addr, alive.port):
             self._table.move(entry, alive.addr, alive.port)
-        rumor = self._spread(alive, alive.node, known_by=self._members_at(source, entry.address))
+        rumor = self._broadcast(alive, alive.node, known_by=self._members_at(source, entry.address))
         if entry.state != MemberState.ALIVE:
             self._table.set_state(entry, MemberState.ALIVE, now=now)
         if was_gone:
             self._emit(NodeJoined(entry.as_node()))
-            self._dialer.get_acquainted_soon(entry, now=now)
+            self._tcp_pinger.get_acquainted_soon(entry, now=now)
         elif entry.meta != old_meta:
             self._emit(NodeUpdated(entry.as_node()))
         return rumor
 
-    def _note(
+    def _record(
         self, step: Step, claim: Suspect | Dead, *, now: float, is_hearsay: bool = False
     ) -> None:
         if step == Step.LEFT:
@@ -470,23 +478,23 @@ class StateMerger:
             incarnation=self._shared.local.incarnation,
             now=now,
         )
-        self._spread(self._shared.local, self._shared.name, known_by=())
+        self._broadcast(self._shared.local, self._shared.name, known_by=())
         self._corrections.tell(source, self._shared.local, now=now)
 
     def _members_at(self, *addresses: Address | None) -> list[Address]:
         """Return the `addresses` that belong to members, so that others cannot use up memory."""
         return [at for at in addresses if at is not None and self._table.has_address(at)]
 
-    def _note_known(self, entry: MemberEntry, source: Address | None) -> None:
+    def _mark_known(self, entry: MemberEntry, source: Address | None) -> None:
         """Record that `source` already knows the queued rumor about `entry`."""
         for member in self._members_at(source):
             self._rumors.note_known(entry.name, member)
 
-    def _spread(
+    def _broadcast(
         self, claim: Alive | Suspect | Dead, about: MemberName, *, known_by: Iterable[Address]
     ) -> RumorNo | None:
         body = encode_message(claim)
-        if len(body) > self._carrier.rumor_bytes_max:
+        if len(body) > self._packets.rumor_bytes_max:
             self._emit(MessageDropped(drops.RUMOR_TOO_LARGE, about))
             return None
         # Our own leave precedes all other broadcasts, because the process is about to exit.

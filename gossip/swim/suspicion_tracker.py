@@ -28,7 +28,7 @@ from gossip.types import MemberName, MemberState
 from gossip.wire.messages import Dead, Suspect
 
 
-class _Case(Struct, eq=False):
+class _ActiveSuspicion(Struct, eq=False):
     entry: MemberEntry
     suspicion: Suspicion
     refusals: CrashEvidence
@@ -57,7 +57,7 @@ class SuspicionTracker:
 
     def __init__(
         self,
-        shared: SwimContext,
+        context: SwimContext,
         *,
         carrier: PacketBuilder,
         dialer: TcpPinger,
@@ -65,28 +65,28 @@ class SuspicionTracker:
         away_s: Callable[[bytes], float],
     ) -> None:
         """`restart_grace_s` returns the restart grace period in a member's metadata."""
-        self._away_s = away_s
-        self._config, self._own_name = shared.config.swim, shared.name
-        self._shared, self._table, self._history = shared, shared.table, shared.history
-        self._hearing, self._deadlines = shared.hearing, shared.deadlines
-        self._carrier, self._dialer, self._handler = carrier, dialer, handler
-        self._cases: dict[MemberName, _Case] = {}
-        self._resting: set[MemberName] = set()
+        self._restart_grace_s = away_s
+        self._config, self._own_name = context.config.swim, context.name
+        self._shared, self._table, self._history = context, context.table, context.history
+        self._last_contact, self._deadlines = context.hearing, context.deadlines
+        self._packets, self._tcp_pinger, self._handler = carrier, dialer, handler
+        self._active: dict[MemberName, _ActiveSuspicion] = {}
+        self._recently_checked: set[MemberName] = set()
 
     def __contains__(self, name: MemberName) -> bool:
-        return name in self._cases
+        return name in self._active
 
     def begin(self, entry: MemberEntry, suspect: Suspect, *, now: float) -> None:
         """Start the suspicion timer for a member."""
         suspicion = self._new_suspicion(entry, suspect.from_node, now=now)
         refusals = CrashEvidence(self._own_name, floor_s=self._config.crash_floor_s)
-        self._cases[entry.name] = case = _Case(entry, suspicion, refusals)
+        self._active[entry.name] = case = _ActiveSuspicion(entry, suspicion, refusals)
         self._arm_timeout(case, suspicion.deadline_at)
-        self._hear_refusal(case, suspect, now=now)
+        self._record_refusal(case, suspect, now=now)
 
     def hear(self, suspect: Suspect, *, now: float) -> bool:
         """Apply a further suspect message. Return True if it adds a confirmation or evidence."""
-        case = self._cases[suspect.node]
+        case = self._active[suspect.node]
         confirms = case.suspicion.confirm(suspect.from_node)
         if confirms:
             at = max(case.suspicion.deadline_at, case.silent_until)
@@ -96,24 +96,24 @@ class SuspicionTracker:
                 # of the suspicion.
                 at = max(at, now + self._config.probe_interval_s)
             self._arm_timeout(case, at)
-        return self._hear_refusal(case, suspect, now=now) or confirms
+        return self._record_refusal(case, suspect, now=now) or confirms
 
     def grant(self, lost_s: float, *, now: float) -> None:
         """Extend every suspicion by `lost_s`, a period in which no refutation could arrive."""
-        for case in self._cases.values():
+        for case in self._active.values():
             case.suspicion.grant(lost_s, now=now)
             self._arm_timeout(case, max(case.suspicion.deadline_at, case.silent_until))
 
     def postpone(self, *, until: float) -> None:
         """Prevent all current suspicions from timing out before `until`."""
-        for case in self._cases.values():
+        for case in self._active.values():
             if case.timeout is not None and case.timeout.at < until:
                 self._arm_timeout(case, until)
             case.silent_until = until
 
     def end(self, name: MemberName) -> None:
         """Cancel a member's suspicion, if any, because it refuted, died or left."""
-        if (case := self._cases.pop(name, None)) is not None:
+        if (case := self._active.pop(name, None)) is not None:
             for deadline in (case.timeout, case.verdict):
                 if deadline is not None:
                     self._deadlines.cancel(deadline)
@@ -123,32 +123,32 @@ class SuspicionTracker:
 
         A firewall may reject UDP to a healthy member, so the ICMP error alone proves nothing.
         """
-        case = self._cases.get(entry.name)
+        case = self._active.get(entry.name)
         is_known = case is not None and not case.refusals.wants_own
-        if not self._shared.heeds_refusals or is_known or entry.name in self._resting:
+        if not self._shared.heeds_refusals or is_known or entry.name in self._recently_checked:
             return
-        if self._away_s(entry.meta):
+        if self._restart_grace_s(entry.meta):
             return
-        self._resting.add(entry.name)
-        rested_at = now + self._config.probe_timeout_s
-        self._deadlines.call_at(rested_at, lambda _now: self._resting.discard(entry.name))
-        self._witness(entry, now=now)
+        self._recently_checked.add(entry.name)
+        recheck_at = now + self._config.probe_timeout_s
+        self._deadlines.call_at(recheck_at, lambda _now: self._recently_checked.discard(entry.name))
+        self._check_for_refusal(entry, now=now)
 
-    def _hear_refusal(self, case: _Case, suspect: Suspect, *, now: float) -> bool:
+    def _record_refusal(self, case: _ActiveSuspicion, suspect: Suspect, *, now: float) -> bool:
         if not suspect.refused or not self._shared.heeds_refusals:
             return False
-        if self._away_s(case.entry.meta):
+        if self._restart_grace_s(case.entry.meta):
             # The member announced a restart, so refused connections are expected.
             return False
         is_first = len(case.refusals) == 0
         if not case.refusals.note(suspect.from_node, now=now):
             return False
         if is_first:
-            self._ask_witnesses(case.entry, suspect, now=now)
-        self._arm_verdict(case, now=now)
+            self._notify_witnesses(case.entry, suspect, now=now)
+        self._schedule_final_ping(case, now=now)
         return True
 
-    def _ask_witnesses(self, accused: MemberEntry, suspect: Suspect, *, now: float) -> None:
+    def _notify_witnesses(self, accused: MemberEntry, suspect: Suspect, *, now: float) -> None:
         candidates = (
             entry
             for entry in self._table
@@ -158,11 +158,11 @@ class SuspicionTracker:
         for chosen in choose_witnesses(accused.name, accused.incarnation, candidates):
             if suspect.from_node == self._own_name:
                 # Gossip would also reach the witnesses, but a direct message is faster.
-                self._carrier.send_exactly(chosen, suspect)
+                self._packets.send_exactly(chosen, suspect)
             elif chosen.name == self._own_name:
-                self._witness(accused, now=now)
+                self._check_for_refusal(accused, now=now)
 
-    def _witness(self, entry: MemberEntry, *, now: float) -> None:
+    def _check_for_refusal(self, entry: MemberEntry, *, now: float) -> None:
         incarnation = entry.incarnation
 
         def report(is_refused: bool, now: float) -> None:
@@ -170,15 +170,15 @@ class SuspicionTracker:
                 suspect = Suspect(incarnation, entry.name, self._own_name, True)
                 self._handler.handle_suspect(suspect, now=now)
 
-        self._dialer.dial(entry, now=now, then=report)
+        self._tcp_pinger.dial(entry, now=now, then=report)
 
-    def _arm_verdict(self, case: _Case, *, now: float) -> None:
+    def _schedule_final_ping(self, case: _ActiveSuspicion, *, now: float) -> None:
         due_at = case.refusals.due_at
         if due_at is None or case.verdict is not None:
             return
 
-        def judge(is_refused: bool, now: float) -> None:
-            if self._cases.get(case.entry.name) is not case:
+        def handle_result(is_refused: bool, now: float) -> None:
+            if self._active.get(case.entry.name) is not case:
                 return
             if is_refused and self._shared.heeds_refusals:
                 self._declare_dead(case.entry, refused=True, now=now)
@@ -194,7 +194,7 @@ class SuspicionTracker:
             )
 
         def dial_once_more(now: float) -> None:
-            self._dialer.dial(case.entry, now=now, then=judge)
+            self._tcp_pinger.dial(case.entry, now=now, then=handle_result)
 
         case.verdict = self._deadlines.call_at(due_at, dial_once_more)
 
@@ -207,8 +207,8 @@ class SuspicionTracker:
         s_min = suspicion_s_min(
             count, mult=config.suspicion_mult, probe_interval_s=config.probe_interval_s
         )
-        if away_s := self._away_s(entry.meta):
-            s_min = max(s_min, away_s)
+        if grace_s := self._restart_grace_s(entry.meta):
+            s_min = max(s_min, grace_s)
             return Suspicion(accuser, wanted=0, s_min=s_min, s_max=s_min, now=now)
         wanted = confirmations_wanted(count, mult=config.suspicion_mult) if config.lifeguard else 0
         return Suspicion(
@@ -219,13 +219,13 @@ class SuspicionTracker:
             now=now,
         )
 
-    def _arm_timeout(self, case: _Case, at: float) -> None:
+    def _arm_timeout(self, case: _ActiveSuspicion, at: float) -> None:
         if case.timeout is not None:
             self._deadlines.cancel(case.timeout)
 
         def expire(now: float) -> None:
             # Beyond Lifeguard: ignore confirmations while isolated, as no refutation could arrive.
-            is_unfair = self._config.fair_hearing and self._hearing.is_deaf(now)
+            is_unfair = self._config.fair_hearing and self._last_contact.is_deaf(now)
             if is_unfair and at < case.suspicion.latest_at:
                 self._arm_timeout(case, case.suspicion.latest_at)
             else:

@@ -37,7 +37,7 @@ class MemberEntry:
     tcp_reached: bool = False
     """Whether a TCP ping to the member has ever succeeded at this address."""
     address: Address = field(init=False)
-    _node_said: PushPullNode | None = None
+    _cached_node: PushPullNode | None = None
     """Cached result of `as_node`, which every push/pull calls for every member."""
 
     def __post_init__(self) -> None:
@@ -71,20 +71,20 @@ class MemberEntry:
 
     def as_node(self) -> PushPullNode:
         """Return the entry in push/pull format (6.1)."""
-        said = self._node_said
+        node = self._cached_node
         if (
-            said is None
-            or said.incarnation != self.incarnation
-            or said.state != self.state
-            or said.meta != self.meta
-            or said.addr != self.addr
-            or said.port != self.port
-            or said.vsn != self.vsn
+            node is None
+            or node.incarnation != self.incarnation
+            or node.state != self.state
+            or node.meta != self.meta
+            or node.addr != self.addr
+            or node.port != self.port
+            or node.vsn != self.vsn
         ):
-            said = self._node_said = _node(
+            node = self._cached_node = _node(
                 self.name, self.addr, self.port, self.meta, self.incarnation, self.state, self.vsn
             )
-        return said
+        return node
 
 
 class MemberTable:
@@ -144,8 +144,8 @@ class MemberTable:
         self._nodes = None
         ring = self._ring
         ring.append(entry)
-        place = self._rng.randrange(len(ring))
-        ring[place], ring[-1] = ring[-1], ring[place]
+        index = self._rng.randrange(len(ring))
+        ring[index], ring[-1] = ring[-1], ring[index]
         self._count_address(entry.address, +1)
         self.present += not entry.is_gone
 
@@ -194,9 +194,9 @@ class MemberTable:
         passed to `forget`, and the ring is shuffled. Wrapping around counts as one step, so the
         result may be None even in a pool of two.
         """
-        looks = 0
-        while looks < len(self._ring):
-            looks += 1
+        steps = 0
+        while steps < len(self._ring):
+            steps += 1
             if self._ring_at >= len(self._ring):
                 self._forget_gone(forget_before, forget)
                 self._shuffle()
@@ -231,17 +231,17 @@ class MemberTable:
 
     def _forget_gone(self, before: float, forget: Callable[[MemberEntry], None]) -> None:
         # Differs from memberlist 0.2: left members are reaped like dead ones.
-        def is_over(entry: MemberEntry) -> bool:
+        def is_expired(entry: MemberEntry) -> bool:
             return entry.is_gone and entry.changed_at < before and entry.name != self._own_name
 
         if self.present == len(self._ring):
             return
         self._nodes = None
-        for entry in filter(is_over, self._ring):
+        for entry in filter(is_expired, self._ring):
             del self._by_name[entry.name]
             self._count_address(entry.address, -1)
             forget(entry)
-        self._ring = [entry for entry in self._ring if not is_over(entry)]
+        self._ring = [entry for entry in self._ring if not is_expired(entry)]
 
     def _count_address(self, address: Address, change: int) -> None:
         holders = self._addresses.get(address, 0) + change

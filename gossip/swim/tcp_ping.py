@@ -24,10 +24,10 @@ DIALS_MAX: Final = 128
 REFUSED: Final = "refused"
 """The failure reason that the driver reports for a refused connection."""
 
-ACQUAINTANCES_PER_S: Final = 20
+REACHABILITY_CHECKS_PER_S: Final = 20
 """Average rate of the initial TCP pings that a new member receives, and of those it sends."""
 
-Then = Callable[[bool, float], None]
+PingCallback = Callable[[bool, float], None]
 """Called with whether the connection was refused, and the current time."""
 
 
@@ -36,15 +36,15 @@ class _Dial(Struct, frozen=True):
     address: Address
     incarnation: Incarnation
     seq_no: SeqNo
-    then: Then
+    then: PingCallback
 
 
 class TcpPinger:
     """Sends TCP pings to members. Invariant: at most `DIALS_MAX` are pending."""
 
-    def __init__(self, shared: SwimContext, emit: Emit) -> None:
-        self._shared, self._emit = shared, emit
-        self._config = shared.config.swim
+    def __init__(self, context: SwimContext, emit: Emit) -> None:
+        self._shared, self._emit = context, emit
+        self._config = context.config.swim
         self._open: dict[int, _Dial] = {}
 
     def get_acquainted_soon(self, entry: MemberEntry, *, now: float) -> None:
@@ -54,7 +54,7 @@ class TcpPinger:
         """
         if entry.name == self._shared.name:
             return
-        within_s = len(self._shared.table) / ACQUAINTANCES_PER_S
+        within_s = len(self._shared.table) / REACHABILITY_CHECKS_PER_S
         self._shared.deadlines.call_at(
             now + within_s * self._shared.rng.random(),
             lambda now: self.get_acquainted(entry, now=now),
@@ -68,7 +68,7 @@ class TcpPinger:
         if self._config.crash_evidence and not entry.tcp_reached and not entry.is_gone:
             self.dial(entry, now=now, then=_ignore)
 
-    def dial(self, entry: MemberEntry, *, now: float, then: Then) -> None:
+    def dial(self, entry: MemberEntry, *, now: float, then: PingCallback) -> None:
         """Ping a member by TCP and call `then` once, immediately if the ping cannot be sent.
 
         A refusal is reported only if the member still has the same address and incarnation, is not

@@ -35,8 +35,13 @@ from gossip.wire.messages import (
 )
 from gossip.wire.schemas import MessageSchema
 
-_ACCUSATION: Final = {"Incarnation": u32, "Node": member_name, "From": member_name, "Refused": flag}
-_FORMS: Final[tuple[MessageSchema[IndirectPing | Suspect | Alive | Dead | Nack], ...]] = (
+_SUSPECT_FIELDS: Final = {
+    "Incarnation": u32,
+    "Node": member_name,
+    "From": member_name,
+    "Refused": flag,
+}
+_SCHEMAS: Final[tuple[MessageSchema[IndirectPing | Suspect | Alive | Dead | Nack], ...]] = (
     MessageSchema(
         message_types.INDIRECT_PING,
         IndirectPing,
@@ -50,7 +55,7 @@ _FORMS: Final[tuple[MessageSchema[IndirectPing | Suspect | Alive | Dead | Nack],
         SourcePort=u16,
         SourceNode=member_name,
     ),
-    MessageSchema(message_types.SUSPECT, Suspect, omits=("Refused",), **_ACCUSATION),
+    MessageSchema(message_types.SUSPECT, Suspect, omits=("Refused",), **_SUSPECT_FIELDS),
     MessageSchema(
         message_types.ALIVE,
         Alive,
@@ -61,11 +66,11 @@ _FORMS: Final[tuple[MessageSchema[IndirectPing | Suspect | Alive | Dead | Nack],
         Meta=wire_meta,
         Vsn=full_vsn,
     ),
-    MessageSchema(message_types.DEAD, Dead, omits=("Refused",), **_ACCUSATION),
+    MessageSchema(message_types.DEAD, Dead, omits=("Refused",), **_SUSPECT_FIELDS),
     MessageSchema(message_types.NACK, Nack, SeqNo=u32),
 )
-_BY_KIND: Final = {form.kind: form for form in _FORMS}
-_BY_NUMBER: Final = {form.number: form for form in _FORMS}
+_BY_KIND: Final = {schema.kind: schema for schema in _SCHEMAS}
+_BY_NUMBER: Final = {schema.number: schema for schema in _SCHEMAS}
 _PING: Final = (b"SeqNo", b"Node", b"SourceAddr", b"SourcePort", b"SourceNode")
 _ACK: Final = (b"SeqNo", b"Payload")
 
@@ -134,7 +139,7 @@ _NUMBER: Final = b"\xa5SeqNo"
 def encode_ping(ping: Ping) -> bytes:
     """Encode a ping, type byte first."""
     seq_no, target, addr, port, node = ping
-    head, source = _source_pieces(addr, node, port)
+    head, source = _ping_fragments(addr, node, port)
     return head + _packed_name(target) + _NUMBER + pack(seq_no) + source
 
 
@@ -145,7 +150,7 @@ def encode_ack(ack: Ack) -> bytes:
 
 
 @lru_cache(maxsize=4096)
-def _source_pieces(addr: bytes, node: MemberName, port: int) -> tuple[bytes, bytes]:
+def _ping_fragments(addr: bytes, node: MemberName, port: int) -> tuple[bytes, bytes]:
     """Return the encoded ping bytes before the target's name and after the sequence number."""
     given = {"SourceAddr": addr, "SourceNode": node, "SourcePort": port}
     fields = {key: value for key, value in given.items() if value}

@@ -122,10 +122,10 @@ class Keyring:
             raise DecodeError(reasons.BAD_ENCRYPTION, f"version {version}")
         if len(payload) < _PAYLOAD_BYTES_MIN[version]:
             raise DecodeError(reasons.BAD_ENCRYPTION, f"only {len(payload)} bytes")
-        nonce, sealed = payload[1 : 1 + NONCE_BYTES], payload[1 + NONCE_BYTES :]
+        nonce, ciphertext = payload[1 : 1 + NONCE_BYTES], payload[1 + NONCE_BYTES :]
         for key, cipher in self._ciphers.items():
             try:
-                plaintext = cipher.decrypt(nonce, sealed, aad)
+                plaintext = cipher.decrypt(nonce, ciphertext, aad)
             except InvalidTag:
                 continue
             is_padded = version == 0

@@ -56,8 +56,8 @@ class PacketCodec:
 
     def room_bytes(self, udp_buffer_bytes: int) -> int:
         """Return the space in a datagram of this size after label and encryption overhead."""
-        sealed = self._keyring is not None and self._pool.verify_outgoing
-        overhead = ENCRYPTION_OVERHEAD_BYTES if sealed else 0
+        encrypts = self._keyring is not None and self._pool.verify_outgoing
+        overhead = ENCRYPTION_OVERHEAD_BYTES if encrypts else 0
         return udp_buffer_bytes - len(self._label_header) - overhead
 
     def encode(self, parts: Sequence[bytes], *, crc: bool) -> bytes:
@@ -127,8 +127,8 @@ class _Unwrapping:
         self.unwrap_untrusted(expanded, layers=layers + 1, is_expanded=True)
 
     def _unwrap_compound(self, packet: bytes, *, layers: int, is_expanded: bool) -> None:
-        parts, is_cut = split_compound_untrusted(packet)
-        if is_cut:
+        parts, is_truncated = split_compound_untrusted(packet)
+        if is_truncated:
             self._decoded.drops.append(DecodeError(reasons.COMPOUND_CUT))
         for part in parts:
             if not self._parts_left:

@@ -51,7 +51,7 @@ def _texts(value: object) -> tuple[str, ...]:
     return tuple(map(text, items(value)))
 
 
-_FORMS: Final[tuple[MessageSchema[SerfMessage], ...]] = (
+_SCHEMAS: Final[tuple[MessageSchema[SerfMessage], ...]] = (
     MessageSchema(message_types.SERF_LEAVE, LeaveIntent, LTime=u64, Node=member_name, Prune=flag),
     MessageSchema(message_types.SERF_JOIN, JoinIntent, LTime=u64, Node=member_name),
     MessageSchema(
@@ -91,8 +91,8 @@ _FORMS: Final[tuple[MessageSchema[SerfMessage], ...]] = (
         PrimaryKey=text,
     ),
 )
-_BY_KIND: Final = {form.kind: form for form in _FORMS}
-_BY_NUMBER: Final = {form.number: form for form in _FORMS}
+_BY_KIND: Final = {schema.kind: schema for schema in _SCHEMAS}
+_BY_NUMBER: Final = {schema.number: schema for schema in _SCHEMAS}
 
 
 def encode_serf(message: SerfMessage) -> bytes:

@@ -110,10 +110,10 @@ def decode_coordinate_untrusted(payload: bytes) -> Coordinate:
     """
     if len(payload) == _COORDINATE_FRAME.size:
         # Every ack has a coordinate, and decoding at fixed offsets takes half the time.
-        places = _COORDINATE_FRAME.unpack(payload)
-        if places[::2] == _COORDINATE_MARKS:
-            adjustment, error, height = places[1:6:2]
-            return _finite_coordinate(places[7::2], error, adjustment, height)
+        values_and_marks = _COORDINATE_FRAME.unpack(payload)
+        if values_and_marks[::2] == _COORDINATE_MARKS:
+            adjustment, error, height = values_and_marks[1:6:2]
+            return _finite_coordinate(values_and_marks[7::2], error, adjustment, height)
     if not payload:
         raise DecodeError(reasons.EMPTY)
     if payload[0] != message_types.COORDINATE_VERSION:

@@ -131,15 +131,15 @@ class StreamDecoder:
 
     def _decode_untrusted(self) -> Generator[Progress, None, StreamMessage]:
         if not self._dialled:
-            yield from self._take_label()
+            yield from self._read_label()
         source = yield from self._decrypted()
         kind = (yield from source.take(1))[0]
         if kind == message_types.COMPRESS:
             source = yield from self._expanded(source)
             kind = (yield from source.take(1))[0]
         if kind not in (_REPLIES if self._dialled else _REQUESTS):
-            why = _described(kind, source.buffer, f"type {kind} in a stream")
-            raise DecodeError(reasons.UNKNOWN_TYPE, why)
+            detail = _described(kind, source.buffer, f"type {kind} in a stream")
+            raise DecodeError(reasons.UNKNOWN_TYPE, detail)
         reader = _Reader(source)
         match kind:
             case message_types.PING:
@@ -153,7 +153,7 @@ class StreamDecoder:
             case _:
                 return (yield from self._push_pull(reader))
 
-    def _take_label(self) -> Generator[Progress, None, None]:
+    def _read_label(self) -> Generator[Progress, None, None]:
         """Consume the label header of an incoming stream, if any, and check the label."""
         found = b""
         source = self._source
@@ -177,8 +177,8 @@ class StreamDecoder:
         first = yield from source.take(1)
         if first[0] != message_types.ENCRYPT:
             if self._keyring is not None and self._pool.verify_incoming:
-                why = _described(first[0], source.buffer, "the sender has no gossip key")
-                raise StreamLayerError(reasons.NOT_ENCRYPTED, why)
+                detail = _described(first[0], source.buffer, "the sender has no gossip key")
+                raise StreamLayerError(reasons.NOT_ENCRYPTED, detail)
             source.buffer[:0] = first
             return source
         if self._keyring is None:

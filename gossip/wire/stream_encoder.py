@@ -46,13 +46,13 @@ class StreamEncoder:
         """
         if dialled and self._pool.label:
             yield label_header(self._pool.label)
-        pieces = _message_pieces(message)
+        chunks = _message_chunks(message)
         if self._keyring is None or not self._pool.verify_outgoing:
-            yield from pieces
+            yield from chunks
             return
         plaintext = bytearray()
-        for piece in pieces:
-            plaintext += piece
+        for chunk in chunks:
+            plaintext += chunk
             yield b""
         header = frame_header(len(plaintext) + ENCRYPTION_OVERHEAD_BYTES)
         yield header
@@ -66,7 +66,7 @@ def frame_header(payload_bytes: int) -> bytes:
     return bytes((ENCRYPT,)) + payload_bytes.to_bytes(4, "big")
 
 
-def _message_pieces(message: StreamMessage) -> Iterator[bytes]:
+def _message_chunks(message: StreamMessage) -> Iterator[bytes]:
     match message:
         case Ping() | Ack() | ErrorReply():
             yield encode_message(message)

@@ -15,14 +15,14 @@ KINDS = {"swim": SwimConfig, "serf": SerfConfig}
 
 @pytest.mark.parametrize("value", [0, 1, nan])
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_setting_is_refused_by_its_name_or_works(kind: str, value: float) -> None:
+def test_setting_works_or_is_rejected_by_name(kind: str, value: float) -> None:
     config = KINDS[kind]
     for setting in fields(config):
-        given: dict[str, Any] = {setting.name: value}
-        refusal = ""
+        overrides: dict[str, Any] = {setting.name: value}
+        message = ""
         try:
-            Bench(members=3, **{kind: config(**given)}).run_for(3.0)
+            Bench(members=3, **{kind: config(**overrides)}).run_for(3.0)
         except ConfigError as error:
-            refusal = str(error)
-        if refusal or isnan(value):
-            assert setting.name in refusal
+            message = str(error)
+        if message or isnan(value):
+            assert setting.name in message

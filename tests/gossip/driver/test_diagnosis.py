@@ -17,7 +17,7 @@ OLD, NEW = b"o" * 16, b"n" * 32
 
 
 @pytest.mark.parametrize("keys", [None, [OLD]])
-async def test_a_healthy_member_is_reached_in_every_way(keys: list[bytes] | None) -> None:
+async def test_healthy_member_passes_all_reachability_tests(keys: list[bytes] | None) -> None:
     async with started("a", keys=keys) as a, started("b", keys=keys) as b:
         await a.gossip.join([b.where])
         found = await a.gossip.diagnose(B)
@@ -29,7 +29,7 @@ async def test_a_healthy_member_is_reached_in_every_way(keys: list[bytes] | None
         assert not any(key.startswith("dropped.") for key in b.gossip.counters)
 
 
-async def test_a_member_that_is_gone_is_reached_in_none() -> None:
+async def test_stopped_member_fails_all_reachability_tests() -> None:
     async with started("a") as a, started("b") as b:
         await a.gossip.join([b.where])
         await b.gossip.close()
@@ -39,7 +39,7 @@ async def test_a_member_that_is_gone_is_reached_in_none() -> None:
         assert "refused" in found.tcp_error
 
 
-async def test_a_member_whose_datagrams_are_lost_still_shows_by_tcp() -> None:
+async def test_member_without_udp_is_still_reachable_by_tcp() -> None:
     async with started("a") as a, started("b") as b:
         await a.gossip.join([b.where])
         # Replace only the UDP socket with one that never responds. TCP keeps working.
@@ -51,13 +51,13 @@ async def test_a_member_whose_datagrams_are_lost_still_shows_by_tcp() -> None:
         assert found.tcp_rtt_s is not None
 
 
-async def test_an_unknown_member_cannot_be_examined() -> None:
+async def test_diagnosing_an_unknown_member_raises() -> None:
     async with started("a") as a:
         with pytest.raises(StateError):
             await a.gossip.diagnose(B)
 
 
-async def test_it_shows_with_which_key_a_member_sends() -> None:
+async def test_seal_key_returns_the_key_a_member_sends_with() -> None:
     lenient = replace(FAST, pool=PoolConfig(verify_incoming=False))
     silent = replace(FAST, pool=PoolConfig(verify_incoming=False, verify_outgoing=False))
     for config, keys, expected in (
@@ -75,18 +75,18 @@ async def test_it_shows_with_which_key_a_member_sends() -> None:
             assert a.gossip.seal_key(found.address) == expected
 
 
-def test_seals_are_bounded_and_change_with_the_last_packet() -> None:
-    seals = Seals()
+def test_source_keys_are_bounded_and_follow_the_last_packet() -> None:
+    source_keys = Seals()
     first = Address("10.0.0.1", 1)
-    seals.note(first, None)
-    seals.note(first, OLD)
-    assert seals.key(first) == OLD
+    source_keys.note(first, None)
+    source_keys.note(first, OLD)
+    assert source_keys.key(first) == OLD
     for number in range(ADDRESSES_MAX):
-        seals.note(Address("10.0.0.2", number), None)
-    assert seals.key(first) is None
+        source_keys.note(Address("10.0.0.2", number), None)
+    assert source_keys.key(first) is None
 
 
-async def test_late_answers_do_not_reach_the_machine_and_do_no_harm() -> None:
+async def test_concurrent_diagnoses_do_not_affect_membership() -> None:
     async with started("a") as a, started("b") as b:
         await a.gossip.join([b.where])
         await asyncio.gather(*(a.gossip.diagnose(B) for _ in range(5)))

@@ -53,7 +53,7 @@ def reply_of(data: bytes) -> StreamMessage:
     return decoder.message
 
 
-async def test_a_ping_by_stream_is_answered_and_one_for_another_name_is_not() -> None:
+async def test_tcp_ping_is_acked_only_for_the_local_name() -> None:
     async with started("a") as a:
         answer = await talk(a, encoded(Ping(SeqNo(7), MemberName("a"))))
         silence = await talk(a, encoded(Ping(SeqNo(7), MemberName("b"))))
@@ -62,7 +62,7 @@ async def test_a_ping_by_stream_is_answered_and_one_for_another_name_is_not() ->
         assert silence == b""
 
 
-async def test_an_unreadable_layer_is_answered_with_an_error_even_if_much_is_unread() -> None:
+async def test_undecodable_layer_gets_an_error_reply_despite_unread_data() -> None:
     async with started("a") as a:
         answer = await talk(a, b"\x0a\xff\xff\xff\xff" + bytes(200_000))
 
@@ -106,7 +106,7 @@ async def test_a_silent_and_a_trickling_stream_are_closed_at_the_deadline() -> N
         assert a.gossip.counters["dropped.stream-timeout"] == 2
 
 
-async def test_connections_beyond_128_are_closed_at_once_and_the_member_goes_on() -> None:
+async def test_connections_above_128_are_closed_and_the_member_keeps_working() -> None:
     quiet = FAST_UNACQUAINTED
     async with started("a", config=quiet) as a, started("b", config=quiet) as b:
         held = [socket.create_connection(a.gossip.address) for _ in range(140)]
@@ -119,7 +119,7 @@ async def test_connections_beyond_128_are_closed_at_once_and_the_member_goes_on(
         assert result.contacted == 1
 
 
-async def test_streams_share_a_bound_on_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_streams_share_a_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(streams_module, "HELD_BYTES_MAX", 1_000_000)
     message = encoded(UserMessage(b"\x80" * 700_000))
     async with started("a") as a:
@@ -150,7 +150,7 @@ def test_a_large_stream_does_not_stall_the_loop() -> None:
     assert longest_turn(main) < 200_000  # decoding in one step would take a million
 
 
-async def test_garbage_on_both_ports_leaves_a_member_that_still_joins() -> None:
+async def test_member_can_still_join_after_garbage_on_both_ports() -> None:
     rng = Random(7)
 
     def mutated() -> bytes:

@@ -16,7 +16,7 @@ from tests.patience import until
 
 
 @pytest.mark.parametrize("kind", [WatchedEventLoop, asyncio.SelectorEventLoop])
-def test_a_blocked_loop_is_counted_and_lowers_the_health(
+def test_blocked_loop_is_counted_as_a_stall(
     kind: Callable[[], asyncio.AbstractEventLoop],
 ) -> None:
     async def scenario() -> None:
@@ -30,17 +30,17 @@ def test_a_blocked_loop_is_counted_and_lowers_the_health(
     run(scenario(), kind)
 
 
-def test_a_watched_loop_tells_of_a_long_turn_at_once_and_without_a_timer() -> None:
+def test_watched_loop_reports_a_slow_iteration_without_a_timer() -> None:
     async def scenario() -> None:
-        told: list[float] = []
-        monitor = LoopMonitor(told.append)
+        delays: list[float] = []
+        monitor = LoopMonitor(delays.append)
         await asyncio.sleep(0)
         time.sleep(0.05)  # noqa: ASYNC251  # this is the fault
         # Two iterations: one ends the slow iteration, and the next runs the callback.
         await asyncio.sleep(0)
         await asyncio.sleep(0)
-        assert max(told) >= 0.04
-        assert monitor.worst_s == max(told)
+        assert max(delays) >= 0.04
+        assert monitor.worst_s == max(delays)
         monitor.close()
 
     watched(scenario())
@@ -49,33 +49,33 @@ def test_a_watched_loop_tells_of_a_long_turn_at_once_and_without_a_timer() -> No
 def test_a_wait_that_ends_late_is_a_stall_of_the_process() -> None:
     # The clock is read on creation, and at the start and end of each wait.
     selector = WatchedSelector(clock=iter((10.0, 10.001, 10.002, 10.003, 10.703)).__next__)
-    told: list[float] = []
-    selector.listen(told.append)
+    delays: list[float] = []
+    selector.listen(delays.append)
     selector.select(0.0)
-    assert told == []
+    assert delays == []
     selector.select(0.1)
-    assert told == [pytest.approx(0.6)]
+    assert delays == [pytest.approx(0.6)]
     selector.close()
 
 
-def test_what_arrived_while_the_process_did_not_run_is_heard_before_any_timer() -> None:
-    ours, theirs = socket.socketpair()
+def test_data_received_during_a_stall_is_returned_before_timers_run() -> None:
+    receiver, sender = socket.socketpair()
     selector = WatchedSelector()
-    selector.register(ours, selectors.EVENT_READ)
+    selector.register(receiver, selectors.EVENT_READ)
 
     def outlast(*_: object) -> None:
-        theirs.send(b"answer")
+        sender.send(b"answer")
         time.sleep(0.1)
 
     before = signal.signal(signal.SIGALRM, outlast)
     signal.setitimer(signal.ITIMER_REAL, 0.01)
     try:
-        assert [key.fileobj for key, _ in selector.select(0.05)] == [ours]
+        assert [key.fileobj for key, _ in selector.select(0.05)] == [receiver]
     finally:
         signal.signal(signal.SIGALRM, before)
         selector.close()
-        ours.close()
-        theirs.close()
+        receiver.close()
+        sender.close()
 
 
 def test_a_quiet_watched_loop_does_not_wake_up() -> None:
@@ -102,15 +102,15 @@ def test_a_quiet_watched_loop_does_not_wake_up() -> None:
     watched(scenario())
 
 
-def test_what_a_listener_has_the_loop_do_is_done_without_waiting_for_the_next_timer() -> None:
+def test_listener_callback_runs_without_waiting_for_the_next_timer() -> None:
     async def scenario() -> None:
-        heard = asyncio.Event()
-        monitor = LoopMonitor(lambda _: heard.set())
+        notified = asyncio.Event()
+        monitor = LoopMonitor(lambda _: notified.set())
         await asyncio.sleep(0)
         time.sleep(0.02)  # noqa: ASYNC251  # this is the fault
         began_at = time.monotonic()
         async with asyncio.timeout(60):
-            await heard.wait()
+            await notified.wait()
         assert time.monotonic() - began_at < 30
         monitor.close()
 

@@ -79,7 +79,7 @@ async def test_a_member_that_stops_answering_fails_everywhere() -> None:
             assert failed == ["c"]
 
 
-async def test_a_member_that_leaves_is_left_on_the_others_and_hears_that_it_finished() -> None:
+async def test_leaving_member_is_marked_left_and_gets_leave_finished() -> None:
     async with started("a") as a, started("b") as b:
         await b.gossip.join([a.where])
         await until(lambda: joined(a, b))
@@ -121,7 +121,7 @@ async def test_a_payload_of_any_size_arrives_unchanged(size: int) -> None:
         assert by_stream == (size > 1370)
 
 
-async def test_more_large_payloads_than_may_be_in_flight_are_dropped_and_counted() -> None:
+async def test_large_payloads_above_the_in_flight_limit_are_dropped() -> None:
     async with started("a") as a, started("b") as b:
         await b.gossip.join([a.where])
         await until(lambda: joined(a, b))
@@ -132,7 +132,7 @@ async def test_more_large_payloads_than_may_be_in_flight_are_dropped_and_counted
         assert b.gossip.counters["dropped.payloads-in-flight"] == 6
 
 
-async def test_payloads_that_nobody_may_get_are_refused_or_counted() -> None:
+async def test_invalid_payload_raises_and_unknown_recipient_is_counted() -> None:
     async with started("a") as a:
         a.gossip.send_payload(MemberName("nobody"), b"\x80")
         with pytest.raises(ValueError, match="0x80"):
@@ -143,7 +143,7 @@ async def test_payloads_that_nobody_may_get_are_refused_or_counted() -> None:
         assert a.gossip.counters["dropped.payload-for-nobody"] == 1
 
 
-async def test_a_refused_join_says_so_as_the_reference_does() -> None:
+async def test_join_errors_match_memberlist_wording() -> None:
     async with started("a") as a:
         result = await a.gossip.join(["127.0.0.77:1", "127.0.0.78:1", "", "host:port", "::1"])
 
@@ -157,7 +157,7 @@ async def test_a_refused_join_says_so_as_the_reference_does() -> None:
         )
 
 
-async def test_a_join_by_name_with_a_silent_target_succeeds_where_it_can() -> None:
+async def test_join_by_name_succeeds_despite_an_unresponsive_target() -> None:
     async with started("a") as a, started("b") as b:
         port = b.gossip.address.port
         silent = socket.create_server(("127.0.0.1", 0))  # accepts connections but never responds
@@ -170,7 +170,7 @@ async def test_a_join_by_name_with_a_silent_target_succeeds_where_it_can() -> No
         await until(lambda: joined(a, b))
 
 
-async def test_without_a_port_a_join_goes_to_our_own() -> None:
+async def test_join_target_defaults_to_the_local_port() -> None:
     async with started("a", host="127.0.0.1") as a:
         port = a.gossip.address.port
         async with started("b", host="127.0.0.2", port=port) as b:
@@ -178,7 +178,7 @@ async def test_without_a_port_a_join_goes_to_our_own() -> None:
             await until(lambda: joined(a, b))
 
 
-async def test_an_admission_hook_keeps_strangers_out() -> None:
+async def test_admission_hook_rejects_a_join() -> None:
     async with started("a", admit=lambda _members: "closed club") as a, started("b") as b:
         result = await b.gossip.join([a.where])
 
@@ -187,18 +187,18 @@ async def test_an_admission_hook_keeps_strangers_out() -> None:
         assert result.errors == (("127.0.0.1", "remote error: closed club"),)
 
 
-async def test_a_strangers_words_are_made_printable_and_short() -> None:
+async def test_remote_error_is_sanitized_and_truncated() -> None:
     async with (
         started("a", admit=lambda _members: "\x1b[2J\udcff\n" + "x" * 5000) as a,
         started("b") as b,
     ):
-        ((_, why),) = (await b.gossip.join([a.where])).errors
+        ((_, message),) = (await b.gossip.join([a.where])).errors
 
-        assert why.startswith("remote error: ?[2J??xxx")
-        assert len(why) == 512
+        assert message.startswith("remote error: ?[2J??xxx")
+        assert len(message) == 512
 
 
-async def test_members_with_different_keys_do_not_meet() -> None:
+async def test_members_with_different_keys_cannot_join() -> None:
     async with (
         started("a", keys=[b"a" * 16]) as a,
         started("b", keys=[b"b" * 16]) as b,
@@ -245,9 +245,7 @@ async def test_an_address_that_others_cannot_use_is_a_configuration_error(
         ("tags", {"port": 8080}),
     ],
 )
-async def test_what_others_would_refuse_of_a_member_is_a_configuration_error(
-    setting: str, value: object
-) -> None:
+async def test_invalid_local_member_raises_config_error(setting: str, value: object) -> None:
     given: dict[str, Any] = {
         "name": "a",
         "bind": Address("127.0.0.1", 0),
@@ -259,7 +257,7 @@ async def test_what_others_would_refuse_of_a_member_is_a_configuration_error(
         await Gossip.create(FAST, **given | {setting: value})
 
 
-async def test_a_wildcard_bind_advertises_what_it_is_told_on_the_port_it_found() -> None:
+async def test_wildcard_bind_advertises_the_given_ip_and_the_bound_port() -> None:
     gossip = await Gossip.create(
         FAST,
         name=MemberName("a"),
@@ -274,7 +272,7 @@ async def test_a_wildcard_bind_advertises_what_it_is_told_on_the_port_it_found()
 
 
 @needs_ipv6
-async def test_a_dual_stack_member_meets_members_of_both_families() -> None:
+async def test_dual_stack_member_joins_ipv4_and_ipv6_members() -> None:
     async with started("four") as four, started("six", host="::1") as six:
         both = await Gossip.create(
             FAST,
@@ -292,7 +290,7 @@ async def test_a_dual_stack_member_meets_members_of_both_families() -> None:
         assert (result.contacted, result.errors) == (2, ())
 
 
-async def test_closing_gives_everything_back_and_may_be_repeated() -> None:
+async def test_close_releases_all_resources_and_is_idempotent() -> None:
     before = open_descriptors()
     async with started("a") as a, started("b") as b:
         joining = asyncio.create_task(a.gossip.join([b.where, "127.0.0.1:1"]))
@@ -331,7 +329,7 @@ def test_a_connection_accepted_just_before_closing_is_closed_too(
     assert not recwarn.list
 
 
-def test_a_failing_event_handler_does_not_cost_the_member(
+def test_failing_event_handler_does_not_stop_the_member(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     def fail(_event: object) -> None:

@@ -39,7 +39,7 @@ def answering(witness: Witness, payload: bytes) -> None:
     witness.on_event = on_event
 
 
-async def test_a_user_event_reaches_everybody() -> None:
+async def test_user_event_reaches_all_members() -> None:
     async with started("a", host="127.0.0.1") as a, started("b", host="127.0.0.2") as b:
         await join_all(a, b)
         ltime = b.gossip.user_event("deploy", b"v1")
@@ -48,7 +48,7 @@ async def test_a_user_event_reaches_everybody() -> None:
         assert b.of(UserEventReceived) == expected
 
 
-async def test_a_query_is_answered_by_those_it_is_for() -> None:
+async def test_only_matching_members_respond_to_a_query() -> None:
     async with (
         started("a", host="127.0.0.1", keys=[OLD]) as a,
         started("b", host="127.0.0.2", keys=[OLD], tags={"role": "db"}) as b,
@@ -66,7 +66,7 @@ async def test_a_query_is_answered_by_those_it_is_for() -> None:
         assert answers == {"a": b"a", "b": b"b", "c": b"c"}
 
 
-async def test_whoever_has_heard_enough_need_not_wait() -> None:
+async def test_closing_a_query_ends_iteration_early() -> None:
     async with started("a", host="127.0.0.1") as a:
         answering(a, b"x")
         call = a.gossip.query("load", options=QueryOptions(timeout_s=600))
@@ -75,7 +75,7 @@ async def test_whoever_has_heard_enough_need_not_wait() -> None:
             call.close()
 
 
-async def test_a_call_ends_with_its_member() -> None:
+async def test_closing_the_member_ends_its_queries() -> None:
     async with started("a", host="127.0.0.1") as a:
         call = a.gossip.query("load", options=QueryOptions(timeout_s=600))
         waiting = asyncio.create_task(call.finished())
@@ -115,7 +115,7 @@ async def test_keys_are_rotated_across_the_pool() -> None:
         await until(lambda: c.of(UserEventReceived) == [UserEventReceived("after", b"", ltime)])
 
 
-async def test_a_member_that_refuses_is_named() -> None:
+async def test_key_report_names_members_on_which_the_operation_failed() -> None:
     async with (
         started("a", host="127.0.0.1", keys=[OLD, NEW]) as a,
         started("b", host="127.0.0.2", keys=[OLD]) as b,
@@ -131,7 +131,7 @@ async def test_a_member_that_refuses_is_named() -> None:
         assert not report.is_complete
 
 
-async def test_a_keyring_that_cannot_be_saved_stays_as_it_was() -> None:
+async def test_keyring_is_unchanged_if_saving_fails() -> None:
     async def save(_keys: Sequence[bytes]) -> None:
         raise OSError("disk full")
 
@@ -155,13 +155,13 @@ async def test_key_report_names_the_member_that_does_not_answer() -> None:
         assert report.unanswered == ("b",)
 
 
-async def test_keys_cannot_be_changed_where_there_is_no_encryption() -> None:
+async def test_key_operations_fail_without_encryption() -> None:
     async with started("a", host="127.0.0.1") as a:
         report = await a.gossip.change_keys(KeyOperation.LIST)
         assert "encryption not enabled" in report.failures[MemberName("a")]
 
 
-async def test_a_failed_member_can_be_made_left_or_forgotten() -> None:
+async def test_force_leave_marks_a_failed_member_left_or_prunes_it() -> None:
     async with started("a", host="127.0.0.1") as a, started("b", host="127.0.0.2") as b:
         async with started("c", host="127.0.0.3") as c:
             await join_all(a, b, c)
@@ -175,7 +175,7 @@ async def test_a_failed_member_can_be_made_left_or_forgotten() -> None:
         await until(lambda: "c" not in a.statuses())
 
 
-async def test_a_member_that_is_alive_denies_that_it_leaves() -> None:
+async def test_alive_member_refutes_force_leave() -> None:
     async with started("a", host="127.0.0.1") as a, started("b", host="127.0.0.2") as b:
         await join_all(a, b)
         a.gossip.force_leave(MemberName("b"))
@@ -183,7 +183,7 @@ async def test_a_member_that_is_alive_denies_that_it_leaves() -> None:
         await until(lambda: a.statuses()["b"] is MemberStatus.ALIVE)
 
 
-async def test_a_restarted_member_hears_what_it_missed_and_nothing_twice() -> None:
+async def test_restarted_member_receives_missed_events_once() -> None:
     async with started("a", host="127.0.0.1") as a:
         async with started("b", host="127.0.0.2") as b:
             await join_all(a, b)

@@ -55,7 +55,7 @@ async def listening(host: str) -> AsyncIterator[Listener]:
         listener.packets.close()
 
 
-def nobody(host: str) -> Address:
+def closed_address(host: str) -> Address:
     """Return an address on `host` whose UDP port is closed."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as sock:
@@ -71,27 +71,27 @@ def nobody(host: str) -> Address:
         pytest.param("::", "127.0.0.3", marks=needs_ipv6),
     ],
 )
-async def test_a_refused_datagram_names_whom_it_was_sent_to(bind: str, target: str) -> None:
+async def test_icmp_error_reports_the_destination_address(bind: str, target: str) -> None:
     async with listening(bind) as sender:
-        to = nobody(target)
+        to = closed_address(target)
         sender.packets.send(to, [b"\x08\x80"], crc=False)
         await until(lambda: bool(sender.refused))
         assert sender.refused == [to]
         assert sender.counters["packets_refused"] == 1
 
 
-async def test_a_refusal_costs_the_next_receiver_no_datagram() -> None:
+async def test_icmp_error_does_not_lose_the_next_datagram() -> None:
     async with listening("127.0.0.1") as sender, listening("127.0.0.2") as other:
         for _ in range(10):
-            sender.packets.send(nobody("127.0.0.3"), [b"\x08\x80"], crc=False)
+            sender.packets.send(closed_address("127.0.0.3"), [b"\x08\x80"], crc=False)
             sender.packets.send(other.address, [b"\x08\x80"], crc=False)
         await until(lambda: len(other.received) == 10)
         await until(lambda: sender.counters["packets_refused"] == 10)
 
 
-async def test_a_storm_of_refusals_is_told_once_for_each_address_and_batch() -> None:
+async def test_icmp_errors_are_reported_once_per_address_and_batch() -> None:
     async with listening("127.0.0.1") as sender:
-        to = nobody("127.0.0.3")
+        to = closed_address("127.0.0.3")
         for _ in range(50):
             sender.packets.send(to, [b"\x08\x80"], crc=False)
         await until(lambda: sender.counters["packets_refused"] == 50)

@@ -23,14 +23,12 @@ from gossip.types import Address
         ("host.example:", ("host.example", 8301)),
     ],
 )
-def test_a_target_is_a_host_and_perhaps_a_port_and_a_name(
-    target: str, expected: tuple[str, int]
-) -> None:
+def test_target_is_split_into_host_and_port(target: str, expected: tuple[str, int]) -> None:
     assert split_target(target, default_port=8301) == expected
 
 
 @pytest.mark.parametrize("target", ["", "n1/", ":80", "[]:80", "h:0", "h:65536", "h:x", "h:²"])
-def test_a_target_without_host_or_with_a_bad_port_is_refused(target: str) -> None:
+def test_target_without_a_host_or_with_a_bad_port_is_rejected(target: str) -> None:
     with pytest.raises(TargetError):
         split_target(target, default_port=8301)
 
@@ -42,7 +40,7 @@ def test_names_are_looked_up() -> None:
     assert asyncio.run(lookup) == [Address("127.0.0.1", 1)]
 
 
-def test_a_name_that_nobody_has_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresolvable_name_raises_target_error(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_args: object, **_options: object) -> list[object]:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
@@ -54,7 +52,7 @@ def test_a_name_that_nobody_has_is_an_error(monkeypatch: pytest.MonkeyPatch) -> 
         asyncio.run(lookup)
 
 
-def test_a_lookup_that_hangs_holds_up_neither_other_threads_nor_the_end(
+def test_hanging_lookup_blocks_neither_the_executor_nor_shutdown(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     released = threading.Event()

@@ -8,7 +8,7 @@ from gossip.types import MemberName
 from gossip.wire.serf_values import encode_coordinate
 
 
-def test_only_those_are_news_who_have_answered_since() -> None:
+def test_updates_list_only_members_that_acked_since_the_cursor() -> None:
     coordinates = Coordinates(rng=Random(1), emit=lambda _: None)
 
     def answers(*names: str) -> None:
@@ -22,5 +22,5 @@ def test_only_those_are_news_who_have_answered_since() -> None:
     assert coordinates.news(seen) == (seen, [])
     answers("a", "d")
     assert sorted(coordinates.news(seen)[1]) == ["a", "d"]
-    of_another_run = 1000
-    assert sorted(coordinates.news(of_another_run)[1]) == ["a", "b", "c", "d"]
+    cursor_before_restart = 1000
+    assert sorted(coordinates.news(cursor_before_restart)[1]) == ["a", "b", "c", "d"]

@@ -31,13 +31,13 @@ def failed_after_s(pool: Pool, victim: SimulatedMember, since: float) -> list[fl
 
 
 def crash_times(pool: Pool, victims: list[SimulatedMember], *, host_too: bool) -> list[float]:
-    took: list[float] = []
+    durations: list[float] = []
     for victim in victims:
         since = pool.clock.now
         victim.crash(host_too=host_too)
         assert pool.run_until(lambda v=victim: pool.all_see(v, MemberStatus.FAILED), limit_s=60)
-        took += failed_after_s(pool, victim, since)
-    return took
+        durations += failed_after_s(pool, victim, since)
+    return durations
 
 
 def test_a_crashed_process_is_failed_everywhere_within_three_seconds(seed: int) -> None:
@@ -48,24 +48,24 @@ def test_a_crashed_process_is_failed_everywhere_within_three_seconds(seed: int) 
     assert min(took) >= 1.5
 
 
-def test_a_crash_right_after_the_start_is_found_as_soon_as_later(seed: int) -> None:
-    took = []
+def test_crash_right_after_joining_is_detected_as_fast_as_later(seed: int) -> None:
+    durations = []
     for number in range(20):
         pool = Pool(seed=seed + number)
         *_, victim = pool.add_joined(3)
         pool.run_for(0.5)
-        took += crash_times(pool, [victim], host_too=False)
-    assert median(took) < 2.6
+        durations += crash_times(pool, [victim], host_too=False)
+    assert median(durations) < 2.6
 
 
-def test_a_host_that_is_silent_has_the_full_suspicion(seed: int) -> None:
+def test_unreachable_host_gets_the_full_suspicion_timeout(seed: int) -> None:
     for config in (GossipConfig(), EVIDENCE_OFF):
         pool = settled_pool(seed, config=config)
         assert min(crash_times(pool, pool.members[5:8], host_too=True)) > 5.0
 
 
-def test_a_stopped_process_is_declared_no_sooner_than_by_lifeguard(seed: int) -> None:
-    took = {}
+def test_paused_process_fails_no_sooner_than_with_lifeguard_alone(seed: int) -> None:
+    durations = {}
     for label, config in (("evidence", GossipConfig()), ("lifeguard", EVIDENCE_OFF)):
         pool = settled_pool(seed, config=config)
         since = pool.clock.now
@@ -73,12 +73,12 @@ def test_a_stopped_process_is_declared_no_sooner_than_by_lifeguard(seed: int) ->
         assert pool.run_until(
             lambda p=pool: p.all_see(p.members[7], MemberStatus.FAILED), limit_s=60
         )
-        took[label] = min(failed_after_s(pool, pool.members[7], since))
-    assert took["evidence"] >= 5.0
-    assert took["lifeguard"] >= 5.0
+        durations[label] = min(failed_after_s(pool, pool.members[7], since))
+    assert durations["evidence"] >= 5.0
+    assert durations["lifeguard"] >= 5.0
 
 
-def test_a_process_that_is_back_within_the_floor_is_never_failed(seed: int) -> None:
+def test_restart_within_the_crash_floor_is_not_a_failure(seed: int) -> None:
     pool = settled_pool(seed)
     for number, down_s in enumerate((0.1, 0.5, 1.0, 1.4), start=3):
         victim = pool.members[number]
@@ -92,7 +92,7 @@ def test_a_process_that_is_back_within_the_floor_is_never_failed(seed: int) -> N
         assert pool.all_see(victim, MemberStatus.ALIVE)
 
 
-def test_a_member_that_asks_not_to_be_missed_is_waited_for(seed: int) -> None:
+def test_member_does_not_fail_during_its_restart_grace_period(seed: int) -> None:
     pool = settled_pool(seed)
     back, gone = pool.members[3], pool.members[4]
     since = pool.clock.now
@@ -110,7 +110,7 @@ def test_a_member_that_asks_not_to_be_missed_is_waited_for(seed: int) -> None:
     assert min(failed_after_s(pool, gone, since)) >= 15
 
 
-def test_whoever_asks_never_to_be_missed_is_waited_for_half_a_minute(seed: int) -> None:
+def test_restart_grace_period_is_capped_at_30_seconds(seed: int) -> None:
     pool = settled_pool(seed, members=5)
     liar = pool.members[3]
     liar.set_tags({"away": "999999"})
@@ -121,7 +121,7 @@ def test_whoever_asks_never_to_be_missed_is_waited_for_half_a_minute(seed: int) 
     assert 30 <= min(failed_after_s(pool, liar, since)) < 35
 
 
-def test_many_that_are_restarted_at_once_are_not_missed_by_each_other_either(seed: int) -> None:
+def test_members_restarted_together_do_not_fail_each_other(seed: int) -> None:
     pool = settled_pool(seed)
     pool.network.link = Link(loss=0.05)
     restarted = pool.members[4:12]
@@ -140,10 +140,12 @@ def test_many_that_are_restarted_at_once_are_not_missed_by_each_other_either(see
         assert set(member.statuses().values()) == {MemberStatus.ALIVE}
         assert len(member.statuses()) == len(pool.members)
     assert pool.run_until(pool.all_see_all_alive, limit_s=30)
-    assert [one for victim in restarted for one in failed_after_s(pool, victim, since)] == []
+    assert [
+        delay_s for victim in restarted for delay_s in failed_after_s(pool, victim, since)
+    ] == []
 
 
-def test_one_in_four_crashing_at_once_are_all_found(seed: int) -> None:
+def test_simultaneous_crash_of_a_quarter_of_the_pool_is_detected(seed: int) -> None:
     pool = settled_pool(seed)
     victims = pool.members[1:6]
     for victim in victims:

@@ -38,7 +38,7 @@ def peer(number: int) -> Peer:
     return Peer(name(number), address(number))
 
 
-class TestEagerness:
+class TestReconnectRate:
     @given(st.floats(0, 1e9), st.floats(0, 1e9))
     def test_it_decays_and_never_ends(self, a: float, b: float) -> None:
         sooner, later = sorted((a, b))
@@ -55,7 +55,7 @@ class TestEagerness:
         assert eagerness(lost_s) == dials
 
 
-class TestWhoIsMissed:
+class TestTracking:
     def test_a_failed_member_is_missed_and_stays_so_when_it_is_listed_no_more(self) -> None:
         bench = Bench(members=2, serf=SerfConfig(reconnect_timeout_s=60))
         bench.take(dead(name(1), 1, "m2"))
@@ -98,7 +98,7 @@ class TestWhoIsMissed:
         assert [p.name for p in lost] == [name(2), name(3), name(4)]
 
 
-class TestDialling:
+class TestReconnecting:
     def dials(self, bench: Bench, duration_s: float) -> int:
         effects = bench.run_for(duration_s)
         return sum(e.state.join for e in of_type(OpenPushPull, effects))

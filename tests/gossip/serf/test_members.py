@@ -263,7 +263,7 @@ class TestReconnecting:
         assert {e.to for e in attempts} == {address(1)}
         before = bench.machine.stats()["intent_queue"]
         reply = PushPull(True, (node(1, 2),))
-        for _look_then_tell in range(2):
+        for _pull_then_push in range(2):
             stream_id = attempts[0].stream_id
             bench.note(bench.machine.handle_push_pull_reply(stream_id, reply, now=bench.now))
         assert status(bench, 1) == MemberStatus.ALIVE
@@ -272,26 +272,26 @@ class TestReconnecting:
     def test_our_state_is_told_only_after_the_peer_was_recognised(self) -> None:
         bench = Bench(members=1)
         bench.take(dead(name(1), 1, "x"))
-        look = next(e for e in of_type(OpenPushPull, bench.run_for(60)) if e.state.join)
-        assert look.state == PushPull(True, ())
+        pull = next(e for e in of_type(OpenPushPull, bench.run_for(60)) if e.state.join)
+        assert pull.state == PushPull(True, ())
         answer = PushPull(True, (node(1, 2),))
-        (told,) = of_type(
+        (push,) = of_type(
             OpenPushPull,
-            bench.machine.handle_push_pull_reply(look.stream_id, answer, now=bench.now),
+            bench.machine.handle_push_pull_reply(pull.stream_id, answer, now=bench.now),
         )
-        assert ME in {n.name for n in told.state.nodes}
+        assert ME in {n.name for n in push.state.nodes}
         (found,) = of_type(
-            PeerFound, bench.machine.handle_push_pull_reply(look.stream_id, answer, now=bench.now)
+            PeerFound, bench.machine.handle_push_pull_reply(pull.stream_id, answer, now=bench.now)
         )
         assert found.peer == Peer(name(1), address(1))
 
     def test_a_pool_of_strangers_at_an_old_address_is_not_joined_and_dialled_no_more(self) -> None:
         bench = Bench(members=1)
         bench.take(dead(name(1), 1, "x"))
-        look = next(e for e in of_type(OpenPushPull, bench.run_for(60)) if e.state.join)
+        pull = next(e for e in of_type(OpenPushPull, bench.run_for(60)) if e.state.join)
         stranger = node(7)._replace(addr=address(1).packed)
         effects = bench.machine.handle_push_pull_reply(
-            look.stream_id, PushPull(True, (stranger,)), now=bench.now
+            pull.stream_id, PushPull(True, (stranger,)), now=bench.now
         )
         assert of_type(OpenPushPull, effects) == []
         bench.note(effects)
@@ -313,9 +313,9 @@ class TestLeaving:
         bench = Bench(members=3000)
         bench.note(bench.machine.leave(now=bench.now))
         sent_first = sent(bench.run_for(0.4))[:6]
-        said = [m for packet in sent_first for m in of_type(UserMessage, packet.messages)]
-        assert len(said) == 6
-        assert {type(decode_serf_untrusted(m.payload)) for m in said} == {LeaveIntent}
+        user_messages = [m for packet in sent_first for m in of_type(UserMessage, packet.messages)]
+        assert len(user_messages) == 6
+        assert {type(decode_serf_untrusted(m.payload)) for m in user_messages} == {LeaveIntent}
 
 
 class TestJoining:

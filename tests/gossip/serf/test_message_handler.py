@@ -128,10 +128,10 @@ class TestUserEvents:
         ring = EventBuffer(512)
         clock = LamportTime(511)
         large = [event(1 + n % 500, f"e{n}", bytes(9000)) for n in range(2000)]
-        taken = [each for each in large if ring.see(each, clock=clock).is_new]
+        accepted = [each for each in large if ring.see(each, clock=clock).is_new]
         held = sum(len(e.payload) for slot in ring.slots() for e in slot.events)
         assert held <= EVENTS_BYTES_MAX
-        assert not any(ring.see(each, clock=clock).is_new for each in taken)
+        assert not any(ring.see(each, clock=clock).is_new for each in accepted)
 
     def test_the_queue_is_bounded(self) -> None:
         bench = Bench(members=3, serf=SerfConfig(queue_depth_max=50))
@@ -196,7 +196,7 @@ class TestRelays:
         assert drop_reasons(bench.take(odd)) == ["serf-relay-unfit"]
 
 
-def test_payloads_from_0x80_on_belong_to_the_user() -> None:
+def test_payloads_starting_with_0x80_or_above_go_to_the_application() -> None:
     bench = quiet_bench()
     for payload in (b"\x80", b"\xff catalog rumor"):
         assert bench.take(UserMessage(payload), source=STRANGER) == [
@@ -205,7 +205,7 @@ def test_payloads_from_0x80_on_belong_to_the_user() -> None:
     assert handed_on(bench) == []
 
 
-def test_what_does_not_belong_into_a_user_message_is_dropped_with_its_reason() -> None:
+def test_invalid_user_message_is_dropped_with_its_reason() -> None:
     bench = quiet_bench()
     state = SerfState(LamportTime(1), {}, (), LamportTime(1), (), LamportTime(1))
     for message, reason in (

@@ -119,7 +119,7 @@ def response(to: QueryId, member: int, payload: bytes = b"", flags: int = 0) -> 
     return user(QueryResponse(to.ltime, to.id, name(member), flags, payload))
 
 
-class TestAnswering:
+class TestResponding:
     def test_a_query_is_told_and_answered_to_the_asker_once(self) -> None:
         bench = quiet_bench()
         bench.take(user(query(payload=b"how much?")))
@@ -257,7 +257,7 @@ class TestAnswering:
         assert len(serf_sent(effects)) == 1
 
 
-class TestAsking:
+class TestSending:
     def ask(self, bench: Bench, options: QueryOptions | None = None) -> QueryId:
         query_id, effects = bench.machine.query(
             "load", b"?", options or QueryOptions(), now=bench.now
@@ -400,10 +400,10 @@ class TestInternal:
         bench = quiet_bench()
         payload = encode_serf(KeyRequest(b"k" * 16))
         bench.take(user(query(operation, payload=payload)))
-        (asked,) = of_type(KeyQueryReceived, bench.effects)
-        assert (asked.operation, asked.key) == (operation, b"k" * 16)
+        (event,) = of_type(KeyQueryReceived, bench.effects)
+        assert (event.operation, event.key) == (operation, b"k" * 16)
         response = KeyResponse(False, "no", (), "")
-        effects = bench.machine.respond_to_key_query(asked.query, response, now=bench.now)
+        effects = bench.machine.respond_to_key_query(event.query, response, now=bench.now)
         ((_, answer),) = answers_sent(effects)
         assert decode_serf_untrusted(answer.payload) == response
 
@@ -422,9 +422,9 @@ class TestNameConflict:
         rival = structs.replace(alive(1, 9, at=self.RIVAL), node=ME)
         bench.take(rival)
         bench.take(rival)
-        (asked,) = {m for m in handed_on(bench) if isinstance(m, Query)}
-        assert (asked.name, asked.payload) == ("_serf_conflict", b"me")
-        return QueryId(asked.ltime, asked.id)
+        (conflict_query,) = {m for m in handed_on(bench) if isinstance(m, Query)}
+        assert (conflict_query.name, conflict_query.payload) == ("_serf_conflict", b"me")
+        return QueryId(conflict_query.ltime, conflict_query.id)
 
     def vote(self, bench: Bench, query_id: QueryId, *places: Address | None) -> NameVoteFinished:
         for number, place in enumerate(places, 1):
@@ -497,21 +497,21 @@ class TestKeys:
         assert f"first {len(response.keys)} of 40" in response.message
 
 
-def test_a_pool_answers_through_loss(seed: int) -> None:
+def test_all_responses_arrive_despite_packet_loss(seed: int) -> None:
     pool = Pool(seed=seed)
     members = pool.add_joined(20)
     pool.run_for(10)
     pool.network.link = replace(pool.network.link, loss=0.1)
-    asker = members[0]
+    sender = members[0]
     ids: list[QueryId] = []
 
-    def ask(machine: object, now: float) -> Sequence[Effect]:
+    def send_query(machine: object, now: float) -> Sequence[Effect]:
         options = QueryOptions(relay_factor=3, wants_acks=True)
-        query_id, effects = asker.machine.query("load", b"", options, now=now)
+        query_id, effects = sender.machine.query("load", b"", options, now=now)
         ids.append(query_id)
         return effects
 
-    asker.drive(ask)
+    sender.drive(send_query)
     answered: set[str] = set()
 
     def respond(
@@ -529,13 +529,13 @@ def test_a_pool_answers_through_loss(seed: int) -> None:
         pool.run_for(0.1)
         for member in members:
             answer(member)
-    heard = {
+    responses = {
         event.member: event.payload
-        for _, event in asker.events_of(QueryAnswered)
+        for _, event in sender.events_of(QueryAnswered)
         if isinstance(event, QueryAnswered)
     }
-    assert heard == {MemberName(m.name): m.name.encode() for m in members}
-    assert [event for _, event in asker.events_of(QueryFinished)] == [QueryFinished(ids[0])]
+    assert responses == {MemberName(m.name): m.name.encode() for m in members}
+    assert [event for _, event in sender.events_of(QueryFinished)] == [QueryFinished(ids[0])]
 
 
 @settings(max_examples=50)

@@ -32,7 +32,7 @@ def health(member: SimulatedMember) -> int:
     return member.machine.stats()["health_score"]
 
 
-def failures_told(pool: Pool) -> list[str]:
+def reported_failures(pool: Pool) -> list[str]:
     return [
         f"{each.name} about {event.member.name}"
         for each in pool.members
@@ -54,14 +54,14 @@ class TestConvergence:
         assert pool.clock.now < limit_s
         pool.run_for(20)
         assert pool.all_see_all_alive()
-        assert failures_told(pool) == []
+        assert reported_failures(pool) == []
 
     @pytest.mark.parametrize("profile", [lan(), wan(), local()])
     def test_every_profile_stays_calm(self, seed: int, profile: SwimConfig) -> None:
         pool = Pool(seed=seed, config=GossipConfig(swim=profile))
         pool.add_joined(12)
         pool.run_for(120)
-        assert failures_told(pool) == []
+        assert reported_failures(pool) == []
 
     def test_a_lossy_network_converges_and_blames_nobody_for_long(self, seed: int) -> None:
         pool = Pool(seed=seed, link=LOSSY)
@@ -146,7 +146,7 @@ class TestFailing:
         members[2].join(members[0])
         pool.run_for(30)
         assert pool.all_see_all_alive()
-        assert failures_told(pool) == []
+        assert reported_failures(pool) == []
 
     def test_a_restart_that_forgot_its_incarnation_rises_by_refuting(self, seed: int) -> None:
         pool = Pool(seed=seed)
@@ -167,7 +167,7 @@ class TestFailing:
         members[2].resume()
         pool.run_for(30)
         assert pool.all_see_all_alive()
-        assert failures_told(pool) == []
+        assert reported_failures(pool) == []
         assert members[2].machine.incarnation > 1
 
     def test_a_failed_member_that_only_slept_comes_back_by_itself(self, seed: int) -> None:
@@ -190,16 +190,16 @@ class TestBrokenLinks:
         pool.network.block(b.address, a.address)
         pool.run_for(60)
         assert pool.all_see_all_alive()
-        assert failures_told(pool) == []
+        assert reported_failures(pool) == []
 
     def test_tcp_saves_a_member_that_no_datagram_reaches(self, seed: int) -> None:
         pool = Pool(seed=seed)
         members = pool.add_joined(5)
-        deaf = members[0]
+        blocked = members[0]
         for other in members[1:]:
-            pool.network.block(other.address, deaf.address, streams_too=False)
+            pool.network.block(other.address, blocked.address, streams_too=False)
         pool.run_for(60)
-        assert all(other.status_of(deaf) == ALIVE for other in members[1:])
+        assert all(other.status_of(blocked) == ALIVE for other in members[1:])
         others_dropped = drop_reasons(e for m in members[1:] for _, e in m.events)
         assert set(others_dropped) == {"probe-answered-by-tcp-only"}
 
@@ -222,8 +222,12 @@ class TestBrokenLinks:
             slow.resume()
             scores.append(health(slow))
             pool.run_for(0.2)
-        told = [who for who in failures_told(pool) if not who.endswith(f"about {slow.name}")]
-        assert told == []
+        false_failures = [
+            failure
+            for failure in reported_failures(pool)
+            if not failure.endswith(f"about {slow.name}")
+        ]
+        assert false_failures == []
         assert max(scores) > 0
         pool.run_for(60)
         assert pool.all_see_all_alive()
@@ -333,7 +337,7 @@ class TestLeaving:
         members[3].crash()
         assert pool.all_see(members[3], LEFT)
         pool.run_for(60)
-        assert failures_told(pool) == []
+        assert reported_failures(pool) == []
 
     def test_it_lasts_until_the_word_is_handed_on_and_a_second_longer(self, seed: int) -> None:
         pool = Pool(seed=seed)
@@ -468,18 +472,18 @@ class TestNamesAndTags:
 
         pool = Pool(seed=seed)
         consul = pool.add(tags={"role": "consul"})
-        ours = pool.add(admit=no_consul)
-        stream_id = ours.join(consul)
+        joiner = pool.add(admit=no_consul)
+        stream_id = joiner.join(consul)
         pool.run_for(1)
-        consul.join(ours)
+        consul.join(joiner)
         pool.run_for(20)
         assert consul.statuses() == {consul.name: ALIVE}
-        assert ours.statuses() == {ours.name: ALIVE}
-        ((_, refused),) = ours.events_of(PushPullFinished)
-        assert refused == PushPullFinished(stream_id, consul.address, "a Consul server")
-        ((_, told),) = consul.events_of(PushPullFinished)
-        assert isinstance(told, PushPullFinished)
-        assert told.error == "remote error: a Consul server"
+        assert joiner.statuses() == {joiner.name: ALIVE}
+        ((_, rejected),) = joiner.events_of(PushPullFinished)
+        assert rejected == PushPullFinished(stream_id, consul.address, "a Consul server")
+        ((_, remote_result),) = consul.events_of(PushPullFinished)
+        assert isinstance(remote_result, PushPullFinished)
+        assert remote_result.error == "remote error: a Consul server"
 
     def test_a_join_of_nobody_is_told_with_its_reason(self, seed: int) -> None:
         pool = Pool(seed=seed)

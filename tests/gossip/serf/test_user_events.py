@@ -14,7 +14,7 @@ from tests.gossip.serf.test_message_handler import event, quiet_bench
 from tests.svcmesh.simulate.pools import Pool
 
 
-def told(bench: Bench) -> list[UserEventReceived]:
+def delivered(bench: Bench) -> list[UserEventReceived]:
     return of_type(UserEventReceived, bench.effects)
 
 
@@ -28,7 +28,7 @@ class TestFiring:
     def test_it_is_told_here_and_handed_on(self) -> None:
         bench = quiet_bench()
         ltime = fire(bench, "deploy", b"v1", coalesce=True)
-        assert told(bench) == [UserEventReceived("deploy", b"v1", ltime)]
+        assert delivered(bench) == [UserEventReceived("deploy", b"v1", ltime)]
         assert set(handed_on(bench)) == {UserEvent(ltime, "deploy", b"v1", True)}
 
     def test_each_has_a_time_after_everything_seen_before(self) -> None:
@@ -42,7 +42,7 @@ class TestFiring:
         fire(bench, "xy", b"p" * room)
         with pytest.raises(TooLargeError):
             fire(bench, "xy", b"p" * (room + 1))
-        assert len(told(bench)) == 1
+        assert len(delivered(bench)) == 1
 
     def test_a_raised_limit_does_not_exceed_what_a_packet_carries(self) -> None:
         bench = Bench(members=3, serf=SerfConfig(event_bytes_max=9216))
@@ -64,7 +64,7 @@ class TestFiring:
             fire(bench, "x")
 
 
-class TestTelling:
+class TestDelivery:
     def test_each_event_is_told_once_whichever_way_it_comes(self) -> None:
         bench = quiet_bench()
         bench.take(user(event(3)))
@@ -72,23 +72,23 @@ class TestTelling:
         other = quiet_bench()
         other.take(user(event(3)))
         give_state(bench, state_of(other))
-        assert [(e.name, e.ltime) for e in told(bench)] == [("deploy", 3)]
+        assert [(e.name, e.ltime) for e in delivered(bench)] == [("deploy", 3)]
 
     def test_an_event_that_only_a_push_pull_brings_is_told(self) -> None:
         bench, other = quiet_bench(), quiet_bench()
         give_state(bench, state_of(other))
         other.take(user(event(3)))
         give_state(bench, state_of(other))
-        assert [(e.name, e.ltime) for e in told(bench)] == [("deploy", 3)]
+        assert [(e.name, e.ltime) for e in delivered(bench)] == [("deploy", 3)]
 
     def test_what_was_before_the_first_contact_is_not(self) -> None:
         bench, other = quiet_bench(), quiet_bench()
         other.take(user(event(3)))
         give_state(bench, state_of(other))
-        assert told(bench) == []
+        assert delivered(bench) == []
         other.take(user(event(4)))
         give_state(bench, state_of(other))
-        assert [(e.name, e.ltime) for e in told(bench)] == [("deploy", 4)]
+        assert [(e.name, e.ltime) for e in delivered(bench)] == [("deploy", 4)]
 
 
 class TestCoalescing:
@@ -102,9 +102,9 @@ class TestCoalescing:
         bench = Bench(members=3, serf=self.CONFIG)
         self.burst(bench, 3, 5, 4)
         bench.run_for(0.9)
-        assert told(bench) == []
+        assert delivered(bench) == []
         bench.run_for(0.2)
-        assert [e.ltime for e in told(bench)] == [5]
+        assert [e.ltime for e in delivered(bench)] == [5]
 
     def test_a_burst_that_does_not_end_is_cut_at_the_period(self) -> None:
         bench = Bench(members=3, serf=self.CONFIG)
@@ -112,26 +112,26 @@ class TestCoalescing:
             self.burst(bench, ltime)
             bench.run_for(0.5)
         # The first six events are flushed at 3.0 s, and the rest form a new burst.
-        assert [e.ltime for e in told(bench)] == [8]
+        assert [e.ltime for e in delivered(bench)] == [8]
 
     def test_names_are_coalesced_separately(self) -> None:
         bench = Bench(members=3, serf=self.CONFIG)
         self.burst(bench, 3, 4)
         self.burst(bench, 5, name="other")
         bench.run_for(2)
-        assert [(e.name, e.ltime) for e in told(bench)] == [("deploy", 4), ("other", 5)]
+        assert [(e.name, e.ltime) for e in delivered(bench)] == [("deploy", 4), ("other", 5)]
 
     def test_different_events_of_the_same_time_are_both_told(self) -> None:
         bench = Bench(members=3, serf=self.CONFIG)
         for payload in (b"1", b"2"):
             bench.take(user(replace(event(3, payload=payload), coalesce=True)))
         bench.run_for(2)
-        assert [e.payload for e in told(bench)] == [b"1", b"2"]
+        assert [e.payload for e in delivered(bench)] == [b"1", b"2"]
 
     def test_events_whose_sender_did_not_allow_it_are_told_at_once(self) -> None:
         bench = Bench(members=3, serf=self.CONFIG)
         self.burst(bench, 3, 4, cc=False)
-        assert [e.ltime for e in told(bench)] == [3, 4]
+        assert [e.ltime for e in delivered(bench)] == [3, 4]
 
     def test_it_is_handed_on_without_delay(self) -> None:
         bench = Bench(members=3, serf=self.CONFIG)
@@ -140,7 +140,7 @@ class TestCoalescing:
         assert {e.ltime for e in handed_on(bench, 0.5)} == {3}
 
 
-def test_everybody_hears_every_event_once(seed: int) -> None:
+def test_all_members_receive_each_event_once(seed: int) -> None:
     pool = Pool(seed=seed)
     members = pool.add_joined(12)
     pool.run_for(5)

@@ -61,7 +61,7 @@ class TestOneStep:
         assert moved == pytest.approx(0.25 * 0.5 * (0.1 - 2.0e-5), rel=1e-4)
 
 
-def test_members_find_places_that_predict_their_round_trips() -> None:
+def test_coordinates_converge_to_predict_round_trip_times() -> None:
     # Nine members on a plane of 3 by 3, 10 ms apart, with 1 ms of access link each.
     rng = Random(7)
     places = [(x, y) for x in range(3) for y in range(3)]
@@ -84,7 +84,7 @@ def test_members_find_places_that_predict_their_round_trips() -> None:
     assert errors[-1] < 0.3
 
 
-def test_a_position_that_became_meaningless_is_begun_anew() -> None:
+def test_invalid_coordinate_is_reset() -> None:
     vivaldi = Vivaldi(rng=Random(1))
     # A nearby peer with a large height makes ours rise by force / distance.
     vivaldi.update(at(2.0e-6, height=1.0), 10.0)
@@ -106,8 +106,8 @@ class TestCache:
         fixture.ack(at(0.02))
         assert fixture.coordinates.cached(PEER) == at(0.02)
         assert fixture.coordinates.own != ORIGIN
-        ours = decode_coordinate_untrusted(fixture.coordinates.ack_payload())
-        assert ours == fixture.coordinates.own
+        decoded = decode_coordinate_untrusted(fixture.coordinates.ack_payload())
+        assert decoded == fixture.coordinates.own
 
     def test_one_slow_answer_among_three_moves_us_no_more_than_the_others(self) -> None:
         calm, disturbed = Fixture(), Fixture()
@@ -170,7 +170,7 @@ claims = st.builds(
 
 
 @given(st.lists(st.tuples(claims, st.floats(0, 10)), max_size=20))
-def test_whatever_peers_claim_our_own_stays_one_that_others_believe(
+def test_local_coordinate_stays_valid_for_any_peer_input(
     acks: list[tuple[Coordinate, float]],
 ) -> None:
     fixture = Fixture()

@@ -5,7 +5,7 @@ import pytest
 from gossip.swim.awareness import Awareness, failed_probe_delta
 
 
-def test_the_score_stays_between_zero_and_one_below_the_bound() -> None:
+def test_score_is_clamped_to_its_range() -> None:
     awareness = Awareness(8)
     awareness.apply(-1)
     assert awareness.score == 0
@@ -23,5 +23,7 @@ def test_each_point_lengthens_a_probe_by_one_interval() -> None:
 @pytest.mark.parametrize(
     ("expected", "received", "delta"), [(0, 0, 1), (3, 3, 0), (3, 1, 2), (3, 0, 3), (1, 2, 0)]
 )
-def test_only_missing_nacks_blame_ourselves(expected: int, received: int, delta: int) -> None:
+def test_only_missing_nacks_worsen_the_health_score(
+    expected: int, received: int, delta: int
+) -> None:
     assert failed_probe_delta(nacks_expected=expected, nacks_received=received) == delta

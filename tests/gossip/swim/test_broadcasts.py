@@ -61,7 +61,7 @@ def test_the_transmit_limit_is_the_documented_logarithm(node_count: int) -> None
     assert retransmit_limit(3, node_count) == 3 * ceil(round(log10(node_count + 1), 12))
 
 
-def test_a_rumor_is_forgotten_after_its_last_transmission() -> None:
+def test_rumor_is_removed_after_its_last_transmission() -> None:
     queue = BroadcastQueue(size_max=10)
     no = queue.queue(b"x")
     assert [draw(queue, limit=3) for _ in range(4)] == [[b"x"], [b"x"], [b"x"], []]
@@ -76,7 +76,7 @@ def test_the_least_transmitted_rumor_goes_first() -> None:
     assert draw(queue) == [b"new", b"old-and-long"]
 
 
-def test_among_equally_transmitted_the_largest_that_fits_goes_first_and_then_the_newest() -> None:
+def test_ties_prefer_the_largest_rumor_that_fits_then_the_newest() -> None:
     queue = BroadcastQueue(size_max=10)
     for body in (b"aaaa", b"1b", b"2b", b"cccccccccc"):
         queue.queue(body)
@@ -106,7 +106,7 @@ def test_unnamed_rumors_never_replace_each_other() -> None:
     assert draw(queue) == [b"x", b"x"]
 
 
-def test_a_full_queue_forgets_a_most_transmitted_rumor() -> None:
+def test_full_queue_evicts_the_most_transmitted_rumor() -> None:
     queue = BroadcastQueue(size_max=2)
     queue.queue(b"old")
     draw(queue)
@@ -115,7 +115,7 @@ def test_a_full_queue_forgets_a_most_transmitted_rumor() -> None:
     assert sorted(draw(queue)) == [b"newer", b"newest"]
 
 
-def test_no_more_parts_are_drawn_than_asked_for() -> None:
+def test_draw_respects_count_max() -> None:
     queue = BroadcastQueue(size_max=300)
     for number in range(300):
         queue.queue(bytes([number % 256]))
@@ -157,7 +157,7 @@ def draw_for(queue: BroadcastQueue, to: Address, *, others_present: int) -> list
     )
 
 
-def test_whoever_knows_a_rumor_does_not_use_it_up() -> None:
+def test_rumor_is_not_sent_to_members_that_know_it() -> None:
     queue = BroadcastQueue(size_max=10)
     queue.queue(b"subject", known_by=[address(1)])
     queue.queue(b"news", name="n")
@@ -166,7 +166,7 @@ def test_whoever_knows_a_rumor_does_not_use_it_up() -> None:
     assert sorted(draw_for(queue, address(2), others_present=2)) == [b"news", b"subject"]
 
 
-def test_a_draw_passes_over_a_bounded_number_and_loses_none() -> None:
+def test_draw_skips_a_bounded_number_of_rumors_and_loses_none() -> None:
     queue = BroadcastQueue(size_max=200)
     queue.queue(b"z")
     for number in range(PASSED_OVER_MAX):
@@ -175,14 +175,14 @@ def test_a_draw_passes_over_a_bounded_number_and_loses_none() -> None:
     assert len(draw_for(queue, address(2), others_present=9)) == PASSED_OVER_MAX + 1
 
 
-def test_a_rumor_that_everybody_present_knows_is_used_up_all_the_same() -> None:
+def test_rumor_known_by_all_members_still_expires() -> None:
     queue = BroadcastQueue(size_max=10)
     queue.queue(b"x", known_by=[address(1)])
     sent = [draw_for(queue, address(1), others_present=1) for _ in range(3)]
     assert sent == [[b"x"], [b"x"], []]
 
 
-def test_an_urgent_rumor_goes_first_until_it_is_spread() -> None:
+def test_urgent_rumor_is_sent_first_until_it_expires() -> None:
     queue = BroadcastQueue(size_max=100)
     urgent = queue.queue(b"leaving", is_urgent=True)
     for number in range(50):
@@ -196,7 +196,7 @@ def test_an_urgent_rumor_goes_first_until_it_is_spread() -> None:
     assert queue.draw(room_bytes=10, overhead_bytes=2, limit=4, count_max=1) != [b"leaving"]
 
 
-def test_a_full_queue_keeps_what_is_urgent() -> None:
+def test_full_queue_does_not_evict_urgent_rumors() -> None:
     queue = BroadcastQueue(size_max=3)
     urgent = queue.queue(b"leaving", is_urgent=True)
     for number in range(10):

@@ -36,7 +36,7 @@ def refused(accused: int, witness: MemberName, incarnation: int = 1) -> Suspect:
     return Suspect(Incarnation(incarnation), name(accused), witness, True)
 
 
-def acquainted(members: int = 3, swim: SwimConfig | None = None) -> Bench:
+def settled_bench(members: int = 3, swim: SwimConfig | None = None) -> Bench:
     """Return a bench that has reached all members by TCP and sent its initial rumors."""
     bench = Bench(members=members, swim=swim or lan())
     bench.run_for(6.0 * members)
@@ -67,8 +67,8 @@ def failed(effects: list[Effect]) -> list[MemberName]:
     return [event.member.name for event in of_type(MemberFailed, effects)]
 
 
-def test_refusals_that_are_not_heeded_shorten_nothing() -> None:
-    bench = acquainted()
+def test_refusals_do_not_shorten_suspicion_when_disabled_at_runtime() -> None:
+    bench = settled_bench()
     bench.machine.heed_refusals(is_heeded=False)
     assert dials(datagram_refused(bench, 1), 1) == []
     bench.take(refused(1, name(2)))
@@ -76,27 +76,27 @@ def test_refusals_that_are_not_heeded_shorten_nothing() -> None:
     assert failed(bench.run_for(LIFEGUARD_S / 6 - 1)) == []
 
 
-class TestAccusing:
+class TestSuspecting:
     def test_a_refused_datagram_makes_us_dial_and_a_refused_dial_accuse_at_once(self) -> None:
-        bench = acquainted()
+        bench = settled_bench()
         accusing = accuse_by_own_refusal(bench)
         assert refused(1, ME) in messages(accusing)
 
     def test_both_others_are_told_directly_and_nobody_else(self) -> None:
-        bench = acquainted(9)
-        told = [packet.to for packet in sent(accuse_by_own_refusal(bench))]
-        assert len(told) == 2
-        assert address(1) not in told
+        bench = settled_bench(9)
+        recipients = [packet.to for packet in sent(accuse_by_own_refusal(bench))]
+        assert len(recipients) == 2
+        assert address(1) not in recipients
 
     def test_a_dial_that_is_answered_accuses_nobody(self) -> None:
-        bench = acquainted()
+        bench = settled_bench()
         (dial,) = dials(datagram_refused(bench, 1), 1)
         acked = bench.machine.handle_tcp_ack(dial.stream_id, Ack(dial.ping.seq_no), now=bench.now)
         assert messages(acked) == []
 
     @pytest.mark.parametrize("reason", ["timeout", "closed", "no route to host"])
     def test_a_dial_that_fails_otherwise_accuses_nobody(self, reason: str) -> None:
-        bench = acquainted()
+        bench = settled_bench()
         (dial,) = dials(datagram_refused(bench, 1), 1)
         effects = bench.machine.handle_stream_failed(dial.stream_id, reason, now=bench.now)
         assert messages(effects) == []
@@ -108,7 +108,7 @@ class TestAccusing:
         assert refuse(bench, dial) == []
 
     def test_at_another_address_it_has_to_be_reached_anew(self) -> None:
-        bench = acquainted(swim=replace(lan(), dead_node_reclaim_s=1))
+        bench = settled_bench(swim=replace(lan(), dead_node_reclaim_s=1))
         elsewhere = Address("10.9.9.9", 7946)
         bench.take(Dead(Incarnation(1), name(1), name(1)))
         bench.take(alive(1, 5, at=elsewhere))
@@ -117,25 +117,25 @@ class TestAccusing:
         assert of_type(Suspect, messages(refuse(bench, dial))) == []
 
     def test_a_refusal_of_an_earlier_life_counts_for_nothing(self) -> None:
-        bench = acquainted()
+        bench = settled_bench()
         (dial,) = dials(datagram_refused(bench, 1), 1)
         bench.take(alive(1, 2))
         assert refuse(bench, dial) == []
 
     def test_a_burst_of_refused_datagrams_is_one_dial(self) -> None:
-        bench = acquainted()
+        bench = settled_bench()
         effects = [e for _ in range(50) for e in datagram_refused(bench, 1)]
         assert len(dials(effects, 1)) == 1
 
     def test_a_probe_whose_fallback_is_refused_accuses_with_evidence(self) -> None:
-        bench = acquainted(1)
+        bench = settled_bench(1)
         bench.run_until_probe()
         (dial,) = dials(bench.run_for(0.6), 1)
         refuse(bench, dial)
         assert refused(1, ME) in messages(bench.run_for(1.0))
 
     def test_with_the_switch_off_refusals_are_nothing(self) -> None:
-        bench = acquainted(swim=replace(lan(), crash_evidence=False))
+        bench = settled_bench(swim=replace(lan(), crash_evidence=False))
         assert datagram_refused(bench, 1) == []
         bench.take(refused(1, name(2)))
         bench.take(refused(1, name(3)))
@@ -161,19 +161,19 @@ class TestWitnessing:
         assert len(chosen) == 10
 
     def test_the_only_one_that_can_is_asked_and_reports_its_own_refusal(self) -> None:
-        bench = acquainted(2)
+        bench = settled_bench(2)
         (dial,) = dials([*bench.take(refused(1, name(2)))], 1)
         refuse(bench, dial)
         assert refused(1, ME) in messages(bench.run_for(0.3))
 
     def test_an_accusation_without_evidence_makes_nobody_dial(self) -> None:
-        bench = acquainted(2)
+        bench = settled_bench(2)
         assert dials([*bench.take(suspect(name(1), 1, "m2"))], 1) == []
 
 
-class TestTheFloor:
+class TestCrashFloor:
     def bench_with_complete_evidence(self) -> Bench:
-        bench = acquainted()
+        bench = settled_bench()
         accuse_by_own_refusal(bench)
         bench.run_for(0.2)
         bench.take(refused(1, name(2)))
@@ -221,12 +221,12 @@ class TestTheFloor:
         assert failed(refuse(bench, dial)) == []
 
     def test_our_own_refusal_alone_shortens_nothing(self) -> None:
-        bench = acquainted()
+        bench = settled_bench()
         accuse_by_own_refusal(bench)
         assert failed(bench.run_for(LIFEGUARD_S - 2)) == []
 
     def test_others_refusals_without_our_own_count_as_confirmations_only(self) -> None:
-        bench = acquainted(6)
+        bench = settled_bench(6)
         start = bench.now
         for witness in (2, 3, 4, 5, 6):
             bench.take(refused(1, name(witness)))
@@ -234,12 +234,12 @@ class TestTheFloor:
         assert bench.now - start < LIFEGUARD_S
 
     def test_in_a_pool_of_two_nobody_can_be_asked_and_nothing_is_shortened(self) -> None:
-        bench = acquainted(1)
+        bench = settled_bench(1)
         accuse_by_own_refusal(bench)
         assert failed(bench.run_for(3.5)) == []
 
     def test_the_floor_is_configurable(self) -> None:
-        bench = acquainted(swim=replace(lan(), crash_floor_s=0.5))
+        bench = settled_bench(swim=replace(lan(), crash_floor_s=0.5))
         accuse_by_own_refusal(bench)
         bench.take(refused(1, name(2)))
         assert len(dials(bench.run_for(0.51), 1)) == 1
@@ -250,18 +250,18 @@ class TestTheFloor:
         st.tuples(st.sampled_from(["me", "a", "b", "c", "d", "e"]), st.floats(0, 5)), max_size=12
     )
 )
-def test_evidence_is_complete_exactly_with_our_own_refusal_and_another(
+def test_evidence_requires_a_local_and_a_remote_refusal(
     reports: list[tuple[str, float]],
 ) -> None:
     reports.sort(key=lambda pair: pair[1])
-    refusals = CrashEvidence(MemberName("me"), floor_s=1.5)
+    evidence = CrashEvidence(MemberName("me"), floor_s=1.5)
     for witness, at in reports:
-        refusals.note(MemberName(witness), now=at)
-    who = {witness for witness, _ in reports}
-    if "me" in who and len(who) >= 2:
-        assert refusals.due_at == reports[0][1] + 1.5
+        evidence.note(MemberName(witness), now=at)
+    witnesses = {witness for witness, _ in reports}
+    if "me" in witnesses and len(witnesses) >= 2:
+        assert evidence.due_at == reports[0][1] + 1.5
     else:
-        assert refusals.due_at is None
+        assert evidence.due_at is None
 
 
 def entry(number: int) -> MemberEntry:
@@ -271,10 +271,10 @@ def entry(number: int) -> MemberEntry:
     )
 
 
-def test_the_reference_gets_the_keys_it_knows_in_their_order() -> None:
+def test_refused_field_is_appended_after_memberlist_fields() -> None:
     plain = encode_message(suspect(name(1), 7, "m2"))
-    ours = encode_message(refused(1, name(2), 7))
+    extended = encode_message(refused(1, name(2), 7))
     assert b"Refused" not in plain
-    assert ours.startswith(plain[:1])
-    assert plain[2:] in ours
-    assert decode_message_untrusted(ours) == refused(1, name(2), 7)
+    assert extended.startswith(plain[:1])
+    assert plain[2:] in extended
+    assert decode_message_untrusted(extended) == refused(1, name(2), 7)

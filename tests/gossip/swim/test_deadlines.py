@@ -9,21 +9,21 @@ from hypothesis import strategies as st
 from gossip.swim.deadlines import Deadline, Deadlines
 
 
-def test_they_run_in_order_and_not_early() -> None:
+def test_timers_run_in_order_and_not_early() -> None:
     ran: list[str] = []
     deadlines = Deadlines()
 
-    def noting(what: str) -> Callable[[float], None]:
+    def recorder(what: str) -> Callable[[float], None]:
         return lambda _now: ran.append(what)
 
     for at, what in ((3.0, "c"), (1.0, "a"), (2.0, "b"), (2.0, "b too")):
-        deadlines.call_at(at, noting(what))
+        deadlines.call_at(at, recorder(what))
     deadlines.run_due(2.0)
     assert ran == ["a", "b", "b too"]
     assert deadlines.next_at == 3.0
 
 
-def test_a_cancelled_one_neither_runs_nor_counts_as_next() -> None:
+def test_canceled_timer_does_not_run_or_affect_next_at() -> None:
     ran: list[float] = []
     deadlines = Deadlines()
     deadlines.cancel(deadlines.call_at(1.0, ran.append))
@@ -34,7 +34,7 @@ def test_a_cancelled_one_neither_runs_nor_counts_as_next() -> None:
     assert deadlines.next_at == inf
 
 
-def test_what_a_deadline_arms_for_now_runs_too() -> None:
+def test_timer_scheduled_for_now_by_another_timer_runs() -> None:
     ran: list[float] = []
     deadlines = Deadlines()
 
@@ -46,7 +46,7 @@ def test_what_a_deadline_arms_for_now_runs_too() -> None:
     assert ran == [1.5]
 
 
-def test_arming_and_cancelling_for_ever_keeps_the_heap_small() -> None:
+def test_repeated_arming_and_canceling_keeps_the_heap_small() -> None:
     deadlines = Deadlines()
     deadlines.call_at(0.5, lambda _now: None)
     for number in range(10_000):
@@ -54,7 +54,7 @@ def test_arming_and_cancelling_for_ever_keeps_the_heap_small() -> None:
     assert len(deadlines) < 200
 
 
-def test_a_deadline_that_is_armed_anew_runs_for_its_last_arming_only() -> None:
+def test_rearmed_timer_runs_only_its_latest_action() -> None:
     ran: list[str] = []
     deadlines = Deadlines()
     moved, kept = Deadline(), Deadline()
@@ -74,7 +74,7 @@ def test_a_deadline_that_is_armed_anew_runs_for_its_last_arming_only() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 4), st.integers(0, 9)), max_size=60))
-def test_whatever_is_armed_and_cancelled_the_next_instant_is_the_earliest(
+def test_next_at_is_always_the_earliest_armed_deadline(
     steps: list[tuple[int, int]],
 ) -> None:
     deadlines, timers = Deadlines(), [Deadline() for _ in range(5)]

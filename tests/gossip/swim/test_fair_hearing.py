@@ -25,14 +25,14 @@ def confirmed(bench: Bench) -> None:
         bench.take(suspect(name(1), 1, accuser))
 
 
-def test_with_others_to_be_heard_confirmations_shorten_the_wait_to_the_minimum() -> None:
+def test_confirmations_shorten_the_timeout_when_not_isolated() -> None:
     bench = pool()
     confirmed(bench)
     bench.run_for(4.1)
     assert failed(bench) == ["m1"]
 
 
-def test_a_member_that_hears_nobody_waits_for_the_longest_suspicion() -> None:
+def test_isolated_member_waits_for_the_maximum_timeout() -> None:
     bench = pool()
     bench.peers_answer = False
     confirmed(bench)
@@ -42,7 +42,7 @@ def test_a_member_that_hears_nobody_waits_for_the_longest_suspicion() -> None:
     assert "m1" in failed(bench)
 
 
-def test_a_refutation_that_waited_all_that_time_is_in_time() -> None:
+def test_refutation_after_isolation_is_accepted() -> None:
     bench = pool()
     bench.peers_answer = False
     confirmed(bench)
@@ -53,7 +53,7 @@ def test_a_refutation_that_waited_all_that_time_is_in_time() -> None:
     assert "m1" not in failed(bench)
 
 
-def test_time_in_which_nobody_was_heard_does_not_count() -> None:
+def test_time_in_isolation_does_not_count_toward_the_timeout() -> None:
     bench = pool()
     bench.peers_answer = False
     bench.take(suspect(name(1), 1, "m2"))
@@ -78,7 +78,7 @@ def test_a_late_confirmation_leaves_a_probe_interval_to_refute() -> None:
     assert failed(bench) == ["m1"]
 
 
-def test_without_it_a_late_confirmation_decides_at_once_as_in_memberlist() -> None:
+def test_late_confirmation_fails_the_member_immediately_when_disabled() -> None:
     bench = pool(replace(QUIET, fair_hearing=False))
     bench.take(suspect(name(1), 1, "m2"))
     bench.run_for(10)
@@ -88,9 +88,9 @@ def test_without_it_a_late_confirmation_decides_at_once_as_in_memberlist() -> No
     assert failed(bench) == ["m1"]
 
 
-def test_three_probe_intervals_without_a_message_are_a_silence() -> None:
-    hearing = LastContact(2.0, now=10.0)
-    assert not hearing.is_deaf(16.0)
-    assert hearing.is_deaf(16.1)
-    assert hearing.hear(16.5) == 6.5
-    assert hearing.hear(17.0) == 0.0
+def test_three_probe_intervals_without_a_message_count_as_isolation() -> None:
+    contact = LastContact(2.0, now=10.0)
+    assert not contact.is_deaf(16.0)
+    assert contact.is_deaf(16.1)
+    assert contact.hear(16.5) == 6.5
+    assert contact.hear(17.0) == 0.0

@@ -34,7 +34,7 @@ def about(number: int, packets: list[Sent]) -> list[Sent]:
     return [p for p in packets if name(number) in [m.node for m in of_type(Alive, p.messages)]]
 
 
-def test_a_rumor_is_sent_as_often_as_its_limit_says() -> None:
+def test_rumor_is_sent_up_to_the_retransmit_limit() -> None:
     # Five members besides us: n = 6 or 7 below 10, so 4 x 1 transmissions.
     bench = Bench(members=5, swim=NO_PROBES)
     bench.run_for(5)
@@ -58,7 +58,7 @@ def test_a_round_goes_to_three_different_members_with_a_checksum() -> None:
     assert all(p.crc for p in packets)
 
 
-def test_a_member_that_does_not_know_checksums_gets_none() -> None:
+def test_member_without_crc_support_gets_no_checksum() -> None:
     bench = Bench(swim=NO_PROBES)
     bench.take(alive(1, vsn=bytes((1, 4)) + VSN[2:]))
     packets = sent(bench.run_for(1))
@@ -66,7 +66,7 @@ def test_a_member_that_does_not_know_checksums_gets_none() -> None:
     assert not any(p.crc for p in packets)
 
 
-def test_after_a_quiet_time_a_rumor_is_sent_at_once() -> None:
+def test_rumor_is_sent_immediately_after_an_idle_period() -> None:
     bench = Bench(members=9, swim=NO_PROBES)
     bench.run_for(5)
     bench.take(alive(10))
@@ -86,7 +86,7 @@ def test_rounds_are_never_closer_than_the_gossip_interval() -> None:
     assert min(gaps) >= 0.2 - 0.05
 
 
-def test_without_rumors_a_member_wakes_for_nothing_but_probes_and_exchanges() -> None:
+def test_idle_member_does_not_wake_for_gossip_rounds() -> None:
     bench = Bench(members=3)
     bench.run_for(30)
     steps, end = 0, bench.now + 60
@@ -122,7 +122,7 @@ def test_the_dead_get_rumors_for_thirty_seconds_only() -> None:
     # 1400 less compound header 2, checksum 5, label 2 + length, encryption 29.
     [("", 0, 1393), ("", 29, 1364), ("blue", 0, 1387), ("blue", 29, 1358)],
 )
-def test_the_room_in_a_packet_is_what_all_layers_leave(
+def test_packet_room_excludes_the_overhead_of_all_layers(
     label: str, key_bytes: int, room_bytes: int
 ) -> None:
     config = GossipConfig(pool=PoolConfig(label=label))
@@ -159,7 +159,7 @@ def test_a_packet_has_at_most_255_parts() -> None:
     assert max(parts) == 255
 
 
-def test_a_claim_that_fits_no_packet_is_not_queued() -> None:
+def test_message_too_large_for_a_packet_is_not_queued() -> None:
     bench = Bench(swim=SwimConfig(udp_buffer_bytes=512))
     effects = bench.take(alive(1, tags={"t": "x" * 480}))
     assert "rumor-too-large" in drop_reasons(effects)
@@ -175,7 +175,7 @@ def test_acks_and_pings_have_no_checksum() -> None:
     assert not any(p.crc for p in plain)
 
 
-def test_a_claim_goes_neither_to_its_subject_nor_to_who_made_it_known() -> None:
+def test_alive_rumor_skips_its_subject_and_senders() -> None:
     bench = Bench(members=5, swim=NO_PROBES)
     bench.run_for(5)
     bench.take(alive(6), source=address(1))
@@ -185,15 +185,15 @@ def test_a_claim_goes_neither_to_its_subject_nor_to_who_made_it_known() -> None:
     assert {p.to for p in packets} <= {address(3), address(4), address(5)}
 
 
-def test_an_accusation_does_go_to_the_accused() -> None:
+def test_suspect_rumor_is_sent_to_the_suspect() -> None:
     bench = Bench(members=2, swim=NO_PROBES)
     bench.run_for(5)
     bench.take(suspect(name(1), 1, "m2"), source=address(2))
-    told = [p.to for p in sent(bench.run_for(3)) if of_type(Suspect, p.messages)]
-    assert set(told) == {address(1)}
+    recipients = [p.to for p in sent(bench.run_for(3)) if of_type(Suspect, p.messages)]
+    assert set(recipients) == {address(1)}
 
 
-def test_forged_sources_are_not_remembered_as_knowing() -> None:
+def test_spoofed_sources_are_not_recorded_as_knowing_a_rumor() -> None:
     bench = Bench(members=3, swim=NO_PROBES)
     bench.run_for(5)
     for number in range(50):

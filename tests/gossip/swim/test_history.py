@@ -18,71 +18,71 @@ from tests.gossip.machines import (
     user,
 )
 
-Told = tuple[Step, str, Reason | None]
+Change = tuple[Step, str, Reason | None]
 NO_TCP = replace(lan(), tcp_pings=False)
 
 
-def story(bench: Bench, of: MemberName) -> list[Told]:
-    return [(told.step, told.by, told.reason) for told in bench.machine.accusations(of)]
+def history_of(bench: Bench, of: MemberName) -> list[Change]:
+    return [(change.step, change.by, change.reason) for change in bench.machine.accusations(of)]
 
 
-def test_a_member_nobody_doubted_has_no_history() -> None:
-    assert story(Bench(members=3), name(1)) == []
+def test_member_never_suspected_has_no_history() -> None:
+    assert history_of(Bench(members=3), name(1)) == []
 
 
-def test_a_suspicion_its_confirmations_and_its_refutation_are_kept_in_order() -> None:
+def test_suspicion_confirmation_and_refutation_are_recorded_in_order() -> None:
     bench = Bench(members=5)
     bench.take(suspect(name(1), 1, "m2"))
     bench.take(Suspect(Incarnation(1), name(1), name(3), True))
     bench.take(suspect(name(1), 1, "m2"))
     bench.take(alive(1, 2))
-    assert story(bench, name(1)) == [
+    assert history_of(bench, name(1)) == [
         (Step.SUSPECTED, "m2", Reason.TIMEOUT),
         (Step.CONFIRMED, "m3", Reason.REFUSED),
         (Step.REFUTED, "m1", None),
     ]
 
 
-def test_a_silent_member_is_failed_by_us_for_its_silence() -> None:
+def test_unresponsive_member_is_recorded_as_timed_out() -> None:
     bench = Bench(members=1, swim=NO_TCP)
     bench.peers_answer = False
     bench.run_for(20)
-    assert story(bench, name(1)) == [
+    assert history_of(bench, name(1)) == [
         (Step.SUSPECTED, ME, Reason.TIMEOUT),
         (Step.FAILED, ME, Reason.TIMEOUT),
     ]
 
 
-def test_whoever_declares_a_member_dead_is_named_and_its_return_is_kept() -> None:
+def test_failure_records_the_accuser_and_return_is_recorded() -> None:
     bench = Bench(members=3)
     bench.take(dead(name(1), 1, "m2"))
     bench.take(alive(1, 2))
-    assert story(bench, name(1)) == [
+    assert history_of(bench, name(1)) == [
         (Step.FAILED, "m2", Reason.TIMEOUT),
         (Step.RETURNED, "m1", None),
     ]
 
 
-def test_a_member_that_leaves_does_so_by_itself_and_on_purpose() -> None:
+def test_graceful_leave_is_attributed_to_the_member() -> None:
     bench = Bench(members=3)
     bench.take(user(leave_intent(name(1), 5)))
     bench.take(dead(name(1), 1, "m1"))
-    assert story(bench, name(1)) == [
+    assert history_of(bench, name(1)) == [
         (Step.LEAVING, "m1", Reason.LEAVE),
         (Step.LEFT, "m1", Reason.LEAVE),
     ]
 
 
-def test_what_a_state_exchange_says_is_hearsay() -> None:
+def test_suspicion_from_push_pull_is_recorded_as_hearsay() -> None:
     bench = Bench(members=3)
     bench.exchange(PushPull(False, (node(1, 1, state=2),)))
-    assert story(bench, name(1)) == [(Step.SUSPECTED, ME, Reason.HEARSAY)]
+    assert history_of(bench, name(1)) == [(Step.SUSPECTED, ME, Reason.HEARSAY)]
 
 
-def test_accusations_of_ourselves_are_kept_with_our_refutation() -> None:
+def test_suspicion_of_the_local_member_is_recorded_with_its_refutation() -> None:
     bench = Bench(members=3)
     bench.take(suspect(ME, 1, "m2"))
-    assert story(bench, ME) == [
+    assert history_of(bench, ME) == [
         (Step.SUSPECTED, "m2", Reason.TIMEOUT),
         (Step.REFUTED, ME, None),
     ]
@@ -92,7 +92,7 @@ def test_the_history_is_bounded_in_steps_and_in_members() -> None:
     history = History()
     for number in range(3 * STEPS_MAX):
         history.note(name(1), Step.SUSPECTED, by=name(2), incarnation=Incarnation(number), now=0.0)
-    assert [told.incarnation for told in history.of(name(1))] == [
+    assert [change.incarnation for change in history.of(name(1))] == [
         *range(2 * STEPS_MAX, 3 * STEPS_MAX)
     ]
     for number in range(2, MEMBERS_MAX + 2):
@@ -101,7 +101,7 @@ def test_the_history_is_bounded_in_steps_and_in_members() -> None:
     assert history.of(name(2))
 
 
-def test_an_earlier_run_is_recalled_before_this_one_and_hearsay_adds_nothing_to_it() -> None:
+def test_restored_history_comes_first_and_duplicate_hearsay_is_ignored() -> None:
     before, history = Bench(members=1, swim=NO_TCP), History()
     before.peers_answer = False
     before.run_for(20)
@@ -113,12 +113,12 @@ def test_an_earlier_run_is_recalled_before_this_one_and_hearsay_adds_nothing_to_
     )
     assert history.of(name(1)) == seen
     history.note(name(1), Step.RETURNED, by=name(1), incarnation=incarnation, now=2.0)
-    assert [told.step for told in history.of(name(1))] == [
+    assert [change.step for change in history.of(name(1))] == [
         Step.SUSPECTED, Step.FAILED, Step.RETURNED,
     ]  # fmt: skip
 
 
-def test_the_member_that_was_accused_last_comes_first() -> None:
+def test_latest_lists_the_most_recently_updated_member_first() -> None:
     history = History()
     for about in (name(1), name(2), name(1)):
         history.note(about, Step.SUSPECTED, by=name(3), incarnation=Incarnation(1), now=1.0)

@@ -10,7 +10,7 @@ from tests.gossip.machines import ME, Bench, messages, name, of_type, suspect
 PLAIN = replace(lan(), lifeguard=False, tcp_pings=False)
 
 
-def test_a_suspicion_lasts_its_minimum_however_many_confirm_it() -> None:
+def test_suspicion_uses_the_minimum_timeout_regardless_of_confirmations() -> None:
     for confirmers in ("", "bcd"):
         bench = Bench(members=9, swim=PLAIN)
         bench.take(suspect(name(1), 1, "a"))
@@ -28,7 +28,7 @@ def test_a_confirmation_is_not_gossiped() -> None:
     assert suspect(name(1), 1, "b") not in messages(bench.run_for(0.9))
 
 
-def test_failed_probes_and_refuting_leave_a_member_as_healthy_as_before() -> None:
+def test_failed_probes_and_refutations_do_not_change_the_health_score() -> None:
     bench = Bench(members=4, swim=PLAIN)
     bench.peers_answer = False
     bench.run_for(5)
@@ -45,7 +45,7 @@ def test_relays_are_not_asked_for_nacks() -> None:
     assert not of_type(Nack, messages(bench.effects))
 
 
-def test_a_suspect_is_pinged_without_telling_it_first() -> None:
+def test_ping_to_a_suspect_has_no_buddy_suspect_message() -> None:
     bench = Bench(members=1, swim=PLAIN)
     bench.run_for(30)
     bench.take(suspect(name(1), 1, "a"))

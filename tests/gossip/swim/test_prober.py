@@ -97,9 +97,9 @@ class TestIndirectPings:
     def test_after_the_timeout_three_others_are_asked_with_the_same_number(self) -> None:
         bench, direct = silent_bench(6)
         assert relays_asked(bench.run_for(0.49)) == []
-        asked = relays_asked(bench.run_for(0.02))
-        assert len({p.to for p in asked}) == 3
-        for packet in asked:
+        requests = relays_asked(bench.run_for(0.02))
+        assert len({p.to for p in requests}) == 3
+        for packet in requests:
             (request,) = of_type(IndirectPing, packet.messages)
             assert (request.seq_no, request.node) == (direct.seq_no, direct.node)
             assert request.nack
@@ -225,7 +225,7 @@ class TestLateWakeUps:
         assert len(of_type(Ping, messages(bench.run_for(2.5)))) <= 4
 
 
-def test_rounding_never_makes_one_tick_due_for_ever() -> None:
+def test_rounding_never_leaves_a_tick_due_forever() -> None:
     # With floats, (a + b) - a can be less than b.
     odd = replace(NO_TCP, probe_interval_s=0.1, probe_timeout_s=0.03, push_pull_interval_s=0.0)
     bench = Bench(members=2, swim=odd)
@@ -236,7 +236,7 @@ def test_rounding_never_makes_one_tick_due_for_ever() -> None:
     assert bench.now >= start + 1000
 
 
-class TestAnswering:
+class TestResponding:
     def test_a_ping_is_answered_to_its_source_fields(self) -> None:
         bench = Bench(members=1)
         (answer,) = sent(bench.take(ping(9)))
@@ -311,9 +311,9 @@ class TestAnswering:
 
 def request_about(target: int) -> IndirectPing:
     to: Address = address(target)
-    asker = address(1)
+    requester = address(1)
     return IndirectPing(
-        SeqNo(77), to.packed, to.port, name(target), True, asker.packed, asker.port, name(1)
+        SeqNo(77), to.packed, to.port, name(target), True, requester.packed, requester.port, name(1)
     )
 
 

@@ -32,7 +32,7 @@ from tests.gossip.machines import (
 LEFT = 3
 
 
-def no_guests(members: Sequence[Member]) -> str | None:
+def reject_m9(members: Sequence[Member]) -> str | None:
     return "no guests" if any(m.name == name(9) for m in members) else None
 
 
@@ -64,7 +64,7 @@ def test_the_reply_is_merged_and_the_join_finished() -> None:
     assert of_type(PushPullFinished, effects) == [PushPullFinished(stream_id, address(7), None)]
 
 
-def test_a_large_pool_is_taken_in_by_parts_and_the_join_finished_with_the_last() -> None:
+def test_large_state_is_merged_in_batches_before_the_join_finishes() -> None:
     bench = Bench()
     stream_id, _ = bench.machine.join(address(0), now=bench.now)
     reply = PushPull(True, tuple(node(number) for number in range(3 * NEWS_MAX)))
@@ -82,20 +82,18 @@ def test_a_large_pool_is_taken_in_by_parts_and_the_join_finished_with_the_last()
     assert newer.incarnation == 7
 
 
-def test_members_that_both_sides_know_alike_are_not_looked_at_one_by_one(
+def test_identical_states_skip_the_per_member_merge(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    bench, looked_at = Bench(members=2), list[MemberEntry]()
+    bench, compared = Bench(members=2), list[MemberEntry]()
     bench.run_for(20.0)  # drain the rumors
-    ours = bench.exchange(PushPull(False, ()))
-    monkeypatch.setattr(
-        MemberEntry, "agrees_with", lambda entry, _: looked_at.append(entry) or True
-    )
-    assert bench.exchange(PushPull(False, ours.nodes)) == ours
-    assert looked_at == []
+    local_state = bench.exchange(PushPull(False, ()))
+    monkeypatch.setattr(MemberEntry, "agrees_with", lambda entry, _: compared.append(entry) or True)
+    assert bench.exchange(PushPull(False, local_state.nodes)) == local_state
+    assert compared == []
 
 
-def test_the_answer_to_a_push_pull_is_our_state_from_before_merging_it() -> None:
+def test_push_pull_reply_has_the_state_from_before_the_merge() -> None:
     bench = Bench(members=1)
     bench.effects.clear()
     reply = bench.exchange(PushPull(True, (node(7),)))
@@ -104,7 +102,7 @@ def test_the_answer_to_a_push_pull_is_our_state_from_before_merging_it() -> None
     assert [e.member.name for e in of_type(MemberJoined, bench.effects)] == [name(7)]
 
 
-def test_a_failed_exchange_is_told_with_its_reason() -> None:
+def test_failed_push_pull_is_reported_with_its_reason() -> None:
     bench = Bench()
     stream_id, _ = bench.machine.join(address(7), now=bench.now)
     effects = bench.machine.handle_stream_failed(stream_id, "refused", now=bench.now)
@@ -118,7 +116,7 @@ def test_a_reply_to_a_stream_we_did_not_open_is_dropped() -> None:
     assert bench.machine.member(name(7)) is None
 
 
-def test_one_bad_version_refuses_the_whole_state() -> None:
+def test_one_incompatible_version_rejects_the_whole_state() -> None:
     bench = Bench()
     stream_id, _ = bench.machine.join(address(7), now=bench.now)
     reply = PushPull(True, (node(7), node(8, vsn=b"")))
@@ -129,8 +127,8 @@ def test_one_bad_version_refuses_the_whole_state() -> None:
     assert len(bench.machine.members()) == 1
 
 
-def test_a_refused_join_of_ours_ends_with_the_hooks_reason() -> None:
-    bench = Bench(admit=no_guests)
+def test_join_rejected_by_the_local_hook_fails_with_its_reason() -> None:
+    bench = Bench(admit=reject_m9)
     stream_id, _ = bench.machine.join(address(7), now=bench.now)
     reply = PushPull(True, (node(7), node(9)))
     effects = bench.machine.handle_push_pull_reply(stream_id, reply, now=bench.now)
@@ -139,17 +137,17 @@ def test_a_refused_join_of_ours_ends_with_the_hooks_reason() -> None:
     assert len(bench.machine.members()) == 1
 
 
-def test_a_join_tells_nothing_about_us_before_the_pool_is_admitted() -> None:
+def test_join_sends_no_local_state_until_the_pool_is_admitted() -> None:
     bench = Bench(admit=lambda _members: None)
     stream_id, effects = bench.machine.join(address(7), now=bench.now)
-    (look,) = of_type(OpenPushPull, effects)
-    assert look.state == PushPull(True, ())
+    (pull,) = of_type(OpenPushPull, effects)
+    assert pull.state == PushPull(True, ())
 
     pool = PushPull(True, (node(7),))
     effects = bench.machine.handle_push_pull_reply(stream_id, pool, now=bench.now)
-    (telling,) = of_type(OpenPushPull, effects)
-    assert (telling.stream_id, telling.to) == (stream_id, address(7))
-    assert [n.name for n in telling.state.nodes] == [ME]
+    (push,) = of_type(OpenPushPull, effects)
+    assert (push.stream_id, push.to) == (stream_id, address(7))
+    assert [n.name for n in push.state.nodes] == [ME]
     assert bench.machine.member(name(7)) is None
 
     effects = bench.machine.handle_push_pull_reply(stream_id, pool, now=bench.now)
@@ -157,8 +155,8 @@ def test_a_join_tells_nothing_about_us_before_the_pool_is_admitted() -> None:
     assert bench.machine.member(name(7)) is not None
 
 
-def test_a_refused_joiner_is_told_why_and_not_who_we_are() -> None:
-    bench = Bench(admit=no_guests)
+def test_rejected_joiner_gets_the_reason_but_no_state() -> None:
+    bench = Bench(admit=reject_m9)
     reply, effects = bench.machine.handle_push_pull(
         PushPull(True, (node(9),)), source=STRANGER, now=bench.now
     )
@@ -181,7 +179,7 @@ def test_the_hook_sees_the_whole_remote_list_with_statuses() -> None:
     assert seen[0] == [("m1", MemberStatus.ALIVE), ("m2", MemberStatus.LEFT)]
 
 
-def test_a_periodic_exchange_goes_to_a_member_alive_without_the_join_flag() -> None:
+def test_periodic_push_pull_targets_an_alive_member_without_the_join_flag() -> None:
     bench = Bench(members=3)
     requests = of_type(OpenPushPull, bench.run_for(300.0))
     assert 9 <= len(requests) <= 11
@@ -189,7 +187,7 @@ def test_a_periodic_exchange_goes_to_a_member_alive_without_the_join_flag() -> N
     assert not any(r.state.join for r in requests)
 
 
-def test_a_peer_that_calls_us_dead_or_left_makes_us_refute() -> None:
+def test_push_pull_listing_the_local_member_as_dead_or_left_is_refuted() -> None:
     bench = Bench(incarnation=5)
     for state in (2, LEFT):
         before = bench.machine.incarnation
@@ -198,7 +196,7 @@ def test_a_peer_that_calls_us_dead_or_left_makes_us_refute() -> None:
         assert bench.machine.incarnation == before + 1
 
 
-def test_a_restarted_member_learns_of_its_past_from_the_join_and_rises_above_it() -> None:
+def test_restarted_member_raises_its_incarnation_above_the_one_learned_on_join() -> None:
     bench = Bench(incarnation=1, tags={"life": "second"})
     stream_id, _ = bench.machine.join(address(7), now=bench.now)
     past = node(1, 6)._replace(name=ME, addr=MY_ADDRESS.packed)
@@ -209,15 +207,15 @@ def test_a_restarted_member_learns_of_its_past_from_the_join_and_rises_above_it(
     assert {m.incarnation for m in claims} == {7}
 
 
-def test_our_state_says_at_once_what_a_claim_has_changed() -> None:
+def test_push_pull_state_reflects_each_change_immediately() -> None:
     bench = Bench(members=2)
 
-    def said(about: MemberName) -> tuple[int, int, bytes]:
-        (told,) = [n for n in bench.exchange(PushPull(False, ())).nodes if n.name == about]
-        return told.incarnation, told.state, told.meta
+    def pushed(about: MemberName) -> tuple[int, int, bytes]:
+        (entry,) = [n for n in bench.exchange(PushPull(False, ())).nodes if n.name == about]
+        return entry.incarnation, entry.state, entry.meta
 
     tags = encode_tags({"role": "db"})
-    assert said(name(1)) == (1, MemberState.ALIVE, NO_TAGS)
+    assert pushed(name(1)) == (1, MemberState.ALIVE, NO_TAGS)
     for claim, outcome in (
         (suspect(name(1), 1, "n2"), (1, MemberState.SUSPECT, NO_TAGS)),
         (suspect(name(1), 1, "n3"), (1, MemberState.SUSPECT, NO_TAGS)),
@@ -229,9 +227,9 @@ def test_our_state_says_at_once_what_a_claim_has_changed() -> None:
         (dead(name(1), 6, name(1)), (6, MemberState.LEFT, tags)),
     ):
         bench.take(claim)
-        assert said(name(1)) == outcome
+        assert pushed(name(1)) == outcome
     bench.take(suspect(ME, 1, "n2"))
-    assert said(ME) == (2, MemberState.ALIVE, NO_TAGS)
+    assert pushed(ME) == (2, MemberState.ALIVE, NO_TAGS)
     bench.machine.set_tags({"role": "db"}, now=bench.now)
-    assert said(ME) == (3, MemberState.ALIVE, tags)
-    assert said(name(2)) == (1, MemberState.ALIVE, NO_TAGS)
+    assert pushed(ME) == (3, MemberState.ALIVE, tags)
+    assert pushed(name(2)) == (1, MemberState.ALIVE, NO_TAGS)

@@ -16,18 +16,22 @@ def bench_with_a_dead_member() -> Bench:
 
 def ping_to(effects: object) -> Ping:
     sent = of_type(SendPacket, effects)
-    (ping,) = [one for one in messages(sent) if isinstance(one, Ping) and one.node == name(1)]
+    (ping,) = [
+        message
+        for message in messages(sent)
+        if isinstance(message, Ping) and message.node == name(1)
+    ]
     return ping
 
 
-def test_it_is_back_with_its_answer() -> None:
+def test_dead_member_rejoins_after_acking() -> None:
     bench = bench_with_a_dead_member()
-    told = bench.take(alive(1, 2), source=address(1))
-    assert not of_type(MemberJoined, told)
-    assert of_type(MemberJoined, bench.take(Ack(ping_to(told).seq_no), source=address(1)))
+    effects = bench.take(alive(1, 2), source=address(1))
+    assert not of_type(MemberJoined, effects)
+    assert of_type(MemberJoined, bench.take(Ack(ping_to(effects).seq_no), source=address(1)))
 
 
-def test_without_an_answer_it_stays_dead_however_often_it_says_so() -> None:
+def test_dead_member_stays_dead_without_an_ack() -> None:
     bench = bench_with_a_dead_member()
     for incarnation in range(2, 6):
         bench.take(alive(1, incarnation), source=address(1))
@@ -38,10 +42,12 @@ def test_without_an_answer_it_stays_dead_however_often_it_says_so() -> None:
     assert member.status is MemberStatus.FAILED
 
 
-def test_an_answer_by_stream_will_do_where_datagrams_are_lost() -> None:
+def test_tcp_ack_is_accepted_if_udp_is_lost() -> None:
     bench = bench_with_a_dead_member()
     bench.take(alive(1, 2), source=address(1))
-    (dial,) = [one for one in of_type(OpenTcpPing, bench.run_for(0.6)) if one.to == address(1)]
+    (dial,) = [
+        request for request in of_type(OpenTcpPing, bench.run_for(0.6)) if request.to == address(1)
+    ]
     machine = bench.machine
     wrong = machine.handle_tcp_ack(dial.stream_id, Ack(SeqNo(0)), now=bench.now)
     assert not of_type(MemberJoined, bench.note(wrong))
@@ -49,15 +55,17 @@ def test_an_answer_by_stream_will_do_where_datagrams_are_lost() -> None:
     assert of_type(MemberJoined, bench.note(effects))
 
 
-def test_others_who_tell_of_it_are_believed() -> None:
+def test_alive_relayed_by_a_third_member_needs_no_check() -> None:
     bench = bench_with_a_dead_member()
     assert of_type(MemberJoined, bench.take(alive(1, 2), source=address(2)))
 
 
-def test_the_latest_that_it_said_counts() -> None:
+def test_latest_alive_message_is_applied_after_the_ack() -> None:
     bench = bench_with_a_dead_member()
     ping = ping_to(bench.take(alive(1, 2), source=address(1)))
     bench.take(alive(1, 3), source=address(1))
     bench.take(Ack(ping.seq_no), source=address(1))
-    (found,) = [one for one in bench.exchange(PushPull(False, ())).nodes if one.name == name(1)]
+    (found,) = [
+        entry for entry in bench.exchange(PushPull(False, ())).nodes if entry.name == name(1)
+    ]
     assert (found.incarnation, found.state) == (3, MemberState.ALIVE)

@@ -32,7 +32,7 @@ def probing(members: int, swim: SwimConfig = NO_TCP) -> tuple[Bench, Ping]:
 
 
 @pytest.mark.parametrize(("stalled_s", "score"), [(0.7, 0), (0.8, 1), (2.0, 2), (30.0, 7)])
-def test_a_missed_deadline_lowers_our_standing_by_how_late_we_are(
+def test_missed_deadline_worsens_the_health_score_by_the_delay(
     stalled_s: float, score: int
 ) -> None:
     bench, _ = probing(3)  # its direct ping has half a second
@@ -43,7 +43,7 @@ def test_a_missed_deadline_lowers_our_standing_by_how_late_we_are(
     )
 
 
-def test_a_stall_that_the_shell_measured_lowers_it_too_but_not_twice() -> None:
+def test_stall_reported_by_the_driver_is_counted_once() -> None:
     bench = Bench(members=3)
     bench.run_for(5)
     bench.now += 1.2
@@ -53,7 +53,7 @@ def test_a_stall_that_the_shell_measured_lowers_it_too_but_not_twice() -> None:
     assert health(bench) == 2
 
 
-def test_a_probe_that_ended_while_we_did_not_run_accuses_nobody() -> None:
+def test_probe_that_expired_during_a_stall_starts_no_suspicion() -> None:
     bench, ping = probing(4)
     bench.run_for(0.6)  # indirect pings were sent; the round ends in 0.4 s
     woken = stalled(bench, 5.0)
@@ -63,14 +63,14 @@ def test_a_probe_that_ended_while_we_did_not_run_accuses_nobody() -> None:
     assert of_type(Suspect, messages(bench.run_for(0.3))) == []
 
 
-def test_a_silence_that_goes_on_after_the_stall_is_an_accusation() -> None:
+def test_member_still_unresponsive_after_a_stall_is_suspected() -> None:
     bench, ping = probing(4)
     bench.run_for(0.6)
     stalled(bench, 5.0)
     assert suspect(ping.node, 1, ME) in messages(bench.run_for(0.6))
 
 
-def test_a_suspicion_that_ended_while_we_did_not_run_waits_for_what_we_missed() -> None:
+def test_suspicion_that_expired_during_a_stall_waits_for_a_refutation() -> None:
     bench = Bench(members=3)
     bench.run_for(5)
     bench.take(suspect(name(1), 1, "m2"))
@@ -80,7 +80,7 @@ def test_a_suspicion_that_ended_while_we_did_not_run_waits_for_what_we_missed() 
     assert of_type(MemberFailed, bench.run_for(5)) == []
 
 
-def test_whoever_stays_silent_after_our_stall_fails_an_interval_later() -> None:
+def test_unrefuted_suspect_fails_one_interval_after_a_stall() -> None:
     bench = Bench(members=3, swim=replace(lan(), fair_hearing=False))
     bench.run_for(5)
     bench.take(suspect(name(1), 1, "m2"))
@@ -90,7 +90,7 @@ def test_whoever_stays_silent_after_our_stall_fails_an_interval_later() -> None:
     assert of_type(MemberFailed, bench.run_for(0.1))
 
 
-def test_with_the_switch_off_lateness_is_nothing() -> None:
+def test_stalls_are_ignored_when_disabled() -> None:
     bench, _ = probing(3, replace(NO_TCP, own_stalls=False))
     assert of_type(StallNoticed, stalled(bench, 10.0)) == []
     assert health(bench) == 0

@@ -168,8 +168,8 @@ class TestNameConflicts:
         assert of_type(NameConflict, bench.take(alive(1, 1, at=self.elsewhere)))
         # m1 takes over its name without resending its alive message.
         found = [*bench.run_for(1), *bench.take(alive(2, 1, at=self.elsewhere))]
-        joined = [one.member for one in of_type(MemberJoined, found)]
-        assert [(one.name, one.address, one.incarnation) for one in joined] == [
+        joined = [event.member for event in of_type(MemberJoined, found)]
+        assert [(member.name, member.address, member.incarnation) for member in joined] == [
             (name(number), self.elsewhere, 1) for number in (1, 2)
         ]
 
@@ -193,8 +193,8 @@ class TestNameConflicts:
         bench.take(dead(name(1), 2, "m2"))
         assert of_type(NameConflict, bench.take(self.moved(3, "another host")))
         # A host that lost its incarnation is sent the current one, so that it can refute.
-        (told,) = sent(bench.take(self.moved(1, "a")))
-        assert (told.to, told.messages) == (self.elsewhere, (suspect(name(1), 2, "me"),))
+        (packet,) = sent(bench.take(self.moved(1, "a")))
+        assert (packet.to, packet.messages) == (self.elsewhere, (suspect(name(1), 2, "me"),))
         (joined,) = of_type(MemberJoined, bench.take(self.moved(3, "a")))
         assert joined.member.address == self.elsewhere
 
@@ -202,8 +202,8 @@ class TestNameConflicts:
         bench = self.bench_with_identities()
         assert of_type(NameConflict, bench.take(self.moved(3, "a")))
         assert state_of(bench, 1) == MemberState.SUSPECT
-        told = bench.take(dead(name(1), 2, "m2"))
-        assert [type(one) for one in told] == [MemberFailed, MemberJoined]
+        effects = bench.take(dead(name(1), 2, "m2"))
+        assert [type(effect) for effect in effects] == [MemberFailed, MemberJoined]
         assert incarnation_of(bench, 1) == 3
 
     def test_a_member_that_lives_keeps_its_place_against_a_copy_of_it(self) -> None:
@@ -215,7 +215,7 @@ class TestNameConflicts:
         assert member is not None
         assert (member.address, member.status) == (address(1), MemberStatus.ALIVE)
         # The clone's message is now stale, so it gets a correction.
-        assert [type(one) for one in bench.take(self.moved(3, "a"))] == [SendPacket]
+        assert [type(effect) for effect in bench.take(self.moved(3, "a"))] == [SendPacket]
 
     def bench_with_identities(self) -> Bench:
         bench = Bench(members=3, identity_tag="id")
@@ -374,17 +374,17 @@ class TestAdmission:
         assert of_type(MemberJoined, bench.take(alive(1, tags={"role": "web"})))
 
     def test_old_claims_do_not_cost_asking(self) -> None:
-        asked: list[str] = []
+        checked: list[str] = []
 
         def admit(members: Sequence[Member]) -> str | None:
-            asked.extend(m.name for m in members)
+            checked.extend(m.name for m in members)
             return None
 
         bench = Bench(admit=admit)
         bench.take(alive(1, 5))
         bench.take(alive(1, 5))
         bench.take(alive(1, 4))
-        assert asked == ["m1"]
+        assert checked == ["m1"]
 
 
 incarnations = st.integers(1, 5)
@@ -406,7 +406,7 @@ def test_a_stored_incarnation_never_falls(history: list[PacketMessage]) -> None:
 
 
 @given(st.lists(claims, max_size=12))
-def test_hearing_a_history_twice_is_hearing_it_once(history: list[PacketMessage]) -> None:
+def test_repeating_the_last_message_changes_nothing(history: list[PacketMessage]) -> None:
     bench = Bench(members=3)
     for claim in history:
         bench.take(claim)
@@ -433,7 +433,7 @@ def test_at_one_incarnation_dead_beats_suspect_beats_alive_in_any_order(incarnat
 
 
 @given(st.lists(incarnations, min_size=1, max_size=5), st.randoms(use_true_random=False))
-def test_alive_claims_commute(which: list[int], rng: object) -> None:
+def test_alive_messages_commute(which: list[int], rng: object) -> None:
     views = set()
     for order in (which, which[::-1], sorted(which)):
         bench = Bench(members=3)
@@ -444,7 +444,7 @@ def test_alive_claims_commute(which: list[int], rng: object) -> None:
 
 
 @given(incarnations, incarnations)
-def test_a_refutation_above_an_accusation_wins_in_any_order(accused: int, above: int) -> None:
+def test_refutation_overrides_a_suspicion_in_any_order(accused: int, above: int) -> None:
     accusation, denial = suspect(name(1), accused, "a"), alive(1, accused + above)
     for order in ((accusation, denial), (denial, accusation)):
         bench = Bench(members=3)

@@ -37,7 +37,7 @@ def test_the_minimum_grows_with_the_logarithm_of_the_pool(
     ("mult", "node_count", "wanted"),
     [(4, 2, 0), (4, 3, 0), (4, 4, 2), (4, 100, 2), (3, 3, 1), (3, 2, 0), (6, 5, 0), (6, 6, 4)],
 )
-def test_confirmations_are_wanted_only_where_enough_members_could_give_them(
+def test_confirmations_are_expected_only_in_a_large_enough_pool(
     mult: int, node_count: int, wanted: int
 ) -> None:
     assert confirmations_wanted(node_count, mult=mult) == wanted
@@ -55,7 +55,7 @@ def test_confirmations_shorten_the_wait_logarithmically(
     assert found == pytest.approx(expected_s)
 
 
-def test_without_wanted_confirmations_the_wait_is_the_minimum_at_once() -> None:
+def test_timeout_is_the_minimum_if_no_confirmations_are_expected() -> None:
     suspicion = Suspicion(MemberName("a"), wanted=0, s_min=4.0, s_max=24.0, now=100.0)
     assert suspicion.deadline_at == 104.0
     assert not suspicion.confirm(MemberName("b"))
@@ -70,7 +70,7 @@ def test_the_accuser_and_repeated_witnesses_confirm_nothing() -> None:
     assert suspicion.deadline_at == pytest.approx(11.381)
 
 
-def test_confirmations_beyond_the_wanted_ones_are_not_counted() -> None:
+def test_excess_confirmations_are_not_counted() -> None:
     suspicion = Suspicion(MemberName("a"), wanted=2, s_min=4.0, s_max=24.0, now=0.0)
     assert [suspicion.confirm(MemberName(w)) for w in "bcd"] == [True, True, False]
 

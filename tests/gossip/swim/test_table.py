@@ -16,9 +16,9 @@ def entry(
     number: int, state: MemberState = MemberState.ALIVE, changed_at: float = 0.0
 ) -> MemberEntry:
     where = address(number) if number else MY_ADDRESS
-    who = name(number) if number else ME
+    member_name = name(number) if number else ME
     return MemberEntry(
-        who, where.packed, where.port, NO_TAGS, VSN, Incarnation(1), state, changed_at
+        member_name, where.packed, where.port, NO_TAGS, VSN, Incarnation(1), state, changed_at
     )
 
 
@@ -38,23 +38,23 @@ def probed(table: MemberTable, count: int, forget_before: float = FOREVER) -> li
 
 
 @given(st.integers(2, 20), st.integers(0, 1000))
-def test_between_two_shuffles_everybody_is_probed_once(members: int, seed: int) -> None:
+def test_each_member_is_probed_once_per_shuffle(members: int, seed: int) -> None:
     table = table_of(*(entry(n) for n in range(1, members + 1)), seed=seed)
-    found = [who for who in probed(table, 5 * members) if who is not None]
+    found = [target for target in probed(table, 5 * members) if target is not None]
     rounds = [found[at : at + members] for at in range(0, len(found), members)]
     assert len(rounds) >= 3
     for each in rounds[:-1]:
         assert sorted(each) == sorted(name(n) for n in range(1, members + 1))
 
 
-def test_in_a_pool_of_two_about_every_second_tick_probes_nobody() -> None:
+def test_about_half_of_ticks_have_no_target_in_a_pool_of_two() -> None:
     # Wrapping around uses one of the two steps, and the local member uses the other if the shuffle
     # puts it first.
     found = probed(table_of(entry(1)), 2000)
     assert 0.35 < found.count(None) / len(found) < 0.55
 
 
-def test_alone_nobody_is_probed() -> None:
+def test_single_member_has_no_probe_target() -> None:
     assert probed(table_of(), 5) == [None] * 5
 
 
@@ -63,7 +63,7 @@ def test_dead_and_left_members_are_not_probed() -> None:
     assert set(probed(table, 20)) <= {name(3), None}
 
 
-def test_at_the_end_of_the_ring_who_is_gone_too_long_is_forgotten() -> None:
+def test_expired_members_are_reaped_at_the_end_of_the_ring() -> None:
     table = table_of(
         entry(1),
         entry(2, MemberState.DEAD, changed_at=10.0),
@@ -80,7 +80,7 @@ def test_at_the_end_of_the_ring_who_is_gone_too_long_is_forgotten() -> None:
     assert table.has_address(address(4))
 
 
-def test_ourselves_are_never_forgotten() -> None:
+def test_local_member_is_never_reaped() -> None:
     table = table_of(entry(1))
     me = table.get(ME)
     assert me is not None
@@ -99,7 +99,7 @@ def test_moving_changes_which_addresses_are_known() -> None:
 
 
 @given(st.integers(0, 40), st.integers(0, 6), st.integers(0, 1000))
-def test_a_sample_holds_different_eligible_members_and_enough_of_them(
+def test_sample_returns_enough_distinct_eligible_members(
     members: int, count: int, seed: int
 ) -> None:
     table = table_of(*(entry(n) for n in range(1, members + 1)), seed=seed)
@@ -112,7 +112,7 @@ def test_a_sample_holds_different_eligible_members_and_enough_of_them(
 
 
 @given(st.lists(st.tuples(st.integers(1, 6), st.sampled_from(MemberState)), max_size=30))
-def test_present_counts_those_neither_dead_nor_left(
+def test_present_counts_members_neither_dead_nor_left(
     changes: list[tuple[int, MemberState]],
 ) -> None:
     table = table_of(*(entry(n) for n in range(1, 7)))

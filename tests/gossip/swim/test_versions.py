@@ -10,7 +10,7 @@ CONSUL = bytes((1, 5, 2, 2, 5, 4))
 ALIVE, SUSPECT, DEAD = 0, 1, 2
 
 
-def test_ours_is_what_serf_or_consul_agents_send() -> None:
+def test_own_vsn_matches_serf_and_consul() -> None:
     assert own_vsn(5) == SERF
     assert own_vsn(4) == CONSUL
 
@@ -31,8 +31,6 @@ def test_ours_is_what_serf_or_consul_agents_send() -> None:
         (bytes((1, 5, 2, 2, 5, 6)), DEAD, True),
     ],
 )
-def test_a_state_is_merged_only_if_everybody_understands_everybody(
-    vsn: bytes, state: int, refused: bool
-) -> None:
+def test_merge_requires_mutually_supported_versions(vsn: bytes, state: int, refused: bool) -> None:
     obstacle = merge_obstacle([node(1, vsn=SERF)], [node(2, vsn=CONSUL), node(3, 1, state, vsn)])
     assert (obstacle is not None) == refused

@@ -53,7 +53,7 @@ def packed(kind: int, body: object) -> bytes:
     return bytes((kind,)) + data
 
 
-def refusal(data: bytes) -> str:
+def rejection_reason(data: bytes) -> str:
     with pytest.raises(DecodeError) as refused:
         decode_message_untrusted(data)
     return refused.value.reason
@@ -96,7 +96,7 @@ PING = Ping(SeqNo(7), MemberName("n1"))
         pytest.param(b"\x00\x82\xa4Node\xdb\0\0\0\x02n1\xa5SeqNo\xd0\7", id="raw32 and int8"),
     ],
 )
-def test_a_body_is_read_in_every_form_that_the_reference_reads(data: bytes) -> None:
+def test_body_is_decoded_in_every_form_that_memberlist_accepts(data: bytes) -> None:
     assert decode_message_untrusted(data) == PING
 
 
@@ -149,8 +149,8 @@ def test_zero_and_one_are_bools() -> None:
         (packed(2, {"Payload": {}}), "bad-field"),
     ],
 )
-def test_a_bad_body_is_refused_with_its_reason(data: bytes, reason: str) -> None:
-    assert refusal(data) == reason
+def test_bad_body_is_rejected_with_its_reason(data: bytes, reason: str) -> None:
+    assert rejection_reason(data) == reason
 
 
 @pytest.mark.parametrize(
@@ -166,13 +166,11 @@ def test_a_bad_body_is_refused_with_its_reason(data: bytes, reason: str) -> None
         ({"Meta": bytes(513)}, "bad-meta"),
     ],
 )
-def test_an_alive_message_that_would_harm_others_is_refused(
-    change: dict[str, Any], reason: str
-) -> None:
-    assert refusal(packed(4, {**ALIVE, **change})) == reason
+def test_invalid_alive_message_is_rejected(change: dict[str, Any], reason: str) -> None:
+    assert rejection_reason(packed(4, {**ALIVE, **change})) == reason
 
 
-def test_an_alive_message_at_every_bound_is_taken() -> None:
+def test_alive_message_at_all_limits_is_accepted() -> None:
     body = {**ALIVE, "Node": "n" * 255, "Meta": bytes(512), "Addr": bytes(16)}
     decoded = decode_message_untrusted(packed(4, body))
 
@@ -180,11 +178,11 @@ def test_an_alive_message_at_every_bound_is_taken() -> None:
     assert (len(decoded.node), len(decoded.meta), len(decoded.addr)) == (255, 512, 16)
 
 
-def test_claimed_lengths_reserve_no_memory() -> None:
+def test_declared_lengths_allocate_no_memory() -> None:
     # 5 bytes that claim 4 GiB, and 1000 nested arrays that claim 64 Ki items each.
-    assert refusal(b"\x02\xdb\xff\xff\xff\xff") == "bad-body"
-    assert refusal(b"\x02\xdd\xff\xff\xff\xff") == "bad-body"
-    assert refusal(b"\x02" + b"\xdc\xff\xff" * 1000 + bytes(65000)) == "bad-body"
+    assert rejection_reason(b"\x02\xdb\xff\xff\xff\xff") == "bad-body"
+    assert rejection_reason(b"\x02\xdd\xff\xff\xff\xff") == "bad-body"
+    assert rejection_reason(b"\x02" + b"\xdc\xff\xff" * 1000 + bytes(65000)) == "bad-body"
 
 
 @given(tag_sets)
@@ -198,13 +196,13 @@ def test_tags_survive_the_wire(tags: dict[str, str]) -> None:
     assert decode_tags_untrusted(meta) == tags
 
 
-def test_metadata_without_the_tag_mark_is_the_role() -> None:
+def test_metadata_without_the_magic_byte_is_the_role() -> None:
     assert decode_tags_untrusted(b"web") == {"role": "web"}
     assert decode_tags_untrusted(b"") == {"role": ""}
     assert encode_tags({}) == b"\xff\x80"
 
 
-def test_tags_have_512_bytes_encoded() -> None:
+def test_encoded_tags_are_limited_to_512_bytes() -> None:
     fits = {"k": "v" * (512 - 7)}  # mark, map, key of 2 bytes, raw16 header of 3
 
     assert len(encode_tags(fits)) == 512
@@ -213,7 +211,7 @@ def test_tags_have_512_bytes_encoded() -> None:
 
 
 @pytest.mark.parametrize("meta", [b"\xff", b"\xff\x90", b"\xff\x81\xa1k\x05", b"\xff\x81\x05\xa1v"])
-def test_undecodable_tags_are_refused(meta: bytes) -> None:
+def test_undecodable_tags_are_rejected(meta: bytes) -> None:
     with pytest.raises(DecodeError) as refused:
         decode_tags_untrusted(meta)
     assert refused.value.reason == "bad-tags"
@@ -230,7 +228,7 @@ def test_undecodable_tags_are_refused(meta: bytes) -> None:
         pytest.param(packed(1, {"Tag": "role", "Expr": "(a*)*" * 60}), id="too long"),
     ],
 )
-def test_a_bad_query_filter_is_refused(data: bytes) -> None:
+def test_bad_query_filter_is_rejected(data: bytes) -> None:
     with pytest.raises(DecodeError):
         decode_filter_untrusted(data)
 
@@ -248,7 +246,7 @@ def test_a_bad_query_filter_is_refused(data: bytes) -> None:
         packed(1, {"Adjustment": 0.0, "Error": 1.5, "Height": 0.0, "Vec": [0.0] * 7 + [nan]}),
     ],
 )
-def test_a_bad_coordinate_is_refused(payload: bytes) -> None:
+def test_bad_coordinate_is_rejected(payload: bytes) -> None:
     with pytest.raises(DecodeError):
         decode_coordinate_untrusted(payload)
 
@@ -261,7 +259,7 @@ def test_a_coordinate_may_have_its_fields_in_any_order(names: tuple[str, ...]) -
     assert decode_coordinate_untrusted(payload) == Coordinate(vec, 1.5, 0.01, 1e-5)
 
 
-def test_a_coordinate_as_long_as_the_usual_one_but_with_a_text_in_it_is_refused() -> None:
+def test_coordinate_of_the_usual_length_containing_a_string_is_rejected() -> None:
     usual, odd = (
         packed(1, {"Adjustment": 0.0, "Error": 1.5, "Height": 0.0, "Vec": [0.5] * 7 + [last]})
         for last in (0.5, "8 bytes.")
@@ -284,7 +282,7 @@ def test_a_state_with_nil_and_missing_fields_is_empty() -> None:
     assert decode_serf_untrusted(packed(2, [0, None, [], 0])) == empty
 
 
-def test_a_state_may_name_more_members_than_an_ordinary_array_may_hold() -> None:
+def test_state_may_exceed_the_general_array_limit() -> None:
     names = [f"n{i}" for i in range(5000)]
     state = state_of(StatusLTimes=dict.fromkeys(names, 3), LeftMembers=names)
 
@@ -292,7 +290,7 @@ def test_a_state_may_name_more_members_than_an_ordinary_array_may_hold() -> None
     assert list(state.left_members) == names
 
 
-def test_event_slots_and_events_beyond_the_bounds_are_left_out() -> None:
+def test_event_slots_and_events_above_the_limits_are_skipped() -> None:
     event = {"Name": "e", "Payload": b""}
     big = {"Name": "big", "Payload": bytes(9217)}
     slots = [{"LTime": 1, "Events": [big, *[event] * 300]}, *[{"LTime": 2, "Events": []}] * 600]
@@ -302,7 +300,7 @@ def test_event_slots_and_events_beyond_the_bounds_are_left_out() -> None:
     assert [e.name for e in state.events[0].events] == ["e"] * 255
 
 
-def test_names_in_a_state_beyond_the_bound_are_left_out() -> None:
+def test_overlong_names_in_a_state_are_skipped() -> None:
     state = state_of(StatusLTimes={"n" * 256: 1, "ok": 2}, LeftMembers=["n" * 256, "ok"])
 
     assert state.status_ltimes == {"ok": 2}
@@ -325,7 +323,7 @@ def test_names_in_a_state_beyond_the_bound_are_left_out() -> None:
         (packed(4, {"RelayFactor": 256}), "bad-field"),
     ],
 )
-def test_a_bad_serf_message_is_refused_with_its_reason(data: bytes, reason: str) -> None:
+def test_bad_serf_message_is_rejected_with_its_reason(data: bytes, reason: str) -> None:
     with pytest.raises(DecodeError) as refused:
         decode_serf_untrusted(data)
     assert refused.value.reason == reason

@@ -10,7 +10,7 @@ A, B, C = b"a" * 16, b"b" * 24, b"c" * 32
 NONCE = bytes(range(12))
 
 
-def sealed(plaintext: bytes, *, version: int, key: bytes = A, aad: bytes = b"") -> bytes:
+def encrypted(plaintext: bytes, *, version: int, key: bytes = A, aad: bytes = b"") -> bytes:
     """Encrypt independently of the code under test, so that invalid payloads can be built."""
     return bytes((version,)) + NONCE + AESGCM(key).encrypt(NONCE, plaintext, aad)
 
@@ -24,7 +24,7 @@ def reason_of(keyring: Keyring, payload: bytes, aad: bytes = b"") -> str:
 def test_the_first_key_encrypts_and_every_key_decrypts() -> None:
     payload = Keyring([B, A]).encrypt(b"hello", aad=b"x", nonce=NONCE)
 
-    assert payload == sealed(b"hello", version=1, key=B, aad=b"x")
+    assert payload == encrypted(b"hello", version=1, key=B, aad=b"x")
     assert Keyring([A, C, B]).decrypt_untrusted(payload, aad=b"x") == b"hello"
     assert reason_of(Keyring([A, C]), payload, b"x") == "decrypt-failed"
 
@@ -67,7 +67,7 @@ def test_a_keyring_needs_keys_of_16_24_or_32_bytes(keys: list[bytes]) -> None:
 
 
 @given(st.binary(min_size=1, max_size=100), st.sampled_from([0, 1]), st.binary(max_size=10))
-def test_what_is_encrypted_decrypts_to_itself(plaintext: bytes, version: int, aad: bytes) -> None:
+def test_encryption_round_trips(plaintext: bytes, version: int, aad: bytes) -> None:
     payload = Keyring([A]).encrypt(plaintext, aad=aad, nonce=NONCE, version=version)
 
     assert Keyring([A]).decrypt_untrusted(payload, aad=aad) == plaintext
@@ -78,23 +78,23 @@ def test_what_is_encrypted_decrypts_to_itself(plaintext: bytes, version: int, aa
     ("payload", "reason"),
     [
         (b"", "empty"),
-        (sealed(b"hello", version=2), "bad-encryption"),
-        (sealed(b"", version=1)[:28], "bad-encryption"),
-        (sealed(b"x" * 15, version=0), "bad-encryption"),
-        (sealed(b"", version=1), "empty"),
-        (sealed(b"\x10" * 16, version=0), "empty"),
-        (sealed(b"x" * 15 + b"\x00", version=0), "bad-padding"),
-        (sealed(b"x" * 15 + b"\x11", version=0), "bad-padding"),
-        (sealed(b"x" * 15 + b"\xff", version=0), "bad-padding"),
+        (encrypted(b"hello", version=2), "bad-encryption"),
+        (encrypted(b"", version=1)[:28], "bad-encryption"),
+        (encrypted(b"x" * 15, version=0), "bad-encryption"),
+        (encrypted(b"", version=1), "empty"),
+        (encrypted(b"\x10" * 16, version=0), "empty"),
+        (encrypted(b"x" * 15 + b"\x00", version=0), "bad-padding"),
+        (encrypted(b"x" * 15 + b"\x11", version=0), "bad-padding"),
+        (encrypted(b"x" * 15 + b"\xff", version=0), "bad-padding"),
     ],
 )
-def test_a_payload_that_stops_the_reference_is_refused(payload: bytes, reason: str) -> None:
+def test_malformed_payload_is_rejected(payload: bytes, reason: str) -> None:
     assert reason_of(Keyring([A]), payload) == reason
 
 
 @given(st.data())
-def test_a_corrupted_payload_is_refused(data: st.DataObject) -> None:
-    payload = bytearray(sealed(b"hello gossip", version=1))
+def test_corrupted_payload_is_rejected(data: st.DataObject) -> None:
+    payload = bytearray(encrypted(b"hello gossip", version=1))
     position = data.draw(st.integers(0, len(payload) - 1))
     payload[position] ^= data.draw(st.integers(1, 255))
     refused = reason_of(Keyring([A]), bytes(payload))

@@ -12,7 +12,7 @@ MIB = 1024 * 1024
 
 
 @pairs
-def test_decompression_reads_the_output_of_the_reference(pair: tuple[bytes, bytes]) -> None:
+def test_decompression_reads_memberlist_output(pair: tuple[bytes, bytes]) -> None:
     plain, compressed = pair
 
     assert decompress_untrusted(compressed, output_bytes_max=MIB) == plain
@@ -20,7 +20,7 @@ def test_decompression_reads_the_output_of_the_reference(pair: tuple[bytes, byte
 
 @settings(deadline=None)
 @given(st.binary(max_size=3000) | st.lists(st.sampled_from(b"ab"), max_size=9000).map(bytes))
-def test_what_is_compressed_expands_to_itself(plain: bytes) -> None:
+def test_compression_round_trips(plain: bytes) -> None:
     assert decompress_untrusted(compress(plain), output_bytes_max=MIB) == plain
 
 
@@ -59,7 +59,7 @@ def test_slices_of_any_size_give_the_same_bytes() -> None:
         pytest.param(compress(bytes(65537)), "expansion-too-large", id="one byte too much"),
     ],
 )
-def test_a_bad_code_stream_is_refused_with_its_reason(compressed: bytes, reason: str) -> None:
+def test_bad_code_stream_is_rejected_with_its_reason(compressed: bytes, reason: str) -> None:
     with pytest.raises(DecodeError) as refused:
         decompress_untrusted(compressed, output_bytes_max=65536)
 
@@ -78,7 +78,7 @@ def test_a_bomb_is_stopped_while_it_expands() -> None:
 
 
 @given(st.binary(max_size=400))
-def test_arbitrary_bytes_expand_as_a_naive_reading_does_or_are_refused(data: bytes) -> None:
+def test_arbitrary_bytes_match_a_naive_decoder_or_are_rejected(data: bytes) -> None:
     try:
         expanded = decompress_untrusted(data, output_bytes_max=MIB)
     except DecodeError:

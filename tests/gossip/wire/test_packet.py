@@ -55,7 +55,7 @@ def compound(*parts: bytes) -> bytes:
     st.booleans(),
     st.booleans(),
 )
-def test_what_is_packed_is_unpacked_through_every_combination_of_layers(
+def test_packet_round_trips_with_every_combination_of_layers(
     messages: list[PacketMessage],
     label: str,
     keys: list[bytes] | None,
@@ -72,7 +72,7 @@ def test_what_is_packed_is_unpacked_through_every_combination_of_layers(
     assert decoded.drops == []
 
 
-def test_layers_stand_in_the_stated_order() -> None:
+def test_layers_are_in_the_specified_order() -> None:
     datagram = codec_of("pool", [KEY]).encode([NACK] * 20, crc=True)
 
     assert datagram[:6] == b"\xf4\x04pool"
@@ -83,9 +83,7 @@ def test_layers_stand_in_the_stated_order() -> None:
 
 
 @pytest.mark.parametrize(("label", "keys"), [("", None), ("pool", None), ("pool", [KEY])])
-def test_a_message_that_fills_the_room_fills_the_datagram(
-    label: str, keys: list[bytes] | None
-) -> None:
+def test_message_of_room_bytes_fills_the_datagram(label: str, keys: list[bytes] | None) -> None:
     codec = codec_of(label, keys)
     message = bytes(codec.room_bytes(1400))
 
@@ -165,7 +163,7 @@ def test_a_member_with_keys_drops_plaintext_and_foreign_keys() -> None:
     assert codec_of().decode_untrusted(foreign).messages == []
 
 
-def test_with_verification_off_plaintext_is_sent_and_taken_beside_ciphertext() -> None:
+def test_plaintext_is_sent_and_accepted_with_verification_off() -> None:
     codec = codec_of(keys=[KEY], verify=False)
     sealed = codec_of(keys=[KEY]).encode([NACK], crc=False)
 
@@ -175,13 +173,13 @@ def test_with_verification_off_plaintext_is_sent_and_taken_beside_ciphertext() -
 
 
 @pytest.mark.parametrize("plaintext", [b"", b"\x0c" + bytes(4)])
-def test_encryption_of_nothing_is_dropped(plaintext: bytes) -> None:
+def test_encrypted_empty_message_is_dropped(plaintext: bytes) -> None:
     datagram = b"\x01" + NONCE + AESGCM(KEY).encrypt(NONCE, plaintext, b"")
 
     assert reasons(codec_of(keys=[KEY]).decode_untrusted(datagram)) == ["empty"]
 
 
-def test_a_pool_with_a_label_takes_only_packets_with_it() -> None:
+def test_labeled_pool_accepts_only_its_label() -> None:
     codec = codec_of("pool")
 
     assert reasons(codec.decode_untrusted(NACK)) == ["wrong-label"]
@@ -189,7 +187,7 @@ def test_a_pool_with_a_label_takes_only_packets_with_it() -> None:
     assert codec.decode_untrusted(b"\xf4\x04pool" + NACK).messages == [Nack(SeqNo(1))]
 
 
-def test_with_the_label_check_skipped_a_header_is_refused_and_the_label_authenticates() -> None:
+def test_skipped_label_check_rejects_a_header_but_authenticates_the_label() -> None:
     codec = codec_of("pool", [KEY], skip_label=True)
     with_header = codec_of("pool", [KEY]).encode([NACK], crc=False)
 

@@ -76,7 +76,7 @@ def read(decoder: StreamDecoder, chunks: Iterable[bytes]) -> StreamMessage:
     return decoder.message
 
 
-def refusal(data: bytes, decoder: StreamDecoder | None = None) -> DecodeError:
+def decode_error(data: bytes, decoder: StreamDecoder | None = None) -> DecodeError:
     with pytest.raises(DecodeError) as refused:
         read(decoder or decoder_of(), [data])
     return refused.value
@@ -143,26 +143,24 @@ def test_bytes_after_a_message_are_ignored() -> None:
 
 
 @pytest.mark.parametrize("kind", [1, 2, 3, 4, 5, 7, 11, 12, 13, 99])
-def test_a_type_that_is_no_request_is_refused(kind: int) -> None:
-    assert refusal(bytes((kind,)) + packed({})).reason == "unknown-type"
+def test_non_request_type_is_rejected(kind: int) -> None:
+    assert decode_error(bytes((kind,)) + packed({})).reason == "unknown-type"
 
 
 @pytest.mark.parametrize("kind", [0, 8])
-def test_a_type_that_is_no_reply_is_refused(kind: int) -> None:
+def test_non_reply_type_is_rejected(kind: int) -> None:
     data = bytes((kind,)) + packed({})
 
-    assert refusal(data, decoder_of(dialled=True)).reason == "unknown-type"
+    assert decode_error(data, decoder_of(dialled=True)).reason == "unknown-type"
 
 
 @pytest.mark.parametrize(
     ("key", "reason"), [(None, "unknown-type"), (KEY, "not-encrypted")], ids=["", "encrypted"]
 )
-def test_who_speaks_something_else_than_gossip_is_known_by_it(
-    key: bytes | None, reason: str
-) -> None:
+def test_error_quotes_the_first_line_of_a_non_gossip_reply(key: bytes | None, reason: str) -> None:
     answer = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 2\r\n\r\n{}"
 
-    error = refusal(answer, decoder_of(key=key, dialled=True))
+    error = decode_error(answer, decoder_of(key=key, dialled=True))
 
     assert str(error) == f"{reason}: expected gossip, got 'HTTP/1.1 400 Bad Request'"
 
@@ -193,8 +191,8 @@ def test_who_speaks_something_else_than_gossip_is_known_by_it(
         (b"\x06\x83\xa5Nodes\x01" + b"\xa1x" + b"\xdc\xff\xff" * 1000, "bad-body"),
     ],
 )
-def test_a_bad_request_is_refused_silently(data: bytes, reason: str) -> None:
-    error = refusal(data)
+def test_bad_request_is_rejected_without_a_reply(data: bytes, reason: str) -> None:
+    error = decode_error(data)
 
     assert error.reason == reason
     assert not isinstance(error, StreamLayerError)
@@ -219,22 +217,22 @@ def frame(plaintext: bytes, *, key: bytes = KEY, version: int = 1, label: str = 
         (b"\x09\x82\xa4Algo\x05\xa3Buf\xa0", None, "bad-compression"),
     ],
 )
-def test_an_unreadable_layer_is_refused_with_an_answer(
+def test_undecodable_layer_is_rejected_with_a_reply(
     data: bytes, key: bytes | None, reason: str
 ) -> None:
-    error = refusal(data, decoder_of(key=key))
+    error = decode_error(data, decoder_of(key=key))
 
     assert error.reason == reason
     assert isinstance(error, StreamLayerError)
 
 
-def test_a_frame_of_nothing_is_refused() -> None:
-    error = refusal(frame(b""), decoder_of(key=KEY))
+def test_empty_frame_is_rejected() -> None:
+    error = decode_error(frame(b""), decoder_of(key=KEY))
 
     assert (error.reason, isinstance(error, StreamLayerError)) == ("empty", False)
 
 
-def test_a_frame_that_claims_too_much_is_refused_before_it_is_read() -> None:
+def test_oversized_frame_is_rejected_before_it_is_read() -> None:
     decoder = decoder_of(key=KEY)
     decoder.feed(b"\x0a\xff\xff\xff\xff")
 
@@ -242,7 +240,7 @@ def test_a_frame_that_claims_too_much_is_refused_before_it_is_read() -> None:
         decoder.advance()
 
 
-def test_a_stream_never_grows_beyond_its_bound() -> None:
+def test_stream_above_the_size_limit_is_rejected() -> None:
     decoder = decoder_of()
     chunk = bytes(4 * 1024 * 1024)
     for _ in range(STREAM_BYTES_MAX // len(chunk)):
@@ -255,18 +253,18 @@ def test_a_stream_never_grows_beyond_its_bound() -> None:
     assert decoder.held_bytes > STREAM_BYTES_MAX
 
 
-def test_a_compressed_stream_stops_expanding_at_its_bound(
+def test_decompression_stops_at_the_expansion_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("gossip.wire.limits.STREAM_EXPANSION_BYTES_MAX", 100_000)
 
-    error = refusal(compressed(b"\x08" + bytes(100_000)))
+    error = decode_error(compressed(b"\x08" + bytes(100_000)))
 
     assert error.reason == "expansion-too-large"
     assert isinstance(error, StreamLayerError)
 
 
-def test_with_verification_off_plaintext_is_taken_beside_frames() -> None:
+def test_plaintext_and_encrypted_streams_are_accepted_with_verification_off() -> None:
     ping = Ping(SeqNo(0), MemberName(""))
 
     assert read(decoder_of(key=KEY, verify=False), [b"\x00\x80"]) == ping
@@ -282,7 +280,7 @@ def test_with_verification_off_plaintext_is_taken_beside_frames() -> None:
         ({"Vsn": VSN[:4]}, "bad-vsn"),
     ],
 )
-def test_one_harmful_node_is_left_out_and_the_others_are_kept(
+def test_invalid_node_is_skipped_and_the_others_are_decoded(
     change: dict[str, object], reason: str
 ) -> None:
     decoder = decoder_of()

@@ -207,7 +207,7 @@ def test_every_prefix_of_a_stream_is_rejected(vector: Vector) -> None:
 
 
 @streams
-def test_a_stream_that_trickles_in_means_the_same(vector: Vector) -> None:
+def test_stream_fed_byte_by_byte_decodes_the_same(vector: Vector) -> None:
     whole = read_stream(vector, vector.data)
     decoder = StreamDecoder(
         PoolConfig(),
