@@ -90,7 +90,10 @@ def test_consul_goes_on_with_all_that_was_written_since(tmp_path: Path) -> None:
         # It could move another time.
         move("-dry-run", "-yes")
 
-        assert "Consul's servers have a leader" in store("-force").stderr
+        assert "the Consul servers have a leader" in store("-force").stderr
         host.end()
-        assert store("-force").stdout == "svcmesh's store counts again, as it was\n"
+        assert (
+            store("-force").stdout
+            == "The rollback was undone: svcmesh's store is authoritative again\n"
+        )
         wait_until(lambda: guest.http("/v1/kv/lock")[0]["Session"] == session, what="and answers")

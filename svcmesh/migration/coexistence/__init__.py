@@ -1,19 +1,19 @@
-"""An agent as a guest: it lives in a Consul cluster in the place of Consul's agent.
+"""Coexistence mode: a svcmesh agent runs in a cluster that Consul servers still manage.
 
-Until the store moves, Consul's servers answer for keys, sessions, access control and the catalog.
+Until the store cutover (`svcmesh.migration.cutover`), the Consul servers are authoritative for the
+KV store, sessions, ACLs, the service mesh and the catalog.
 
-| files | subject |
+| Modules | Purpose |
 | --- | --- |
-| `guest` | all of it, put together |
-| `api_upstream`, `dns_...`, `xds_catalog` | adapters for the API, DNS and xDS |
-| `counting`, `knowledge` | which store counts |
-| `passing`, `waiting`, `targets` | requests of clients that Consul's servers answer |
-| `servers`, `server`, `connection`, `shared`, `question` | how these are asked |
-| `calling` | how they call each other, for what HTTP does not have |
-| `asking`, `rows`, `queries`, `nodes` | what the agent itself reads there |
-| `registering`, `registrations` | this host in Consul's catalog |
-| `tokens` | who may do what |
-| `pool` | Consul's servers as members |
-| `mesh...` | certificates, and who may call whom |
-| `migration/cutover/` | Consul's store becomes ours, and goes back |
+| `coexistence` | assembles the components |
+| `api_upstream`, `dns_*`, `xds_catalog` | adapters for the HTTP API, DNS and xDS |
+| `active_store`, `active_store_state` | track which store is authoritative |
+| `proxy`, `blocking`, `url_rewrite` | forward client requests to Consul |
+| `servers`, `server`, `connection`, `http2`, `request` | HTTP client for Consul servers |
+| `consul_rpc` | Consul's RPC protocol, for operations that HTTP lacks |
+| `reads`, `rows`, `queries`, `nodes` | the agent's own reads from Consul |
+| `catalog_sync`, `registrations` | anti-entropy with the Consul catalog |
+| `tokens` | ACL resolution through Consul |
+| `pool` | Consul servers in the gossip pool |
+| `mesh*` | certificates and intentions from Consul |
 """

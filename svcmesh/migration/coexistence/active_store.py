@@ -1,13 +1,14 @@
-"""Which store counts, as far as this guest knows: Consul's, or svcmesh's own.
+"""Tracks which store is authoritative for this agent: Consul's or svcmesh's.
 
-Whoever has a request for keys, sessions, transactions, queries or tokens answered asks here first,
-and writes within `writing`, to either store:
+Code that handles a request for KV entries, sessions, transactions, prepared queries or tokens
+checks the tracker first, and wraps each write to either store in `writing`:
 
-    if await counting.wait_settled() is Counts.CONSUL:
-        with counting.writing():
+    if await active_store.wait_settled() is ActiveStore.CONSUL:
+        with active_store.writing():
             ...
 
-What is known is decided in `active_store_state.py`; here our servers are asked, and told when requests wait.
+`active_store_state.py` makes the decisions. This module polls the svcmesh servers and reports to
+them when this agent has paused its requests.
 """
 
 import asyncio
@@ -27,81 +28,94 @@ __all__ = ["ActiveStore", "ActiveStoreTracker"]
 logger = logging.getLogger("guest")
 
 ASK_AGAIN_S: Final = 0.25
-"""After our servers have not answered, while requests wait for that ..."""
+"""Delay after a failed poll of the svcmesh servers, unless Consul's store is active."""
 REST_S: Final = 1.0
-"""... and while none do."""
+"""Delay after a failed poll while Consul's store is active, and after an outdated response."""
 DRAIN_S: Final = 0.2
-"""Between two looks at the log while writes are under way."""
+"""How long to wait for writes in progress before polling the svcmesh servers again."""
 STARTS_S: Final = 30.0
-"""So long requests wait for Consul's servers when their store is to count again: to start, and to
-elect a leader, which by their defaults alone takes up to 10 s."""
+"""How long requests stay paused after a rollback while the Consul servers start.
+
+This includes their leader election, which alone takes up to 10 s with default settings.
+"""
 
 Ask = Callable[[CutoverState, bool], Awaitable[CutoverState]]
-"""Asks our servers for a word that is news to who knows this one, and tells them whether requests
-wait as it says. It takes seconds if there is none; raises `SvcmeshError` if nobody can say."""
+"""Long-polls the svcmesh servers for a cutover state that differs from the given one.
+
+The boolean reports whether this agent has paused requests as that state demands. The call blocks
+for a few seconds if nothing changes, and raises `SvcmeshError` if no leader responds.
+"""
 
 
 Save = Callable[[CutoverState], Awaitable[bool]]
-"""Puts a word on the disk; whether that has worked."""
+"""Persists a cutover state and returns True on success."""
 
 
 async def _at_once() -> None:
-    """Consul's servers are there."""
+    """Return immediately: the default for `wait_for_consul_leader`."""
 
 
 class ActiveStoreTracker:
-    """As it was at first until `begin`, and then as `run` finds it."""
+    """Tracks whether Consul's store or svcmesh's is authoritative, and pauses requests in between.
+
+    `current` keeps its initial value until `begin` is called. After that, `run` keeps it up to
+    date.
+    """
 
     def __init__(self, now: ActiveStore = ActiveStore.CONSUL) -> None:
         self._kept = NOTHING_SAID
-        """What is on the disk."""
+        """The cutover state that is on disk."""
         self._knowledge: ActiveStoreState | None = None
         self.now = now
-        """Whose store counts."""
+        """The store that is authoritative, or the transition that is in progress."""
         self._changed = asyncio.Event()
-        """Set at the next change of `now`, which has another one after it."""
+        """Set at the next change of `current`, and then replaced by a new event."""
         self._listeners: list[Callable[[], None]] = []
         self._writes = 0
         self._is_idle = asyncio.Event()
         self._is_idle.set()
         self._news = asyncio.Event()
-        """A member has said something that our servers have to be asked about."""
+        """Set when gossip or an operator reports a state that calls for a new poll."""
         self._timer: asyncio.TimerHandle | None = None
         self.consul_leads: Callable[[], Awaitable[None]] = _at_once
-        """Returns when one of Consul's servers leads them."""
+        """Blocks until the Consul servers have a leader."""
         self._starting: asyncio.Task[None] | None = None
-        """Waits for that, since Consul's store is to count again."""
+        """The task that waits for a Consul leader after a rollback."""
         self._started_by = 0.0
 
     @property
     def is_ours(self) -> bool:
-        """Whether svcmesh knows what runs where and who may do what, and not Consul's servers."""
+        """Whether svcmesh, rather than Consul, is authoritative for the catalog and ACLs."""
         return self.now in OURS
 
     @property
     def is_starting(self) -> bool:
-        """Whether Consul's store is to count again, and its servers have no leader yet."""
+        """Whether a rollback has finished but the Consul servers have no leader yet."""
         return self._starting is not None
 
     def listen(self, on_change: Callable[[], None]) -> None:
-        """Call `on_change` whenever `now` is another."""
+        """Call `on_change` whenever `current` changes."""
         self._listeners.append(on_change)
 
     async def wait_changed(self) -> None:
-        """Return at the next change of `now`."""
+        """Block until `current` changes."""
         await self._changed.wait()
 
     async def wait_settled(self) -> ActiveStore | None:
-        """Hold a request while the store moves; then whose counts. None: nobody can say."""
+        """Block while a cutover or rollback is in progress, then return the active store.
+
+        Return None if the active store cannot be determined.
+        """
         while self.now in (ActiveStore.MOVING, ActiveStore.RETURNING):
             await self.wait_changed()
         return self.now if self.now in (ActiveStore.CONSUL, ActiveStore.SVCMESH) else None
 
     @contextmanager
     def writing(self) -> Iterator[None]:
-        """Around each write to the store that counts, from asking which that is to its answer.
+        """Mark a write as in progress, from the choice of the store until the response arrives.
 
-        The store moves when none is under way, or a write could be acknowledged and lost.
+        A cutover or rollback waits until no write is in progress. Otherwise an acknowledged write
+        could be lost.
         """
         self._writes += 1
         self._is_idle.clear()
@@ -113,7 +127,7 @@ class ActiveStoreTracker:
                 self._is_idle.set()
 
     def hear(self, words: Iterable[CutoverState]) -> None:
-        """Take what members say in gossip."""
+        """Process the cutover states that members advertise in their gossip tags."""
         known = self._knowledge
         if known is None:
             return
@@ -125,17 +139,21 @@ class ActiveStoreTracker:
         self._look()
 
     def begin(self, kept: CutoverState) -> None:
-        """Know from now on what an earlier run has saved; `run` has to follow."""
+        """Start from the cutover state that an earlier run saved. Call `run` next."""
         self._kept = kept
         self._knowledge = ActiveStoreState(kept, now=self._time())
         self._look()
 
     def force(self) -> bool:
-        """Have Consul's store count, as a person says; whether all wait for it to be settled."""
+        """Make Consul's store authoritative at an operator's request.
+
+        Return False and change nothing unless a cutover was in progress according to the last known
+        state.
+        """
         known = self._knowledge
         if known is None or not known.may_be_forced:
             return False
-        # Above whatever has come of the attempt that was never heard of again.
+        # Choose a version above any outcome that the interrupted cutover may have recorded.
         last = max(known.word.edition, known.rumor.edition)
         known.force(CutoverState(last + 2, CutoverPhase.FORCED))
         self._news.set()
@@ -143,7 +161,10 @@ class ActiveStoreTracker:
         return True
 
     async def run(self, ask: Ask, save: Save, tell: Callable[[CutoverState], None]) -> None:
-        """Follow what our servers say until cancelled; `tell` lets other members know."""
+        """Poll the svcmesh servers for the cutover state until cancelled.
+
+        Each new state is persisted with `save` and published to other members with `advertise`.
+        """
         known = self._knowledge
         assert known is not None
         told = known.tellable
@@ -159,7 +180,7 @@ class ActiveStoreTracker:
             self.close()
 
     def close(self) -> None:
-        """Look at nothing any more, whether `run` began or not."""
+        """Cancel the timer and the background task. Safe to call even if `run` never started."""
         if self._timer is not None:
             self._timer.cancel()
         if self._starting is not None:
@@ -177,7 +198,7 @@ class ActiveStoreTracker:
         try:
             await asyncio.wait((asking, hearing), return_when=asyncio.FIRST_COMPLETED)
             if not asking.done():
-                # What is on its way was asked before the news.
+                # The poll in flight predates the new information, so start another.
                 return
             told = asking.result()
         except SvcmeshError:
@@ -192,17 +213,17 @@ class ActiveStoreTracker:
         known.learn(told, asked_after=rumor)
         self._look()
         if known.word != told:
-            # We know better, and would be told the same at once.
+            # The local state is newer. Polling again now would return the same response at once.
             await asyncio.sleep(REST_S)
 
     async def _keep(self, word: CutoverState, save: Save) -> bool:
-        """Have a word on the disk; whether it is there."""
+        """Save `state` unless it is already on disk. Return True if it is on disk afterward."""
         if word != self._kept and await save(word):
             self._kept = word
         return self._kept == word
 
     def _look(self) -> None:
-        """Take what is known now, and look again when time alone may change it."""
+        """Recompute `current`, and set a timer for the next time that a timeout could change it."""
         known, now = self._knowledge, self._time()
         assert known is not None
         if self._timer is not None:
@@ -210,7 +231,7 @@ class ActiveStoreTracker:
             self._timer = None
         counts, next_at = known.counts(now=now), known.next_at
         if counts is ActiveStore.CONSUL and self.is_ours:
-            # Until its servers are there nobody but us knows what runs where.
+            # Until the Consul servers have a leader, only svcmesh can serve the catalog.
             if self._starting is None:
                 self._started_by = now + STARTS_S
                 self._starting = asyncio.create_task(self._go_to_consul())
@@ -222,16 +243,16 @@ class ActiveStoreTracker:
         if next_at is not None and next_at > now:
             self._timer = asyncio.get_running_loop().call_at(next_at, self._look)
         if counts is not self.now and not known.is_first_asked:
-            logger.info("whose store counts: %s", counts.value)
+            logger.info("authoritative store: %s", counts.value)
         self._become(counts)
 
     async def _go_to_consul(self) -> None:
-        """Have Consul's store count as soon as it can, unless something else is said by then."""
+        """Switch to Consul's store once it has a leader, unless the state has changed by then."""
         assert self._knowledge is not None
         await self.consul_leads()
         self._starting = None
         if self._knowledge.counts(now=self._time()) is ActiveStore.CONSUL:
-            logger.info("whose store counts: %s", ActiveStore.CONSUL.value)
+            logger.info("authoritative store: %s", ActiveStore.CONSUL.value)
             self._become(ActiveStore.CONSUL)
 
     def _become(self, now: ActiveStore) -> None:

@@ -1,16 +1,17 @@
-"""What one guest knows of whose store counts, from its disk, from members and from our servers.
+"""State machine that decides which store is authoritative for an agent in coexistence mode.
 
-Only our servers can say it, who have it in their log. What members say in gossip is a reason to ask
-them, and until they answer nothing is written anywhere. No I/O; `now` is monotonic seconds.
+Its inputs are the state saved on disk, gossip, and responses from the svcmesh servers. Only the
+servers can confirm a state, because it is in their Raft log. A conflicting state in gossip pauses
+writes until the servers respond. This module does no I/O; `now` is monotonic seconds.
 
-| last known for certain | and since | requests for keys |
+| Last confirmed state | Since then | KV requests |
 | --- | --- | --- |
-| Consul's counts | nothing else was heard | go to Consul |
-| | a member says something else | wait, and soon are refused |
-| all wait | our servers say so | wait |
-| | our servers do not answer | soon are refused |
-| ours counts | our servers have said so in this run | are answered here |
-| | they have not yet | wait, and soon are refused |
+| Consul is active | no conflicting gossip | are forwarded to Consul |
+| | a member reports another state | are paused, and fail after a timeout |
+| requests are paused | the servers confirm it | are paused |
+| | the servers do not respond | fail after a timeout |
+| svcmesh is active | the servers confirmed it in this run | are served by svcmesh |
+| | they have not confirmed it yet | are paused, and fail after a timeout |
 """
 
 from enum import Enum
@@ -20,57 +21,57 @@ from svcmesh.store.cutover.cutover_state import JUST_STARTED, NOTHING_SAID, Cuto
 from svcmesh.store.state.cutover_component import CONSULS, HELD, CutoverPhase
 
 ANSWER_S: Final = 2.0
-"""So long requests wait for somebody who can say whose store counts; then they are refused."""
+"""How long requests wait for the svcmesh servers to confirm the active store."""
 LEADER_S: Final = 7.0
-"""The same while ours may count: for our servers to elect a leader, as all requests wait for it."""
+"""Replaces `CONFIRM_TIMEOUT_S` when svcmesh's store may be active, to allow for an election."""
 
 
 class ActiveStore(Enum):
-    """Whose store counts, and who knows what runs where."""
+    """Which store is authoritative, or which transition between the two is in progress."""
 
     CONSUL = "Consul"
-    """Requests are passed on to Consul's servers."""
+    """Requests are forwarded to the Consul servers."""
     MOVING = "moving"
-    """Nobody's: those about what is in a store are held until it is settled. Consul's servers know
-    the rest."""
-    UNKNOWN = "nobody can say"
-    """Likewise, but those that would be held are refused."""
+    """A cutover may be in progress. Store requests are paused; Consul serves catalog reads."""
+    UNKNOWN = "unknown"
+    """Like `MOVING`, but the wait has timed out, so store requests fail instead of pausing."""
     SVCMESH = "svcmesh"
-    """Requests are answered as by any agent that is no guest."""
+    """Requests are served as they are outside coexistence mode."""
     RETURNING = "returning"
-    """As `MOVING`, but this agent knows the rest."""
-    CUT_OFF = "svcmesh, and nobody can say whether it still does"
-    """As `UNKNOWN`, but this agent knows the rest."""
+    """A rollback may be in progress. Store requests are paused; this agent serves catalog reads."""
+    CUT_OFF = "unknown (last known: svcmesh)"
+    """Like `RETURNING`, but the wait has timed out, so store requests fail instead of pausing."""
 
 
 OURS: Final = frozenset({ActiveStore.SVCMESH, ActiveStore.RETURNING, ActiveStore.CUT_OFF})
-"""While one of these is the case, svcmesh knows what runs where, and who may do what."""
+"""The states in which svcmesh is authoritative for the catalog and ACLs."""
 
 _SVCMESHS: Final = frozenset({CutoverPhase.SVCMESH, CutoverPhase.RETURNING})
 
 
 class ActiveStoreState:
-    """Begins with what the disk has.
+    """Decides which store is authoritative from saved, gossiped and confirmed cutover states.
 
-    Invariant: once `word` says that requests wait, they go to a store only when our servers have
-    said a later one, or a person in their place.
+    Invariant: once `confirmed` says that requests are paused, they resume only after the svcmesh
+    servers report a later state or an operator forces one.
     """
 
     def __init__(self, kept: CutoverState, *, now: float) -> None:
         self.word = kept
-        """The last that our servers have said, in this run or before."""
+        """The latest state from the svcmesh servers or an operator, in this run or an earlier one.
+        """
         self.rumor = kept
-        """The latest that any member has said."""
+        """The state with the highest version that any member has advertised in gossip."""
         self._is_refuted = False
-        """Whether our servers know nothing of it: it is of a group that there was before."""
+        """Whether the servers did not confirm `rumor`, so it stems from an earlier Raft cluster."""
         self.is_told = False
-        """Whether our servers have said `word` in this run."""
+        """Whether the svcmesh servers reported `confirmed` during this run."""
         self._has_asked = False
-        """Whether our servers were asked in this run, or there are none."""
+        """Whether a poll of the svcmesh servers has succeeded or failed during this run."""
         self._unsure_since: float | None = now
 
     def counts(self, *, now: float) -> ActiveStore:
-        """Whose store counts."""
+        """Return the store that is authoritative at `now`, or the transition in progress."""
         may_wait = self.next_at is None or now < self.next_at
         if self.word.phase in _SVCMESHS:
             if (
@@ -86,19 +87,19 @@ class ActiveStoreState:
 
     @property
     def is_first_asked(self) -> bool:
-        """Whether all wait only because our servers are asked for the first time in this run."""
+        """Whether Consul's store is presumed active but the first poll has not finished yet."""
         return self.word.phase in CONSULS and not (self._has_asked or self.is_contradicted)
 
     @property
     def next_at(self) -> float | None:
-        """When `counts` may be another although nobody has said anything."""
+        """The time at which `active_store` may change without new input, or None."""
         if self._unsure_since is None:
             return None
         return self._unsure_since + (LEADER_S if self.word.phase in _SVCMESHS else ANSWER_S)
 
     @property
     def is_contradicted(self) -> bool:
-        """Whether a member says that another store counts, and our servers have not."""
+        """Whether gossip reports a newer, conflicting state that the servers have not refuted."""
         agreeing = {CutoverPhase.SVCMESH} if self.word.phase in _SVCMESHS else CONSULS
         return (
             not self._is_refuted
@@ -108,16 +109,20 @@ class ActiveStoreState:
 
     @property
     def may_be_forced(self) -> bool:
-        """Whether the store was to move from Consul when we last heard of it, from anybody.
+        """Whether the last known state, confirmed or gossiped, is a cutover in progress.
 
-        Our servers may have died before they told us.
+        Gossip is included because the svcmesh servers may have failed before informing this agent.
         """
         said = {self.word.phase, self.rumor.phase if self.is_contradicted else None}
         return CutoverPhase.MOVING in said
 
     @property
     def tellable(self) -> CutoverState:
-        """What others may be told: that Consul's store counts may be old."""
+        """The state to advertise in gossip.
+
+        A saved state in which Consul's store is active may be outdated, so it is withheld until the
+        servers confirm it.
+        """
         is_old = (
             self.word.phase in (CutoverPhase.CONSUL, CutoverPhase.RETURNED) and not self.is_told
         )
@@ -125,12 +130,12 @@ class ActiveStoreState:
 
     @property
     def asked_word(self) -> CutoverState:
-        """What our servers are told that we know: they answer when there is news."""
+        """The state to send in a poll. The servers respond as soon as their state differs."""
         is_open = self.word.phase in HELD or self.word.phase is CutoverPhase.FORCED
         return self.word if self.is_told or is_open else JUST_STARTED
 
     def hear(self, told: CutoverState, *, now: float) -> None:
-        """A member says what it knows."""
+        """Process the cutover state that a member advertises in gossip."""
         if told.phase is CutoverPhase.FORCED and self.may_be_forced:
             self.force(told)
         if told.edition > self.rumor.edition:
@@ -139,22 +144,25 @@ class ActiveStoreState:
                 self._doubt(now)
 
     def force(self, said: CutoverState) -> None:
-        """A person says, in place of our servers, that Consul's store counts."""
+        """Adopt `state`, by which an operator made Consul's store active, if it is newer."""
         if said.edition > self.word.edition:
             self.word, self.is_told, self._unsure_since = said, False, None
             self._has_asked = True
 
     def learn(self, told: CutoverState, *, asked_after: CutoverState) -> None:
-        """Our servers have answered; `asked_after`: `rumor` when they were asked."""
+        """Process the cutover state that the svcmesh servers returned.
+
+        `rumor_at_poll` is the value that `rumor` had when the poll was sent.
+        """
         self._has_asked = True
         if told.edition < self.word.edition:
             if self.word.phase is CutoverPhase.SVCMESH:
-                # They have lost their state. Consul's store is gone all the same.
+                # The servers have lost their state, but Consul's store is still gone.
                 told = self.word
             elif self.word.phase is CutoverPhase.FORCED and told.phase not in CONSULS - {
                 CutoverPhase.UNSAID
             }:
-                # They are about to hear of it.
+                # The servers have not learned of the forced state yet.
                 return
         self.word, self.is_told = told, True
         if self.rumor == asked_after:
@@ -163,7 +171,7 @@ class ActiveStoreState:
             self._unsure_since = None
 
     def miss(self, *, now: float) -> None:
-        """There is nobody to ask, or no answer."""
+        """Record that no svcmesh server responded to a poll."""
         self._has_asked = True
         is_certain = self.word.phase in CONSULS or (
             self.word.phase is CutoverPhase.SVCMESH and self.is_told

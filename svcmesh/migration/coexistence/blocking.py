@@ -1,7 +1,8 @@
-"""Questions to Consul's servers that wait for a change.
+"""Blocking queries to Consul servers.
 
-Without HTTPS each takes a connection, of which Consul's servers give one address two hundred. So
-equal ones are asked once, and what has no place is asked again and again.
+Without HTTPS each blocking query needs its own connection, and a Consul server accepts 200
+connections per client address. Identical queries therefore share one request, and queries beyond
+the limit fall back to polling.
 """
 
 import asyncio
@@ -20,9 +21,9 @@ from svcmesh.net.http.messages import Response
 
 INDEX_HEADER: Final = "x-consul-index"
 WAIT_SPREAD: Final = 17 / 16
-"""A blocking query may wait longer by a sixteenth."""
+"""Consul adds up to one sixteenth of random jitter to a blocking query's wait time."""
 POLL_S: Final = 2.0
-"""Between two questions for what has no place to wait."""
+"""Average polling interval for queries that exceed the connection limit."""
 
 
 class _Asked(Struct, eq=False):
@@ -31,24 +32,27 @@ class _Asked(Struct, eq=False):
 
 
 class ConsulBlockingQueries:
-    """Has questions answered that may wait."""
+    """Sends requests to one datacenter's Consul servers, merging identical blocking queries."""
 
     def __init__(self, servers: ConsulServers, rng: Random) -> None:
-        """`rng` spreads what is asked again."""
+        """`rng` adds jitter to the polling interval."""
         self._servers, self._rng = servers, rng
         self._loop = asyncio.get_running_loop()
         self._asked: dict[tuple[str, frozenset[tuple[str, str]]], _Asked] = {}
 
     def end(self) -> None:
-        """Wait for nothing any more: who does is told so, now."""
+        """Cancel all pending blocking queries, so that their `send` calls return None."""
         for asked in self._asked.values():
             asked.task.cancel()
 
     async def ask(self, question: ConsulRequest, index: int) -> Response | None:
-        """The answer, once it is above `index` if that is not 0; None: `end` was called.
+        """Send a request and return the response, or None if `cancel_all` interrupted it.
+
+        A nonzero `index` marks a blocking query, which returns when the index changes or its wait
+        time elapses.
 
         Raises:
-            ConsulUnreachableError: Nobody can be asked.
+            ConsulUnreachableError: No Consul server is reachable.
         """
         if not index:
             return await self._servers.ask(question)
@@ -59,7 +63,7 @@ class ConsulBlockingQueries:
             asked = self._asked[key] = _Asked(task)
         asked.clients += 1
         try:
-            # Others wait for it, too, when this client hangs up.
+            # Other clients may share this query, so it must survive this one's disconnect.
             return await asyncio.shield(asked.task)
         except asyncio.CancelledError:
             own = asyncio.current_task()
@@ -69,7 +73,7 @@ class ConsulBlockingQueries:
         finally:
             asked.clients -= 1
             if not asked.clients:
-                # At once: whoever asks next is not to wait for what has ended.
+                # Remove it now, so that the next caller does not join a cancelled query.
                 del self._asked[key]
                 asked.task.cancel()
 
@@ -87,7 +91,7 @@ class ConsulBlockingQueries:
 
 
 def index_of(answer: Response) -> int:
-    """What an answer has for who waits for another one; 0: nothing."""
+    """Return the response's `X-Consul-Index`, or 0 if it is missing or invalid."""
     with suppress(ValueError):
         for name, text in answer.headers.items():
             if name.lower() == INDEX_HEADER:

@@ -1,7 +1,7 @@
-"""Keeps what this agent has in Consul's catalog: at once after each change, and compared anew.
+"""Anti-entropy between this agent's services and checks and the Consul catalog.
 
-Consul's leader removes a node that it takes for gone, and somebody may remove it by hand. So
-everything is compared every minute, and when Consul's servers are found again.
+Local changes are written immediately. The Consul leader or an operator can also remove the node, so
+a full comparison runs about once a minute and whenever a Consul server reappears.
 """
 
 import asyncio
@@ -44,52 +44,55 @@ logger = logging.getLogger("agent.consul")
 COMPARE_S: Final = 60.0
 RETRY_S: Final = 2.0
 WRITES_MAX: Final = 8
-"""Under way at once."""
+"""Maximum number of concurrent catalog writes."""
 PLACE_S: Final = 15.0
-"""Between two words of where this node is in the network, as Consul's agents say it."""
+"""Minimum interval between network coordinate updates, as in Consul agents."""
 PLACES_PER_S: Final = 64
-"""Of all agents together: in a large cluster each says it less often."""
+"""Target rate of coordinate updates for the whole cluster; it lengthens the interval."""
 
 FOUND_LETTERS: Final = 100
-"""Shown of an answer that is not Consul's."""
+"""How much of an unexpected response is quoted in the error message."""
 
 _NOT_RUN: Final = (Alias, Maintenance, Ttl)
-"""Checks whose state is known without a run."""
+"""Check types whose status is known without running them."""
 
 
 class NotWrittenError(SvcmeshError):
-    """Consul's servers do not take it; the text says why."""
+    """A Consul server rejected a catalog write. The message includes its response."""
 
 
 class Agent(Struct, frozen=True):
-    """What is asked of the agent."""
+    """The agent state and callbacks that coexistence mode needs."""
 
     node_name: str
     datacenter: str
     running: ActiveServices
     view: CatalogView
     others: OtherNodes
-    """By our own catalog."""
+    """Other nodes, according to the svcmesh catalog."""
     node: Callable[[], Json]
     service: Callable[[ServiceDefinition], Json]
     check: Callable[[CheckRecord], Json]
     place: Callable[[], Json]
-    """As Consul's API shows them."""
+    """This node's network coordinate.
+
+    Like the three callbacks above, it returns Consul API JSON.
+    """
     agent_token: Callable[[], str]
     default_token: Callable[[], str]
-    """Of what was registered without one."""
+    """The token for services and checks that were registered without one."""
     members: Callable[[], int]
     expect_nobody: Callable[[], None]
-    """Tell the catalog that there is no other agent of ours to learn from."""
+    """Notifies the catalog that there is no other svcmesh agent to sync from."""
 
 
 class CatalogSyncer:
-    """Does it, while `run` runs and Consul's store counts."""
+    """Syncs the local node, services and checks to the Consul catalog while Consul is active."""
 
     def __init__(
         self, agent: Agent, servers: ConsulServers, counting: ActiveStoreTracker, rng: Random
     ) -> None:
-        """`rng` spreads agents over time."""
+        """`rng` adds jitter, so that agents do not all sync at the same time."""
         self._agent, self._servers, self._counting, self._rng = agent, servers, counting, rng
         self._loop = asyncio.get_running_loop()
         self._registrations = Registrations(agent.node_name, agent.datacenter)
@@ -97,14 +100,14 @@ class CatalogSyncer:
         counting.listen(self._changed.set)
         self._compare_at = 0.0
         self._is_behind = False
-        """Whether it was said that nothing can be written."""
+        """Whether a sync failure has been logged and the sync has not recovered since."""
         self.failures: dict[str, str] = {}
-        """What Consul's catalog lacks though this agent has it, and why."""
+        """Error messages for the entries that Consul rejected, keyed by entry description."""
         self._noted: set[str] = set()
-        """Of those, what was seen since all was compared last."""
+        """The keys of `failures` that have failed since the last full comparison."""
 
     def compare_soon(self) -> None:
-        """Consul's servers were away, and may have forgotten us."""
+        """Request a full comparison now, because the Consul servers may have lost this node."""
         self._compare_at = 0.0
         self._changed.set()
 
@@ -126,7 +129,7 @@ class CatalogSyncer:
                 agent.view.cancel_watch(watch)
 
     async def _write_all(self) -> float:
-        """Write what differs; how long to wait for a change."""
+        """Write all differences to the Consul catalog. Return the seconds until the next sync."""
         try:
             if self._loop.time() >= self._compare_at:
                 await self._compare()
@@ -140,7 +143,7 @@ class CatalogSyncer:
                     await self._write(one)
 
             outcomes = list[BaseException | None]()
-            # Consul refuses a check before it has its service.
+            # Services go first, because Consul rejects a check whose service is missing.
             for kind in "ServiceID", "CheckID":
                 of_kind = (write(one) for one in writes if next(iter(one.says))[0] == kind)
                 outcomes += await asyncio.gather(*of_kind, return_exceptions=True)
@@ -151,16 +154,16 @@ class CatalogSyncer:
         except SvcmeshError as error:
             if not self._is_behind:
                 self._is_behind = True
-                logger.warning("Consul's catalog does not have what this agent has: %s", error)
+                logger.warning("cannot sync services and checks to the Consul catalog: %s", error)
             return RETRY_S
         if self._is_behind:
             self._is_behind = False
-            logger.info("Consul's catalog has again what this agent has")
+            logger.info("local services and checks are back in sync with the Consul catalog")
         return max(0.0, self._compare_at - self._loop.time())
 
     async def _compare(self) -> None:
         name = path_segment(self._agent.node_name)
-        # Before they are asked: whoever wants it anew meanwhile knows of something later.
+        # Set before the requests, so that a concurrent `compare_soon` is not overwritten.
         self._compare_at = self._loop.time() + COMPARE_S * self._rng.uniform(0.75, 1.0)
         node: Any = None
         try:
@@ -171,7 +174,8 @@ class CatalogSyncer:
             self._compare_at = 0.0
             found = json.dumps(node)[:FOUND_LETTERS]
             raise SvcmeshError(
-                f"what answers at consul.servers is not Consul: of this node it says {found}"
+                "an address in consul.servers is not a Consul server: "
+                f"its catalog entry for this node is {found}"
             ) from error
         except SvcmeshError:
             self._compare_at = 0.0
@@ -182,7 +186,7 @@ class CatalogSyncer:
         try:
             await self._ask("PUT", write.path, write.body, write.token)
         except NotWrittenError as error:
-            # The others can be written all the same; this again when all is compared.
+            # Continue with the other writes. This one is retried after the next full comparison.
             for key in write.says:
                 self._note_failure(key, str(error))
         else:
@@ -194,17 +198,17 @@ class CatalogSyncer:
         name = _words(key)
         self._noted.add(name)
         if name not in self.failures:
-            logger.warning("%s is not as it should be in Consul's catalog: %s", name, why)
-        self.failures[name] = f"is not as it should be in Consul's catalog: {why}"
+            logger.warning("%s could not be synced to the Consul catalog: %s", name, why)
+        self.failures[name] = f"could not be synced to the Consul catalog: {why}"
 
     async def _ask(self, method: str, path: str, body: Json | None = None, token: str = "") -> Any:  # noqa: ANN401 -- JSON
-        """Ask Consul's servers.
+        """Send a request to the Consul servers and return the decoded JSON response.
 
         Raises:
-            NotWrittenError: They refuse.
-            SvcmeshError: They cannot be asked, or do not know now.
+            WriteRejectedError: Consul rejected a write.
+            SvcmeshError: No server is reachable, or the request failed for another reason.
         """
-        # Never without one: Consul's server would take its own.
+        # Always send a token. Otherwise the Consul server would use its own default token.
         headers = {"X-Consul-Token": token or self._agent.agent_token() or ANONYMOUS}
         content = b"" if body is None else json.dumps(body).encode()
         question = ConsulRequest(method, path, headers, content, is_harmless=True)
@@ -217,7 +221,7 @@ class CatalogSyncer:
         try:
             return json.loads(response.body or b"null")
         except ValueError as error:
-            raise SvcmeshError(f"{path}: the answer is no JSON") from error
+            raise SvcmeshError(f"{path}: Consul's response is not valid JSON") from error
 
     def _own(self) -> Own:
         agent, running = self._agent, self._agent.running
@@ -235,21 +239,21 @@ class CatalogSyncer:
             token = definition.token or (default if of_service is None else of_service.token)
             if is_maintenance(check_id) and of_service is None:
                 token = agent.agent_token()
-            # What is published changes less often than what a check says.
+            # Prefer the published record, which changes less often than the check's output.
             shown = published.get(check_id)
             record = running.check_record(check_id) if shown is None else shown.record
             has_run = state.checked_at is not None or isinstance(definition.source, _NOT_RUN)
             alike = checks.get(marked(check_id))
-            # Where two have one name for Consul, it has to know of the one that fails.
+            # If two IDs are identical after UTF-8 replacement, the critical check takes precedence.
             if alike is None or alike.value["Status"] != HealthStatus.CRITICAL:
                 value = _as_seen(agent.check(record))
                 checks[marked(check_id)] = Entry(value, token, is_known=has_run)
         return Own(_as_seen(agent.node()), services, checks)
 
-    # -- where this node is -----------------------------------------------------------------------
+    # -- network coordinate -----------------------------------------------------------------------
 
     async def tell_place(self) -> None:
-        """Say where this node is in the network, or `near` has no order, until cancelled."""
+        """Send this node's network coordinate to Consul periodically, for sorting by `near`."""
         agent = self._agent
         while True:
             pause_s = max(PLACE_S, agent.members() / PLACES_PER_S)
@@ -260,13 +264,13 @@ class CatalogSyncer:
             try:
                 await self._ask("PUT", "/v1/coordinate/update", body)
             except SvcmeshError as error:
-                logger.debug("Consul is not told where this node is: %s", error)
+                logger.debug("cannot send this node's network coordinate to Consul: %s", error)
 
 
 def _as_seen(shown: Json) -> Json:
-    """As Consul's servers will show it: with a mark for each byte that is no UTF-8.
+    """Return `value` as Consul will store it, with invalid UTF-8 bytes replaced.
 
-    Compared with that, anything else would be written and removed again and again.
+    Without this, the comparison would never match and the entry would be rewritten indefinitely.
     """
     seen: Json = orjson.loads(json_bytes(shown))
     return seen

@@ -1,4 +1,4 @@
-"""What an agent does as a guest in a cluster of Consul's, put together."""
+"""Assembles the components of coexistence mode."""
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -29,7 +29,7 @@ from svcmesh.net.rpc import OutgoingTlsPolicy
 
 
 class Coexistence:
-    """All of it, from `start` to `close`."""
+    """Owns the components that let an agent work with Consul servers, from `start` to `close`."""
 
     def __init__(
         self,
@@ -39,14 +39,14 @@ class Coexistence:
         rules: Callable[[], OutgoingTlsPolicy],
         lan: LanPool,
     ) -> None:
-        """Begin.
+        """Create the components without starting them.
 
         Args:
-            config: The agent's; its `consul` block names somebody to ask.
-            counting: Whose store counts.
-            agent: What Consul's catalog has of it.
-            rules: How servers of Consul's are asked with TLS.
-            lan: The pool in which Consul's servers are.
+            config: The agent configuration. Its `consul` block lists the Consul servers.
+            active_store: Tracks which store is authoritative.
+            agent: The local state to sync to the Consul catalog.
+            rules: Returns the TLS policy for HTTPS connections to Consul servers.
+            lan: The LAN gossip pool, which is shared with the Consul agents.
         """
         consul = config.consul
         self.counting, self._lan = counting, lan
@@ -88,7 +88,10 @@ class Coexistence:
         )
 
     def start(self, be_in_wan: Callable[[bool], Awaitable[None]]) -> None:
-        """Be in Consul's cluster; `be_in_wan` joins the WAN pool, or leaves it."""
+        """Start the background tasks.
+
+        `set_wan_membership` joins the WAN pool when called with True, and leaves it with False.
+        """
         if self._registering is not None:
             self._pool.start(be_in_wan)
             self._work.spawn(self._registering.run())
@@ -99,9 +102,9 @@ class Coexistence:
     def mesh(
         self, disk: GroupCommitter, rules: Callable[[], OutgoingTlsPolicy], domains: Iterable[str]
     ) -> GuestMesh:
-        """The service mesh of Consul's servers, which are called by `rules`.
+        """Create the service mesh backend that uses Consul's CA and intentions until the cutover.
 
-        `domains` are those of DNS.
+        `rules` returns the TLS policy for RPC to Consul servers. `domains` are the DNS domains.
         """
         datacenter = self._agent.datacenter
         copy = self._mesh = ConsulMesh(self.reads, self.counting, disk, datacenter)
@@ -116,7 +119,10 @@ class Coexistence:
         return GuestMesh(copy, authority, self.counting)
 
     def token_source(self, own: TokenSource, config: AclConfig) -> TokenSource:
-        """Who knows tokens: Consul's servers, and `own` once the store has moved."""
+        """Return a token source that uses Consul before the cutover and `own` after it.
+
+        Return `own` itself if no Consul servers are configured for the local datacenter.
+        """
         if self._ours is None:
             return own
         agent = self._agent
@@ -134,13 +140,13 @@ class Coexistence:
         return self._tokens
 
     async def afterwards(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Begin some work when the store has moved."""
+        """Wait until svcmesh's store is authoritative, then run `work`."""
         while self.asks_consul:
             await self.counting.wait_changed()
         await work()
 
     async def close(self) -> None:
-        """End all that is under way."""
+        """Stop all background tasks and close the connections to Consul servers."""
         await self._pool.close()
         await self._work.end()
         if self._tokens is not None:
@@ -163,25 +169,25 @@ class Coexistence:
 
     @property
     def datacenters(self) -> list[str]:
-        """Others that are Consul's."""
+        """The names of the remote datacenters that have Consul servers configured."""
         return [name for name in self._servers if name != self._agent.datacenter]
 
     def members(self) -> Sequence[Member]:
-        """Those of the pool in which Consul's servers are."""
+        """Return the members of the LAN pool, including Consul agents."""
         return self._lan.members()
 
     @property
     def asks_consul(self) -> bool:
-        """Whether Consul's servers answer for our data center."""
+        """Whether the Consul servers are authoritative for the local datacenter."""
         return not self.counting.is_ours
 
     @property
     def is_stranded(self) -> bool:
-        """Whether nobody's store counts, as our servers were lost while Consul's was to move."""
+        """Whether the active store is unknown because svcmesh servers were lost in a cutover."""
         return self.counting.now is ActiveStore.UNKNOWN
 
     async def lost_consul(self) -> LostConsul | None:
-        """Consul's servers, if their store counts and they have no leader."""
+        """Describe the outage if Consul's store is active but has no leader, else return None."""
         is_starting = self.counting.is_starting
         if self._ours is None or not (is_starting or self.counting.now is ActiveStore.CONSUL):
             return None
@@ -193,10 +199,10 @@ class Coexistence:
         return LostConsul(down, has_returned=is_starting)
 
     def counters(self) -> Mapping[str, int]:
-        """What Consul's servers were asked since the start."""
+        """Return the counts of requests to Consul servers and of failures since startup."""
         return sum((one.counters for one in self._servers.values()), Counter())
 
     @property
     def failures(self) -> Mapping[str, str]:
-        """What this agent has and Consul's catalog has not, and why."""
+        """Error messages for the local entries that could not be synced to the Consul catalog."""
         return {} if self._registering is None else self._registering.failures

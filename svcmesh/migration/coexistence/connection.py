@@ -1,4 +1,4 @@
-"""One connection to a server of Consul's: a request, its answer, the next request."""
+"""An HTTP/1.1 keep-alive connection to a Consul server."""
 
 import asyncio
 from typing import Final
@@ -9,23 +9,23 @@ from svcmesh.net.http.messages import Response
 from svcmesh.net.http_response import NoAnswerError, ResponseReader
 
 ANSWER_BYTES_MAX: Final = 256 * 1024 * 1024
-"""A hundred thousand instances with their checks are half of it."""
+"""About twice the size of a response with 100,000 instances and their checks."""
 HEAD_BYTES_MAX: Final = 64 * 1024
 QUIET_S: Final = 10.0
-"""So long nothing may come in the midst of an answer."""
+"""How long a partly received response may stall before the request fails."""
 
 OF_CONNECTION: Final = frozenset(
     {"connection", "content-length", "date", "keep-alive", "transfer-encoding"}
 )
-"""Fields that are about the connection, or that each server writes itself."""
+"""Response headers that are not forwarded: each HTTP server sets them itself."""
 
 
 class BrokenError(SvcmeshError):
-    """The connection has ended before an answer was complete; `why` in a few words."""
+    """A request was sent to a Consul server, but no complete, valid response arrived."""
 
 
 class Connection(asyncio.Protocol):
-    """Asks one thing at a time."""
+    """An HTTP/1.1 client connection that carries one request at a time."""
 
     def __init__(self) -> None:
         self._transport: asyncio.Transport
@@ -37,27 +37,25 @@ class Connection(asyncio.Protocol):
         """Whether another request can be sent."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Be ready."""
         assert isinstance(transport, asyncio.Transport)
         self._transport, self._receiver = transport, receiving(transport)
         self.is_open = True
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End what is being asked; a body without a length ends so."""
+        """Fail the pending request, unless the close marks the end of a body without a length."""
         self.is_open = False
         if self._answer is not None:
             if exc is None:
                 self._reader.end()
             self._finish()
-            self._fail(f"it hung up{f' ({exc})' if exc else ''}")
+            self._fail(f"connection closed by the server{f' ({exc})' if exc else ''}")
         release(self._receiver)
 
     def eof_received(self) -> None:
-        """It sends no more."""
         self.is_open = False
 
     def data_received(self, data: bytes) -> None:
-        """Take what is answered. Nobody has asked for anything else."""
+        """Parse response data. Abort the connection if no request is pending."""
         if self._answer is None:
             self.abort()
             return
@@ -66,24 +64,25 @@ class Connection(asyncio.Protocol):
         try:
             reader.feed(data)
         except NoAnswerError as error:
-            self._fail(f"its answer is no HTTP: {error}")
+            self._fail(f"response is not valid HTTP: {error}")
         else:
             self._finish()
             if reader.read_bytes > most:
-                self._fail("its answer is too long")
+                self._fail("response is too large")
 
     @property
     def has_begun(self) -> bool:
-        """Whether something has come of the answer to the last request."""
+        """Whether any part of the response to the latest request has arrived."""
         return self._reader.read_bytes > 0
 
     async def ask(self, request: bytes, *, patience_s: float, is_head: bool = False) -> Response:
-        """Send a whole request; its answer. Who stops waiting ends the connection.
+        """Send an encoded request and return the response. Cancellation aborts the connection.
 
-        `patience_s`: until the answer begins.
+        `timeout_s` limits the wait for the first byte of the response.
 
         Raises:
-            BrokenError: There is none. What was asked for may have been done.
+            IncompleteResponseError: No complete response arrived. The server may still have applied
+                the request.
         """
         assert self._answer is None
         self._reader = ResponseReader(is_head=is_head)
@@ -100,20 +99,20 @@ class Connection(asyncio.Protocol):
             self._quiet.cancel()
 
     def _look(self, read_bytes: int) -> None:
-        """See whether anything has come since it was `read_bytes`."""
+        """Fail the request if still only `read_bytes` have arrived; otherwise check again later."""
         now = self._reader.read_bytes
         if now == read_bytes:
-            self._fail("it does not answer")
+            self._fail("timed out waiting for a response")
         else:
             self._quiet = asyncio.get_running_loop().call_later(QUIET_S, self._look, now)
 
     def abort(self) -> None:
-        """Hang up at once."""
+        """Close the connection immediately, discarding buffered data."""
         self.is_open = False
         self._transport.abort()
 
     def _finish(self) -> None:
-        """Give the answer, if it is whole."""
+        """Deliver the response to the caller if it is complete."""
         reader = self._reader
         if not reader.is_whole or self._answer is None or self._answer.done():
             return

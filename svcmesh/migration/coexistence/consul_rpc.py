@@ -1,6 +1,6 @@
-"""The port on which Consul's servers call each other, and their agents call them: 8300.
+"""Connections to a Consul server's RPC port (8300 by default).
 
-Guests ask by HTTP. This is for what HTTP does not have.
+Coexistence mode normally uses Consul's HTTP API. RPC covers the operations that HTTP lacks.
 """
 
 import asyncio
@@ -14,9 +14,9 @@ from svcmesh.net.rpc.security import dns_names
 
 CALL_S: Final = 10.0
 CALLS, RAFT, TLS = b"\x00", b"\x01", b"\x03"
-"""First bytes of a connection: what follows on it."""
+"""The first byte of a connection, which selects its protocol."""
 VOTE_NOW: Final = b"\x03"
-"""Of Raft's messages, what a leader says who hands over."""
+"""The type byte of Raft's TimeoutNow message, which a leader sends to transfer leadership."""
 RAFT_VERSION: Final = 3
 
 
@@ -24,11 +24,11 @@ RAFT_VERSION: Final = 3
 async def connected(
     host: str, port: int, rules: OutgoingTlsPolicy, datacenter: str
 ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
-    """Connect to a server, with TLS if `rules` say so.
+    """Connect to a Consul server's RPC port, using TLS if `rules` require it.
 
     Raises:
-        OSError: It does not answer.
-        SvcmeshError: It is another one.
+        OSError: The connection or the TLS handshake failed.
+        SvcmeshError: The server's certificate does not have an expected name.
     """
     reader, writer = await asyncio.open_connection(host, port)
     try:
@@ -38,19 +38,19 @@ async def connected(
             names = rules.server_names(datacenter)
             certificate = writer.get_extra_info("peercert")
             if names and not {*names}.intersection(dns_names(certificate)):
-                raise SvcmeshError(f"its certificate is not for {' or '.join(names)}")
+                raise SvcmeshError(f"server certificate is not valid for {' or '.join(names)}")
         yield reader, writer
     finally:
         writer.close()
 
 
 async def have_vote(raft_address: str, rules: OutgoingTlsPolicy, datacenter: str) -> None:
-    """Have a server ask the others for their votes now, and not when it has missed a leader.
+    """Make a Consul server start a Raft election now instead of after its election timeout.
 
     Raises:
-        OSError, TimeoutError, SvcmeshError: It does not answer, or is another one.
+        OSError, TimeoutError, SvcmeshError: The server is unreachable or failed TLS verification.
     """
-    import msgpack  # as all that few guests need
+    import msgpack  # imported lazily because few agents need it
 
     host, _, port = raft_address.rpartition(":")
     async with (

@@ -1,6 +1,7 @@
-"""Our data center for DNS, in a cluster of Consul's: what its servers know, or the catalog.
+"""DNS data for the local datacenter in coexistence mode.
 
-While Consul's store counts, our own catalog has only those hosts on which svcmesh runs.
+While Consul's store is authoritative, the svcmesh catalog contains only migrated hosts, so lookups
+go to the Consul servers. After the cutover they use the svcmesh catalog.
 """
 
 import asyncio
@@ -32,14 +33,14 @@ from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.migration.coexistence.rows import nodes_untrusted
 
 KEPT_S: Final = 1.0
-"""How long the answer to a prepared query is given again."""
+"""How long the result of a prepared query is cached."""
 KEPT_MAX: Final = 256
 
 FAILURES: Final = (NoPathError, UnreachableError, DecodeError)
 
 
 class GuestDirectory:
-    """A `dnsserver.directory.Directory` of one of the two."""
+    """A `dnsserver.directory.Directory` backed by Consul until the cutover, then by svcmesh."""
 
     def __init__(
         self,
@@ -47,7 +48,7 @@ class GuestDirectory:
         reads: ConsulReads,
         members: Callable[[], Iterable[Member]],
     ) -> None:
-        """`own` answers once the store has moved; `members` are those of the LAN pool."""
+        """`own` serves lookups after the cutover. `members` returns the LAN pool's members."""
         self._own, self._reads, self._members = own, reads, members
         self.datacenter = own.datacenter
         self._loop = asyncio.get_running_loop()
@@ -58,57 +59,58 @@ class GuestDirectory:
 
     @property
     def others(self) -> RemoteDirectory:
-        """Names that others know, those of our own data center among them."""
+        """The directory for remote datacenters, and for the local one before the cutover."""
         return self._own.others
 
     @property
     def asks_others(self) -> bool:
-        """Whether Consul's servers know our data center, and not we."""
+        """Whether lookups in the local datacenter go to the Consul servers."""
         return self._reads.is_consuls(self.datacenter)
 
     @property
     def is_ready(self) -> bool:
-        """Whether what is not found does not exist."""
+        """Whether a name that is not found can be reported as nonexistent."""
         return self.asks_others or self._own.is_ready
 
     async def ready(self) -> bool:
-        """Wait a little until that is so."""
+        """Wait briefly for the directory to become ready, and return whether it is."""
         return self.asks_others or await self._own.ready()
 
-    # -- what our own catalog has -----------------------------------------------------------------
+    # -- lookups in local catalog -----------------------------------------------------------------
 
     def node(self, name: str) -> NodeAnswer | None:
-        """The node of this name."""
         return self._own.node(name)
 
     def node_stamp(self, name: str) -> Stamp:
-        """Current until any node comes, goes or changes."""
+        """Return the cache validity marker for lookups of this node in the svcmesh catalog."""
         return self._own.node_stamp(name)
 
     def has_node_below(self, name: str) -> bool:
-        """Whether some node's name ends in this one; of Consul's that is not known."""
+        """Return whether any node name is a subdomain of `name`.
+
+        Always False while using Consul.
+        """
         return not self.asks_others and self._own.has_node_below(name)
 
     def has_tag_below(self, service: str, tag: str) -> bool:
-        """Whether some tag of the service ends in this one; likewise."""
+        """Return whether any tag of `service` is a subdomain of `tag`. False while using Consul."""
         return not self.asks_others and self._own.has_tag_below(service, tag)
 
     def node_by_address(self, address: str) -> NodeAnswer | None:
-        """The node with this IP."""
         return self._own.node_by_address(address)
 
     def service(self, name: str, tag: str | None) -> ServicePool | ToFetch[ServicePool]:
-        """Instances that no critical check excludes."""
+        """Return the instances in the svcmesh catalog that no critical check excludes."""
         return self._own.service(name, tag)
 
     def services_by_address(self, address: str) -> tuple[ServiceAnswer, ...]:
-        """Instances whose own address this is; of Consul's those on hosts of ours."""
+        """Return the instances with this service address. Only migrated hosts are searched."""
         return self._own.services_by_address(address)
 
-    # -- what Consul's servers are asked ----------------------------------------------------------
+    # -- lookups that may go to Consul -- ----------------------------------------------------------
 
     def servers(self) -> tuple[ServerAnswer, ...]:
-        """The alive servers of whoever counts."""
+        """Return the alive servers of the authoritative store: Consul's or svcmesh's."""
         if not self.asks_others:
             return self._own.servers()
         return tuple(
@@ -118,7 +120,7 @@ class GuestDirectory:
         )
 
     def by_address(self, address: str) -> ToFetch[ReverseAnswer]:
-        """Whose an address is."""
+        """Return a pending reverse lookup of `address` in the Consul catalog."""
 
         async def fetch() -> ReverseAnswer | Lost:
             try:
@@ -138,7 +140,10 @@ class GuestDirectory:
     def prepared_query(
         self, name: str, datacenter: str | None, client: str
     ) -> QueryAnswer | AskOthers | Unanswerable | None:
-        """What a prepared query selects for a client at this address."""
+        """Look up a prepared query's result for the client at IP address `client`.
+
+        While Consul is authoritative, return a deferred request whose result is cached briefly.
+        """
         if not self.asks_others:
             return self._own.prepared_query(name, datacenter, client)
         where = datacenter or self.datacenter

@@ -1,7 +1,7 @@
-"""Names in data centers that are Consul's, for DNS: asked of its servers over HTTP.
+"""DNS lookups in datacenters that Consul manages, using Consul's HTTP API.
 
-`RemoteNames` calls these methods as it calls those of our own servers, and keeps what it is told up
-to date. As by Consul's own DNS, all is asked with the agent's default token.
+`RemoteNames` calls these methods in place of the RPCs of svcmesh servers, and keeps the results up
+to date. Like Consul's DNS interface, they use the agent's default token.
 """
 
 from collections.abc import Mapping
@@ -27,7 +27,10 @@ from svcmesh.net.rpc import Body
 
 
 def name_methods(reads: ConsulReads, rng: Random) -> Mapping[str, Method]:
-    """The calls, by name; `rng` chooses from services that are too large."""
+    """Return the DNS lookup handlers, keyed by RPC method name.
+
+    `rng` samples the instances of services that have more than `INSTANCES_MAX`.
+    """
 
     async def service(datacenter: str, body: Body) -> Body:
         name, tag, version, wait_s, *more = body

@@ -1,7 +1,7 @@
-"""One connection to a server of Consul's for all questions that wait there (HTTP/2).
+"""An HTTP/2 connection that multiplexes all blocking queries to one Consul server.
 
-Consul speaks it by HTTPS only. Others take connections of their own (`connection.py`), since `h2`
-needs several times the work for each.
+Consul supports HTTP/2 only over HTTPS. Other requests use HTTP/1.1 (`connection.py`), because `h2`
+needs several times as much CPU per request.
 """
 
 import asyncio
@@ -22,11 +22,11 @@ from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.net.http.messages import Response
 
 WINDOW_BYTES: Final = 2**24
-"""So much may be under way before we have read it."""
+"""The flow control window: how much unread data the server may send."""
 
 
 class _Answer(Struct, eq=False):
-    """What has come of one."""
+    """The part of a response that has arrived so far."""
 
     done: asyncio.Future[Response]
     status: int = 0
@@ -35,7 +35,7 @@ class _Answer(Struct, eq=False):
 
 
 class Http2Connection(asyncio.Protocol):
-    """Asks many things at once. They have no body."""
+    """An HTTP/2 client connection for concurrent requests without a body."""
 
     def __init__(self) -> None:
         self._transport: asyncio.Transport
@@ -48,12 +48,12 @@ class Http2Connection(asyncio.Protocol):
         """Whether another request can be sent."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Say nothing before `begin`."""
+        """Store the transport. Nothing is sent until `begin` is called."""
         assert isinstance(transport, asyncio.Transport)
         self._transport, self._receiver = transport, receiving(transport)
 
     def begin(self) -> None:
-        """Be ready: the server speaks HTTP/2."""
+        """Send the connection preface. Call this once ALPN has selected HTTP/2."""
         self._h2.initiate_connection()
         self._h2.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_BYTES})
         self._h2.increment_flow_control_window(WINDOW_BYTES)
@@ -61,29 +61,28 @@ class Http2Connection(asyncio.Protocol):
         self.is_open = True
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End what is being asked."""
+        """Fail all pending requests."""
         self.is_open = False
         for answer in self._answers.values():
-            _fail(answer, f"it hung up{f' ({exc})' if exc else ''}")
+            _fail(answer, f"connection closed by the server{f' ({exc})' if exc else ''}")
         release(self._receiver)
 
     def data_received(self, data: bytes) -> None:
-        """Take what is answered."""
         try:
             for event in self._h2.receive_data(data):
                 self._take(event)
         except (h2.exceptions.H2Error, UnicodeDecodeError, ValueError) as error:
             for answer in self._answers.values():
-                _fail(answer, f"its answer is no HTTP/2: {error}")
+                _fail(answer, f"response is not valid HTTP/2: {error}")
             self.abort()
         else:
             self._send()
 
     async def ask(self, question: ConsulRequest, host: str, *, patience_s: float) -> Response:
-        """Ask something; who stops waiting ends it there, too.
+        """Send a read request and return the response. Cancellation resets the stream.
 
         Raises:
-            BrokenError: There is no whole answer after `patience_s`, or none will come.
+            IncompleteResponseError: The stream failed or did not complete within `timeout_s`.
         """
         assert question.is_read
         answer = _Answer(asyncio.get_running_loop().create_future())
@@ -92,24 +91,24 @@ class Http2Connection(asyncio.Protocol):
             self._h2.send_headers(stream, question.fields(host), end_stream=True)
         except h2.exceptions.H2Error as error:
             self.is_open = False
-            raise BrokenError(f"it takes no more questions: {error}") from error
+            raise BrokenError(f"connection accepts no more requests: {error}") from error
         self._answers[stream] = answer
         self._send()
         try:
             async with asyncio.timeout(patience_s):
                 return await answer.done
         except TimeoutError:
-            raise BrokenError("it does not answer") from None
+            raise BrokenError("timed out waiting for a response") from None
         finally:
             del self._answers[stream]
             if self.is_open:
-                # Of one that has ended nothing is left to be reset.
+                # Resetting a stream that has already closed raises an error.
                 with suppress(h2.exceptions.H2Error):
                     self._h2.reset_stream(stream, h2.errors.ErrorCodes.CANCEL)
                 self._send()
 
     def abort(self) -> None:
-        """Hang up at once."""
+        """Close the connection immediately, discarding buffered data."""
         self.is_open = False
         self._transport.abort()
 
@@ -119,7 +118,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _take(self, event: h2.events.Event) -> None:
         if isinstance(event, h2.events.ConnectionTerminated):
-            # What it has begun it still answers.
+            # After GOAWAY, the server still completes the streams that it has accepted.
             self.is_open = False
             return
         answer = self._answers.get(getattr(event, "stream_id", None) or 0)
@@ -130,11 +129,11 @@ class Http2Connection(asyncio.Protocol):
                 if answer is not None:
                     answer.body += event.data or b""
                     if len(answer.body) > ANSWER_BYTES_MAX:
-                        _fail(answer, "its answer is too long")
+                        _fail(answer, "response is too large")
             case h2.events.ResponseReceived() if answer is not None:
                 fields = {str(name): str(value) for name, value in event.headers or ()}
                 answer.status = int(fields.pop(":status"))
-                # As Go's servers write them to a connection without HTTP/2.
+                # Capitalize header names as Go servers do over HTTP/1.1.
                 answer.headers = {
                     name.title(): value
                     for name, value in fields.items()
@@ -143,7 +142,7 @@ class Http2Connection(asyncio.Protocol):
             case h2.events.StreamEnded() if answer is not None and not answer.done.done():
                 answer.done.set_result(Response(bytes(answer.body), answer.headers, answer.status))
             case h2.events.StreamReset() if answer is not None:
-                _fail(answer, "it gave up")
+                _fail(answer, "stream reset by the server")
             case _:
                 return
 

@@ -1,6 +1,6 @@
-"""The service mesh of a guest: Consul's, with its authority, until our own store takes over.
+"""The service mesh in coexistence mode: uses Consul's CA and intentions until the cutover.
 
-Its roots, intentions and settings come along then, so for sidecars nothing changes in that moment.
+The cutover migrates the CA roots, intentions and configuration entries, so sidecars see no change.
 """
 
 from collections.abc import Callable
@@ -20,7 +20,7 @@ _ANY: Final = ("",)
 
 
 class GuestMesh:
-    """See `svcmesh.mesh.mesh.HostCluster`."""
+    """Implements `svcmesh.mesh.mesh.HostCluster` by switching between Consul and svcmesh."""
 
     def __init__(
         self, copy: ConsulMesh, authority: ConsulAuthority, counting: ActiveStoreTracker
@@ -28,16 +28,16 @@ class GuestMesh:
         self._copy, self._authority, self._counting = copy, authority, counting
 
     def known(self, own: MeshState) -> MeshState:
-        """What Consul's servers know, and later our own."""
+        """Return a mesh state that reads from Consul before the cutover and from `own` after it."""
         return _EitherKnown(own, self._copy, self._counting)
 
     def signer(self, own: Signer) -> Signer:
-        """Consul's authority, and later our own servers."""
+        """Return a signer that uses Consul's CA before the cutover and `own` after it."""
         return _EitherSigner(own, self._authority, self._counting)
 
 
 class _EitherKnown:
-    """See `svcmesh.mesh.state.MeshState`."""
+    """A `MeshState` that delegates to the authoritative store."""
 
     def __init__(self, own: MeshState, copy: ConsulMesh, counting: ActiveStoreTracker) -> None:
         self._own, self._copy, self._counting = own, copy, counting
@@ -48,7 +48,7 @@ class _EitherKnown:
 
     @property
     def _current(self) -> MeshState:
-        """Who is asked. Our own servers take a moment to tell us what they have taken over."""
+        """The state to read. After the cutover, this is Consul's until svcmesh's has a CA."""
         is_ours = self._counting.is_ours
         has_more = self._own.table.authority is None and self._copy.table.authority is not None
         return self._own if is_ours and not has_more else self._copy
@@ -86,7 +86,7 @@ class _EitherKnown:
 
 
 class _EitherSigner:
-    """See `svcmesh.mesh.signing.Signer`."""
+    """A `Signer` that delegates to the CA of the authoritative store."""
 
     def __init__(
         self, own: Signer, authority: ConsulAuthority, counting: ActiveStoreTracker

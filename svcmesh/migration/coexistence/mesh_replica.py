@@ -1,9 +1,9 @@
-"""What Consul's servers know of the service mesh, as far as this host needs it.
+"""A local replica of the parts of Consul's service mesh state that this host needs.
 
-As by Consul's own agents, roots and settings are followed, and the intentions of those services
-whose callers are judged here: each by the right of the token that asked for it, since a list that
-lacks what its reader may not see would let in who is denied. All is kept on disk, so that a restart
-without Consul's servers cuts nobody off.
+Like a Consul agent, it watches the CA roots, the configuration entries, and the intentions of
+services whose connections this agent authorizes. Each service's intentions are read with the token
+that requested them, because a list filtered by ACLs could omit a deny intention. The replica is
+persisted, so connections keep working if the agent restarts while Consul is unreachable.
 """
 
 import asyncio
@@ -49,44 +49,44 @@ logger = logging.getLogger("mesh")
 
 FILE: Final = "consul-mesh"
 WAIT_S: Final = 30.0
-"""Of one question for news; so old is a copy at most that is current."""
+"""Wait time of a blocking query, and thus the maximum age of an up-to-date replica."""
 FIRST_S: Final = 8.0
-"""So long the first use waits for something to be known."""
+"""How long `use` waits for the CA roots when none are known yet."""
 PATIENCE_S: Final = 1.0
-"""So long the latest intentions are waited for when there are older ones."""
+"""How long `use` waits for fresh intentions when cached ones exist."""
 RETRY_S: Final = 1.0
 SAVE_S: Final = 0.5
-"""After a change, others are waited for so long."""
+"""Delay before saving, so that several changes are written together."""
 SERVICES_MAX: Final = 1024
-"""Whose intentions are followed; those that nobody has used for the longest time go first."""
+"""Maximum number of services whose intentions are watched. The oldest are evicted first."""
 
 ROOTS: Final = "/v1/connect/ca/roots"
 INTENTIONS: Final = "/v1/connect/intentions"
 MATCH: Final = f"{INTENTIONS}/match"
 NONE_OF_THEM: Final = {"filter": 'ID == "-"'}
-"""To be told that something has changed, without all there is."""
+"""A filter that lets a blocking query detect changes without returning any intention."""
 
 
 class _Kept(Struct, array_like=True):
-    """What is known of Consul's service mesh, as it is on disk."""
+    """The replicated Consul mesh state, in its on-disk format."""
 
     authority: CertificateAuthority | None = None
     entries: dict[str, list[ConfigEntry]] = field(default_factory=dict)
-    """By kind."""
+    """Configuration entries by kind."""
     intentions: dict[str, list[Intention]] = field(default_factory=dict)
-    """By the service that is called."""
+    """Intentions by destination service."""
     of_all: list[Intention] = field(default_factory=list)
-    """Those for all services, which every answer about one has."""
+    """Intentions with the wildcard destination, which Consul returns for every service."""
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(_Kept)
 
 Take = Callable[[bytes, int], Awaitable[None]]
-"""Takes the body of an answer and its index."""
+"""Processes a response body and its index."""
 
 
 class ConsulMesh:
-    """What is known here; see `svcmesh.mesh.state.Known`."""
+    """A `svcmesh.mesh.state.MeshState` that is replicated from the Consul servers."""
 
     def __init__(
         self,
@@ -95,17 +95,17 @@ class ConsulMesh:
         disk: GroupCommitter,
         datacenter: str,
     ) -> None:
-        """Begin with what earlier runs have kept; `datacenter` is ours."""
+        """Load the replica that an earlier run saved. `datacenter` is the local datacenter."""
         self._reads, self._counting, self._file = reads, counting, WriteBehindFile(disk, FILE)
         self._datacenter = datacenter.lower()
         self._watches: WatchRegistry[str] = WatchRegistry()
         self._used = asyncio.Event()
         self._heard_at = asyncio.get_running_loop().time()
-        self._why = "Consul's servers have not answered yet"
+        self._why = "the Consul servers have not responded yet"
         self._tokens: BoundedDict[str, str] = BoundedDict(SERVICES_MAX)
-        """By service whose intentions are followed: by whose right."""
+        """For each service whose intentions are watched, the token used to read them."""
         self._outdated: set[str] = set()
-        """Of these, whose intentions may be others by now."""
+        """The watched services whose intentions may have changed since they were fetched."""
         self._intentions_index = 0
         self._tasks = BackgroundTasks()
         self._saving = Coalesced(self._save, delay_s=SAVE_S)
@@ -117,20 +117,20 @@ class ConsulMesh:
             self._used.set()
 
     async def close(self) -> None:
-        """Ask for nothing any more."""
+        """Cancel pending intention fetches and saves."""
         self._saving.close()
         await self._tasks.end()
 
     @property
     def age_s(self) -> float:
-        """How long no server has told us anything."""
+        """Seconds since a Consul server last responded to a watch."""
         return asyncio.get_running_loop().time() - self._heard_at
 
     async def use(self, service: str = "", token: str = "") -> MeshTable:
-        """All that is known, with who may call `service`; see `Known`.
+        """Return the mesh table, first fetching the intentions of `service` with `token` if needed.
 
         Raises:
-            MeshUnknownError: Consul's servers do not tell it.
+            MeshUnknownError: The CA roots or the service's intentions could not be fetched.
         """
         self._used.set()
         if service and self._tokens.get(service) != token:
@@ -141,9 +141,9 @@ class ConsulMesh:
             await asyncio.wait((learning,), timeout=PATIENCE_S if is_known else None)
         await wait_for(self, lambda table: table.authority is not None, wait_s=FIRST_S)
         if self.table.authority is None or (service and service not in self._kept.intentions):
-            # Asked again at the next use: it may have been a moment without a leader.
+            # Retry on the next call, because the failure may be a brief loss of the leader.
             self._tokens.pop(service, None)
-            raise MeshUnknownError(f"nothing is known of the service mesh here: {self._why}")
+            raise MeshUnknownError(f"cannot load the service mesh state from Consul: {self._why}")
         return self.table
 
     def watch(self, on_change: Callable[[], None]) -> Callable[[], object]:
@@ -151,7 +151,10 @@ class ConsulMesh:
         return self._watches.watch(("",), on_change)
 
     async def run(self) -> None:
-        """Ask for what is new from the first use on, while Consul's store counts."""
+        """Watch Consul's mesh state until cancelled.
+
+        The watches start on first use, and pause while svcmesh's store is authoritative.
+        """
         await self._used.wait()
         async with asyncio.TaskGroup() as following:
             following.create_task(self._follow(ROOTS, self._take_roots))
@@ -162,12 +165,12 @@ class ConsulMesh:
     async def _follow(
         self, path: str, take: Take, parameters: Mapping[str, str] | None = None
     ) -> None:
-        """Have every answer taken, and the next one when there is another."""
+        """Run blocking queries on `path` in a loop, passing each response to `handle`."""
         index = 0
         while True:
             while self._counting.is_ours:
                 await self._counting.wait_changed()
-            # Whoever uses the mesh here may read its settings; the agent itself perhaps not.
+            # Use the token of a local mesh client, because the agent's may lack read permission.
             TOKEN.set(next(reversed(self._tokens.values()), None))
             try:
                 answer = await self._reads.read(
@@ -180,7 +183,7 @@ class ConsulMesh:
                 await asyncio.sleep(RETRY_S)
                 continue
             self._heard_at = asyncio.get_running_loop().time()
-            # After a restored snapshot it may be less.
+            # The index can go backward after a snapshot restore.
             index = found if found >= index else 0
 
     async def _take_roots(self, body: bytes, _: int) -> None:
@@ -203,9 +206,9 @@ class ConsulMesh:
         await asyncio.gather(*(self._learn_intentions(*one) for one in by_token.items()))
 
     async def _learn_intentions(self, token: str, services: Sequence[str]) -> None:
-        """Ask who may call some services. While nobody tells it, what was known counts."""
+        """Fetch the intentions of `services`. On failure, the cached intentions stay in effect."""
         found, index = dict[str, list[Intention]](), -1
-        # Again if there was a change meanwhile: what we have may be from before.
+        # Repeat if the intentions changed during the request, as the response may be outdated.
         while index != self._intentions_index:
             index = self._intentions_index
             try:
@@ -214,7 +217,7 @@ class ConsulMesh:
                 self._why = f"{MATCH} for {services[0]}: {error.__cause__ or error}"
                 logger.debug("%s", self._why)
                 if len(services) > 1:
-                    # The token may have lost its right to one of them.
+                    # The token may have lost permission for just one of the services.
                     for one in services:
                         await self._learn_intentions(token, [one])
                 return
@@ -232,7 +235,7 @@ class ConsulMesh:
     ) -> dict[str, list[Intention]]:
         TOKEN.set(token)
         asked = {"by": "destination", "name": services}
-        # Not by a server that does not know yet of what another one has told us.
+        # No stale read: a lagging server may not have the change that triggered this fetch.
         answer = await self._reads.read(self._datacenter, MATCH, asked, is_stale=False)
         return intentions_untrusted(answer.body)
 
@@ -251,7 +254,7 @@ class ConsulMesh:
         records |= {key_of(one): one for many in kept.entries.values() for one in many}
         if kept.authority is not None:
             records[AUTHORITY] = kept.authority
-        # Changed, and not made anew: so sidecars learn whom a change concerns.
+        # Update the table in place, so that sidecars can tell which services are affected.
         written = [one for key, one in records.items() if self.table.get(key) != one]
         gone = [key for one in self.table.every() if (key := key_of(one)) not in records]
         edition = max(1, self.table.index + 1), int(time.time() * 1000)

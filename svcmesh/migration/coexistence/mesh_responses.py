@@ -1,4 +1,4 @@
-"""What Consul's servers answer of the service mesh, as records like those of our own. No I/O."""
+"""Parses Consul's service mesh responses into svcmesh records. No I/O."""
 
 from typing import Any, Final
 
@@ -41,7 +41,7 @@ class _Intention(Struct, rename="pascal"):
     source_name: str = ""
     destination_name: str = ""
     action: str = ""
-    """Empty: rules about paths and methods decide, which nobody passes here."""
+    """Empty for an L7 intention (path and method rules), which svcmesh treats as a denial."""
     description: str = ""
     create_index: int = 0
     modify_index: int = 0
@@ -52,26 +52,27 @@ class _Intention(Struct, rename="pascal"):
 
     @property
     def is_about_us(self) -> bool:
-        """Whether its source may run here, and has not only the name of a service that does.
+        """Whether the intention applies to local sources, not to same-named services elsewhere.
 
-        Some of a sameness group do, perhaps: they are kept out, and not let in.
+        A sameness group may or may not include the local cluster, so its deny intentions apply and
+        its allow intentions do not.
         """
         is_elsewhere = self.source_peer or not {self.source_ns, self.source_partition} <= _HERE
         return not (is_elsewhere or (self.source_sameness_group and self.action == "allow"))
 
 
 _HERE: Final = frozenset({"", "default", "*"})
-"""Namespaces and partitions that ours is, or is among."""
+"""Namespace and partition names that match the local ones."""
 _ROOTS: Final = msgspec.json.Decoder(_Roots)
 _MATCHES: Final = msgspec.json.Decoder(dict[str, list[_Intention] | None])
 _ENTRIES: Final = msgspec.json.Decoder(list[dict[str, Any]] | None)
 
 
 def authority_untrusted(body: bytes) -> CertificateAuthority | None:
-    """Read an answer of `/v1/connect/ca/roots`; None: there is no root yet.
+    """Parse a `/v1/connect/ca/roots` response. Return None if there is no root yet.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: The response is malformed.
     """
     found = decoded_untrusted(_ROOTS.decode, body, REASON)
     if not found.roots:
@@ -90,10 +91,10 @@ def authority_untrusted(body: bytes) -> CertificateAuthority | None:
 
 
 def intentions_untrusted(body: bytes) -> dict[str, list[Intention]]:
-    """Read an answer of `/v1/connect/intentions/match?by=destination`, by service.
+    """Parse a `/v1/connect/intentions/match?by=destination` response, keyed by service.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: The response is malformed.
     """
     found = decoded_untrusted(_MATCHES.decode, body, REASON)
     return {
@@ -103,10 +104,10 @@ def intentions_untrusted(body: bytes) -> dict[str, list[Intention]]:
 
 
 def entries_untrusted(body: bytes, kind: str) -> list[ConfigEntry]:
-    """Read an answer of `/v1/config/KIND`.
+    """Parse a `/v1/config/KIND` response.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: The response is malformed.
     """
     return [
         ConfigEntry(

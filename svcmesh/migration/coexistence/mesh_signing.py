@@ -1,7 +1,8 @@
-"""Consul's authority, as long as its store counts: it signs for keys that never leave this host.
+"""Has Consul's CA sign leaf certificates for private keys that never leave this host.
 
-Its HTTP API only gives certificates with keys that it has made itself. So Consul's servers are
-called as its own agents do it: messages of its old msgpack, at the port that they tell in gossip.
+Consul's HTTP API only issues certificates with keys that it generated itself. This module therefore
+uses RPC as Consul agents do: Consul's legacy msgpack encoding, on the port in the server's gossip
+tags.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ REFUSALS: Final = ("Permission denied", "ACL not found")
 
 
 class ConsulAuthority:
-    """Has any of Consul's servers sign; see `svcmesh.mesh.signing.Signer`."""
+    """A `svcmesh.mesh.signing.Signer` that sends signing requests to any alive Consul server."""
 
     def __init__(
         self,
@@ -36,26 +37,26 @@ class ConsulAuthority:
         domains: Iterable[str],
         rng: Random,
     ) -> None:
-        """Begin.
+        """Create the signer without connecting.
 
         Args:
-            members: Consul's servers, failed ones included.
-            rules: How they are called.
-            known: The trust domain and the roots.
-            datacenter: Ours.
-            domains: Those of DNS.
-            rng: Chooses whom we ask.
+            members: Returns the Consul servers, including failed ones.
+            rules: Returns the TLS policy for RPC connections.
+            known: Provides the trust domain and the CA roots.
+            datacenter: The local datacenter.
+            domains: The DNS domains for the names in certificates.
+            rng: Chooses the order in which servers are tried.
         """
         self._members, self._rules, self._known = members, rules, known
         self._datacenter, self._domains, self._rng = datacenter, tuple(domains), rng
 
     async def sign(self, service: str, key: str, token: str, *, is_for_root: bool) -> Leaf:
-        """See `Signer`."""
+        """Request a leaf certificate for `service` and `key` from Consul's CA."""
         from svcmesh.mesh.certificates import read_leaf, request_leaf
 
         authority = (await self._known.use()).authority
         if authority is None:
-            raise SvcmeshError("Consul's servers have no certificate authority")
+            raise SvcmeshError("the Consul cluster has no certificate authority")
         uri = authority.uri_of(self._datacenter, service)
         asked = {
             "Datacenter": self._datacenter,
@@ -67,13 +68,13 @@ class ConsulAuthority:
         answer = await self._call(METHOD, asked)
         chain = answer.get(b"CertPEM")
         if not isinstance(chain, bytes):
-            raise SvcmeshError("Consul's servers have signed no certificate")
+            raise SvcmeshError("Consul's response to the signing request has no certificate")
         return read_leaf(chain.decode("ascii", "replace"), authority.roots[0].id)
 
     async def _call(self, method: str, body: Mapping[str, str]) -> Mapping[bytes, Any]:
         servers = [one for one in self._members() if one.status is MemberStatus.ALIVE]
         self._rng.shuffle(servers)
-        why = SvcmeshError("no server of Consul's is alive")
+        why = SvcmeshError("cannot sign a certificate: no Consul server is alive")
         for server in servers:
             try:
                 async with asyncio.timeout(CALL_S):
@@ -81,18 +82,18 @@ class ConsulAuthority:
             except RpcError:
                 raise
             except (OSError, TimeoutError, SvcmeshError) as error:
-                why = SvcmeshError(f"{server.name}: {str(error) or 'it does not answer'}")
+                why = SvcmeshError(f"{server.name}: {str(error) or 'timed out'}")
         raise why
 
     async def _call_one(
         self, server: Member, method: str, body: Mapping[str, str]
     ) -> Mapping[bytes, Any]:
-        import msgpack  # as all that only hosts with certificates need
+        import msgpack  # imported lazily because only hosts with certificates need it
 
         rules = self._rules()
         port = server.tags.get("port", "")
         if not port.isdecimal():
-            raise SvcmeshError("it does not tell where it is called")
+            raise SvcmeshError("server advertises no RPC port in its gossip tags")
         async with connected(server.address.host, int(port), rules, self._datacenter) as (
             reader,
             writer,
@@ -103,11 +104,11 @@ class ConsulAuthority:
 
 
 async def _read_answer(reader: asyncio.StreamReader) -> Mapping[bytes, Any]:
-    """The body that follows the head of an answer.
+    """Read an RPC response and return its body.
 
     Raises:
-        RpcError: The server refuses.
-        SvcmeshError: It answers with something else.
+        RpcError: Consul denied the request because of ACLs.
+        SvcmeshError: Consul returned another error, or the response is incomplete or malformed.
     """
     import msgpack
 
@@ -117,16 +118,16 @@ async def _read_answer(reader: asyncio.StreamReader) -> Mapping[bytes, Any]:
         while len(found) < 2:
             data = await reader.read(READ_BYTES)
             if not data:
-                raise SvcmeshError("it hung up")
+                raise SvcmeshError("connection closed by the server")
             unpacker.feed(data)
             found.extend(unpacker)
         head, body = found[:2]
         refusal = head[b"Error"].decode("utf-8", "replace")
     except (ValueError, TypeError, LookupError, AttributeError, msgpack.UnpackException) as error:
-        raise SvcmeshError(f"its answer makes no sense: {error!r}") from error
+        raise SvcmeshError(f"malformed RPC response: {error!r}") from error
     if refusal:
         is_final = any(one in refusal for one in REFUSALS)
         raise RpcError(REFUSED, refusal) if is_final else SvcmeshError(refusal)
     if not isinstance(body, dict):
-        raise SvcmeshError("its answer has no body")
+        raise SvcmeshError("RPC response has no body")
     return body

@@ -1,6 +1,6 @@
-"""Other nodes and their checks, which alias checks follow: as Consul's servers know them.
+"""Provides alias checks with the health of other nodes, read from the Consul servers.
 
-Our own catalog has only those hosts on which svcmesh runs.
+Before the cutover, the svcmesh catalog contains only migrated hosts.
 """
 
 import asyncio
@@ -27,25 +27,25 @@ RETRY_S: Final = 2.0
 
 
 class _Followed(Struct, eq=False):
-    """A node that somebody watches."""
+    """A node that at least one alias check watches."""
 
     task: "asyncio.Task[None] | None" = None
     is_known: bool = False
     found: NodeChecks | None = None
-    """None: there is no such node."""
+    """The node's checks, or None if the node does not exist."""
     watches: dict[object, Callable[[], None]] = field(default_factory=dict)
 
     def tell(self) -> None:
-        """Call everybody once."""
+        """Call and remove all registered callbacks."""
         watches, self.watches = self.watches, {}
         for on_change in watches.values():
             on_change()
 
 
 class GuestNodes:
-    """Asks Consul's servers about a node for as long as somebody watches it.
+    """Runs a blocking query against Consul for each node that an alias check watches.
 
-    Once our own store counts, `own` answers.
+    After the cutover, it delegates to `own`.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class GuestNodes:
         counting: ActiveStoreTracker,
         running: ActiveServices,
     ) -> None:
-        """`running` has the aliases, and the tokens by which their nodes are read."""
+        """`running` provides the alias checks and the tokens for reading their target nodes."""
         self._own, self.own_name = own, own.own_name
         self._datacenter, self._reads, self._running = datacenter.lower(), reads, running
         self._counting = counting
@@ -64,14 +64,14 @@ class GuestNodes:
         counting.listen(self._tell_all)
 
     def close(self) -> None:
-        """Ask no more."""
+        """Cancel all blocking queries."""
         for followed in self._followed.values():
             if followed.task is not None:
                 followed.task.cancel()
         self._followed.clear()
 
     def checks(self, node: str, service_id: str) -> list[CheckRecord] | None:
-        """As `OtherNodes.checks`."""
+        """Return the checks of a node and one of its services; see `OtherNodes.checks`."""
         if self._counting.is_ours:
             return self._own.checks(node, service_id)
         followed = self._followed.get(node.lower())
@@ -80,7 +80,7 @@ class GuestNodes:
         return None if followed.found is None else followed.found.of(service_id)
 
     def watch(self, node: str, on_change: Callable[[], None]) -> Callable[[], None]:
-        """As `OtherNodes.watch`."""
+        """Call `on_change` once when the node's checks change. Return a cancel function."""
         if self._counting.is_ours:
             return self._own.watch(node, on_change)
         name, key = node.lower(), object()
@@ -100,7 +100,7 @@ class GuestNodes:
             followed.tell()
 
     def _token(self, name: str) -> str:
-        """As in Consul, that of who follows a node; empty: the default one."""
+        """Return the token of an alias check that targets node `name`, or "" for the default."""
         for check_id in self._running.table:
             check = self._running.table[check_id].definition
             if isinstance(check.source, Alias) and check.source.node.lower() == name:
@@ -128,7 +128,7 @@ class GuestNodes:
             if not followed.is_known or found != followed.found:
                 followed.is_known, followed.found = True, found
                 followed.tell()
-                # Who is still interested watches again at once.
+                # Yield, so that the notified alias checks can register their next watch.
                 await asyncio.sleep(0)
             if not index:
                 await asyncio.sleep(RETRY_S)

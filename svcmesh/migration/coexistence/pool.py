@@ -1,10 +1,9 @@
-"""The LAN pool of a guest: Consul's servers in it, and how its own role there changes.
+"""Tracks the Consul servers in the LAN pool and adjusts this agent's gossip role.
 
-| Consul's store counts or is about to, or its servers are in the pool | our server says it is | the WAN pool |
-| --- | --- | --- |
-| yes | none to Consul | not joined |
-| no | one as any other | joined |
-"""  # noqa: E501 -- a table
+While svcmesh's store is not confirmed as authoritative, or Consul servers are in the pool, a
+svcmesh server advertises itself as a client so that Consul does not add it as a voter. Otherwise it
+advertises itself as a server and joins the WAN pool.
+"""
 
 import asyncio
 import logging
@@ -23,11 +22,11 @@ from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreT
 logger = logging.getLogger("agent.consul")
 
 LOOK_S: Final = 0.1
-"""After members have changed: a pool that comes together changes many times."""
+"""Delay after a membership change, because a pool that is forming changes many times."""
 
 
 class GuestPool:
-    """Looks at the pool whenever it changes, from `start` to `close`."""
+    """Reacts to Consul servers joining or leaving the LAN pool, and to active store changes."""
 
     def __init__(
         self,
@@ -38,39 +37,38 @@ class GuestPool:
         on_lost: Callable[[str], None],
         on_alone: Callable[[], None],
     ) -> None:
-        """Begin.
+        """Create the monitor without starting it.
 
         Args:
-            lan: The pool.
-            counting: Whose store counts.
-            on_found: Called when a server of Consul's is there that was not.
-            on_lost: Called with the host of one that has failed.
-            on_alone: Called while there are others, and all of them are Consul's.
+            lan: The LAN gossip pool.
+            active_store: Tracks which store is authoritative.
+            on_found: Called when a Consul server becomes alive.
+            on_lost: Called with the host of a Consul server that is no longer alive.
+            on_alone: Called when Consul servers are alive and this is the only svcmesh agent.
         """
         self._lan, self._counting = lan, counting
         self._on_found, self._on_lost, self._on_alone = on_found, on_lost, on_alone
         self._alive: dict[str, str] = {}
-        """Hosts of Consul's servers, by name."""
+        """The hosts of the alive Consul servers, by node name."""
         self._looking = Coalesced(self._look, delay_s=LOOK_S)
         self._tasks = BackgroundTasks()
         self._is_in_wan = False
-        """Whether we are in the WAN pool, or on our way."""
+        """Whether this agent should be in the WAN pool. The join may still be in progress."""
         self._changing_wan = asyncio.Lock()
 
     def start(self, be_in_wan: Callable[[bool], Awaitable[None]]) -> None:
-        """Look from now on. `be_in_wan` joins the WAN pool or leaves it, unless that is so."""
+        """Start monitoring. `set_wan_membership` joins or leaves the WAN pool, idempotently."""
         self._be_in_wan = be_in_wan
         self._lan.listen(self._looking.soon)
         self._counting.listen(self._follow_store)
         self._follow_store()
 
     async def close(self) -> None:
-        """Look no more."""
         self._looking.close()
         await self._tasks.end()
 
     def _follow_store(self) -> None:
-        # At once: Consul's servers may come back, and would make us a voter.
+        # Change the role immediately: restarting Consul servers would add this server as a voter.
         self._choose_role()
         self._looking.soon()
 
@@ -117,5 +115,5 @@ class GuestPool:
                     await self._be_in_wan(self._is_in_wan)
                     return
                 except (GossipError, OSError) as error:
-                    logger.error("the WAN pool cannot be joined: %s", error)
+                    logger.error("cannot join the WAN pool: %s", error)
                 await asyncio.sleep(delay_s)

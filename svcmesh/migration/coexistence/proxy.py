@@ -1,16 +1,17 @@
-"""Requests that Consul's servers answer, as long as their store counts.
+"""Forwards HTTP API requests to the Consul servers while Consul's store is authoritative.
 
-| asked for | answered by |
+| Request | Handled by |
 | --- | --- |
-| `/v1/agent/...`, events, the web page | this agent |
-| all else | a server of Consul's, with the client's token; status, headers and body are its |
+| `/v1/agent/...`, events, the web UI | this agent |
+| everything else | a Consul server, with the client's token; its response is relayed |
 
-Without a token a request gets the agent's default one, or else the anonymous one: Consul's server
-would use its own, and let people in. This agent is named where Consul's would name itself
-(`near=_agent`, new sessions).
+A request without a token gets the agent's default token, or else the anonymous token. Otherwise the
+Consul server would apply its own default token and could grant too much. Where Consul would use the
+name of the agent that received the request (`near=_agent`, new sessions), this node's name is
+filled in.
 
-While the store moves, whatever writes waits, and so do reads of what moves. Other reads are
-answered with what Consul's servers know, though none may lead them; on the way back, by this agent.
+During a cutover or rollback, all writes and all reads of store data are paused. Other reads are
+served by the Consul servers as stale reads during a cutover, and by this agent during a rollback.
 """
 
 import asyncio
@@ -36,66 +37,64 @@ from svcmesh.net.rpc.token_context import ANONYMOUS
 
 EVENTS: Final = "/v1/event/"
 OURS: Final = ("/v1/agent/", EVENTS, "/ui/", "/v1/operator/raft/recover")
-"""Beginnings of paths that are about this agent. Consul has nothing by the last one."""
+"""Path prefixes that this agent handles itself. The last one does not exist in Consul."""
 MOVING: Final = ("/v1/kv/", "/v1/session/", "/v1/txn", "/v1/query", "/v1/acl/", "/v1/snapshot")
-"""Of those that wait while the store moves, also to read."""
+"""Path prefixes for which even reads are paused during a cutover or rollback."""
 READS: Final = ("GET", "HEAD")
 SNAPSHOT: Final = "/v1/snapshot"
 SNAPSHOT_S: Final = 600.0
 SNAPSHOT_BYTES_MAX: Final = 256 * 1024 * 1024
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
-"""More than Consul's servers take by default: they say so themselves."""
+"""Above Consul's default limits, so that Consul itself rejects oversized requests."""
 
 WAIT_S_MAX: Final = 600.0
 
 PASSED: Final = frozenset(
     {"accept", "accept-encoding", "cache-control", "content-encoding", "content-type"}
 )
-"""Header fields that Consul's servers look at, besides those that begin with `x-consul-`."""
-TOKEN_HEADER: Final = "X-Consul-Token"  # noqa: S105 -- the name of a field
+"""Request headers that are forwarded to Consul, in addition to `x-consul-*`."""
+TOKEN_HEADER: Final = "X-Consul-Token"  # noqa: S105 -- a header name
 CLIENT_HEADER: Final = "X-Forwarded-For"
 
 Here = Callable[[Request], Answer | Awaitable[Answer]]
-"""Answers a request by this agent itself."""
+"""Handles a request on this agent instead of forwarding it."""
 Parameters = Mapping[str, Sequence[str]]
 
 
 class _Asked(Struct, frozen=True):
-    """A request that Consul's servers may answer."""
+    """A client's HTTP request that may be forwarded to Consul."""
 
     request: Request
     path: str
     params: Parameters
     secret: str
-    """The token that it has."""
+    """The request's ACL token, or empty."""
     here: Here
-    """Whom to ask if the store has moved."""
+    """The handler to use if svcmesh's store is authoritative."""
 
     @property
     def is_read(self) -> bool:
-        """Whether it changes nothing."""
         return self.request.method in READS
 
     @property
     def moves(self) -> bool:
-        """Whether it waits while the store moves."""
+        """Whether the request is paused during a cutover or rollback."""
         return not self.is_read or self.path.startswith(MOVING)
 
     @property
     def index(self) -> int:
-        """What a blocking query waits to be exceeded; 0: it is none."""
+        """The blocking query's `index` parameter, or 0 if it is missing or invalid."""
         try:
             return parse_uint(self.params.get("index", ["0"])[0])
         except ValueError:
             return 0
 
     async def answer_here(self) -> Answer:
-        """Have this agent answer it."""
         return await awaited(self.here(self.request))
 
 
 class ConsulProxy:
-    """Says of each request who answers it, and has that done."""
+    """Routes each HTTP request to the Consul servers or to this agent's own handlers."""
 
     def __init__(
         self,
@@ -106,31 +105,31 @@ class ConsulProxy:
         default_token: Callable[[], str],
         rng: Random,
     ) -> None:
-        """Begin.
+        """Create the proxy.
 
         Args:
-            config: The agent's.
-            counting: Whose store counts.
-            servers: Consul's, by data center. Those of others are asked by us once our own store
-                has moved.
-            default_token: The secret of requests without one; empty: they are anonymous.
-            rng: Spreads what is asked again.
+            config: The agent configuration.
+            active_store: Tracks which store is authoritative.
+            servers: The Consul servers by datacenter. Servers of remote datacenters are contacted
+                directly only after the cutover.
+            default_token: Returns the token for requests without one. Empty means anonymous.
+            rng: Adds jitter to polling.
         """
         self._node_name, self._wait_s = config.node_name, config.default_query_time_s
         self._datacenter = config.datacenter.lower()
         self._counting, self._default_token = counting, default_token
         self._waiting = {name: ConsulBlockingQueries(one, rng) for name, one in servers.items()}
         self._blocked: set[asyncio.Task[Answer]] = set()
-        """Answers that this agent will have when something changes."""
+        """Reads that this agent is serving locally, which a rollback must interrupt."""
         counting.listen(self._release)
 
     def close(self) -> None:
-        """Let everybody go who waits."""
+        """Interrupt all blocking queries that were forwarded to Consul."""
         for waiting in self._waiting.values():
             waiting.end()
 
     def _release(self) -> None:
-        """Have those who wait for a change answered by who knows of it now."""
+        """Interrupt blocking queries on the inactive store, so that the active one serves them."""
         if not self._counting.is_ours:
             for answering in self._blocked:
                 answering.cancel()
@@ -140,13 +139,14 @@ class ConsulProxy:
     def take(
         self, request: Request, path: str, params: Parameters, secret: str, here: Here
     ) -> Awaitable[Answer] | None:
-        """The answer that Consul's servers will have; None: it is this agent's to give.
+        """Return an awaitable response, or None if the caller should handle the request itself.
 
-        `secret` is the token that the request has, `here` whom to ask if the store has moved.
+        `secret` is the request's ACL token. `handle_locally` is used if svcmesh's store turns out
+        to be authoritative.
         """
         asked = _Asked(request, path, params, secret, here)
         if GUEST_HEADER.lower() in request.headers:
-            raise ApiError(MISDIRECTED, "This agent is none of Consul's")
+            raise ApiError(MISDIRECTED, "This is a svcmesh agent, not a Consul server")
         if path == "/" or request.method == "OPTIONS":
             return None
         datacenter = params.get("dc", [""])[0].lower()
@@ -163,7 +163,7 @@ class ConsulProxy:
         return self._answer_ours(asked)
 
     async def _answer_ours(self, asked: _Asked) -> Answer:
-        """Answer what Consul's servers may have to answer in the end, as their store may return."""
+        """Serve a request locally, but forward it to Consul if a rollback happens first."""
         if not asked.moves or await self._settled() is ActiveStore.SVCMESH:
             if not asked.is_read:
                 with self._counting.writing():
@@ -187,7 +187,8 @@ class ConsulProxy:
             await self._settled() is ActiveStore.SVCMESH if moves else self._counting.is_ours
         ):
             try:
-                # Without a pause since it was settled: whoever moves the store waits for writes.
+                # Do not yield between the check above and the write: the cutover waits only for
+                # writes that are already registered.
                 response = await (self._read if asked.is_read else self._write)(question, asked)
             except ApiError as error:
                 is_lost = isinstance(error.__cause__, ConsulUnreachableError)
@@ -195,11 +196,11 @@ class ConsulProxy:
                     raise
                 if moves:
                     continue
-                # Consul's servers are ending. What runs where is known here, too.
+                # The Consul servers are stopping for the cutover. Use the local catalog.
                 break
             if response is not None:
                 return response
-        # Its index was Consul's: without one it is answered at once.
+        # The index came from Consul and is meaningless here. Without it, the query returns at once.
         asked.request.target = without(asked.request.target, "index")
         with nullcontext() if asked.is_read else self._counting.writing():
             return await asked.answer_here()
@@ -211,7 +212,7 @@ class ConsulProxy:
     async def _read(self, question: ConsulRequest, asked: _Asked) -> Response | None:
         has_mode = not {"stale", "consistent"}.isdisjoint(asked.params)
         if self._counting.now is not ActiveStore.CONSUL and not has_mode:
-            # Nobody may lead them now.
+            # The Consul servers may have no leader during the cutover.
             question = replace(question, target=with_flag(question.target, "stale"))
         return await self._ask(self._datacenter, question, asked.index)
 
@@ -219,14 +220,14 @@ class ConsulProxy:
         index = asked.index if asked.is_read else 0
         response = await self._ask(datacenter, await self._question(asked), index)
         if response is None:
-            raise ApiError(500, "The agent ends")
+            raise ApiError(500, "The agent is shutting down")
         return response
 
     async def _ask(self, datacenter: str, question: ConsulRequest, index: int) -> Response | None:
-        """Ask Consul's servers; None: nobody waits for them any more.
+        """Send a request to Consul. Return None if it was a blocking query that was interrupted.
 
         Raises:
-            ApiError: 500: there is no answer.
+            ApiError: 500 if no Consul server responded.
         """
         try:
             return await self._waiting[datacenter].ask(question, index)
@@ -236,24 +237,25 @@ class ConsulProxy:
             raise ApiError(500, f"rpc error making call: {error}") from error
 
     async def _settled(self) -> ActiveStore:
-        """Whose store counts, once that is settled.
+        """Wait for any cutover or rollback to finish, and return the authoritative store.
 
         Raises:
-            ApiError: 500: nobody can say.
+            ApiError: 500 if the store cannot be determined, or Consul has no leader after a
+                rollback.
         """
         counts = await self._counting.wait_settled()
         if counts is None and self._counting.is_starting:
             raise ApiError(
                 500,
-                "Consul's store counts again, and its servers have no leader. `svcmesh migrate "
-                "status` says what to do",
+                "The store was rolled back to Consul, but the Consul servers have no leader. Run "
+                "`svcmesh migrate status` for next steps",
             )
         if counts is None:
             raise ApiError(
                 500,
-                "The store was moving between Consul and svcmesh when this agent was cut off: "
-                "until it reaches svcmesh's servers it does not know which one counts. `svcmesh "
-                "migrate status` says what to do",
+                "This agent cannot reach the svcmesh servers to learn the outcome of a store "
+                "cutover or rollback, so it does not know which store is authoritative. Run "
+                "`svcmesh migrate status` for next steps",
             )
         return counts
 
@@ -290,11 +292,11 @@ class ConsulProxy:
 
 
 def _with_node(body: bytes, node_name: str) -> bytes:
-    """A session belongs to the node of the agent that was asked, unless it says another."""
+    """Add `node_name` to a session creation body that does not specify a node."""
     try:
         session = json.loads(body or b"{}")
     except ValueError:
-        return body  # Consul says what is wrong
+        return body  # let Consul report the error
     if not isinstance(session, dict) or any(name.lower() == "node" for name in session):
         return body
     return json.dumps({"Node": node_name, **session}).encode()

@@ -1,6 +1,7 @@
-"""Prepared queries in data centers that are Consul's, answered as our own servers would.
+"""Executes prepared queries in datacenters that Consul manages.
 
-`queries/failover.py` calls them when a query selects nobody here.
+The handlers respond as svcmesh servers would. Prepared query failover calls them when a query finds
+no local instances.
 """
 
 from collections.abc import Mapping
@@ -23,9 +24,10 @@ ROWS_MAX: Final = 8192
 async def execute_there(
     reads: ConsulReads, query: str, datacenter: str, *, client: str = "", is_connect: bool = False
 ) -> Selected | None:
-    """What a prepared query selects for a client at this address; None: there is no such query.
+    """Execute a prepared query in Consul. Return None if the query does not exist.
 
-    With `is_connect` these are instances that the mesh calls. Raises what `ConsulReads.read` does.
+    `client` is the IP address of the requesting client. With `is_connect`, only mesh-capable
+    instances are selected. Raises the same errors as `ConsulReads.read`.
     """
     path = f"/v1/query/{path_segment(query)}/execute"
     parameters = {"connect": "true"} if is_connect else None
@@ -34,7 +36,7 @@ async def execute_there(
 
 
 def query_methods(reads: ConsulReads) -> Mapping[str, Method]:
-    """The calls, by name."""
+    """Return the prepared query failover handlers, keyed by RPC method name."""
 
     async def execute(datacenter: str, body: Body) -> Body:
         packed, limit = read_call_untrusted(body, tuple[Any, int], failover.EXECUTE)

@@ -1,6 +1,7 @@
-"""What the agent itself reads in data centers that are Consul's: for DNS, and for queries.
+"""The agent's own reads from datacenters that Consul manages, such as for DNS and queries.
 
-Others are asked as ever (`cluster/wan/rpc.py`). Whoever calls them need not know which are which.
+`CoexistenceCalls` sends calls for svcmesh datacenters over the usual RPC (`cluster/wan/rpc.py`), so
+callers need not know which product manages a datacenter.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -23,11 +24,11 @@ NO_PATH: Final = "No path to datacenter"
 NOT_FOUND: Final = 404
 
 Method = Callable[[str, Body], Awaitable[Body]]
-"""Answers a call by what Consul's servers say: the data center, and the body."""
+"""Implements an RPC method with Consul's HTTP API, given the datacenter and the request body."""
 
 
 class ConsulReads:
-    """Reads from Consul's servers, of ours or of other data centers."""
+    """Sends read requests to the Consul servers of the local or a remote datacenter."""
 
     def __init__(
         self,
@@ -37,26 +38,25 @@ class ConsulReads:
         default_token: Callable[[], str],
         rng: Random,
     ) -> None:
-        """`datacenter` is ours; `servers` are by data center."""
+        """`datacenter` is the local datacenter. `servers` is keyed by datacenter name."""
         self._datacenter, self._counting = datacenter, counting
         self._default_token = default_token
         self._waiting = {name: ConsulBlockingQueries(one, rng) for name, one in servers.items()}
 
     def close(self) -> None:
-        """Wait for nothing any more."""
+        """Interrupt all blocking queries."""
         for waiting in self._waiting.values():
             waiting.end()
 
     def listen(self, on_change: Callable[[], None]) -> None:
-        """Call `on_change` whenever others may have to be asked about our data center."""
+        """Call `on_change` whenever the local datacenter's authoritative store may have changed."""
         self._counting.listen(on_change)
 
     def is_ours(self, datacenter: str) -> bool:
-        """Whether it is the agent's own."""
         return datacenter == self._datacenter
 
     def is_consuls(self, datacenter: str) -> bool:
-        """Whether Consul's servers are asked about a data center."""
+        """Return whether reads for `datacenter` go to Consul servers."""
         return not self._counting.is_ours or (
             datacenter != self._datacenter and datacenter in self._waiting
         )
@@ -72,19 +72,20 @@ class ConsulReads:
         client: str = "",
         is_stale: bool = True,
     ) -> Response:
-        """Ask for whoever makes this call; an answer with status 200 or 404.
+        """Send a GET request with the current context's token. Return a 200 or 404 response.
 
         Args:
-            datacenter: In lower case.
-            path: Escaped.
-            parameters: What else is said.
-            index: Wait until there is another answer than the one with this index.
-            wait_s: For how long.
-            client: The address that the answer is for.
-            is_stale: Whether a server may answer that does not know the latest yet.
+            datacenter: The target datacenter, in lowercase.
+            path: The URL-escaped path.
+            parameters: Additional query parameters.
+            index: If nonzero, block until the result's index differs from this one.
+            wait_s: The maximum time to block.
+            client: The client address to send in `X-Forwarded-For`.
+            is_stale: Whether to allow a stale read.
 
         Raises:
-            NoPathError, UnreachableError: There is none.
+            NoPathError: Consul has no route to the datacenter.
+            UnreachableError: The request failed for any other reason.
         """
         by_ours = not self._counting.is_ours
         said: dict[str, str | Sequence[str]] = {"stale": ""} if is_stale else {}
@@ -117,10 +118,10 @@ class ConsulReads:
 
 
 class GuestCalls:
-    """Calls to other data centers, of which some are Consul's."""
+    """Routes cross-datacenter calls to Consul's HTTP API or to svcmesh RPC."""
 
     def __init__(self, remote: Calls, reads: ConsulReads, methods: Mapping[str, Method]) -> None:
-        """`methods` are those that can be answered by what Consul's servers say."""
+        """`methods` are the RPC methods that can be implemented with Consul's HTTP API."""
         self._remote, self._reads, self._methods = remote, reads, methods
 
     async def call(
@@ -133,11 +134,11 @@ class GuestCalls:
         is_write: bool = False,
         waits_s: float = 0.0,
     ) -> Body:
-        """As `DatacenterRpc.call`."""
+        """Call `method` in `datacenter`; see `DatacenterRpc.call` for the parameters."""
         if method in self._methods and self._reads.is_consuls(datacenter.lower()):
             return await self._methods[method](datacenter.lower(), body)
         if self._reads.is_ours(datacenter.lower()):
-            # Its store has moved in this moment: whoever asks again is answered here.
+            # The cutover has just finished. A retry will be served locally.
             raise UnreachableError
         return await self._remote.call(
             datacenter, method, body, timeout_s=timeout_s, is_write=is_write, waits_s=waits_s

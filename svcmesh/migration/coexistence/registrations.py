@@ -1,8 +1,8 @@
-"""What an agent has to write into Consul's catalog, so that it says there what it says here.
+"""Computes the writes that bring the Consul catalog in line with this agent's local state.
 
-As Consul's own agents do it: on the node that Consul's leader has made of the gossip member, with
-the token that each service and check was registered with, and without what nobody registered. The
-check `serfHealth` is the leader's. No I/O.
+Like a Consul agent, it registers on the node that the Consul leader created for the gossip member,
+uses the token that each service and check was registered with, and removes entries that do not
+exist locally. The `serfHealth` check belongs to the leader and is left alone. No I/O.
 """
 
 from collections.abc import Iterator, Mapping
@@ -31,56 +31,59 @@ _SERVICE: Final[Json] = {
 }
 _CHECK: Final[Json] = {"Name": "", "Status": "", "Notes": "", "Output": "", "ServiceID": ""}
 _NODE: Final[Json] = {"ID": "", "Address": "", "TaggedAddresses": {}, "Meta": {}}
-"""What is compared, and what stands for null in each."""
+"""The fields that are compared, each with the value that replaces null."""
 
 Key = tuple[str, str]
-"""A field of a registration that names something, and the id: `("ServiceID", "web-1")`."""
+"""Identifies a catalog entry by ID field and value, such as `("ServiceID", "web-1")`."""
 NODE: Final[Key] = ("Node", "")
 
 
 class Entry(Struct, frozen=True):
-    """A service or a check as this agent has it."""
+    """A local service or check, with the token to register it with."""
 
     value: Json
-    """As the API has it."""
+    """The service or check in Consul API format."""
     token: str
     is_known: bool = True
-    """False: a check that has not run since the agent started. What the catalog says still holds,
-    or a new agent would take well services out of it."""
+    """False for a check that has not run since the agent started.
+
+    Its status in the catalog is then left unchanged, so that a restart does not mark healthy
+    services as critical.
+    """
 
 
 class Own(Struct, frozen=True):
-    """All that this agent has to say."""
+    """The local node, services and checks that the Consul catalog should contain."""
 
     node: Json
-    """As in `/v1/catalog/node/:name`."""
+    """The node in the format of `/v1/catalog/node/:name`."""
     services: Mapping[str, Entry]
     checks: Mapping[str, Entry]
 
 
 class Write(Struct, frozen=True):
-    """A request that has to be made."""
+    """A register or deregister request for the Consul catalog."""
 
     path: str
     body: Json
     token: str
-    """Empty: the agent's own."""
+    """The ACL token to use. Empty means the agent token."""
     says: Mapping[Key, Json | None]
-    """What the catalog has afterwards; None: nothing."""
+    """The catalog entries after the write. None means that the entry is deleted."""
 
 
 class Registrations:
-    """Knows what is in Consul's catalog about one node."""
+    """Tracks one node's entries in the Consul catalog and computes the writes to update them."""
 
     def __init__(self, node_name: str, datacenter: str) -> None:
         self._name, self._datacenter = node_name, datacenter
         self._there: dict[Key, Json] = {}
 
     def take(self, node: Json | None, checks: list[Json]) -> None:
-        """Take what the catalog has: answers of `/v1/catalog/node/` and `/v1/health/node/`.
+        """Replace the tracked entries with `/v1/catalog/node/` and `/v1/health/node/` responses.
 
         Raises:
-            AttributeError, LookupError, TypeError: They have another shape.
+            AttributeError, LookupError, TypeError: A response has an unexpected structure.
         """
         self._there = {}
         if node is None:
@@ -93,7 +96,7 @@ class Registrations:
                 self._there["CheckID", check["CheckID"]] = _picked(check, _CHECK)
 
     def note(self, write: Write) -> None:
-        """It was done."""
+        """Update the tracked entries as if `write` had been applied."""
         for key, value in write.says.items():
             if value is None:
                 self._there.pop(key, None)
@@ -104,13 +107,13 @@ class Registrations:
                 self._there[key] = value
 
     def writes(self, own: Own) -> Iterator[Write]:
-        """What is to be done, in this order; the node is there before the others."""
+        """Yield the writes that make the catalog match `local`, in order, with the node first."""
         node = _picked(own.node, _NODE)
         base: Json = {"Datacenter": self._datacenter, "Node": self._name, **node}
         base["NodeMeta"] = base.pop("Meta")
         if self._there.get(NODE) != node:
             yield Write(REGISTER, base, "", {NODE: node})
-        # As Consul's agents: a service needs no right to change the node.
+        # As in Consul agents, so that a service's token does not need node write permission.
         base = {**base, "SkipNodeUpdate": True}
         checks: dict[tuple[str, str], list[Entry]] = {}
         for check_id, check in own.checks.items():
@@ -119,7 +122,7 @@ class Registrations:
                 checks.setdefault((of_service, check.token), []).append(check)
         for service_id, service in own.services.items():
             if self._differs("ServiceID", service_id, service):
-                # With its checks, or it would be passing until they are there.
+                # Include the checks, or the service would appear healthy until they arrive.
                 beside = checks.pop((service_id, service.token), [])
                 yield self._register(base, service, service_id, beside)
         for (_, token), some in checks.items():
@@ -144,7 +147,7 @@ class Registrations:
         return there != self._service(entry_id, entry)
 
     def _service(self, service_id: str, entry: Entry) -> Json:
-        """What the catalog is to have; tags are its own where they may be overridden there."""
+        """Return the desired service entry, keeping the catalog's tags if `EnableTagOverride`."""
         wanted, there = _picked(entry.value, _SERVICE), self._there.get(("ServiceID", service_id))
         if there is not None and wanted["EnableTagOverride"]:
             wanted["Tags"] = there["Tags"]
@@ -174,21 +177,21 @@ class Registrations:
 
 
 def _picked(value: Json, fields: Json) -> Json:
-    """The fields that are compared. What is null says the same as what is empty."""
+    """Return the given `fields` of `value`, with defaults in place of null or empty values."""
     found = {name: value.get(name) or absent for name, absent in fields.items()}
     if not all(isinstance(found[name], str) for name, absent in fields.items() if absent == ""):
-        raise TypeError("a text is of another type")
+        raise TypeError("expected a string field in the catalog entry")
     if "Proxy" in found:
         found["Proxy"] = _said(found["Proxy"])
     return found
 
 
 def _said(value: Any) -> Any:  # noqa: ANN401 -- JSON
-    """Without fields that say nothing: Consul shows them, or not."""
+    """Remove empty fields recursively, because Consul includes them only sometimes."""
     if isinstance(value, list):
         return [_said(one) for one in value]
     if not isinstance(value, dict):
         return value
-    # Settings are whatever their proxy understands.
+    # `Config` is opaque proxy configuration, so its contents are left as they are.
     said = {name: one if name == "Config" else _said(one) for name, one in value.items()}
     return {name: one for name, one in said.items() if one not in (None, "", False, {}, [])}

@@ -1,4 +1,4 @@
-"""A request to Consul's servers."""
+"""An HTTP request to a Consul server, and its wire encodings."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -6,34 +6,33 @@ from typing import Final
 from msgspec import Struct
 
 GUEST_HEADER: Final = "X-Svcmesh-Guest"
-"""Of every request that a guest makes, or two could send each other the same one for ever."""
+"""Marks every request to Consul, so that two svcmesh agents never forward one in a loop."""
 
 
 class ConsulRequest(Struct, frozen=True):
-    """A request as it is sent."""
+    """An HTTP request to send to a Consul server."""
 
     method: str
     target: str
-    """Path and query, escaped."""
+    """The URL-escaped path and query string."""
     headers: Mapping[str, str] = {}
     body: bytes = b""
     waits_s: float = 0.0
-    """How long the answer may take on purpose."""
+    """How long the server may intentionally delay the response, as in a blocking query."""
     is_harmless: bool = False
-    """Whether it can be done twice although it is no read."""
+    """Whether the request is safe to repeat even though it is not a read."""
 
     @property
     def is_read(self) -> bool:
-        """Whether it changes nothing."""
         return self.method in ("GET", "HEAD")
 
     @property
     def may_repeat(self) -> bool:
-        """Whether another server can be asked that as well."""
+        """Whether the request can safely be sent to a second server."""
         return self.is_read or self.is_harmless
 
     def fields(self, host: str) -> list[tuple[str, str]]:
-        """As HTTP/2 has it; for one without a body."""
+        """Return the HTTP/2 header list. The request must not have a body."""
         return [
             (":method", self.method),
             (":scheme", "https"),
@@ -43,7 +42,7 @@ class ConsulRequest(Struct, frozen=True):
         ]
 
     def pack(self, host: str) -> bytes:
-        """As it is written to a connection of HTTP/1.1."""
+        """Encode the request for HTTP/1.1."""
         fields = {"Host": host, GUEST_HEADER: "1", **self.headers}
         if self.body or not self.is_read:
             fields["Content-Length"] = str(len(self.body))

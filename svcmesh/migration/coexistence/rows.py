@@ -1,4 +1,4 @@
-"""What Consul's servers answer of services and nodes, as rows like those of our own catalog."""
+"""Parses Consul's service and node responses into svcmesh catalog rows."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -65,7 +65,7 @@ class _Instance(Struct, rename="pascal"):
 
 
 class _Selected(Struct, rename="pascal"):
-    """What executing a prepared query gives."""
+    """The response to executing a prepared query."""
 
     service: str = ""
     nodes: list[_Instance] | None = None
@@ -87,28 +87,28 @@ class _OneNode(Struct, rename="pascal"):
 
 
 class NodeChecks(Struct, frozen=True):
-    """The checks of a node, by service; empty: its own."""
+    """A node's checks, grouped by service ID. Node-level checks are under the empty ID."""
 
     by_service: Mapping[str, list[CheckRecord]]
 
     def of(self, service_id: str) -> list[CheckRecord]:
-        """Those of the node, and of one of its services unless the id is empty.
+        """Return the node-level checks, plus those of `service_id` unless it is empty.
 
         Raises:
-            KeyError: There is no such service.
+            KeyError: The node has no such service.
         """
         own = self.by_service[""]
         return own + self.by_service[service_id] if service_id else own
 
 
 class Selected(Struct, frozen=True):
-    """What a prepared query selects."""
+    """The result of a prepared query."""
 
     service: str
     rows: list[ServiceRow]
     datacenter: str
     ttl: str
-    """A duration; empty: that of the service."""
+    """The DNS TTL as a duration string. Empty means the service's TTL."""
 
 
 _INSTANCES: Final = msgspec.json.Decoder(list[_Instance])
@@ -119,19 +119,19 @@ _NODES: Final = msgspec.json.Decoder(list[_Node])
 
 
 def instances_untrusted(body: bytes) -> list[ServiceRow]:
-    """Read an answer of `/v1/health/service/:name`.
+    """Parse a `/v1/health/service/:name` response.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: The response is malformed.
     """
     return [_instance(one) for one in decoded_untrusted(_INSTANCES.decode, body, REASON)]
 
 
 def selected_untrusted(body: bytes) -> Selected:
-    """Read an answer of `/v1/query/:name/execute`.
+    """Parse a `/v1/query/:name/execute` response.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: The response is malformed.
     """
     found = decoded_untrusted(_SELECTED.decode, body, REASON)
     rows = [_instance(one) for one in found.nodes or ()]
@@ -139,20 +139,20 @@ def selected_untrusted(body: bytes) -> Selected:
 
 
 def node_untrusted(body: bytes) -> NodeRow | None:
-    """Read an answer of `/v1/catalog/node/:name`; None: there is no such node.
+    """Parse a `/v1/catalog/node/:name` response. Return None if the node does not exist.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: The response is malformed.
     """
     found = decoded_untrusted(_ONE_NODE.decode, body, REASON)
     return None if found is None else _node(found.node)
 
 
 def node_checks_untrusted(body: bytes) -> NodeChecks | None:
-    """Read an answer of `/v1/internal/ui/node/:name`; None: there is no such node.
+    """Parse a `/v1/internal/ui/node/:name` response. Return None if the node does not exist.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: The response is malformed.
     """
     found = decoded_untrusted(_NODE_INFO.decode, body or b"null", REASON)
     if found is None:
@@ -166,10 +166,10 @@ def node_checks_untrusted(body: bytes) -> NodeChecks | None:
 
 
 def nodes_untrusted(body: bytes) -> list[NodeRow]:
-    """Read an answer of `/v1/catalog/nodes`.
+    """Parse a `/v1/catalog/nodes` response.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: The response is malformed.
     """
     return [_node(one) for one in decoded_untrusted(_NODES.decode, body, REASON)]
 
@@ -223,5 +223,5 @@ def _check(given: _Check) -> CheckRecord:
 
 
 def _number(given: int) -> int:
-    """A port or weight, of which DNS has room for 16 bits."""
+    """Truncate a port or weight to the 16 bits that DNS allows."""
     return given & NUMBER_MAX

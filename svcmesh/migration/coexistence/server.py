@@ -1,4 +1,4 @@
-"""One of Consul's servers: the connections to it, and whether it is worth asking first."""
+"""The connection pool and failure backoff for a single Consul server."""
 
 import asyncio
 import ssl
@@ -25,40 +25,47 @@ P = TypeVar("P", bound=asyncio.Protocol)
 
 CONNECT_S: Final = 1.0
 SECURE_S: Final = 3.0
-"""With TLS both sides have to calculate for it."""
+"""Connect timeout with TLS, which allows extra time for the handshake."""
 ANSWER_S: Final = 10.0
-"""Consul's servers themselves wait for a new leader for 7 s."""
+"""Longer than the 7 s for which a Consul server waits for a new leader."""
 AWAY_S: Final = 3.0
-"""So long a server that has failed is asked last, and twice as long each time that it fails again:
-a write waits for one that hangs."""
+"""How long a failed server is tried last. Doubles with each consecutive failure.
+
+The backoff matters because a write that is sent to a hung server cannot be retried elsewhere.
+"""
 AWAY_S_MAX: Final = 60.0
 FAILURES_MAX: Final = 8
 
 IDLE_S: Final = 30.0
-"""An older connection is not used again: something between us and the server may have lost it. One
-lasts for what a guest says of itself every 15 s, as handshakes cost Consul's servers much."""
+"""Connections idle for longer are not reused, because a firewall may have dropped them.
+
+This exceeds the 15 s between coordinate updates, which saves the Consul servers costly handshakes.
+"""
 IDLE_MAX: Final = 8
 ASKING_MAX: Final = 40
-"""Requests that do not wait and are under way; further ones wait for their turn."""
+"""Maximum number of concurrent non-blocking requests. Further requests are queued."""
 
 WAITING_MAX: Final = 120
-"""Connections that wait for a change. Consul resets the 201st of one address
-(`limits.http_max_conns_per_client`), and other programs of this host may ask there, too."""
+"""Maximum number of blocking queries over HTTP/1.1, each of which needs a connection.
+
+Consul allows 200 connections per client address (`limits.http_max_conns_per_client`), and other
+programs on this host may use some of them.
+"""
 SHARED_MAX: Final = 240
-"""Questions that wait by a shared one. Go's servers take 250."""
+"""Maximum number of blocking queries over HTTP/2. Go servers allow 250 streams."""
 
 MISDIRECTED: Final = 421
-"""Of an agent of ours, perhaps this one: `consul.servers` names hosts that have come over since."""
+"""The status that a svcmesh agent returns if `consul.servers` lists an already migrated host."""
 OURS_S: Final = 10.0
-"""So long a host that is svcmesh's is asked last."""
+"""How long a host that turned out to run svcmesh is tried last."""
 
 
 class ConsulUnreachableError(SvcmeshError):
-    """None of Consul's servers can be reached. Nothing was done."""
+    """No Consul server could be reached. The request was not applied, or is safe to repeat."""
 
 
 class ConsulServer:
-    """Asked by HTTP, until `hang_up`."""
+    """An HTTP client for one Consul server, with pooled connections and failure backoff."""
 
     def __init__(
         self,
@@ -67,48 +74,52 @@ class ConsulServer:
         datacenter: str,
         counters: Counter[str],
     ) -> None:
-        """`rules` are for TLS, `datacenter` is its own; `counters` gets its failures."""
+        """Create the client without connecting.
+
+        `rules` returns the TLS policy, and `datacenter` is the server's datacenter. Failures are
+        counted in `counters`.
+        """
         self.address = address
         self._rules, self._datacenter, self._counters = rules, datacenter, counters
         self._loop = asyncio.get_running_loop()
         self._idle: list[tuple[Connection, float]] = []
-        """Since when, the latest last."""
+        """Idle connections and the time each became idle, most recent last."""
         self._is_looked_after = False
-        """Whether somebody will hang up when they have been idle for long."""
+        """Whether a timer is set to close connections that have been idle too long."""
         self._busy: set[Connection] = set()
         self._shared: Http2Connection | None = None
-        """That of questions that wait, if the server can do that."""
+        """The HTTP/2 connection for blocking queries, once it has been opened."""
         self._has_shared = address.has_tls
-        """Whether it can, as far as we know."""
+        """True for HTTPS servers until ALPN shows that they lack HTTP/2."""
         self._sharing = SharedTasks[None, "Http2Connection | None"]()
-        """Opens it."""
+        """Lets concurrent callers share one attempt to open the HTTP/2 connection."""
         self._turns = asyncio.Semaphore(ASKING_MAX)
-        """Of questions that do not wait."""
+        """Limits concurrent non-blocking requests."""
         self.waiting = 0
-        """How many wait for a change."""
+        """The number of blocking queries in progress."""
         self._dialling = asyncio.Lock()
         self._failed = 0
-        """How often it has, ever ..."""
         self._failures = 0
-        """... and since it has answered last."""
         self._away_until = 0.0
 
     @property
     def is_away(self) -> bool:
-        """Whether others are to be asked first."""
+        """Whether other servers should be tried before this one."""
         return self._away_until > self._loop.time()
 
     @property
     def has_room(self) -> bool:
-        """Whether one more question can wait for a change."""
+        """Whether this server has capacity for another blocking query."""
         return self.waiting < (WAITING_MAX if self._shared is None else SHARED_MAX)
 
     async def ask(self, question: ConsulRequest, asked: list[Connection]) -> Response:
-        """Ask it by a connection that is noted in `asked` as long as it does not answer.
+        """Send a request to this server and return the response.
+
+        An HTTP/1.1 connection is listed in `in_flight` while its response is pending.
 
         Raises:
-            ConsulUnreachableError: It was not asked.
-            BrokenError: It was, and does not answer.
+            ConsulUnreachableError: The request was not sent.
+            IncompleteResponseError: The request was sent, but no complete response arrived.
         """
         if not question.waits_s:
             async with self._turns:
@@ -124,12 +135,11 @@ class ConsulServer:
             self.waiting -= 1
 
     def drop(self) -> None:
-        """Its host has failed: no answer will come from there."""
+        """Record a failure and close all connections, because the server's host has failed."""
         self._note_failure()
         self.hang_up()
 
     def hang_up(self) -> None:
-        """End all connections."""
         for connection in [*self._busy, *(one for one, _ in self._idle)]:
             with suppress(RuntimeError):
                 connection.abort()
@@ -159,7 +169,7 @@ class ConsulServer:
         return response
 
     async def _judged(self, answering: Awaitable[Response]) -> Response:
-        """Its answer; whether it is worth asking first follows from that."""
+        """Await a response and update the server's backoff according to the outcome."""
         try:
             response = await answering
         except BrokenError as error:
@@ -174,23 +184,25 @@ class ConsulServer:
         self._counters["failed"] += 1
         self._failed += 1
         if self.is_away:
-            return  # all that were under way fail at once
+            return  # concurrent requests fail together and count as one failure
         away_s = min(AWAY_S * 2**self._failures, AWAY_S_MAX)
         self._away_until = self._loop.time() + away_s
         self._failures = min(self._failures + 1, FAILURES_MAX)
 
     async def _connection(self) -> Connection:
-        """One that is free, or else a new one.
+        """Return an idle connection, or open a new one.
 
-        These are made one after the other: many at once would keep a busy server from finishing any
-        in time, and most questions take less than a handshake.
+        Connections are opened one at a time. A busy server might finish none of many concurrent
+        handshakes in time, and most requests take less time than a handshake.
         """
         failed = self._failed
         if (free := self._free_connection()) is not None:
             return free
         async with self._dialling:
             if self._failed != failed:
-                raise ConsulUnreachableError(f"{self.address}: it has just failed")
+                raise ConsulUnreachableError(
+                    f"{self.address}: a concurrent request to this server just failed"
+                )
             if (free := self._free_connection()) is not None:
                 return free
             rules = self._rules() if self.address.has_tls else OutgoingTlsPolicy()
@@ -206,13 +218,13 @@ class ConsulServer:
         return None
 
     async def _share(self) -> "Http2Connection | None":
-        """The connection of all questions that wait; None: each takes its own."""
+        """Return the HTTP/2 connection, opening it if needed, or None if it is not supported."""
         if self._shared is not None and self._shared.is_open:
             return self._shared
         return await asyncio.shield(self._sharing.begin(None, self._open_shared))
 
     async def _open_shared(self) -> "Http2Connection | None":
-        # Most guests do not need it: HTTP/2 takes its memory, and the import its time.
+        # Imported lazily, because most agents never need HTTP/2 and it costs memory and time.
         module = await imported("svcmesh.migration.coexistence.http2")
         rules = self._rules()
         transport, shared = await self._dial(module.Http2Connection, rules, rules.shared_tls)
@@ -240,12 +252,12 @@ class ConsulServer:
         except (OSError, TimeoutError) as error:
             self._note_failure()
             why = refusal_of(error).text if isinstance(error, ssl.SSLError) else str(error)
-            raise ConsulUnreachableError(f"{address}: {why or 'it does not answer'}") from error
-        # A query may wait for minutes, and a firewall forgets who says nothing.
+            raise ConsulUnreachableError(f"{address}: {why or 'connection timed out'}") from error
+        # A query can block for minutes, and firewalls drop idle connections.
         keep_alive(transport.get_extra_info("socket"))
         if names and not {*names}.intersection(dns_names(transport.get_extra_info("peercert"))):
             transport.abort()
-            text = f"{address}: its certificate is not for {' or '.join(names)}"
+            text = f"{address}: server certificate is not valid for {' or '.join(names)}"
             raise ConsulUnreachableError(text)
         return transport, connection
 

@@ -1,14 +1,14 @@
-"""Consul's servers, asked over HTTP: which one, and what follows when it does not answer.
+"""An HTTP client for a datacenter's Consul servers, with server selection and failover.
 
-| the server | a read | a write |
+| If the server | A read | A write |
 | --- | --- | --- |
-| cannot be connected to | the next one is asked | the next one is asked |
-| hangs up, or its answer breaks off | the next one is asked | may have been done: an error |
-| is slow | the next one is asked as well | is waited for |
-| takes no more connections (429) | the next one is asked | the next one is asked |
-| is svcmesh's by now (421) | the next one is asked | the next one is asked |
+| cannot be connected to | tries the next server | tries the next server |
+| disconnects before responding in full | tries the next server | fails: outcome unknown |
+| is slow | also tries the next server | keeps waiting |
+| is at its connection limit (429) | tries the next server | tries the next server |
+| has been migrated to svcmesh (421) | tries the next server | tries the next server |
 
-When nobody has taken it, all are tried again for as long as Consul's agents would.
+If no server accepts the request, all are retried for as long as a Consul agent would retry.
 """
 
 import asyncio
@@ -27,9 +27,9 @@ from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import OutgoingTlsPolicy
 
 SLOW_S: Final = 2.0
-"""What a server gets for a read before the next one is asked as well."""
+"""How long to wait for a read before also sending it to the next server."""
 HOLD_S: Final = 7.0
-"""So long it is tried to reach anybody (Consul's `rpc_hold_timeout`)."""
+"""How long to keep retrying when no server is reachable (Consul's `rpc_hold_timeout`)."""
 AGAIN_S: Final = 0.1
 
 LEADER: Final = "/v1/status/leader"
@@ -40,15 +40,15 @@ NOT_DONE: Final = (TOO_MANY, MISDIRECTED)
 
 
 class ConsulReplacedError(ConsulUnreachableError):
-    """All of them answer, and are svcmesh's by now."""
+    """Every address in `consul.servers` responded, but all of them now run svcmesh."""
 
 
 class ConsulSilentError(SvcmeshError):
-    """A write was sent, and nobody says whether it was done."""
+    """A write was sent to Consul but got no response, so it may have been applied."""
 
 
 class ConsulServers:
-    """Asks them. `close` ends all that is under way."""
+    """Sends HTTP requests to one datacenter's Consul servers, failing over between them."""
 
     def __init__(
         self,
@@ -59,14 +59,14 @@ class ConsulServers:
         datacenter: str = "",
         is_needed: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Ask nobody yet.
+        """Create the client without connecting.
 
         Args:
-            addresses: Where they are.
-            rng: Spreads guests over the servers.
-            rules: How those are asked whose address begins with https://.
-            datacenter: Theirs.
-            is_needed: Whether it is worth while to try again when nobody can be reached.
+            addresses: The servers' HTTP addresses.
+            rng: Shuffles the servers, which spreads agents across them.
+            rules: Returns the TLS policy for `https://` addresses.
+            datacenter: The Consul servers' datacenter.
+            is_needed: Returns whether to keep retrying when no server is reachable.
         """
         self.counters: Counter[str] = Counter()
         self._servers = [ConsulServer(one, rules, datacenter, self.counters) for one in addresses]
@@ -75,27 +75,27 @@ class ConsulServers:
         self._loop = asyncio.get_running_loop()
 
     def close(self) -> None:
-        """Hang up everywhere."""
+        """Close all connections, failing the requests in progress."""
         for server in self._servers:
             server.hang_up()
 
     def drop(self, host: str) -> None:
-        """A host has failed: no answer will come from there."""
+        """Close the connections to a failed host, and try its server last."""
         for server in self._servers:
             if server.address.host == host:
                 server.drop()
 
     @property
     def may_wait(self) -> bool:
-        """Whether one more question can wait for a change at one of them."""
+        """Whether any server has capacity for another blocking query."""
         return any(one.has_room for one in self._servers)
 
     async def ask(self, question: ConsulRequest) -> Response:
-        """Have one of them answer.
+        """Send a request to the first server that accepts it, and return the response.
 
         Raises:
-            ConsulUnreachableError: Nobody can be reached. Nothing was done.
-            ConsulSilentError: It is a write, and may have been done.
+            ConsulUnreachableError: No server could be reached.
+            ConsulOutcomeUnknownError: A write was sent and may or may not have been applied.
         """
         self.counters["asked"] += 1
         ends_at = self._loop.time() + HOLD_S
@@ -109,10 +109,10 @@ class ConsulServers:
             await asyncio.sleep(AGAIN_S)
 
     async def have_leader(self) -> bool:
-        """Whether one of them leads the others. That is told without a token.
+        """Return whether the first server to respond reports a leader. Needs no ACL token.
 
         Raises:
-            SvcmeshError: Nobody says.
+            SvcmeshError: No server responded successfully.
         """
         response = await self.ask(ConsulRequest("GET", LEADER))
         if response.status != 200:
@@ -120,7 +120,10 @@ class ConsulServers:
         return response.body.strip() not in NOBODY
 
     async def know_leader(self) -> bool:
-        """Whether any of them knows one, as who is cut off does not; soon, whoever is silent."""
+        """Query all servers concurrently and return whether any of them reports a leader.
+
+        This tolerates partitioned and unresponsive servers, and returns within `SLOW_S`.
+        """
         question = ConsulRequest("GET", LEADER)
         tasks = [self._loop.create_task(one.ask(question, [])) for one in self._servers]
         done, silent = await asyncio.wait(tasks, timeout=SLOW_S)
@@ -130,7 +133,7 @@ class ConsulServers:
         return any(one.status == 200 and one.body.strip() not in NOBODY for one in answers)
 
     async def wait_for_leader(self) -> None:
-        """Return when one of them leads the others."""
+        """Block until a Consul server reports a leader."""
         while True:
             with suppress(SvcmeshError):
                 if await self.have_leader():
@@ -138,13 +141,17 @@ class ConsulServers:
             await asyncio.sleep(AGAIN_S)
 
     def _in_order(self, question: ConsulRequest) -> Sequence[ConsulServer]:
-        """Whom to ask first: always the same, for who asks for old data does not want older."""
+        """Return the servers in the order in which to try them, with failed servers last.
+
+        Blocking queries go to the least loaded server. Other requests use a fixed order, so that
+        successive stale reads do not go back in time.
+        """
         if question.waits_s:
             return sorted(self._servers, key=lambda one: (one.is_away, one.waiting))
         return sorted(self._servers, key=lambda one: one.is_away)
 
     async def _ask_in_turn(self, question: ConsulRequest) -> Response:
-        """Ask one after the other; when one is slow, the next as well, where that does no harm."""
+        """Try each server in order. If one is slow, also send a repeatable request to the next."""
         left = [*self._in_order(question)]
         slow_s = SLOW_S if question.may_repeat and not question.waits_s else None
         tasks: dict[asyncio.Task[Response], ConsulServer] = {}
@@ -153,7 +160,7 @@ class ConsulServers:
         why = ""
         try:
             while left or tasks:
-                # Who sends a long answer is not slow.
+                # A server that has started to send a long response is not considered slow.
                 if left and not any(one.has_begun for one in asked):
                     server = left.pop(0)
                     tasks[self._loop.create_task(server.ask(question, asked))] = server
@@ -168,7 +175,7 @@ class ConsulServers:
                         response = task.result()
                     except (ConsulUnreachableError, BrokenError) as error:
                         if isinstance(error, BrokenError) and not question.may_repeat:
-                            text = f"{server.address} may have done it or not: {error}"
+                            text = f"write to {server.address} has an unknown outcome: {error}"
                             raise ConsulSilentError(text) from error
                         why = str(error)
                         continue
@@ -182,9 +189,12 @@ class ConsulServers:
 
 
 def _failure(refused: Response | None, why: str) -> ConsulUnreachableError:
-    """Why nobody has done it: the last refusal, and what else has happened."""
+    """Build the error for a request that no server accepted.
+
+    `rejection` is the last 421 or 429 response, and `why` is the last connection error.
+    """
     if refused is not None and refused.status == MISDIRECTED and not why:
-        return ConsulReplacedError("all of consul.servers are svcmesh's")
+        return ConsulReplacedError("all hosts in consul.servers now run svcmesh")
     if refused is not None and refused.status == TOO_MANY:
-        why = f"they take no more: {refused.body.decode('utf-8', 'replace'):.200}"
+        why = f"connection limit reached: {refused.body.decode('utf-8', 'replace'):.200}"
     return ConsulUnreachableError(why)

@@ -1,8 +1,8 @@
-"""Who may do what on this agent, as Consul's servers say: they know the tokens.
+"""Resolves ACL tokens and permissions through the Consul servers.
 
-What a token may do is asked one thing at a time (`/v1/internal/acl/authorize`): its rules are told
-only to who manages access control. An answer is kept for `acl.token_ttl`. While nobody can be
-asked, `acl.down_policy` counts as in Consul.
+Permissions are checked individually with `/v1/internal/acl/authorize`, because reading a token's
+rules requires ACL permissions. Results are cached for `acl.token_ttl`. While no server is
+reachable, `acl.down_policy` applies as in Consul.
 """
 
 import asyncio
@@ -37,57 +37,60 @@ from svcmesh.migration.coexistence.servers import ConsulServers
 SELF: Final = "/v1/acl/token/self"
 AUTHORIZE: Final = "/v1/internal/acl/authorize"
 NEEDS_MAX: Final = 64
-"""Of one question."""
+"""Maximum number of permissions checked in one request."""
 TOKENS_MAX: Final = 4096
 VERDICTS_MAX: Final = 65_536
-"""Of one token."""
+"""Maximum number of cached authorization decisions per token."""
 PATIENCE_S: Final = 1.0
-"""How long the word of a server is waited for when an older one would do."""
+"""How long to wait for a server when an expired cache entry could be used instead."""
 AWAY_S: Final = 2.0
-"""So long an older one does at once after no server could be asked."""
+"""How long expired cache entries are used without waiting after a failed or slow lookup."""
 UNKNOWN_S: Final = 1.0
-"""How long an unknown token is one: somebody may just be making it."""
+"""How long an unknown token is cached. Short, because it may be in the process of creation."""
 NOT_FOUND: Final = "ACL not found"
 DISABLED: Final = "ACL support disabled"
 
 Companions = Callable[[Resource], Iterable[str]]
-"""Names that are most likely asked about with one of a resource."""
+"""Returns the names of a resource type whose read permissions are worth prefetching."""
 
 
 class ConsulToken(Struct, eq=False):
-    """What is known of one token."""
+    """The cached identity and authorization decisions of one Consul token."""
 
     secret: str
     bearer: ResolvedToken | None = None
-    """None: there is no such token."""
+    """None if the token does not exist."""
     ends_utc: float | None = None
     good_until: float = 0.0
     verdicts: dict[RequiredAccess, bool] = {}
     wanted: dict[RequiredAccess, None] = {}
-    """What is being decided for who does not wait."""
+    """Permissions that are queued for a background check, as an ordered set."""
 
     @property
     def holder(self) -> ResolvedToken | None:
-        """Who has it; None: there is no such token, or no more."""
+        """The resolved token, or None if it does not exist or has expired."""
         has_ended = self.ends_utc is not None and time.time() >= self.ends_utc
         return None if has_ended else self.bearer
 
 
 class ConsulAuthorizer(Authorizer):
-    """What Consul's servers have said, or will say, of one token."""
+    """An authorizer for one token that uses cached decisions from the Consul servers."""
 
     def __init__(
         self, token: ConsulToken, tokens: "ConsulTokens", more: Authorizer | None = None
     ) -> None:
-        """`more` is allowed besides."""
+        """`extra` grants permissions in addition to the token's."""
         super().__init__(())
         self._token, self._tokens, self._more = token, tokens, more
 
     def allows(self, resource: Resource, access: AccessLevel, name: str = "") -> bool:
-        """Whether this much of `name` is allowed.
+        """Return whether the token has `access` to the resource `name`.
+
+        If no decision is cached and the caller cannot wait (`IS_DECIDING` is not set), deny access
+        and fetch the decision in the background.
 
         Raises:
-            UndecidedError: They have not said so yet.
+            UndecidedError: No decision is cached and the caller can wait for one.
         """
         if self._more is not None and self._more.allows(resource, access, name):
             return True
@@ -100,24 +103,24 @@ class ConsulAuthorizer(Authorizer):
         return found is True
 
     def allows_tree(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
-        """As for `prefix` itself: nobody says more."""
+        """Check only `prefix` itself, because Consul's API cannot authorize a whole subtree."""
         return self.allows(resource, access, prefix)
 
     def allows_some(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
-        """Taken to be so: only Consul's servers know."""
+        """Return True, because only Consul knows whether any name under `prefix` is allowed."""
         return True
 
     def with_more(self, rules: Iterable[Rule]) -> Authorizer:
-        """These rights, and what other rules allow."""
+        """Return an authorizer that also allows what `rules` allow."""
         return ConsulAuthorizer(self._token, self._tokens, Authorizer(rules))
 
     def readable(self, resource: Resource) -> Readable:
-        """Different for each token: nobody says of all names at once."""
+        """Return a value unique to this token, because its readable names cannot be listed."""
         return frozenset({(self._token.secret, False, True)})
 
 
 class ConsulTokens:
-    """A `judge.TokenSource` that asks Consul's servers, and `own` once the store has moved."""
+    """A `TokenSource` that uses the Consul servers before the cutover and `own` after it."""
 
     def __init__(
         self,
@@ -136,7 +139,7 @@ class ConsulTokens:
         self._tasks = BackgroundTasks()
 
     async def close(self) -> None:
-        """Ask nobody any more."""
+        """Cancel all lookups in progress."""
         for task in self._finding.values():
             task.cancel()
         await self._tasks.end()
@@ -145,10 +148,10 @@ class ConsulTokens:
     def _is_moved(self) -> bool:
         return self._counting.is_ours
 
-    # -- as a source of tokens --------------------------------------------------------------------
+    # -- TokenSource methods -- --------------------------------------------------------------------
 
     def known(self, secret: str) -> ResolvedToken | None:
-        """Who it is, as far as that is known here at this moment."""
+        """Return the token from the cache without blocking, or None if no usable entry exists."""
         if self._is_moved:
             return self._own.known(secret)
         token, now = self._tokens.get(secret), self._loop.time()
@@ -161,10 +164,10 @@ class ConsulTokens:
         return None
 
     async def find(self, secret: str) -> ResolvedToken | None:
-        """Who it is, after asking if need be; None: there is no such token.
+        """Resolve a secret ID, querying Consul if needed. Return None if the token is unknown.
 
         Raises:
-            AclUnavailableError: Nobody can be asked.
+            AclUnavailableError: No server is reachable and `acl.down_policy` provides no fallback.
         """
         if self._is_moved:
             return await self._own.find(secret)
@@ -182,31 +185,31 @@ class ConsulTokens:
         return await asyncio.shield(finding)
 
     async def find_accessor(self, accessor: str) -> ResolvedToken | None:
-        """Who has a token that is known by its accessor: Consul's servers do not say.
+        """Resolve a token by accessor ID, which is possible only after the cutover.
 
         Raises:
-            AclUnavailableError: Always, while they count.
+            AclUnavailableError: Always, while Consul's store is authoritative.
         """
         if self._is_moved:
             return await self._own.find_accessor(accessor)
         raise AclUnavailableError
 
     def secret_of(self, accessor: str) -> str | None:
-        """The secret of a token, if that is known here."""
+        """Return the secret ID for an accessor ID if known locally; None before the cutover."""
         return self._own.secret_of(accessor) if self._is_moved else None
 
     async def find_secrets(self, accessors: Collection[str]) -> Mapping[str, str]:
-        """Secrets by accessor."""
+        """Return secret IDs keyed by accessor ID. The result is empty before the cutover."""
         return await self._own.find_secrets(accessors) if self._is_moved else {}
 
     def left_s(self, secret: str) -> float | None:
-        """How long a token goes on; None: without end."""
+        """Return the seconds until the token expires, or None if it has no known expiration."""
         if self._is_moved:
             return self._own.left_s(secret)
         token = self._tokens.get(secret)
         return None if token is None or token.ends_utc is None else token.ends_utc - time.time()
 
-    # -- who it is --------------------------------------------------------------------------------
+    # -- token resolution-------------------------------------------------------------------------
 
     async def _find(self, secret: str) -> ResolvedToken | None:
         token = ConsulToken(secret)
@@ -228,10 +231,10 @@ class ConsulTokens:
         return token.bearer
 
     def _while_down(self, secret: str, error: Exception) -> ResolvedToken | None:
-        """Who it is while no server of Consul's can be asked.
+        """Apply `acl.down_policy` to resolve a token while no Consul server is reachable.
 
         Raises:
-            AclUnavailableError: That cannot be said.
+            AclUnavailableError: The policy is `deny`, or it needs a cached token and there is none.
         """
         self._away_until = self._loop.time() + AWAY_S
         token, policy = self._tokens.get(secret), self._config.down_policy
@@ -241,13 +244,13 @@ class ConsulTokens:
             raise AclUnavailableError from error
         return token.holder
 
-    # -- what it may do ---------------------------------------------------------------------------
+    # -- authorization ---------------------------------------------------------------------------
 
     async def decide(self, token: ConsulToken, need: RequiredAccess) -> None:
-        """Ask what a token may do.
+        """Fetch and cache Consul's decision on `need`, prefetching related read permissions.
 
         Raises:
-            AclUnavailableError: Nobody can be asked.
+            AclUnavailableError: No Consul server is reachable.
         """
         names = dict.fromkeys([need.name])
         if need.access is AccessLevel.READ:
@@ -261,13 +264,16 @@ class ConsulTokens:
             token.verdicts |= found
 
     def decide_soon(self, token: ConsulToken, need: RequiredAccess) -> None:
-        """Ask it in the background, for who does not wait: the token has other rights then."""
+        """Fetch the decision on `need` in the background, for callers that cannot wait."""
         token.wanted[need] = None
         if len(token.wanted) == 1:
             self._tasks.spawn(self._decide_and_tell(token))
 
     async def _decide_and_tell(self, token: ConsulToken) -> None:
-        """Decide all that is wanted, one after the other: one answer mostly has the others, too."""
+        """Fetch the pending decisions, then replace the resolved token to signal the change.
+
+        They are fetched one at a time, because one response usually covers the others too.
+        """
         has_news = False
         try:
             with suppress(AclUnavailableError):
@@ -302,11 +308,11 @@ class ConsulTokens:
     async def _ask(
         self, method: str, path: str, secret: str, body: object = None
     ) -> tuple[int, Any]:
-        """Ask with a token about itself.
+        """Send a request with the token `secret`. Return the status and the JSON or error text.
 
         Raises:
-            SvcmeshError: There is neither yes nor no.
-            ValueError: The answer makes no sense.
+            SvcmeshError: No server is reachable, or Consul returned a server error.
+            ValueError: A successful response is not valid JSON.
         """
         content = b"" if body is None else json.dumps(body).encode()
         question = ConsulRequest(

@@ -1,4 +1,4 @@
-"""Path and query of requests, changed where Consul's server would take itself for this agent."""
+"""Rewrites the query strings of requests that are forwarded to Consul."""
 
 import re
 from typing import Final
@@ -8,19 +8,19 @@ _SEPARATOR: Final = re.compile("[&;]")
 
 
 def without(target: str, *names: str) -> str:
-    """Path and query without some parameters."""
+    """Return `target` (path and query) without the query parameters in `names`."""
     path, mark, query = target.partition("?")
     parts = [one for one in _SEPARATOR.split(query) if unquote(one.partition("=")[0]) not in names]
     return path + mark + "&".join(parts) if any(parts) else path
 
 
 def with_flag(target: str, name: str) -> str:
-    """Path and query with one more parameter, which has no value."""
+    """Return `target` (path and query) with the valueless parameter `name` appended."""
     return f"{target}{'&' if '?' in target else '?'}{name}"
 
 
 def near_node(target: str, node_name: str) -> str:
-    """Path and query with this node where they say `near=_agent`."""
+    """Return `target` (path and query) with `near=_agent` replaced by `near=<node_name>`."""
     if "_agent" not in target:
         return target
     path, mark, query = target.partition("?")

@@ -1,16 +1,17 @@
-"""The store moves between Consul and us: what the leader of our servers does for `migrate store`.
+"""The store cutover from Consul to svcmesh (`svcmesh migrate store`), and its rollback.
 
-To us (`to_svcmesh.py`):
+Both run on the svcmesh leader. The cutover (`to_svcmesh.py`) has four steps:
 
-1. `preflight.py`: what has to be there before. `survey.py` asks every agent whether it is ready.
-2. `copying.py`: everything is copied while all goes on, and then what has changed since, again and
-   again, until little is left. `keys.py` finds out which keys that are, `non_kv_records.py` the rest.
-3. `store/cutover/` has all guests let requests wait; `hosts.py` has Consul's servers end.
-4. The last changes are read, and our store counts. `rollback_records.py` keeps what has no place in it.
+1. `preflight.py` checks the preconditions, and `survey.py` asks every agent whether it is ready.
+2. `copying.py` copies a snapshot while Consul keeps serving, then copies changes repeatedly until
+   few remain. `keys.py` finds the changed KV entries; `non_kv_records.py` reads everything else.
+3. `svcmesh.store.cutover` pauses requests on all agents, and `hosts.py` stops the Consul followers.
+4. The last changes are copied, svcmesh's store becomes authoritative, and the Consul leader is
+   stopped. `rollback_records.py` preserves the Consul-only records for a rollback.
 
-And back (`rollback.py`): `export.py` makes a state of Consul's of everything, and `rollback_transfer.py`
-brings it to the hosts of its servers, which start with it.
+In a rollback (`rollback.py`), `export.py` writes the store in Consul's snapshot format, and
+`rollback_transfer.py` delivers it to the Consul servers' hosts before those servers start.
 
-`coordinator.py` runs either, `request.py` has what both work with, and `rpc.py` brings the order to the
-leader from any agent. `endpoints.py` is the HTTP API for both.
+`coordinator.py` runs either operation, `request.py` has the types that they share, `rpc.py`
+forwards requests from any agent to the leader, and `endpoints.py` is the HTTP API.
 """

@@ -1,4 +1,4 @@
-"""Consul's servers as whoever moves the store asks them: each by its name, as the operator."""
+"""The cutover's client, which queries Consul servers by name with the operator's token."""
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping
@@ -21,42 +21,42 @@ from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import OutgoingTlsPolicy
 
 READ: Final = (Resource.KEY, Resource.NODE, Resource.SERVICE, Resource.SESSION)
-"""Of these lists leave out what a token may not read, and do not say so."""
-NEEDED: Final = "moving the store takes one that may do everything, in CONSUL_HTTP_TOKEN or -token"
+"""Resource types for which Consul silently omits list entries that the token cannot read."""
+NEEDED: Final = "the store cutover requires a management token in CONSUL_HTTP_TOKEN or -token"
 
 LONG_S: Final = 600.0
-"""A snapshot of a large store takes Consul a minute."""
+"""Consul can take a minute to create a snapshot of a large store."""
 
 
 class ConsulError(SvcmeshError):
-    """Consul refuses, or answers with something else."""
+    """A Consul server is unreachable, rejected a request, or returned an unexpected response."""
 
 
 class NoAccessControlError(ConsulError):
-    """It is turned off there."""
+    """An ACL endpoint was called, but ACLs are disabled in the cluster."""
 
 
 class Read(Struct, frozen=True):
-    """What a server of Consul's has answered to a read."""
+    """The decoded response to a read request, with its `X-Consul-Index`."""
 
     value: Any
-    """None: there is nothing."""
+    """The decoded JSON, or None if the response was 404."""
     index: int
 
 
 class Peer(Struct, frozen=True):
-    """A server of Consul's, by its own list."""
+    """A Consul server, as listed in Consul's Raft configuration."""
 
     node: str
     id: str
     address: str
-    """Of its Raft."""
+    """The server's Raft address."""
     is_leader: bool
     is_voter: bool
 
 
 class ConsulCluster:
-    """From `look` to `close`."""
+    """A client that queries individual Consul servers by node name. Call `discover` first."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class ConsulCluster:
         datacenter: str,
         token: str,
     ) -> None:
-        """`rules` say how those are asked that have TLS, and `token` is the operator's."""
+        """`rules` returns the TLS policy for HTTPS servers. `token` is the operator's ACL token."""
         self._token, self._datacenter = token, datacenter
         self._addresses = {
             ConsulServers(
@@ -78,56 +78,56 @@ class ConsulCluster:
         self.peers: list[Peer] = []
 
     def close(self) -> None:
-        """Hang up."""
+        """Close all connections."""
         for server in self._addresses:
             server.close()
 
     @property
     def nodes(self) -> Collection[str]:
-        """Servers that answer where we were told to ask."""
+        """The node names of the Consul servers that responded to `discover`."""
         return self._by_node.keys()
 
     @property
     def leader(self) -> str:
-        """The node of the one that led at the last look.
+        """The node name of the Consul leader, as of the last `refresh_peers`.
 
         Raises:
-            ConsulError: Nobody did, or we are not told where it answers.
+            ConsulError: There was no leader, or it did not respond at any configured address.
         """
         leader = next((one for one in self.peers if one.is_leader), None)
         if leader is None:
-            raise ConsulError("Consul's servers have no leader")
+            raise ConsulError("the Consul servers have no leader")
         if leader.node not in self._by_node:
             raise ConsulError(
-                f"{leader.node} leads Consul's servers, and none of consul.servers is it, or it "
-                "does not answer there"
+                f"the Consul leader {leader.node} is not listed in consul.servers, or does not "
+                "respond at the listed address"
             )
         return leader.node
 
     async def leaders(self) -> list[bool | BaseException]:
-        """Whether each server knows a leader, whatever our token may do, or why it says nothing."""
+        """Return for each server whether it reports a leader, or the error. Needs no ACL token."""
         asked = (one.have_leader() for one in self._addresses)
         return await asyncio.gather(*asked, return_exceptions=True)
 
     async def has_leader(self) -> bool:
-        """Whether any of its servers knows one.
+        """Return whether any Consul server reports a leader.
 
         Raises:
-            ConsulError: None of them says so, but one says nothing, and may run.
+            ConsulError: None reports a leader, but an unresponsive server may still be running.
         """
         said = await self.leaders()
         if True in said:
             return True
         for found, address in zip(said, self._addresses.values(), strict=True):
             if not (isinstance(found, bool | ConsulReplacedError) or await _refuses(address)):
-                raise ConsulError(f"{address} does not say it: {found}")
+                raise ConsulError(f"cannot get the leader status from {address}: {found}")
         return False
 
     async def look(self) -> None:
-        """See who is there.
+        """Find each server's node name and the Raft peers, and verify the token's permissions.
 
         Raises:
-            ConsulError: Nobody answers, or the token may not read everything.
+            ConsulError: No server responded, or the token cannot read everything.
         """
         found = await asyncio.gather(
             *(self._name(one) for one in self._addresses), return_exceptions=True
@@ -136,12 +136,12 @@ class ConsulCluster:
         self._by_node = {name: one for name, one in named if isinstance(name, str) and name}
         if not self._by_node:
             why = next((str(one) for one in found if isinstance(one, SvcmeshError)), "")
-            raise ConsulError(f"none of Consul's servers answers: {why or 'svcmesh is there'}")
+            raise ConsulError(f"no Consul server responded: {why or 'all hosts now run svcmesh'}")
         await self.look_who_leads()
         check_reads_all(await self._rights())
 
     async def _rights(self) -> Authorizer:
-        """What our token may do by its policies."""
+        """Build an authorizer from the policies of the operator's token and of its roles."""
         try:
             holders = [(await self.get("/v1/acl/token/self")).value]
         except NoAccessControlError:
@@ -157,10 +157,10 @@ class ConsulCluster:
         return Authorizer(rules)
 
     async def look_who_leads(self) -> None:
-        """See who leads again.
+        """Reload `peers` from Consul's Raft configuration.
 
         Raises:
-            ConsulError: Nobody says.
+            ConsulError: The request failed.
         """
         listed = (await self.get("/v1/operator/raft/configuration")).value
         self.peers = [
@@ -169,7 +169,7 @@ class ConsulCluster:
         ]
 
     async def _name(self, server: ConsulServers) -> str:
-        """The name of its node; empty: it is no agent of Consul's any more."""
+        """Return the server's node name, or "" if its host now runs svcmesh."""
         try:
             response = await self._ask(server, "/v1/agent/self")
         except ConsulReplacedError:
@@ -177,9 +177,9 @@ class ConsulCluster:
         return str(self._read(response).value["Config"]["NodeName"])
 
     async def has_ended(self, node: str) -> bool:
-        """Whether a server that answered certainly runs no more.
+        """Return True only if the Consul server on `node` has definitely stopped.
 
-        One that is silent may be cut off from us only, and go on with the others.
+        A timeout does not prove that, because the server may only be partitioned from this agent.
         """
         server = self._by_node[node]
         try:
@@ -188,16 +188,16 @@ class ConsulCluster:
             return await _refuses(self._addresses[server])
 
     async def last_term(self, node: str) -> int:
-        """Of Raft's last entry that a server has: a later one is another leader's.
+        """Return the term of the last Raft log entry on the Consul server `node`.
 
         Raises:
-            ConsulError: It does not answer, or does not say.
+            ConsulError: The server did not respond or did not report the term.
         """
         itself = (await self.get("/v1/agent/self", at=node)).value
         try:
             return int(itself["Stats"]["raft"]["last_log_term"])
         except (KeyError, TypeError, ValueError):
-            raise ConsulError(f"{node} does not say what its Raft has") from None
+            raise ConsulError(f"Consul server {node} did not report its last Raft term") from None
 
     async def protections(self) -> frozenset[Protection]:
         """Return the security settings of the Consul leader.
@@ -209,19 +209,21 @@ class ConsulCluster:
         return consul_protections(itself.get("DebugConfig") or {})
 
     async def get(self, path: str, *flags: str, at: str = "") -> Read:
-        """Ask the server of a node, or any; `flags` are parameters without a value.
+        """Read `path` from the Consul server on node `at`, or from any server if `at` is empty.
+
+        `flags` are appended to the query string as they are.
 
         Raises:
-            ConsulError: It refuses, or does not answer.
+            ConsulError: The request failed.
         """
         target = f"{path}?{'&'.join(flags)}" if flags else path
         return self._read(await self._ask(self._server(at), target))
 
     async def snapshot(self, *, at: str) -> bytes:
-        """All that it has, as a file.
+        """Download a snapshot archive from the Consul server on node `at`.
 
         Raises:
-            ConsulError: It refuses, or does not answer.
+            ConsulError: The request failed.
         """
         response = await self._ask(self._server(at), "/v1/snapshot", waits_s=LONG_S)
         self._check(response)
@@ -231,7 +233,7 @@ class ConsulCluster:
         if not node:
             return next(iter(self._by_node.values()))
         if node not in self._by_node:
-            raise ConsulError(f"nobody says where {node} answers")
+            raise ConsulError(f"no HTTP address is known for Consul server {node}")
         return self._by_node[node]
 
     async def _ask(self, server: ConsulServers, target: str, *, waits_s: float = 0.0) -> Response:
@@ -241,7 +243,7 @@ class ConsulCluster:
         except ConsulReplacedError:
             raise
         except SvcmeshError as error:
-            raise ConsulError(f"Consul does not answer: {error}") from error
+            raise ConsulError(f"Consul did not respond: {error}") from error
 
     def _read(self, response: Response) -> Read:
         at = index_of(response)
@@ -251,35 +253,35 @@ class ConsulCluster:
         try:
             return Read(msgspec.json.decode(response.body), at)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise ConsulError(f"Consul answers with something else: {error}") from error
+            raise ConsulError(f"Consul's response is not valid JSON: {error}") from error
 
     @staticmethod
     def _check(response: Response) -> None:
         if response.status == 403:
-            raise ConsulError(f"Consul refuses the token: {NEEDED}")
+            raise ConsulError(f"Consul denied the token: {NEEDED}")
         if response.status != 200:
             text = response.body.decode(errors="replace").strip()
             if response.status == 401:
                 raise NoAccessControlError(text)
-            raise ConsulError(f"Consul answers {response.status}: {text:.200}")
+            raise ConsulError(f"Consul returned HTTP {response.status}: {text:.200}")
 
 
 def check_reads_all(rights: Authorizer) -> None:
-    """Go on if lists show the bearer of a token everything.
+    """Verify that a token can read all keys, nodes, services and sessions.
 
     Raises:
-        ConsulError: They do not.
+        ConsulError: It cannot, so ACL filtering would silently drop data.
     """
     for resource in READ:
         if not rights.allows_tree(resource, AccessLevel.READ, ""):
             raise ConsulError(
-                f"the token may not read every {resource}, and what is not shown to it would be "
+                f"the token is not allowed to read every {resource}, so hidden entries would be "
                 f"lost: {NEEDED}"
             )
 
 
 async def _refuses(address: ConsulAddress) -> bool:
-    """Whether nobody listens there."""
+    """Return True if a TCP connection to `address` is refused, and False on a timeout."""
     try:
         async with asyncio.timeout(CONNECT_S):
             _, writer = await asyncio.open_connection(address.host, address.port)

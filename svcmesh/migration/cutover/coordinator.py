@@ -1,4 +1,7 @@
-"""Moves the store, on the server that leads ours; another leader gives up what it has begun."""
+"""Runs a store cutover or rollback on the svcmesh leader.
+
+If leadership changes during an attempt, the new leader aborts it.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -27,33 +30,33 @@ from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state.cutover_component import CutoverPhase
 
 SELDOM_S: Final = 60.0
-"""A Consul server that goes on although our store counts may have nobody who would end it."""
+"""Caps the backoff, because a leftover Consul server may have no command waiting to stop it."""
 KEPT: Final = 20
-"""Reports that can be asked for."""
+"""How many status reports are retained for clients to query."""
 
 
 class CutoverCoordinator:
-    """On every server; works on the one that leads."""
+    """Starts cutovers and rollbacks and tracks their status. Only active on the leader."""
 
     def __init__(self, agent: CutoverContext) -> None:
         self._agent = agent
         self._tasks = BackgroundTasks()
         self._is_holding = asyncio.Event()
-        """While an attempt of ours runs."""
+        """Set while an attempt by this server is in its switchover phase."""
         self._reports: BoundedDict[str, CutoverStatus] = BoundedDict(KEPT)
         self._current: CutoverStatus | None = None
         self.offering = RollbackTransfer()
-        """What the hosts of Consul's servers get on the way back."""
+        """Serves the exported state to the Consul servers' hosts during a rollback."""
 
     def start(self) -> None:
-        """Give up what a leader before has left, or bring it to its end."""
+        """Start the tasks that abort a former leader's attempt and stop leftover Consul servers."""
         self._tasks.spawn(give_up_others(Group(self._agent), self._is_holding))
         self._tasks.spawn(self._end_consul())
 
     async def _end_consul(self) -> None:
-        """While our store counts, have Consul's servers ended: they may still take writes.
+        """Keep announcing a finished cutover while Consul servers that could accept writes run.
 
-        Whoever has moved the store says so as well, but may not live to do it.
+        The server that ran the cutover announces it too, but may crash before it can.
         """
         pause_s = AGAIN_S
         while True:
@@ -69,7 +72,7 @@ class CutoverCoordinator:
                 pause_s = AGAIN_S
 
     async def close(self) -> None:
-        """End; an attempt that is under way is given up by the next leader."""
+        """Cancel all tasks. The next leader aborts any attempt that is in progress."""
         await self._tasks.end()
         self.offering.close()
 
@@ -79,19 +82,21 @@ class CutoverCoordinator:
 
     @property
     def leads(self) -> bool:
-        """Whether we are the leader."""
         return self._agent.server.consensus.is_leader
 
     def begin(self, order: CutoverRequest) -> CutoverStatus:
-        """Begin, as the leader.
+        """Start a cutover in the background and return its status report.
 
         Raises:
-            SvcmeshError: We do not lead, or another attempt runs.
+            SvcmeshError: This server is not the leader, or another attempt is in progress.
         """
         return self._begin(CutoverStatus(), partial(self._move, order))
 
     def begin_return(self, order: CutoverRequest) -> CutoverStatus:
-        """Begin the way back, for who may read and write everything here; raises as `begin`."""
+        """Start a rollback in the background and return its status report; raises like `begin`.
+
+        The caller must have authorized the request, because a rollback exposes all data.
+        """
         back = StoreRollback(self._agent, self.offering, order, self._is_holding)
         if self.leads and not (order.is_dry or order.is_undone):
             back.hand_over()
@@ -103,17 +108,19 @@ class CutoverCoordinator:
         if not self.leads:
             raise NoLeaderError
         if self._current is not None and not self._current.is_over:
-            raise SvcmeshError("the store is being moved already")
+            raise SvcmeshError("a store cutover or rollback is already in progress")
         self._current = report
         self._reports[report.id] = report
         self._tasks.spawn(self._run(work, report))
         return report
 
     def find(self, report_id: str) -> CutoverStatus:
-        """One that was begun here, or by the leader before.
+        """Return the status report with this ID.
+
+        For an attempt that a previous leader started, the outcome is derived from the Raft state.
 
         Raises:
-            NoLeaderError: We do not lead, and do not know it.
+            NoLeaderError: The report is unknown and this server is not the leader.
         """
         if report_id in self._reports:
             return self._reports[report_id]
@@ -134,10 +141,10 @@ class CutoverCoordinator:
             await work(report)
         except SvcmeshError as error:
             report.failure = str(error)
-        except OSError as error:  # such as a disk without room for what is copied
-            report.failure = f"{self._node} cannot do it: {error.strerror or error}"
-        except Exception:  # said to whoever waits, and logged where our tasks end
-            report.failure = f"it failed for a fault of svcmesh's: the log of {self._node} has it"
+        except OSError as error:  # for example, the disk is too full for the copy
+            report.failure = f"system error on {self._node}: {error.strerror or error}"
+        except Exception:  # reported to the client here; the task runner logs the traceback
+            report.failure = f"internal svcmesh error: see the log of {self._node}"
             raise
         finally:
             report.end()

@@ -1,4 +1,4 @@
-"""A copy of Consul's store on its way into ours, which is brought up to date until it counts."""
+"""Copies Consul's store into a pending restore, and keeps the copy current until the cutover."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
@@ -23,11 +23,11 @@ from svcmesh.store.state.records import MODIFY_INDEX
 from svcmesh.store.state.snapshot import ENTRIES, GONE, HEAD, LATER, StateReader
 
 ROWS: Final = 500
-"""That are packed together."""
+"""The number of KV rows per msgpack message."""
 
 
 class Copy:
-    """`begin`, then `follow` as often as there is something new, and at last `finish`."""
+    """A copy of Consul's store in progress: call `begin`, `catch_up` repeatedly, then `finish`."""
 
     def __init__(
         self,
@@ -39,33 +39,33 @@ class Copy:
         agents: Callable[[], Collection[str]],
         skipped: Collection[str] = (),
     ) -> None:
-        """Begin with nothing.
+        """Create an empty copy.
 
         Args:
-            consul: Who has the original.
-            restoration: Takes the copy.
-            catalog: Gets what belongs to no agent.
-            datacenter: Ours, and Consul's.
-            agents: Gives the nodes that have an agent of ours, in lower case.
-            skipped: Kinds of records to leave out.
+            consul: The source cluster.
+            restore: Receives the copied state.
+            catalog: Receives the external nodes and prepared queries.
+            datacenter: The datacenter of both clusters.
+            agents: Returns the lowercase names of the nodes that run a svcmesh agent.
+            skipped: Categories of unsupported records to omit instead of failing.
         """
         self._consul, self.restoration, self._catalog = consul, restoration, catalog
         self._datacenter, self._agents, self._skipped = datacenter, agents, skipped
         self.keys: dict[str, int] = {}
-        """Those that it has, and their indexes."""
+        """The modify index of each copied key."""
         self.notes: list[str] = []
-        """What will not be as it was, in sentences."""
+        """Warnings about data that behaves differently after the migration."""
         self._index = 0
-        """Of Consul's, up to which it has all keys."""
+        """The Consul index up to which all KV changes have been copied."""
         self._known: dict[tuple[int, str], RawRecord] = {}
 
     async def begin(self) -> None:
-        """Take a snapshot.
+        """Download a snapshot from the Consul leader, convert it and stage it for restore.
 
         Raises:
-            ConsulError: Consul gives none.
-            ArchiveError: It has what has no counterpart here.
-            SvcmeshError: Our servers do not take it.
+            ConsulError: The snapshot could not be downloaded.
+            ArchiveError: The snapshot is unreadable or contains unsupported records.
+            SvcmeshError: The svcmesh servers rejected the data.
         """
         data = await self._consul.snapshot(at=self._consul.leader)
         read = partial(read_archive_untrusted, BytesIO(data))
@@ -79,14 +79,14 @@ class Copy:
                 external = await in_thread(state.external_records)
                 await self.restoration.begin()
                 await self.restoration.add(state.state(PIECE_BYTES))
-        # All agents have it by the time when it is asked for.
+        # Publish these now, so that they reach all agents before the cutover.
         await external_records.replace_all(self._catalog, external or {})
 
     async def follow(self, *, at: str) -> int:
-        """Take the keys that have changed since; how many.
+        """Copy the KV changes since the last pass from server `at`, and return their number.
 
         Raises:
-            ConsulError, SvcmeshError: As `begin`.
+            ConsulError, SvcmeshError: As for `begin`.
         """
         found = await find_changes(self._consul, self.keys, self._index, at=at)
         if found:
@@ -98,10 +98,10 @@ class Copy:
         return len(found)
 
     async def finish(self, *, at: str, term: int, voters: Iterable[Voter]) -> None:
-        """Take all but keys as it is now; `term` and `voters` are for the way back.
+        """Copy the current non-KV records, and store `term` and `voters` for a rollback.
 
         Raises:
-            ConsulError, SvcmeshError: As `begin`.
+            ConsulError, SvcmeshError: As for `begin`.
         """
         records = await read_others(self._consul, self._known, datacenter=self._datacenter, at=at)
         into = StateBuilder(BytesIO(), self._skipped, self._agents())

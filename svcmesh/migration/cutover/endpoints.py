@@ -1,7 +1,8 @@
-"""`/v1/agent/store-move`: Consul's store becomes svcmesh's, and how that goes.
+"""HTTP endpoints for the store cutover and its rollback.
 
-Consul's servers judge the token: until the store has moved, access control is theirs.
-`/v1/agent/store-return` is the way back, for which everything is handed out, secrets included.
+`/v1/agent/store-move` starts a cutover and reports its progress. The Consul servers authorize the
+token, because they manage ACLs until the cutover. `/v1/agent/store-return` runs a rollback, which
+exports all data, including secrets.
 """
 
 from collections.abc import Awaitable
@@ -26,19 +27,16 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 NO_GUEST: Final = (
-    "This agent is in no cluster of Consul's: set consul.servers, or ask an agent that has it"
+    "This agent is not in coexistence mode: set consul.servers, or use an agent that has it"
 )
 
-NOBODY_WAITS: Final = (
-    "The store does not move from Consul in this moment, as far as this agent knows: there is "
-    "nothing to force"
-)
+NOBODY_WAITS: Final = "This agent knows of no store cutover in progress: there is nothing to force"
 
 
 def add_routes(endpoints: Endpoints, calls: "CutoverRpc | None") -> None:
     """Add the endpoints. If `calls` is None, they respond with 400."""
     endpoints.add("PUT", "/v1/agent/store-move", partial(begin, calls), OPEN, DcForwarding.OURS)
-    # By an id that only who has begun it knows.
+    # Needs no token, because only the client that started the attempt knows its ID.
     endpoints.add("GET", "/v1/agent/store-move/", partial(follow, calls), OPEN, DcForwarding.OURS)
     endpoints.add(
         "PUT", "/v1/agent/store-return", partial(begin_return, calls), ACL_WRITE, DcForwarding.OURS
@@ -55,18 +53,18 @@ def add_routes(endpoints: Endpoints, calls: "CutoverRpc | None") -> None:
 
 
 async def begin(calls: "CutoverRpc | None", call: Call) -> Response:
-    """Have the leader of svcmesh's servers begin; `dry-run`: only see whether it could."""
+    """Start a cutover on the svcmesh leader. With `dry-run`, only check that it is possible."""
     return await json_response(call, _shown(await _asked(_required(calls).begin(_order(call)))))
 
 
 async def begin_return(calls: "CutoverRpc | None", call: Call) -> Response:
-    """Likewise, for the way back."""
+    """Start a rollback on the svcmesh leader. With `dry-run`, only check that it is possible."""
     progress = await _asked(_required(calls).begin_return(_order(call)))
     return await json_response(call, _shown(progress))
 
 
 def _order(call: Call) -> "CutoverRequest":
-    # Imported here: only guests need it.
+    # Imported lazily, because only coexistence mode needs it.
     from svcmesh.migration.cutover.request import CutoverRequest
 
     check_datacenter(call)
@@ -81,19 +79,20 @@ def _order(call: Call) -> "CutoverRequest":
 
 
 async def follow(calls: "CutoverRpc | None", call: Call) -> Response:
-    """What is new since `seen` lines."""
+    """Return an attempt's status and its progress lines after the first `seen`."""
     check_datacenter(call)
     progress = await _asked(_required(calls).follow(call.rest, _number(call, "seen")))
     return await json_response(call, _shown(progress))
 
 
 async def offer(calls: "CutoverRpc | None", call: Call) -> Response:
-    """What there is for the host of a Consul server: `node`, which `has` the state of an edition.
+    """Describe the rollback state that is available for the Consul server host `node`.
 
-    It is answered as soon as there is something else, and after a moment in any case.
+    `has` is the version that the host already has on disk. The request blocks briefly until a
+    different version is available.
     """
     calls = _required(calls)
-    # Imported here: only guests need it.
+    # Imported lazily, because only coexistence mode needs it.
     from svcmesh.migration.cutover.rpc import Host
 
     host = Host(call.param("node") or "", _number(call, "has"))
@@ -113,24 +112,24 @@ async def offer(calls: "CutoverRpc | None", call: Call) -> Response:
 
 
 async def state(calls: "CutoverRpc | None", call: Call) -> Response:
-    """A piece of that, from `offset` on; nothing at the end."""
+    """Return a chunk of the rollback state starting at `offset`. An empty body marks the end."""
     reading = _required(calls).read_state(_number(call, "edition"), _number(call, "offset"))
     headers = {**BASE_HEADERS, "Content-Type": "application/octet-stream"}
     return Response(await _asked(reading), headers)
 
 
 async def force(calls: "CutoverRpc | None", call: Call) -> Response:
-    """Have Consul's store count for all who wait, while svcmesh's servers cannot say it."""
+    """Make Consul's store authoritative when the svcmesh servers cannot finish a cutover."""
     if not _required(calls).force():
         raise ApiError(409, NOBODY_WAITS)
     return await json_response(call, True)
 
 
 async def _asked(work: Awaitable[T]) -> T:
-    """Wait for whoever moves the store.
+    """Await a call to the svcmesh leader.
 
     Raises:
-        ApiError: 500: nobody does, or refuses.
+        ApiError: 500 if there is no leader or the call fails.
     """
     try:
         return await work

@@ -1,6 +1,6 @@
-"""Our store as a state for Consul's servers: everything there is, so that they go on with it.
+"""Exports the svcmesh store in Consul's snapshot format, for a rollback.
 
-Ids, secrets, indexes and locks stay what they are: a session goes on, and a `cas` is still right.
+IDs, secrets, indexes and locks are preserved, so sessions and check-and-set indexes stay valid.
 """
 
 import tempfile
@@ -37,33 +37,33 @@ TABLES: Final = (
     "kvs", "tombstones", "sessions", "prepared-queries", "acl-tokens", "acl-policies", "acl-roles",
     "acl-binding-rules", "acl-auth-methods",
 )  # fmt: skip
-"""Who waits for a change of one of these asks with an index of ours, and may have missed one."""
+"""Tables whose index is raised, so that blocking queries with a svcmesh index miss no change."""
 
 
 Span = tuple[int, int]
-"""From one byte of a file to another."""
+"""The start and end offsets of a byte range in a file."""
 
 
 class ExportedState(Struct):
-    """A file without a name; to be closed by whoever has it."""
+    """Exported records in an anonymous temporary file, which the owner must close."""
 
     file: BinaryIO
     size_bytes: int
     index: int = 0
-    """Above all that anybody has seen here."""
+    """The snapshot's index, which is at least as high as any that svcmesh has returned."""
     gone: list[Span] = []
-    """What of the keys that were brought ahead does not count any more."""
+    """The byte ranges of the pre-exported KV entries that have since changed or been deleted."""
 
 
 class KeysAhead:
-    """The keys that Consul's servers get while all goes on, so that little is left for the end."""
+    """Tracks the KV entries exported before requests are paused, which keeps the pause short."""
 
     def __init__(self) -> None:
         self._known: dict[str, tuple[int, Span]] = {}
-        """The index of each, and where it stands among them."""
+        """Each key's modify index and byte range in the pre-export."""
 
     def pack(self, rows: Iterable[Row]) -> Iterator[bytes]:
-        """All of them."""
+        """Yield each row as a Consul KV record, and remember its index and position."""
         at = 0
         for row in rows:
             packed = writing.key(row)
@@ -72,7 +72,10 @@ class KeysAhead:
             yield packed
 
     def pack_changed(self, rows: Iterable[Row], gone: list[Span]) -> Iterator[bytes]:
-        """Those of all rows that are others by now; `gone` gets where the old ones stand."""
+        """Yield records for the rows that are new or changed since `pack`.
+
+        The byte ranges of replaced and deleted entries are appended to `gone`.
+        """
         left = dict(self._known)
         for row in rows:
             index, span = left.pop(row[0], (0, None))
@@ -84,13 +87,13 @@ class KeysAhead:
 
 
 class OwnStore:
-    """Asked as Consul's servers are (`others.Reads`)."""
+    """Implements `non_kv_records.Reads` with this server's own HTTP API handlers."""
 
     def __init__(self, agent: CutoverContext, token: str) -> None:
         self._read, self._token = agent.read, token
 
     async def get(self, path: str, *_: str, at: str = "") -> Read:
-        """Ask this server, always for what is there now."""
+        """Read `path` from this server. Flags and `at` are ignored, and the index is always 0."""
         del at
         try:
             response = await self._read(path, self._token)
@@ -102,14 +105,14 @@ class OwnStore:
 
 
 async def compose_keys(agent: CutoverContext, ahead: KeysAhead) -> ExportedState:
-    """Put all keys together; what is written meanwhile may be among them or not."""
+    """Export all KV entries. Concurrent writes may or may not be included."""
     await agent.server.consensus.whole()
     file = await in_thread(partial(_write, ahead.pack(_rows(agent))))
     return ExportedState(file, file.tell())
 
 
 def _rows(agent: CutoverContext) -> Iterator[Row]:
-    """All keys as they are now, for another thread."""
+    """Return an iterator over the current KV entries, to be consumed in a worker thread."""
     parts = agent.server.state.keys.walk().parts()
     return chain.from_iterable(agent.server.consensus.on_loop.parts(parts))
 
@@ -117,25 +120,25 @@ def _rows(agent: CutoverContext) -> Iterator[Row]:
 async def compose(
     agent: CutoverContext, left: RollbackRecords, token: str, ahead: KeysAhead
 ) -> ExportedState:
-    """Put everything together but the keys that have not changed since.
+    """Export everything except the KV entries that are unchanged since the pre-export.
 
     Raises:
-        SvcmeshError: Something cannot be read; `token` may do too little.
+        SvcmeshError: A read failed, `token` lacks permissions, or tokens exist but ACLs are off.
     """
     server, config = agent.server, agent.config()
     state, access = server.state, server.state.part(AclComponent)
     has_tokens = any(isinstance(one, Token) and one.id != ANONYMOUS for one in access.every())
     if has_tokens and not config.acl.enabled:
         raise SvcmeshError(
-            "access control is off here, and Consul's servers would lose all tokens: set "
-            "acl.enabled as it is there"
+            "ACLs are disabled on this server, so the rollback would lose all tokens: set "
+            "acl.enabled as on the Consul servers"
         )
     if has_tokens:
         secret, wall_ms = token or config.acl.tokens.default, time.time_ns() // 1_000_000
         check_reads_all(access.rights_of(secret, wall_ms=wall_ms) or Authorizer(()))
     store = OwnStore(agent, token)
     others = await read_others(store, {}, datacenter=config.datacenter, at="")
-    # Agents count the changes of what they know by themselves, those without a disk from the clock.
+    # Each agent has its own catalog index, which starts from the clock if it has no data_dir.
     index = max(state.index, agent.catalog.view.index, time.time_ns() // 1_000_000)
     after = [
         bytes([type_]) + packed for type_, packed in left.records if type_ != RecordType.AUTH_METHOD
@@ -157,8 +160,8 @@ async def compose(
 
 
 def _write(records: Iterable[bytes]) -> BinaryIO:
-    """Write a file; blocking, and most of the work is to make the records."""
-    file: BinaryIO = tempfile.TemporaryFile()  # noqa: SIM115  # the caller's
+    """Write `records` to a temporary file. Blocks, mostly on generating the records."""
+    file: BinaryIO = tempfile.TemporaryFile()  # noqa: SIM115  # the caller closes it
     try:
         file.writelines(records)
         file.flush()

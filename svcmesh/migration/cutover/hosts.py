@@ -1,4 +1,4 @@
-"""The hosts of Consul's servers, where `svcmesh migrate host` waits to end them in time."""
+"""Signals the `svcmesh migrate host` commands that wait to stop the Consul servers."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
@@ -17,21 +17,21 @@ from svcmesh.migration.host.events import (
 )
 
 ANSWER_S: Final = 3.0
-"""Until a command that waits has said so."""
+"""How long to wait for the commands to report that they are waiting."""
 AGAIN_S: Final = 1.0
 LOOK_S: Final = 0.05
 OVER_S: Final = 20.0
-"""So long is waited for Consul's servers to end when their store does not count any more."""
+"""How long to wait for the Consul servers to stop after the cutover."""
 
 
 class ConsulHosts:
-    """What is said to them, and what they answer."""
+    """Exchanges user events with the `migrate host` commands on the Consul servers' hosts."""
 
     def __init__(self, events: UserEvents, consul: ConsulCluster) -> None:
         self._events, self._consul = events, consul
 
     async def who_waits(self, nodes: Collection[str]) -> set[str]:
-        """On which of these nodes the command waits."""
+        """Return those of `nodes` on which `svcmesh migrate host` reports that it is waiting."""
         before = {event.id for event in self._events.recent(HOST_EVENT)}
 
         async def waits(node: str) -> bool:
@@ -42,12 +42,15 @@ class ConsulHosts:
         return {*nodes} - await self._left(word, nodes, waits, within_s=ANSWER_S)
 
     async def end_followers(self, *, attempt: int, leader: str, followers: Collection[str]) -> None:
-        """Return when all but the leader have ended."""
+        """Tell the hosts to stop the Consul followers, and wait until all of them have stopped."""
         word = StoreEvent(StoreEventType.END, attempt, leader)
         await self._left(word, followers, self._consul.has_ended)
 
     async def end_all(self, servers: Collection[str]) -> set[str]:
-        """Our store counts: return when all have ended, or it takes too long; who has not."""
+        """Announce the finished cutover and wait for the Consul servers to stop.
+
+        Return the servers that have not stopped within `STOP_TIMEOUT_S`.
+        """
         word = StoreEvent(StoreEventType.MOVED)
         return await self._left(word, servers, self._consul.has_ended, within_s=OVER_S)
 
@@ -59,7 +62,10 @@ class ConsulHosts:
         *,
         within_s: float = inf,
     ) -> set[str]:
-        """Say a word again and again until all nodes have done it, or it takes too long."""
+        """Resend `message` until all nodes are done or time runs out.
+
+        Return the remaining nodes.
+        """
         time = asyncio.get_running_loop().time
         ends_at, say_at, left = time() + within_s, 0.0, {*nodes}
         while left and time() < ends_at:
@@ -75,5 +81,5 @@ class ConsulHosts:
 
 
 def say_moved(events: UserEvents) -> None:
-    """Tell the commands that wait that our store counts."""
+    """Notify the waiting `migrate host` commands that svcmesh's store is authoritative."""
     events.fire(STORE_EVENT, pack(StoreEvent(StoreEventType.MOVED)))

@@ -1,7 +1,8 @@
-"""Which keys have changed at Consul since they were copied.
+"""Finds the KV entries that have changed in Consul since they were copied.
 
-It has no list of changes. But for all keys that begin alike it says when one of them changed last,
-deletions included: so the names are read, and then only groups with something new.
+Consul has no change feed, but it reports the latest modify index under any prefix, including
+deletions. This module lists all key names, groups them by prefix, and reads only the groups that
+have changed.
 """
 
 import asyncio
@@ -20,20 +21,20 @@ from svcmesh.store.state import Row
 from svcmesh.store.state.records import MODIFY_INDEX
 
 GROUP_MIN: Final = 500
-"""So many keys are read at a time, or more ..."""
+"""The lower bound on the size at which a prefix group is split."""
 GROUPS_MAX: Final = 200
-"""... if there would be more groups than that. Each is a question, also if it has nothing new."""
+"""Groups grow to keep their number near this, because each costs at least one request."""
 AT_ONCE: Final = 8
 
 
 class Changes:
-    """What a copy lacks."""
+    """The KV writes and deletions that a copy is missing."""
 
     def __init__(self) -> None:
         self.written: list[Row] = []
         self.gone: list[str] = []
         self.index = 0
-        """As of which nothing is missing."""
+        """The Consul index that the copy reaches once these changes are applied."""
 
     def __len__(self) -> int:
         return len(self.written) + len(self.gone)
@@ -42,19 +43,19 @@ class Changes:
 async def find_changes(
     consul: ConsulCluster, copied: Mapping[str, int], since: int, *, at: str
 ) -> Changes:
-    """What has changed since an index.
+    """Return the KV changes in Consul after index `since`.
 
     Args:
-        consul: Who is asked.
-        copied: The keys that the copy has, and the index of each.
-        since: What it lacks has changed later.
-        at: The server of Consul's to ask: what it knows counts, also when nobody leads.
+        consul: The source cluster.
+        copied: The modify index of each key in the copy.
+        since: The Consul index up to which the copy is complete.
+        at: The Consul server to query. Reads are stale, so they work without a leader.
 
     Raises:
-        ConsulError: It does not answer.
+        ConsulError: A request failed.
     """
     found = Changes()
-    # Deletions count, too: all names need not be read to see that there is nothing new.
+    # The index also covers deletions, so a shallow listing shows whether anything changed.
     first = await consul.get(key_path(""), "keys", "separator=/", "stale", at=at)
     if copied and first.index <= since:
         found.index = since
@@ -66,14 +67,14 @@ async def find_changes(
     turns = asyncio.Semaphore(AT_ONCE)
 
     shown: dict[str, list[int]] = {}
-    """Names with marks."""
+    """Modify indexes of the keys whose names contain the Unicode replacement character."""
 
     async def look(group: _Group) -> None:
         path = key_path(group.prefix)
         async with turns:
             if group.is_key:
                 answer = await consul.get(path, "stale", at=at)
-            # A few names are quick, and most groups have nothing new.
+            # A shallow listing is cheap, and most groups are unchanged.
             elif (await consul.get(path, "keys", "separator=/", "stale", at=at)).index <= since:
                 return
             else:
@@ -82,7 +83,7 @@ async def find_changes(
             name, index = one["Key"], one["ModifyIndex"]
             if MARK in name:
                 shown.setdefault(name, []).append(index)
-            # Most have not changed, and their values are not looked at.
+            # Most keys are unchanged, so their values are not decoded.
             elif copied.get(name) != index:
                 found.written.append(_row(one))
 
@@ -101,7 +102,7 @@ async def find_changes(
             for group in groups:
                 tasks.create_task(look(group))
     except BaseExceptionGroup as errors:
-        # They fail for one reason, mostly.
+        # The tasks usually all fail for the same reason.
         raise errors.exceptions[0] from None
     for name, row in (await find_rows(shown, copied, read, begins_any)).items():
         if row is None:
@@ -112,20 +113,20 @@ async def find_changes(
 
 
 class _Group(NamedTuple):
-    """Keys that are asked for together."""
+    """Keys that are read with one request."""
 
     prefix: str
     is_key: bool = False
-    """Whether it is one key, and not all that begin so."""
+    """Whether `prefix` is one exact key rather than a prefix."""
 
 
 def _compare(copied: Mapping[str, int], names: Sequence[str]) -> tuple[list[str], list[_Group]]:
-    """Copied keys that are gone, and how to ask for the others."""
+    """Return the copied keys that were deleted, and the groups that cover `names`."""
     there = set(names)
     most = max(GROUP_MIN, len(names) // GROUPS_MAX)
     groups: list[_Group] = []
     for group in sorted(set(_groups(sorted(names), most))):
-        # One that has to be wider than its keys has others in it.
+        # A prefix that was cut at an invalid byte can cover later groups.
         is_in = groups and not groups[-1].is_key and group.prefix.startswith(groups[-1].prefix)
         if not is_in:
             groups.append(group)
@@ -134,7 +135,7 @@ def _compare(copied: Mapping[str, int], names: Sequence[str]) -> tuple[list[str]
 
 
 def _groups(names: Sequence[str], most: int) -> Iterator[_Group]:
-    """Groups that together have all names, and few each."""
+    """Split the sorted `names` into prefix groups, of at most `size_max` keys where possible."""
     if not names:
         return
     common = os.path.commonprefix((names[0], names[-1]))  # noqa: RUF071  # no paths

@@ -1,6 +1,7 @@
-"""All of Consul's store but keys, as it is now: asked for, or known from the snapshot.
+"""Reads the current state of everything in Consul's store except KV entries.
 
-Lists of tokens and policies lack what is secret or long, so those that are new are read singly.
+Token and policy listings omit secrets and rules. Those records are reused from the snapshot if
+unchanged, and otherwise read individually.
 """
 
 import asyncio
@@ -16,23 +17,25 @@ from svcmesh.store.forwarding.archive import SnapshotArchive
 
 
 class Reads(Protocol):
-    """A store that is asked by Consul's API."""
+    """A store that can be read through Consul's HTTP API paths."""
 
     async def get(self, path: str, *flags: str, at: str = "") -> Read:
-        """Ask the server of a node, or any; `flags` are parameters without a value.
+        """Read `path` from the server on node `at`, or from any server if `at` is empty.
+
+        `flags` are query string parameters.
 
         Raises:
-            ConsulError: It refuses, or does not answer.
+            ConsulError: The request failed.
         """
 
 
 ASKED: Final = frozenset({RecordType.KEY, RecordType.NODE, RecordType.SESSION, RecordType.QUERY})
-"""Of these, lists say all there is."""
+"""Record types that are always read again in full, so the snapshot's copies are not retained."""
 SINGLY: Final[Mapping[int, tuple[str, str]]] = {
     RecordType.TOKEN: ("token", "AccessorID"),
     RecordType.POLICY: ("policy", "ID"),
 }
-"""Those of access control that lists do not have whole: where one is found, and by what."""
+"""ACL record types whose listings are incomplete, with their API path segment and ID field."""
 IN_LISTS: Final[Mapping[int, tuple[str, str]]] = {
     RecordType.ROLE: ("roles", "ID"),
     RecordType.BINDING_RULE: ("binding-rules", "ID"),
@@ -42,16 +45,16 @@ ACCESS: Final = {**SINGLY, **IN_LISTS}
 LISTS: Final[Mapping[int, str]] = {RecordType.TOKEN: "tokens", RecordType.POLICY: "policies"}
 
 Known = Mapping[tuple[int, str], RawRecord]
-"""By type and id."""
+"""Records keyed by type and lowercase ID, or by type and `#N` if they have no ID."""
 
 
 def records_to_keep(archive: SnapshotArchive) -> dict[tuple[int, str], RawRecord]:
-    """What of a snapshot of Consul's cannot be had from lists, or may not be; blocking.
+    """Return the ACL records of a Consul snapshot, and those that the API cannot list. Blocks.
 
-    That has no place here is among it, too: `rollback_records.py` keeps it.
+    The result includes Consul-only records, which `rollback_records.py` preserves.
 
     Raises:
-        DecodeError: It cannot be read.
+        DecodeError: The snapshot is malformed.
     """
     found: dict[tuple[int, str], RawRecord] = {}
     for number, record in enumerate(read_untrusted(archive.file())):
@@ -61,16 +64,16 @@ def records_to_keep(archive: SnapshotArchive) -> dict[tuple[int, str], RawRecord
         if record.type in ACCESS:
             _, name = ACCESS[record.type]
             id_ = record.value[name.encode()].decode(errors="replace").lower()
-        # A token without an id is of an earlier version, and on no list.
+        # A legacy token has no accessor ID and appears in no listing.
         found[record.type, id_ or f"#{number}"] = record
     return found
 
 
 async def read_others(consul: Reads, known: Known, *, datacenter: str, at: str) -> list[RawRecord]:
-    """All records but keys, from the server of a node. What is in `known` is not asked for again.
+    """Return all non-KV records from server `at`, reusing those in `known` that are unchanged.
 
     Raises:
-        ConsulError: It does not answer, or refuses.
+        ConsulError: A request failed.
     """
     found = [record for (_, id_), record in known.items() if id_.startswith("#")]
     nodes, sessions, queries, access = await asyncio.gather(
@@ -105,7 +108,7 @@ async def _read_access(consul: Reads, known: Known, at: str) -> list[RawRecord]:
                     new.append(one[name])
             found += (record_of(kind, one) for one in await _singly(consul, path, new, at))
     except NoAccessControlError:
-        # It may have been on before, and count again.
+        # Keep the snapshot's ACL records: ACLs may have been enabled before and may be again.
         return [record for (_, id_), record in known.items() if not id_.startswith("#")]
     return found
 

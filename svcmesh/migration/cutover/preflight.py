@@ -1,4 +1,4 @@
-"""What has to be there before the store can move: all that is not, and what to do about it."""
+"""Precondition checks for the store cutover and rollback, reported as messages with remedies."""
 
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
@@ -15,13 +15,13 @@ PRESENT: Final = (MemberStatus.ALIVE, MemberStatus.FAILED)
 
 
 def unknown(without: Collection[str], nodes: Collection[str]) -> Iterator[str]:
-    """What of `-without` names nobody, in sentences."""
+    """Yield an error message for each `-without` name that is not in `nodes`."""
     for name in sorted({*without}.difference(nodes)):
-        yield f"{name} is no member: see -without"
+        yield f"{name} is not a cluster member: check the -without flag"
 
 
 def guests_of(members: Sequence[Member], without: Collection[str]) -> list[str]:
-    """Who has to let requests wait."""
+    """Return the names of the alive or failed svcmesh agents, except those in `without`."""
     return [
         one.name
         for one in members
@@ -30,7 +30,10 @@ def guests_of(members: Sequence[Member], without: Collection[str]) -> list[str]:
 
 
 def missing_hosts(members: Sequence[Member], without: Collection[str]) -> Iterator[str]:
-    """What is missing on hosts that have no server of Consul's, in sentences."""
+    """Yield a message for each problem with agents other than Consul servers.
+
+    An agent blocks the cutover if it is down, not migrated, or not in coexistence mode.
+    """
     there = [one for one in members if one.status in PRESENT and one.name not in without]
     down = [one.name for one in there if one.status is MemberStatus.FAILED and _is_client(one)]
     if down:
@@ -38,14 +41,14 @@ def missing_hosts(members: Sequence[Member], without: Collection[str]) -> Iterat
     alive = [one for one in there if one.status is MemberStatus.ALIVE]
     of_consul = [one.name for one in alive if "svcmesh" not in one.tags and _is_client(one)]
     if of_consul:
-        yield f"{_listed(of_consul)} still Consul's: run `svcmesh migrate host` there"
+        yield f"{_listed(of_consul)} still running Consul: run `svcmesh migrate host` there"
     strangers = [one.name for one in alive if "svcmesh" in one.tags and COUNTS_TAG not in one.tags]
     if strangers:
-        yield f"{_listed(strangers)} no guest of Consul's: set consul.servers there"
+        yield f"{_listed(strangers)} not in coexistence mode: set consul.servers there"
 
 
 def consul_servers(members: Sequence[Member]) -> list[str]:
-    """The nodes on which one runs."""
+    """Return the sorted node names of the alive Consul servers."""
     alive = [one for one in members if one.status is MemberStatus.ALIVE]
     return sorted(one.name for one in alive if is_consul_server(one.tags))
 
@@ -53,23 +56,30 @@ def consul_servers(members: Sequence[Member]) -> list[str]:
 def missing_servers(
     servers: Sequence[str], known: Collection[str], waiting: Collection[str]
 ) -> Iterator[str]:
-    """What is missing on the hosts of Consul's servers; `known`: we know where it answers."""
+    """Yield a message for each problem with the Consul servers' hosts.
+
+    `known` are the servers that respond at an address in `consul.servers`. `waiting` are those on
+    which `svcmesh migrate host` is waiting.
+    """
     if unknown := [one for one in servers if one not in known]:
-        yield f"{_listed(unknown)} none of consul.servers, or does not answer: add the address"
+        yield f"{_listed(unknown)} not in consul.servers, or not responding: add the address"
     if idle := [one for one in servers if one not in waiting]:
         yield (
-            f"Nothing would end Consul's server on {', '.join(sorted(idle))}: start svcmesh's "
-            "agent there, and `svcmesh migrate host`, which waits for `svcmesh migrate store`"
+            f"Nothing is ready to stop the Consul server on {', '.join(sorted(idle))}: start the "
+            "svcmesh agent there and run `svcmesh migrate host`, which waits for "
+            "`svcmesh migrate store`"
         )
 
 
 def missing_store(members: Sequence[Member]) -> str | None:
-    """Why svcmesh's servers have nothing that Consul's store could move to, as far as is known."""
+    """Return why svcmesh has no Raft cluster to cut over to, or None if gossip shows no reason."""
     servers = [*filter(None, map(known_server, members))]
     if not servers:
-        return "svcmesh has no server: set server and bootstrap_expect on hosts that go over"
+        return (
+            "svcmesh has no server: set server and bootstrap_expect on some of the migrated hosts"
+        )
     waits_for = unfounded(servers)
-    return waits_for and f"svcmesh's servers: {waits_for}"
+    return waits_for and f"svcmesh servers: {waits_for}"
 
 
 def missing_to_return(
@@ -78,9 +88,10 @@ def missing_to_return(
     servers: Sequence[str],
     waiting: Collection[str],
 ) -> Iterator[str]:
-    """What has to be there before Consul's store can count again, in sentences.
+    """Yield a message for each problem that blocks a store rollback.
 
-    `servers` are the nodes that had one of Consul's, but for those `without`.
+    `servers` are the former Consul server nodes, except those in `without`. `waiting` are the nodes
+    on which `svcmesh migrate host -back` is waiting.
     """
     there = [one for one in members if one.status in PRESENT and one.name not in without]
     ours = [one for one in there if "svcmesh" in one.tags]
@@ -89,23 +100,23 @@ def missing_to_return(
     strangers = [one.name for one in ours if COUNTS_TAG not in one.tags]
     if strangers:
         yield (
-            f"{_listed(strangers)} no guest any more: put the consul block back into the "
-            "configuration there, and restart svcmesh"
+            f"{_listed(strangers)} no longer in coexistence mode: put the consul block back into "
+            "the configuration there, and restart svcmesh"
         )
     if consuls := [one.name for one in there if is_consul_server(one.tags)]:
-        yield f"Consul's server runs on {', '.join(consuls)}, with a state of before: end it"
+        yield f"A Consul server is running on {', '.join(consuls)} with outdated state: stop it"
     if not servers:
-        yield "No host would have a server of Consul's"
+        yield "No host would run a Consul server after the rollback"
     if idle := [one for one in servers if one not in waiting]:
         yield (
-            f"Nothing would start Consul's server on {', '.join(sorted(idle))}: run `svcmesh "
-            "migrate host -back` there, which waits for this command. Is there no such host any "
-            f"more? {_without(idle)}"
+            f"Nothing is ready to start the Consul server on {', '.join(sorted(idle))}: run "
+            "`svcmesh migrate host -back` there, which waits for this command. If the host no "
+            f"longer exists, pass {_without(idle)}"
         )
 
 
 def _start_or_leave(down: Sequence[str]) -> str:
-    return f"start svcmesh there, or say {_without(down)} if the host is off"
+    return f"start svcmesh there, or pass {_without(down)} if the host is off"
 
 
 def _without(names: Sequence[str]) -> str:
@@ -117,5 +128,5 @@ def _is_client(member: Member) -> bool:
 
 
 def _listed(names: Sequence[str]) -> str:
-    """Names with a verb that fits."""
+    """Format `names` as a list followed by "is" or "are"."""
     return f"{first_of(sorted(names), NAMED_MAX)} {'is' if len(names) == 1 else 'are'}"

@@ -1,7 +1,8 @@
-"""Keys whose names have bytes that are no UTF-8: Consul's JSON has the same mark for each of them.
+"""Recovers KV key names that contain invalid UTF-8.
 
-By a path it takes any bytes. So it is asked for names that the copy has, and for a new one byte by
-byte: does any key begin so?
+Consul's JSON replaces each invalid byte with the Unicode replacement character, but its URL paths
+accept any bytes. Keys that the copy already has are read by their real names. A new name is found
+byte by byte with prefix queries.
 """
 
 import asyncio
@@ -12,7 +13,7 @@ from svcmesh.net.http.encoding import MARK, marked
 from svcmesh.store.state import Row
 
 _BYTES: Final = (*(chr(0xDC00 + byte) for byte in range(0x80, 0x100)), MARK)
-"""What a mark may stand for, itself included."""
+"""Everything that a replacement character can stand for, including itself."""
 
 
 async def find_rows(
@@ -21,13 +22,15 @@ async def find_rows(
     read: Callable[[str], Awaitable[Row | None]],
     begins_any: Callable[[str], Awaitable[bool]],
 ) -> dict[str, Row | None]:
-    """What has become of keys of which one has changed, by their whole names; None: gone.
+    """Re-read the keys with invalid UTF-8 names that may have changed.
+
+    Return their rows by real name, with None for deleted keys.
 
     Args:
-        shown: Names with marks, and the indexes of all keys that are shown so.
-        copied: The keys that the copy has, and the index of each.
-        read: Gives a key.
-        begins_any: Says whether the name of any key begins so.
+        lossy: For each name as Consul's JSON shows it, the modify indexes of the matching keys.
+        copied: The modify index of each key in the copy.
+        read: Reads one key by its real name.
+        has_prefix: Returns whether any key starts with the given prefix.
     """
     known: dict[str, list[str]] = {}
     for name in copied if shown else ():
@@ -48,7 +51,7 @@ async def find_rows(
 
 
 async def _spell(mark: str, begins_any: Callable[[str], Awaitable[bool]]) -> list[str]:
-    """What may be shown so: as far as it goes, keys begin with it."""
+    """Return the expansions of `lossy_name` that are a prefix of at least one existing key."""
     begun, *rest = mark.split(MARK)
     heads = [begun]
     for part in rest:

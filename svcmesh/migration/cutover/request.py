@@ -1,4 +1,4 @@
-"""What is asked of whoever moves the store, what he says of it, and what he works with."""
+"""The request, status report and dependencies shared by the store cutover and rollback."""
 
 import asyncio
 import logging
@@ -30,61 +30,61 @@ from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
 logger = logging.getLogger("store")
 
 NEWS_S: Final = 1.0
-"""So long a question for news may wait for some."""
+"""How long a progress request blocks while there are no new lines."""
 
 
 BACK: Final = "back-"
-"""Begins the id of a report of the way back."""
+"""The prefix that marks a status report's ID as that of a rollback."""
 
 
 class CutoverRequest(Struct, frozen=True):
-    """What is to be done."""
+    """The operator's options for a store cutover or rollback."""
 
     token: str
-    """The operator's, at the store that counts."""
+    """The operator's ACL token, which must be valid in the currently authoritative store."""
     is_dry: bool = False
-    """All but the move itself."""
+    """Run the checks and the copy, but do not switch stores (`-dry-run`)."""
     without: tuple[str, ...] = ()
-    """Nodes whose host is off."""
+    """Nodes to proceed without, because their hosts are down (`-without`)."""
     is_sure: bool = False
-    """To move although something may be lost that was named."""
+    """Proceed despite the reported risks (`-yes`)."""
     is_undone: bool = False
-    """On the way back: to have our store count again, since Consul's servers do not start."""
+    """Undo a rollback after which the Consul servers failed to start."""
     skipped: tuple[str, ...] = ()
-    """Kinds of Consul's records to leave out."""
+    """Categories of unsupported Consul records to omit (`-skip`)."""
 
 
 class CutoverStatus(Struct):
-    """How an attempt to move the store goes."""
+    """The progress and outcome of one cutover or rollback attempt."""
 
     id: str = field(default_factory=lambda: str(uuid4()))
     lines: list[str] = field(default_factory=list)
     is_over: bool = False
     failure: str = ""
     is_inherited: bool = False
-    """Whether another server has begun it: what that has said is not here."""
+    """Whether a previous leader started the attempt, so its progress lines are unavailable."""
     news: asyncio.Event = field(default_factory=asyncio.Event)
 
     def say(self, line: str) -> None:
-        """Add a line."""
+        """Log a progress line and publish it to waiting clients."""
         logger.info("%s", line)
         self.lines.append(line)
         self.news.set()
 
     def end(self) -> None:
-        """There is no more to come."""
+        """Mark the attempt as finished and wake waiting clients."""
         self.is_over = True
         self.news.set()
 
     async def wait_for_news(self, seen: int) -> None:
-        """Return when there are more than so many lines, or soon."""
+        """Wait up to `PROGRESS_WAIT_S` for more than `seen` lines or for the attempt to finish."""
         if len(self.lines) <= seen and not self.is_over:
             self.news.clear()
             await is_set_within(self.news, NEWS_S)
 
 
 class CutoverContext(Struct, frozen=True):
-    """What of the agent it works with."""
+    """The agent components that a cutover or rollback uses."""
 
     config: Callable[[], AgentConfig]
     server: StoreServer
@@ -93,16 +93,16 @@ class CutoverContext(Struct, frozen=True):
     events: UserEvents
     members: Callable[[], Sequence[Member]]
     rules: Callable[[], OutgoingTlsPolicy]
-    """How Consul's servers are asked that have TLS ..."""
+    """Returns the TLS policy for HTTPS requests to Consul servers."""
     call_rules: Callable[[], OutgoingTlsPolicy]
-    """... and how they are called, as by each other."""
+    """Returns the TLS policy for RPC connections to Consul servers."""
     read: Callable[[str, str], Awaitable[Response]]
-    """Answers a GET by what this agent has, given path and query, and a token."""
+    """Serves a GET request from this agent's own state, given the path and query and a token."""
     survey: Callable[[Collection[str]], Awaitable[Mapping[str, AgentReport]]]
     """Collects the reports of the given nodes; see `survey.py`."""
 
     def consul(self, token: str) -> ConsulCluster:
-        """Consul's servers, asked by a token; to be closed."""
+        """Create a client for the Consul servers that uses `token`. The caller must close it."""
         config = self.config()
         return ConsulCluster(
             config.consul.servers, rules=self.rules, datacenter=config.datacenter, token=token
@@ -110,31 +110,33 @@ class CutoverContext(Struct, frozen=True):
 
 
 class Group:
-    """Our servers, as their leader sees them."""
+    """The leader's access to the cutover state in the Raft log; implements `driver.Log`."""
 
     def __init__(self, agent: CutoverContext) -> None:
         self._server, self._attendance = agent.server, agent.attendance
 
     def said(self) -> CutoverState:
-        """Whose store counts, by the log; see `holding.Log`."""
+        """Return the committed cutover state. Raises `NoLeaderError` unless this server leads."""
         if not self._server.consensus.is_leader:
             raise NoLeaderError
         counting = self._server.state.part(CutoverComponent)
         return CutoverState(counting.edition, counting.phase)
 
     async def say(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
-        """Have another phase follow a word; see `holding.Log`."""
+        """Commit `phase` as the next cutover state, provided the current state is still `seen`."""
         await self.do(CommandKind.COUNTS_SET, [seen.edition, phase.value])
 
     async def switch(self, attempt: Attempt, stores: Stores, is_holding: asyncio.Event) -> None:
-        """Have an attempt carried out; `is_holding` is set meanwhile, so that nobody gives it up.
+        """Run `attempt` to completion, and return if the new store has become authoritative.
+
+        `attempt_running` is set for the duration, so that the attempt is not aborted as abandoned.
 
         Raises:
-            SvcmeshError: Why the old store counts.
+            SvcmeshError: The attempt failed, or this server lost leadership.
         """
         time = asyncio.get_running_loop().time
-        self._attendance.on_held = lambda guest, edition: attempt.note_held(
-            guest, edition, now=time()
+        self._attendance.on_held = lambda node, edition: attempt.note_held(
+            node, edition, now=time()
         )
         is_holding.set()
         try:
@@ -146,8 +148,8 @@ class Group:
         if not has_moved:
             raise SvcmeshError(f"{attempt.failure}. {attempt.way.stays}")
 
-    async def do(self, kind: CommandKind, body: Sequence[object]) -> Any:  # noqa: ANN401 -- the command's answer
-        """Have a command applied as the leader, or not at all."""
+    async def do(self, kind: CommandKind, body: Sequence[object]) -> Any:  # noqa: ANN401 -- the command's result
+        """Commit a command on this server as leader, without forwarding, and return its result."""
         verdict, value = await self._server.commands.propose(kind, body)
         if verdict == "error":
             raise SvcmeshError(value)

@@ -1,14 +1,13 @@
-"""Consul's store counts again: one order, from what is missing to where its servers may start.
+"""The store rollback from svcmesh to Consul, from the preflight checks to the Consul election.
 
-| | |
-| --- | --- |
-| all let requests wait, and our store closes itself | `store/cutover/` |
-| everything but the keys of before is put together as a state of Consul's ... | `export.py` |
-| ... and put onto the disks of its servers, which do not run | `rollback_transfer.py` |
-| our log says that Consul's store counts | from here on they start |
+1. The KV entries are sent ahead while svcmesh keeps serving.
+2. All agents pause requests, and svcmesh's store stops accepting writes (`svcmesh.store.cutover`).
+3. Everything else is exported in Consul's snapshot format (`export.py`).
+4. The export is written to the disks of the stopped Consul servers (`rollback_transfer.py`).
+5. The Raft log records that Consul's store is authoritative, and only then do those servers start.
 
-So no program that asks one of them meets a state of before. What it writes from its first moment on
-counts, as nobody writes here any more.
+No client can therefore read outdated state from a Consul server. Every write that Consul accepts is
+valid, because svcmesh no longer accepts any.
 """
 
 import asyncio
@@ -35,20 +34,20 @@ from svcmesh.store.state.mesh_component import MeshComponent
 
 logger = logging.getLogger("store")
 
-BACK_ALREADY: Final = "Consul's store counts"
+BACK_ALREADY: Final = "Consul's store is already authoritative"
 STARTS_S: Final = 30.0
-"""So long Consul's servers may take to start."""
+"""How long to wait for the Consul servers to start before giving up on an early election."""
 LOOK_S: Final = 0.05
 SLOWLY: Final = 5_000_000
-"""So many bytes a second reach all hosts in any case."""
+"""A pessimistic transfer rate to the hosts, used to compute the timeout."""
 MESH_CHANGED: Final = (
-    "the service mesh was changed since the store had moved, and Consul's servers get intentions, "
-    "config entries and authority of before: say -yes, and make these changes again afterwards"
+    "the service mesh has changed since the cutover, and a rollback restores Consul's earlier "
+    "intentions, config entries and CA: pass -yes, then repeat those changes in Consul"
 )
 
 
 class StoreRollback:
-    """One attempt to give the store back to Consul's servers."""
+    """One attempt to roll the store back to the Consul servers."""
 
     def __init__(
         self,
@@ -57,23 +56,23 @@ class StoreRollback:
         order: CutoverRequest,
         is_holding: asyncio.Event,
     ) -> None:
-        """`is_holding` is set while it runs, so that nobody gives it up."""
+        """`attempt_running` is set during the switchover, so that it is not aborted."""
         self._agent, self._offering, self._order = agent, offering, order
         self._is_holding = is_holding
         self._group = Group(agent)
         self._counting = agent.server.state.part(CutoverComponent)
         self._left = RollbackRecords(0, (), ())
         self._ahead, self._came = KeysAhead(), time.time_ns() // 1_000_000
-        """Keys that come before requests wait, and by which edition."""
+        """The KV entries sent before requests are paused, and the version that identifies them."""
         self._to: list[str] = []
-        """The nodes of Consul's servers."""
+        """The nodes on which Consul servers will start."""
         self._time = asyncio.get_running_loop().time
 
     async def run(self, report: CutoverStatus) -> None:
-        """Do it.
+        """Run the rollback, dry run or undo that was requested, writing progress to `report`.
 
         Raises:
-            SvcmeshError: Why the store is where it was.
+            SvcmeshError: A precondition is not met, or the attempt failed.
         """
         if self._order.is_undone:
             await self._undo(report)
@@ -85,7 +84,7 @@ class StoreRollback:
         self._to = [one.node for one in self._left.voters if one.node not in self._order.without]
         await self._offering.wait_for(self._to)
         if missing := self._missing():
-            raise SvcmeshError("the store cannot go back yet\n" + "\n".join(missing))
+            raise SvcmeshError("the store cannot be rolled back yet\n" + "\n".join(missing))
         began_at = self._time()
         keys, read_at = await compose_keys(self._agent, self._ahead), self._time()
         rest = await self._compose()
@@ -98,8 +97,8 @@ class StoreRollback:
         if self._order.is_dry:
             keys.file.close()
             report.say(
-                f"The store can go back. Requests would wait for some {took_s + 1:.0f} s, and "
-                "until Consul's servers have started and elected a leader"
+                f"The store can be rolled back. Requests would pause for about {took_s + 1:.0f} s, "
+                "plus the time for the Consul servers to start and elect a leader"
             )
             return
         patience_s = max(PROGRESS_S, 4 * took_s + size_bytes / SLOWLY)
@@ -109,23 +108,23 @@ class StoreRollback:
                 await self._offering.bring(
                     keys, RollbackState(self._came, keys.size_bytes), self._to
                 )
-            # The rest is read again, and each host puts both together.
+            # The remaining data is exported again, and each host merges the two parts.
             await self._switch(patience_s)
         except TimeoutError:
             late = f"{BACK.words[Step.READ]} took more than {patience_s:.0f} s"
             raise SvcmeshError(f"{late}. {BACK.stays}") from None
         finally:
             self._offering.close()
-        report.say("Consul's store counts again. Requests wait until its servers have a leader")
-        # Our host may be one of those that go back now.
+        report.say("The store was rolled back. Requests are paused until Consul has a leader")
+        # Finish the report now, because this host may be among those that are rolled back.
         report.end()
         await self._have_elected()
 
     def hand_over(self) -> None:
-        """Have one of our servers lead that stays, if there is one.
+        """If this server's host will be rolled back, transfer leadership to a server that stays.
 
         Raises:
-            NoLeaderError: It leads from now on.
+            NoLeaderError: A transfer has started, so the request must be retried on the new leader.
         """
         if self._counting.phase is CutoverPhase.SVCMESH:
             consensus, (going, staying) = self._agent.server.consensus, self._votes()
@@ -133,7 +132,7 @@ class StoreRollback:
                 raise NoLeaderError
 
     def _votes(self) -> tuple[set[ServerId], list[ServerId]]:
-        """Which of our servers go back with Consul's, and who votes without them."""
+        """Return the IDs of the servers being rolled back, and the alive voters that remain."""
         without, left = self._order.without, RollbackRecords.unpack(self._counting.left)
         going = {ServerId(one.id) for one in left.voters if one.node not in without}
         members, voters = self._agent.members(), self._agent.server.consensus.raft.members.voters
@@ -141,43 +140,43 @@ class StoreRollback:
         return going, [one for one in voters if one in alive and one not in going]
 
     async def _take_votes(self) -> None:
-        """Have our servers that stay go on alone: a majority may be on hosts that go back."""
+        """Remove the votes of the servers being rolled back, so that the rest keep a quorum."""
         going, staying = self._votes()
         if staying:
             try:
                 async with asyncio.timeout(PROGRESS_S):
                     await self._agent.server.group.take_votes(going)
             except TimeoutError:
-                raise SvcmeshError(f"svcmesh's servers did not agree. {BACK.stays}") from None
+                raise SvcmeshError(f"timed out changing the svcmesh voters. {BACK.stays}") from None
 
     async def _undo(self, report: CutoverStatus) -> None:
-        """Go on with what was closed here, which nobody else has gone on with."""
+        """Make svcmesh's store authoritative again if Consul has no leader after a rollback."""
         said, consul = self._group.said(), self._agent.consul(self._order.token)
         if said.phase is not CutoverPhase.RETURNED:
-            raise SvcmeshError("the store has not gone back to Consul: there is nothing to undo")
+            raise SvcmeshError("the store has not been rolled back: there is nothing to undo")
         try:
             if await consul.has_leader():
                 raise SvcmeshError(
-                    "Consul's servers have a leader, and what was written there since would be "
-                    "lost: move the store without -force"
+                    "the Consul servers have a leader, so writes made since the rollback would be "
+                    "lost: run the cutover without -force"
                 )
         except ConsulError as error:
             if not self._order.is_sure:
                 raise SvcmeshError(
-                    f"Consul's servers may have a leader: {error}. Is its host off? Then say -yes"
+                    f"the Consul servers may have a leader: {error}. If that host is off, pass -yes"
                 ) from error
         finally:
             consul.close()
         await self._group.say(CutoverPhase.SVCMESH, seen=said)
-        report.say("svcmesh's store counts again, as it was")
+        report.say("The rollback was undone: svcmesh's store is authoritative again")
 
     async def _compose(self) -> ExportedState:
         return await compose(self._agent, self._left, self._order.token, self._ahead)
 
     async def _have_elected(self) -> None:
-        """Have Consul's servers elect a leader as soon as all are there.
+        """Trigger a Consul leader election as soon as all Consul servers have started.
 
-        By themselves they wait for one before: by default, for 5 to 10 s.
+        They would otherwise wait for their election timeout, which is 5 to 10 s by default.
         """
         agent, consul = self._agent, self._agent.consul("")
         voter = next(one for one in self._left.voters if one.node in self._to)
@@ -189,7 +188,7 @@ class StoreRollback:
                     await asyncio.sleep(LOOK_S)
             await have_vote(voter.address, agent.call_rules(), agent.config().datacenter)
         except (OSError, TimeoutError, SvcmeshError) as error:
-            logger.info("Consul's servers elect a leader when they have missed one: %s", error)
+            logger.info("cannot trigger an early Consul election, so it will be slower: %s", error)
         finally:
             consul.close()
 
@@ -210,18 +209,18 @@ class StoreRollback:
         )
         await self._group.switch(attempt, self, self._is_holding)
 
-    # -- as `Stores` of `holding.py` ------------------------------------------------------------
+    # -- `driver.Stores` methods ----------------------------------------------------------------
 
     async def take_over(self, *, seen: CutoverState) -> None:
-        """Have Consul's store count."""
+        """Make Consul's store authoritative."""
         await self._group.say(CutoverPhase.RETURNED, seen=seen)
 
     async def close(self) -> None:
-        """Take no writes any more, whoever sends them."""
+        """Make svcmesh's store reject all further writes."""
         await self._group.do(CommandKind.COUNTS_CLOSE, [self._counting.edition])
 
     async def read_last(self) -> None:
-        """Have everything on the disks of Consul's servers."""
+        """Export the remaining state and wait until every Consul server host has it on disk."""
         rest, left = await self._compose(), self._left
         voters = tuple(one for one in left.voters if one.node in self._to)
         about = self._counting.edition, rest.size_bytes, rest.index, left.term, voters

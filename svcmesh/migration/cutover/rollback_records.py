@@ -1,7 +1,7 @@
-"""What Consul's store had that has no place in ours, kept there for the way back.
+"""Consul-only data that svcmesh stores at the cutover, so that a rollback can restore it.
 
-That are its settings, its service mesh and what later versions add, as of the last snapshot; and
-who its servers were, as their Raft knows them.
+This covers Consul's settings, its service mesh records and record types from later Consul versions,
+all as of the snapshot, and the Consul servers' Raft configuration.
 """
 
 from collections.abc import Iterable, Iterator
@@ -24,31 +24,31 @@ RETURNED: Final = frozenset(
         RecordType.AUTH_METHOD,
     }
 )  # fmt: skip
-"""Ours has them, and perhaps others by then."""
+"""Record types that a rollback exports from svcmesh's current state."""
 PASSING: Final = frozenset({5, 6, 29})
-"""Deleted keys, coordinates and halves of writes: soon nobody needs them."""
+"""Tombstones, network coordinates and partial chunked writes, which need not be preserved."""
 
 
 class Voter(Struct, frozen=True):
-    """A server of Consul's."""
+    """A member of Consul's Raft configuration at the time of the cutover."""
 
     node: str
     id: str
     address: str
-    """Of its Raft."""
+    """The server's Raft address."""
 
 
 class RollbackRecords(Struct, frozen=True):
-    """All of it."""
+    """The Consul Raft configuration and Consul-only records that a rollback needs."""
 
     term: int
-    """Of the last entry in the log of Consul's servers."""
+    """The term of the last entry in Consul's Raft log."""
     voters: tuple[Voter, ...]
     records: tuple[tuple[int, bytes], ...]
-    """Types, and packed values."""
+    """Pairs of record type and msgpack-encoded value."""
 
     def originals(self, records: Iterable[RawRecord]) -> Iterator[RawRecord]:
-        """Records of ours; in place of those that nobody has changed, what they were made of."""
+        """Yield `records`, replacing unchanged converted auth methods with Consul's originals."""
         kept = {
             (value[b"Name"], value[b"ModifyIndex"]): RawRecord(type_, value, 0)
             for type_, packed in self.records
@@ -62,30 +62,29 @@ class RollbackRecords(Struct, frozen=True):
                 yield one
 
     def pack(self) -> bytes:
-        """Write it."""
         return msgspec.msgpack.encode(self)
 
     @classmethod
     def unpack(cls, packed: bytes) -> "RollbackRecords":
-        """Read it.
+        """Decode the result of `pack`.
 
         Raises:
-            DecodeError: It is none.
+            DecodeError: The data is malformed.
         """
         return decoded_untrusted(msgspec.msgpack.Decoder(cls).decode, packed, "consul-leftovers")
 
 
 def records_to_leave(records: Iterable[RawRecord]) -> tuple[tuple[int, bytes], ...]:
-    """Those that nobody else brings back, or not as they were."""
+    """Encode the records that a rollback could not reproduce from svcmesh's state."""
     return tuple(
         (one.type, msgpack.packb(one.value, use_bin_type=False))
         for one in records
         if (one.type not in RETURNED | PASSING or _is_remade(one))
-        # Others are made anew, as high as they have to be.
+        # The rollback generates the other table indexes with sufficiently high values.
         and (one.type != RecordType.INDEX or one.value[b"Key"] == BOOTSTRAP)
     )
 
 
 def _is_remade(record: RawRecord) -> bool:
-    """Whether ours has something else in its place."""
+    """Return whether `record` is an OIDC auth method, which svcmesh converts to type `jwt`."""
     return record.type == RecordType.AUTH_METHOD and record.value[b"Type"] == OIDC.encode()

@@ -1,8 +1,8 @@
-"""What the hosts of Consul's servers are told, and get, on the way back.
+"""Delivers the exported state to the Consul servers' hosts during a rollback.
 
-There `svcmesh migrate host -back` waits. It asks again and again whether there is something for it,
-by way of the agent of ours that its host still has, and says each time what it has put onto the
-disk of Consul's server. `StoreRollback` in `rollback.py` offers a state, and waits until all have it.
+On each of those hosts, `svcmesh migrate host -back` polls the leader through the local svcmesh
+agent, and reports which version it has written to the Consul server's disk. `StoreRollback` offers
+a state and waits until every host has it.
 """
 
 import asyncio
@@ -20,25 +20,26 @@ from svcmesh.migration.cutover.rollback_records import Voter
 
 PIECE_BYTES: Final = 1024 * 1024
 ASKS_S: Final = 0.5
-"""At most so long a question waits for news."""
+"""How long a host's poll blocks while there is no new state."""
 HERE_S: Final = 5.0
-"""Who has not asked for so long does not wait any more."""
+"""A host that has not polled for this long is no longer considered to be waiting."""
 
 
 class RollbackState(Struct, frozen=True):
-    """What there is for who waits."""
+    """Describes the exported state that the Consul servers' hosts can download."""
 
     edition: int = 0
-    """Of the word by which all wait, or a time for keys that come ahead; 0: nothing yet."""
+    """The cutover state's version, a timestamp for the KV pre-export, or 0 if nothing is offered.
+    """
     size_bytes: int = 0
     index: int = 0
     term: int = 0
     voters: tuple[Voter, ...] = ()
-    """None for keys that come ahead."""
+    """The Consul Raft configuration. Empty for the KV pre-export."""
     after: int = 0
-    """The edition of these, to which it belongs ..."""
+    """The `edition` of the KV pre-export that this state completes, or 0."""
     gone: list[Span] = []
-    """... and what of them does not count any more."""
+    """The byte ranges of the KV pre-export that are outdated and must be dropped."""
 
 
 NOTHING: Final = RollbackState()
@@ -47,13 +48,13 @@ NOTHING: Final = RollbackState()
 class _Host(Struct):
     heard_at: float
     has: int = 0
-    """The edition of the state that is on its disk ..."""
+    """The version of the state that the host has on disk."""
     takes: int = 0
-    """... and of the one that it was told of. It says nothing while it takes that."""
+    """The version last offered to the host, which does not poll while it downloads."""
 
 
 class RollbackTransfer:
-    """On the server that leads ours."""
+    """Serves a rollback's exported state from the leader and tracks which hosts have it."""
 
     def __init__(self) -> None:
         self._hosts: dict[str, _Host] = {}
@@ -62,7 +63,7 @@ class RollbackTransfer:
         self._offered, self._heard = asyncio.Event(), asyncio.Event()
 
     def close(self) -> None:
-        """Have nothing any more; who waits looks what has come of it."""
+        """Withdraw the offered state, close its file, and wake the polling hosts."""
         self._offer = NOTHING
         self._wake()
         if self._composed is not None:
@@ -70,7 +71,7 @@ class RollbackTransfer:
             self._composed = None
 
     async def wait_for(self, nodes: Collection[str]) -> None:
-        """Return when the command waits on all these hosts, or that takes too long."""
+        """Wait up to `HOST_TIMEOUT_S` until all of `nodes` are polling."""
         with suppress(TimeoutError):
             async with asyncio.timeout(HERE_S):
                 while not self.waiting.issuperset(nodes):
@@ -79,12 +80,15 @@ class RollbackTransfer:
 
     @property
     def waiting(self) -> set[str]:
-        """The nodes of hosts where the command waits."""
+        """The nodes on which `svcmesh migrate host -back` has polled recently."""
         now = self._time()
         return {node for node, one in self._hosts.items() if now < one.heard_at + HERE_S}
 
     async def ask(self, node: str, has: int) -> RollbackState:
-        """Answer a host that has the state of this edition on its disk; soon, if there is none."""
+        """Record that `node` has version `has` on disk, and return the current offer.
+
+        Blocks briefly if there is nothing new to offer.
+        """
         self._hosts[node] = _Host(self._time(), has)
         self._heard.set()
         if self._offer.edition in (0, has):
@@ -93,34 +97,34 @@ class RollbackTransfer:
         return self._offer
 
     async def read(self, edition: int, offset: int) -> bytes:
-        """A piece of the state of this edition; empty: there is no more.
+        """Return a chunk of the offered state at `offset`, or empty bytes at the end.
 
         Raises:
-            SvcmeshError: It is not offered any more.
+            SvcmeshError: The version `edition` is no longer offered.
         """
         composed = self._composed
         if composed is None or edition != self._offer.edition:
-            raise SvcmeshError("this state is not offered any more: another attempt has begun")
+            raise SvcmeshError("this rollback state is no longer offered: its attempt has ended")
         return await read_at(composed.file, offset, PIECE_BYTES)
 
     async def bring(
         self, composed: ExportedState, offer: RollbackState, to: Collection[str]
     ) -> None:
-        """Return when all these hosts have a state on their disks, which is ours from now on.
+        """Offer a state and wait until all `nodes` have it on disk. Takes ownership of its file.
 
         Raises:
-            SvcmeshError: One of them does not wait any more.
+            SvcmeshError: The command on one of the hosts has stopped or restarted.
         """
         self.close()
         self._composed, self._offer = composed, offer
         self._wake()
         while missing := [one for one in to if self._hosts[one].has != offer.edition]:
-            # One that has begun anew has no keys.
+            # A command that has restarted no longer has the KV pre-export.
             lost = (one for one in missing if offer.after not in (0, self._hosts[one].has))
             silent = (one for one in missing if self._hosts[one].takes != offer.edition)
             if gone := sorted({*lost} | {*silent} - self.waiting):
                 raise SvcmeshError(
-                    f"`svcmesh migrate host -back` does not wait any more on {', '.join(gone)}"
+                    f"`svcmesh migrate host -back` is no longer waiting on {', '.join(gone)}"
                 )
             self._heard.clear()
             await is_set_within(self._heard, ASKS_S)

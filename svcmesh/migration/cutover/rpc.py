@@ -1,7 +1,7 @@
-"""Brings the order to move the store to the server that leads, from any agent.
+"""Forwards cutover and rollback requests from any agent to the svcmesh leader.
 
-On the way there it is up to Consul who may give it: its servers are asked with the token that comes
-along. On the way back our own judge the call, as it can have all secrets (`BACK_METHOD`).
+Consul authorizes a cutover, because its servers are queried with the request's token. The svcmesh
+servers authorize rollback calls (`ROLLBACK_METHOD`), which expose all secrets.
 """
 
 from collections.abc import Awaitable, Callable
@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 
 class Progress(Struct, frozen=True):
-    """What is new of a move."""
+    """The status of a cutover or rollback, with the progress lines that a client has not seen."""
 
     id: str
     lines: list[str]
@@ -38,15 +38,15 @@ class Progress(Struct, frozen=True):
 
 
 class Host(Struct, frozen=True):
-    """Where `svcmesh migrate host -back` waits."""
+    """A Consul server's host on which `svcmesh migrate host -back` is waiting."""
 
     node: str
     has: int
-    """The edition of the state that is on the disk of Consul's server."""
+    """The version of the rollback state that the host has on disk."""
 
 
 class CutoverRpc:
-    """On every agent; `mover` is a server's."""
+    """The client and the handlers for the cutover RPCs. `coordinator` is None on client agents."""
 
     def __init__(
         self,
@@ -55,17 +55,20 @@ class CutoverRpc:
         force: Callable[[], bool],
         missing: Callable[[], Awaitable[str | None]],
     ) -> None:
-        """`missing`: why nobody leads, if that is known."""
+        """`missing` returns the reason why there is no leader, if it is known."""
         self._forwarder, self._mover, self._missing = forwarder, mover, missing
         self._patience = LeaderWaitPolicy()
         self.force = force
-        """Has Consul's store count for all who wait, without our servers; False: nobody waits."""
+        """Makes Consul's store authoritative without the servers.
+
+        Returns False outside a cutover.
+        """
 
     async def begin(self, order: CutoverRequest) -> Progress:
-        """Have the leader begin.
+        """Start a cutover on the leader.
 
         Raises:
-            SvcmeshError: Nobody leads, or it refuses.
+            SvcmeshError: There is no leader, or it rejected the request.
         """
         try:
             return await self._ask(METHOD, "begin", order, Progress)
@@ -75,35 +78,35 @@ class CutoverRpc:
             raise
 
     async def follow(self, move_id: str, seen: int) -> Progress:
-        """What is new since so many lines; `move_id` is `Progress.id`.
+        """Return the progress after the first `seen` lines. `move_id` is a `Progress.id`.
 
         Raises:
-            SvcmeshError: Nobody leads, or another server than the one that has begun.
+            SvcmeshError: No leader is reachable.
         """
         return await self._ask(METHOD, "follow", (move_id, seen), Progress)
 
     async def begin_return(self, order: CutoverRequest) -> Progress:
-        """Have the leader begin the way back; raises as `begin`."""
+        """Start a rollback on the leader; raises like `begin`."""
         return await self._ask(BACK_METHOD, "begin", order, Progress)
 
     async def ask_for_state(self, host: Host) -> RollbackState:
-        """What there is for a host of Consul's servers.
+        """Report that `host` is waiting, and return the rollback state that the leader offers.
 
         Raises:
-            SvcmeshError: Nobody leads.
+            SvcmeshError: No leader is reachable.
         """
         return await self._ask(BACK_METHOD, "wait", host, RollbackState)
 
     async def read_state(self, edition: int, offset: int) -> bytes:
-        """A piece of what is offered; empty: there is no more.
+        """Return a chunk of the offered rollback state, or empty bytes at the end.
 
         Raises:
-            SvcmeshError: Nobody leads, or it is not offered any more.
+            SvcmeshError: No leader is reachable, or the state is no longer offered.
         """
         return await self._ask(BACK_METHOD, "read", (edition, offset), bytes)
 
     async def _ask(self, method: str, verb: str, body: object, form: type[T]) -> T:
-        # On the way back a leader whose host goes hands over first.
+        # Wait for a leader, because a rollback may begin with a leadership transfer.
         answer = await self._patience.ask(
             partial(self._pass_on, method, verb, msgspec.to_builtins(body), hops=0)
         )
@@ -111,7 +114,7 @@ class CutoverRpc:
         return found
 
     async def _pass_on(self, method: str, verb: str, body: object, *, hops: int) -> object:
-        """Have the leader answer: here, if that is us."""
+        """Serve the call if this server is the leader, and otherwise forward it."""
         try:
             if self._mover is not None:
                 return msgspec.to_builtins(
@@ -125,11 +128,14 @@ class CutoverRpc:
         )
 
     async def handle(self, body: Body, _: float) -> object:
-        """`store.move`: [verb, body, hops]; answers a `Progress`."""
+        """Handle `store.move`, whose body is [verb, body, hops]. Return a `Progress`."""
         return await self._handle(METHOD, body)
 
     async def handle_back(self, body: Body, _: float) -> object:
-        """`store.return`: [verb, body, hops]; answers a `Progress`, an `RollbackState` or bytes."""
+        """Handle `store.return`, whose body is [verb, body, hops].
+
+        Return a `Progress`, a `RollbackState` or bytes, depending on the verb.
+        """
         return await self._handle(BACK_METHOD, body)
 
     async def _handle(self, method: str, body: Body) -> object:
@@ -143,11 +149,11 @@ class CutoverRpc:
 
 
 async def _serve(mover: CutoverCoordinator, method: str, verb: str, body: object) -> object:
-    """Answer as the leader.
+    """Dispatch a cutover or rollback call on the leader.
 
     Raises:
-        NoLeaderError: We are not.
-        SvcmeshError: It cannot be done.
+        NoLeaderError: This server is not the leader.
+        SvcmeshError: The verb is unknown or the operation failed.
     """
     match method, verb:
         case "store.move", "begin":
@@ -166,10 +172,10 @@ async def _serve(mover: CutoverCoordinator, method: str, verb: str, body: object
         case "store.return", "read":
             return await mover.offering.read(*read_untrusted(body, tuple[int, int], method))
         case _:
-            raise RpcError(REFUSED, f"{method}: nobody knows {verb!r:.40}")
+            raise RpcError(REFUSED, f"{method}: unknown verb {verb!r:.40}")
 
 
 async def _news(report: CutoverStatus, seen: int) -> Progress:
-    """What is new of a move, as soon as there is something."""
+    """Wait briefly for new progress, and return the lines after the first `seen`."""
     await report.wait_for_news(seen)
     return Progress(report.id, report.lines[seen:], report.is_over, report.failure)

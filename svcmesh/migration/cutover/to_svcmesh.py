@@ -1,4 +1,4 @@
-"""Consul's store becomes ours: one order, from what is missing to the end of Consul's servers."""
+"""The store cutover to svcmesh, from the preflight checks to stopping the Consul servers."""
 
 import asyncio
 from collections.abc import Sequence
@@ -29,14 +29,14 @@ from svcmesh.store.state import CommandKind
 from svcmesh.store.state.cutover_component import CutoverPhase
 
 PASSES_MAX: Final = 10
-"""While all goes on, changes are followed so often ..."""
+"""Maximum number of additional catch-up passes before requests are paused."""
 SHORTER: Final = 0.8
-"""... until a look takes no less than this share of the one before."""
-MOVED_ALREADY: Final = "The store has moved already"
+"""Catch-up ends once a pass takes more than this fraction of the previous pass's time."""
+MOVED_ALREADY: Final = "The store has already moved to svcmesh"
 
 
 class StoreCutover:
-    """One attempt to move the store from Consul's servers to ours."""
+    """One attempt to move the store from the Consul servers to the svcmesh servers."""
 
     def __init__(
         self,
@@ -59,19 +59,19 @@ class StoreCutover:
             skipped=order.skipped,
         )
         self._leader = ""
-        """Of Consul's servers."""
+        """The node name of the Consul leader."""
         self._servers: Sequence[str] = ()
-        """The nodes where these run."""
+        """The node names of the Consul servers."""
         self._term = 0
-        """Of the last entry in their log."""
+        """The term of the last entry in Consul's Raft log."""
         self._attempt: Attempt | None = None
         self._time = asyncio.get_running_loop().time
 
     async def run(self) -> None:
-        """Do it.
+        """Run the cutover or dry run, writing progress to the status report.
 
         Raises:
-            SvcmeshError: Why the store is where it was.
+            SvcmeshError: A precondition is not met, or the attempt failed.
         """
         if self._group.said().phase is CutoverPhase.SVCMESH:
             self._report.say(MOVED_ALREADY)
@@ -89,10 +89,10 @@ class StoreCutover:
             await self._drop_copy()
             raise
         await self._drop_copy()
-        self._report.say(f"The store can move. Requests would wait for some {last_s + 1:.0f} s")
+        self._report.say(f"The store can move. Requests would pause for about {last_s + 1:.0f} s")
 
     async def _drop_copy(self) -> None:
-        """Leave nothing in the servers' memory that nobody will take over."""
+        """Discard the staged copy, so that it does not stay in the servers' memory."""
         with suppress(SvcmeshError):
             await SnapshotRestore(self._group.do).begin()
 
@@ -125,7 +125,7 @@ class StoreCutover:
         return []
 
     async def _copy_all(self) -> float:
-        """Copy, and follow what changes meanwhile; how long the last look at that took."""
+        """Copy the snapshot and catch up on changes. Return the last pass's duration in seconds."""
         began_at = self._time()
         await self._copy.begin()
         self._report.say(f"Copied {len(self._copy.keys)} keys in {self._time() - began_at:.1f} s")
@@ -152,14 +152,15 @@ class StoreCutover:
         self._report.say(f"The store has moved: requests waited for {took_s:.1f} s")
         left = await self._hosts.end_all(self._servers)
         if left:
-            self._report.say(f"Consul's server still runs on {', '.join(sorted(left))}: end it")
+            self._report.say(f"Consul is still running on {', '.join(sorted(left))}: stop it")
 
-    # -- as `Stores` of `holding.py` ------------------------------------------------------------
+    # -- `driver.Stores` methods ----------------------------------------------------------------
 
     async def take_over(self, *, seen: CutoverState) -> None:
-        """Have our store count."""
+        """Make svcmesh's store authoritative, unless a newly joined agent has yet to pause."""
         if self._is_single:
-            # Consul's store cannot be closed: who has come meanwhile might still write there.
+            # A single Consul server keeps accepting writes, so agents that have just joined must
+            # pause too.
             assert self._attempt is not None
             guests = guests_of(self._agent.members(), self._order.without)
             self._attempt.expect(guests, now=self._time())
@@ -173,7 +174,7 @@ class StoreCutover:
         return sum(one.is_voter for one in self._consul.peers) == 1
 
     async def close(self) -> None:
-        """End all of Consul's servers but the one that leads."""
+        """Stop the Consul followers, so that the leader loses quorum and cannot commit writes."""
         assert self._attempt is not None
         await self._consul.look_who_leads()
         self._leader = leader = self._consul.leader
@@ -185,17 +186,17 @@ class StoreCutover:
             leader=leader,
             followers=[one for one in self._servers if one != leader],
         )
-        # Only who led to the end has all that was acknowledged.
+        # Only a server that stayed leader until the end has every acknowledged write.
         if await self._consul.last_term(leader) != term:
-            raise SvcmeshError("Consul's servers had another leader at last: try again")
+            raise SvcmeshError("the Consul leader changed during the cutover: try again")
 
     async def read_last(self) -> None:
-        """Read what has changed last from the server that led, which still answers."""
+        """Copy the final changes from the former Consul leader, which still serves stale reads."""
         await self._copy.follow(at=self._leader)
         voters = [Voter(one.node, one.id, one.address) for one in self._consul.peers]
         await self._copy.finish(at=self._leader, term=self._term, voters=voters)
         if self._is_single and await self._copy.follow(at=self._leader) and not self._order.is_sure:
             raise SvcmeshError(
-                f"somebody writes to Consul's only server on {self._leader} itself, and what comes "
-                "last would be lost: stop that, or say -yes"
+                f"a client is writing directly to the only Consul server, {self._leader}, and its "
+                "last writes would be lost: stop that client, or pass -yes"
             )

@@ -1,7 +1,8 @@
-"""One host changes from Consul's agent to svcmesh's, and back.
+"""Host migration: replaces the Consul agent on one host with a svcmesh agent, or rolls that back.
 
-`standby.py` is the agent that waits beside Consul's and goes on in its place, with what
-`consul_dir.py` reads of it. `svcmesh migrate host` ends the one and looks after the other
-(`handover.py`). On the host of a Consul server it does so when the store moves (`events.py`), and
-such a server goes on with what was put into its folder meanwhile (`raft_dir.py`).
+The svcmesh agent waits next to the Consul agent (`standby.py`), then takes over its ports and its
+saved state (`consul_dir.py`). `svcmesh migrate host` stops the Consul agent and coordinates with
+the standby agent through files (`handover.py`). On a Consul server's host, the command waits for
+the store cutover first (`events.py`). After a store rollback, a Consul server starts from a
+snapshot that was written to its Raft directory (`raft_dir.py`).
 """

@@ -1,4 +1,4 @@
-"""What a host would lose by going over now: judged before anything is ended. No I/O."""
+"""Reports what a host would lose by migrating, before the Consul agent is stopped. No I/O."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
@@ -15,20 +15,20 @@ from svcmesh.services.definitions.services import ServiceDefinition, sidecar_of
 JsonObject = dict[str, Any]
 
 SEGMENT: Final = "consul-network-segment"
-"""Metadata that Consul gives each node by itself."""
+"""A node metadata key that Consul adds automatically."""
 _PORTS: Final = {
     "http": "HTTPPort",
     "https": "HTTPSPort",
     "dns": "DNSPort",
     "serf_lan": "SerfPortLAN",
 }
-"""Where others find this agent: by our setting, what Consul's agent calls it."""
+"""Maps each svcmesh port setting to its key in Consul's `DebugConfig`."""
 
-_EVERYWHERE: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 -- compared with, not bound
+_EVERYWHERE: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 -- only compared, never bound
 
 
 class RunningConsul(Struct, frozen=True):
-    """What Consul's agent says of itself by HTTP, before it is ended."""
+    """The state that a running Consul agent reports through its HTTP API."""
 
     itself: JsonObject
     """`/v1/agent/self`."""
@@ -37,22 +37,21 @@ class RunningConsul(Struct, frozen=True):
     checks: Mapping[str, JsonObject]
     """`/v1/agent/checks`."""
     chains: Mapping[str, JsonObject] = {}
-    """`/v1/discovery-chain/NAME` of services that sidecars call."""
+    """`/v1/discovery-chain/NAME` for each upstream service of the sidecars."""
 
     @property
     def is_server(self) -> bool:
-        """Whether it is one of Consul's servers."""
         return bool(self.itself["Config"]["Server"])
 
 
 def losses(config: AgentConfig, running: RunningConsul, kept: ConsulState) -> Iterator[str]:
-    """Say what does not come along, in sentences.
+    """Yield a message for each setting, service or check that would not survive the migration.
 
-    `config` is that of our agent, `kept` what Consul's has on disk.
+    `config` is the svcmesh agent's configuration. `on_disk` is the Consul agent's saved state.
     """
     yield from _settings(config, running.itself)
     yield from kept.refusals
-    # What has been refused for what it is need not be told twice.
+    # Do not report an unsupported service or check a second time.
     refused = " ".join(kept.refusals)
     configured = [*_with_sidecars(config.services)]
     services = {one.id for one in (*kept.services, *configured)}
@@ -60,7 +59,7 @@ def losses(config: AgentConfig, running: RunningConsul, kept: ConsulState) -> It
         if service_id in services or f'"{service_id}"' in refused:
             continue
         if (kind := service.get("Kind")) and kind != PROXY_KIND:
-            why = f"is a {kind}, of which there is none in svcmesh"
+            why = f"is a {kind}, which svcmesh does not support"
         else:
             why = "is in Consul's configuration files, but not in svcmesh's"
         yield f'service "{service_id}": {why}'
@@ -82,13 +81,13 @@ def losses(config: AgentConfig, running: RunningConsul, kept: ConsulState) -> It
 def _with_sidecars(services: Iterable[ServiceDefinition]) -> Iterator[ServiceDefinition]:
     for service in services:
         yield service
-        # Which port it will have does not matter here.
+        # The sidecar's port is irrelevant here.
         if (sidecar := sidecar_of(service, port=1)) is not None:
             yield sidecar
 
 
 def _settings(config: AgentConfig, itself: JsonObject) -> Iterator[str]:
-    """Say by which settings others would not find this node as it was."""
+    """Yield a message for each setting that would change this node's identity or addresses."""
     about, debug = itself["Config"], itself.get("DebugConfig") or {}
     pairs: list[tuple[str, object, object]] = [
         ("node_name", config.node_name, about["NodeName"]),
@@ -97,7 +96,7 @@ def _settings(config: AgentConfig, itself: JsonObject) -> Iterator[str]:
         ("advertise_addr", config.advertise_addr, debug.get("AdvertiseAddrLAN")),
     ]
     for name, key in _PORTS.items():
-        # What Consul's agent does not have either cannot be missed.
+        # A port that is disabled in Consul cannot be lost.
         if isinstance(port := debug.get(key), int) and port > 0:
             pairs.append((f"ports.{name}", getattr(config.ports, name), port))
     answers_at = {one for one in debug.get("ClientAddrs") or () if "/" not in one}
@@ -112,8 +111,8 @@ def _settings(config: AgentConfig, itself: JsonObject) -> Iterator[str]:
     for name, ours, consuls in pairs:
         if consuls is not None and ours != consuls:
             given = "is missing" if ours is None else f'is "{ours}"'
-            yield f'{name} {given}: Consul\'s agent has "{consuls}"'
-    ours = {one.strip(".").lower() for one in (config.domain, config.alt_domain)}
+            yield f'{name} {given}: the Consul agent has "{consuls}"'
+    domains = {one.strip(".").lower() for one in (config.domain, config.alt_domain)}
     domain = str(debug.get("DNSDomain") or "").strip(".").lower()
-    if domain and domain not in ours:
-        yield f'domain is "{config.domain}": Consul\'s agent answers for "{domain}."'
+    if domain and domain not in domains:
+        yield f'domain is "{config.domain}": the Consul agent serves "{domain}."'

@@ -1,16 +1,16 @@
-"""What Consul's agent has in its `data_dir`, read and never written (Consul 1.8, `agent/agent.go`).
+"""Reads a Consul agent's `data_dir` without modifying it (Consul 1.8, `agent/agent.go`).
 
-| file | what |
+| File | Contents |
 | --- | --- |
-| `node-id` | the node's id |
-| `services/*` | `Service` as the API shows it, `Token`, `LocallyRegisteredAsSidecar` |
-| `checks/*` | `Check`, `Token` and `ChkType`: its definition with nanoseconds; null: maintenance |
-| `checks/state/*` | what was last said of a TTL check, and the second until which it holds |
-| `acl-tokens.json` | tokens that were set while the agent ran |
-| `serf/local.keyring`, `serf/remote.keyring` | keys of both pools, the primary one first |
+| `node-id` | the node ID |
+| `services/*` | `Service` in API format, `Token`, `LocallyRegisteredAsSidecar` |
+| `checks/*` | `Check`, `Token`, `ChkType` (durations in nanoseconds; null for maintenance) |
+| `checks/state/*` | a TTL check's last status and its expiration time in seconds |
+| `acl-tokens.json` | agent tokens that were set at run time |
+| `serf/local.keyring`, `serf/remote.keyring` | LAN and WAN gossip keys, primary key first |
 
-What was defined in Consul's configuration files is not among them. A file with something else in
-it, as a crash may leave one, is passed over: Consul's agent does that, too. Blocking.
+Definitions from Consul's configuration files are not stored there. Like Consul, this module skips
+corrupt files, which a crash can leave behind. All functions block.
 """
 
 import json
@@ -42,7 +42,7 @@ CHECKS: Final = "checks"
 STATES: Final = "checks/state"
 
 _UNFINISHED: Final = ".tmp"
-"""Ends the name of a file that Consul is about to replace another one with."""
+"""The suffix of the temporary files that Consul uses for atomic writes."""
 _SERVICE_FIELDS: Final = (
     "ID", "Tags", "Address", "TaggedAddresses", "Meta", "Port", "Weights", "EnableTagOverride",
 )  # fmt: skip
@@ -51,31 +51,35 @@ _TENANTS: Final = ("Namespace", "Partition")
 
 
 class ConsulState(Struct, frozen=True):
-    """Who an agent of Consul's is, and what was registered with it while it ran."""
+    """A Consul agent's saved identity, and the services and checks registered at run time."""
 
     node_id: str
     services: tuple[ServiceDefinition, ...] = ()
-    """Without their checks; sidecars are among them."""
+    """The services, including sidecars, without their checks."""
     checks: tuple[CheckDefinition, ...] = ()
     last_states: tuple[LastState, ...] = ()
-    """Of TTL checks."""
+    """The last states of TTL checks."""
     files: Mapping[str, bytes] = {}
-    """Tokens and keys of gossip, which have the same names and forms in our `data_dir`."""
+    """The token and keyring files, which have the same names and formats in svcmesh's `data_dir`.
+    """
     refusals: tuple[str, ...] = ()
-    """What does not come along, in sentences: this host has to stay with Consul."""
+    """A message for each service or check that cannot be migrated.
+
+    Any entry blocks the migration.
+    """
 
 
 def read_consul_dir(folder: Path) -> ConsulState:
-    """Read everything.
+    """Read the saved state from a Consul agent's data directory.
 
     Raises:
-        StorageError: A file cannot be read, or this is no folder of Consul's. The text names it.
+        StorageError: A file is unreadable, or the directory has no valid `node-id`.
     """
     raw_id = _read(folder / NODE_ID)
     if raw_id is None:
         raise StorageError(
-            f"{folder}: no Consul agent has run here, there is no {NODE_ID}. Consul's data_dir is "
-            "meant, which `svcmesh migrate check` prints"
+            f"{folder}: not a Consul data directory, because it has no {NODE_ID} file. Use the "
+            "Consul agent's data_dir, which `svcmesh migrate check` prints"
         )
     try:
         node_id = str(UUID(raw_id.decode("ascii").strip()))
@@ -108,7 +112,7 @@ def read_consul_dir(folder: Path) -> ConsulState:
 
 
 def copied_files(folder: Path) -> dict[str, bytes]:
-    """All that `read_consul_dir` reads, by names below `folder`.
+    """Return the contents of the files that `read_consul_dir` needs, keyed by relative path.
 
     Raises:
         StorageError: A file cannot be read.
@@ -134,7 +138,7 @@ def _read(path: Path) -> bytes | None:
 
 
 def _objects(folder: Path) -> Iterator[JsonObject]:
-    """Every JSON object in a folder, by the names of their files."""
+    """Yield the JSON object in each file of `directory`, in name order, skipping invalid files."""
     try:
         paths = sorted(path for path in folder.iterdir() if path.suffix != _UNFINISHED)
     except FileNotFoundError:
@@ -155,12 +159,12 @@ def _object(content: JsonObject, name: str) -> JsonObject:
 
 
 def read_service(service: JsonObject, content: JsonObject) -> ServiceDefinition:
-    """Read a service, as Consul's agent shows it, as a request would have registered it.
+    """Convert a service in Consul's API format to a service definition.
 
-    `content` is what is written beside it.
+    `content` is the enclosing record, which has the token and the sidecar flag.
 
     Raises:
-        ConfigError: It is a gateway or of a tenant, or otherwise none that we know.
+        ConfigError: The service is a gateway, is in a namespace or partition, or is invalid.
     """
     _refuse_tenants(service)
     names = (*_SERVICE_FIELDS, *(_PROXY_FIELDS if service.get("Kind") else ("Connect",)))
@@ -173,10 +177,10 @@ def read_service(service: JsonObject, content: JsonObject) -> ServiceDefinition:
 
 
 def _check(check: JsonObject, content: JsonObject) -> CheckDefinition:
-    """Read a check as a request would have registered it.
+    """Convert a check that Consul saved to a check definition.
 
     Raises:
-        ConfigError: It is of a kind that we do not have.
+        ConfigError: The check is invalid or of an unsupported type.
     """
     check_id, service_id = check.get("CheckID"), str(check.get("ServiceID") or "")
     _refuse_tenants(check)
@@ -184,7 +188,7 @@ def _check(check: JsonObject, content: JsonObject) -> CheckDefinition:
     if kind is None and check_id == maintenance_id(service_id):
         return maintenance_check(service_id, str(check.get("Notes") or ""))
     if not isinstance(kind, dict):
-        raise ConfigError("nothing is known of how it is run")
+        raise ConfigError("Consul's file has no check definition (ChkType)")
     about = {key: check.get(key) for key in ("Name", "Notes", "Status")}
     own = {"ID": check_id, "ServiceID": service_id, "Token": content.get("Token")}
     given = {key: value for key, value in kind.items() if key != "CheckID" and value is not None}
@@ -194,7 +198,7 @@ def _check(check: JsonObject, content: JsonObject) -> CheckDefinition:
 def _refuse_tenants(registered: JsonObject) -> None:
     for key in _TENANTS:
         if registered.get(key) not in (None, "", "default"):
-            raise ConfigError(f"belongs to a {key.lower()} of Consul Enterprise")
+            raise ConfigError(f"belongs to a Consul Enterprise {key.lower()}")
 
 
 def _last_state(content: JsonObject) -> LastState | None:

@@ -1,7 +1,7 @@
-"""CRC-64 of ECMA-182, by which Consul's servers check their snapshots.
+"""CRC-64 (ECMA-182), which Consul servers use to verify Raft snapshots.
 
-Python has it as the checksum of xz only, inside of the library that its `lzma` is built on. Where
-that does not give it away it is reckoned here, at some 10 MB a second.
+Python has this checksum only inside liblzma. If that library does not export it, a pure Python
+version runs at about 10 MB/s.
 """
 
 import ctypes
@@ -12,11 +12,11 @@ _POLYNOMIAL: Final = 0xC96C5795D7870F42
 _ONES: Final = 2**64 - 1
 
 Crc64 = Callable[[bytes, int], int]
-"""Goes on from the checksum of what was before, 0 at first."""
+"""Updates a checksum with more data. Start with a checksum of 0."""
 
 
 def fastest() -> Crc64:
-    """The quickest that there is on this host."""
+    """Return liblzma's CRC-64 function if it is available, or else the pure Python one."""
     try:
         import _lzma
 
@@ -29,7 +29,7 @@ def fastest() -> Crc64:
 
 
 def reckoned() -> Crc64:
-    """In Python, by a table."""
+    """Return a table-driven CRC-64 function written in Python."""
     table = []
     for value in range(256):
         for _ in range(8):

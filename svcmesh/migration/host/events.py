@@ -1,21 +1,21 @@
-"""What is said between the servers that move the store and `svcmesh migrate host`, as user events.
+"""The user events that the svcmesh leader and `svcmesh migrate host` exchange in a cutover.
 
-On the host of a Consul server that command waits until the store moves, and ends the server when it
-is its turn. User events reach it in any case, also when Consul has no leader: it follows them at
-its Consul agent (`/v1/event/list`), and sends its own there (`/v1/event/fire`, with the operator's
-token). svcmesh's servers send and receive them by `cluster/lan/events.py`.
+On a Consul server's host, the command waits for the cutover and stops the server when told to. User
+events reach it even while Consul has no leader. It receives them from its Consul agent
+(`/v1/event/list`) and sends its own through that agent (`/v1/event/fire`, with the operator's
+token). The svcmesh servers use `cluster/lan/events.py`.
 
-| event | says | when | who hears it |
+| Event | Type | Sent | The receiver |
 | --- | --- | --- | --- |
-| `svcmesh-store` | `who` | before the store moves, and for `migrate status` | answers `waits` |
-| | `end` | in the hold | unless its server is `leader`: ends it |
-| | `moved` | svcmesh's store counts | ends its server, also `leader` |
-| `svcmesh-host` | `waits` | when asked | whoever has asked |
+| `svcmesh-store` | `who` | before a cutover, and by `migrate status` | responds with `waits` |
+| | `end` | while requests are paused | stops its server, unless it is `leader` |
+| | `moved` | after the cutover | stops its server, even if it is `leader` |
+| `svcmesh-host` | `waits` | in response to `who` | records that the host is ready |
 
-Whoever speaks repeats it: `who` until all have answered, `end` and `moved` until the servers that
-are meant have gone from the pool. A command that has ended its server learns what came of it from
-the agent of ours in its place, by that one's gossip tag (`COUNTS_TAG`). If Consul's store counts
-again, it starts its server again.
+The sender repeats `who` until all hosts have responded, and `end` and `moved` until the affected
+servers have stopped. After stopping its server, the command learns the outcome from the gossip tag
+(`COUNTS_TAG`) of the svcmesh agent that replaced it. If the cutover was aborted, the command
+restarts the Consul server.
 """
 
 from enum import StrEnum
@@ -32,7 +32,7 @@ HOST_EVENT: Final = "svcmesh-host"
 
 
 class StoreEventType(StrEnum):
-    """What the servers say that move the store."""
+    """The types of event that are sent to waiting `svcmesh migrate host` commands."""
 
     WHO = "who"
     END = "end"
@@ -40,7 +40,7 @@ class StoreEventType(StrEnum):
 
 
 class HostEventType(StrEnum):
-    """What a waiting command says."""
+    """The types of event that a waiting `svcmesh migrate host` command sends."""
 
     WAITS = "waits"
 
@@ -50,9 +50,9 @@ class StoreEvent(Struct, frozen=True):
 
     say: StoreEventType
     attempt: int = 0
-    """With `end`: the edition of the word by which requests began to wait."""
+    """For `end`: the version of the cutover state that paused requests."""
     leader: str = ""
-    """With `end`: the node of the Consul server that ends last, as it leads."""
+    """For `end`: the node name of the Consul leader, which is stopped last."""
 
 
 class HostEvent(Struct, frozen=True):
@@ -60,28 +60,28 @@ class HostEvent(Struct, frozen=True):
 
     say: HostEventType
     node: str
-    """Of the Consul server."""
+    """The node name of the Consul server."""
 
 
 T = TypeVar("T", StoreEvent, HostEvent)
 
 
 def pack(word: StoreEvent | HostEvent) -> bytes:
-    """Write the payload of an event."""
+    """Encode an event payload as JSON."""
     return msgspec.json.encode(word)
 
 
 def unpack_untrusted(payload: bytes, form: type[T]) -> T:
-    """Read the payload of an event, which anybody in the pool may have sent.
+    """Decode an event payload, which any member of the gossip pool may have sent.
 
     Raises:
-        DecodeError: It is something else.
+        DecodeError: The payload is not a valid `event_type`.
     """
     return decoded_untrusted(msgspec.json.Decoder(form).decode, payload, "migration-word")
 
 
 def speaker_untrusted(payload: bytes) -> str:
-    """The node where a command says that it waits; empty: that is something else."""
+    """Return the node name in a `HostEvent` payload, or "" if the payload is invalid."""
     try:
         return unpack_untrusted(payload, HostEvent).node
     except DecodeError:

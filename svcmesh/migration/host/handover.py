@@ -1,17 +1,17 @@
-"""What an agent that waits beside Consul's and `svcmesh migrate host` leave for each other.
+"""The files through which a standby agent and `svcmesh migrate host` communicate.
 
-They are files in the folder `takeover` of the agent's `data_dir`. The command may be another user,
-mostly root, and writes there as the folder's owner: no link in it leads root astray.
+They are in the `takeover` directory of the agent's `data_dir`. The command usually runs as root,
+and writes there as the directory's owner so that a symlink cannot redirect a privileged write.
 
-| file | by | says |
+| File | Written by | Meaning |
 | --- | --- | --- |
-| `waiting.json` | agent | it is ready, and waits for Consul's agent to end |
-| `go.json` | command | Consul's agent is being ended now; what the checks said last there |
-| `copy-wanted` | agent | the ports are free, but Consul's files are not for its user |
-| `copy/` | command | those files; whole when it has this name |
-| `over` | agent | this host is svcmesh's: from now on its own `data_dir` counts |
+| `waiting.json` | agent | the agent is ready and waits for the Consul agent to stop |
+| `go.json` | command | the Consul agent is being stopped; holds its last check results |
+| `copy-wanted` | agent | the ports are free, but the agent cannot read Consul's files |
+| `copy/` | command | a copy of those files, renamed into place when complete |
+| `over` | agent | the host is migrated, and the agent's own `data_dir` is authoritative |
 
-Blocking.
+All functions block.
 """
 
 import os
@@ -32,7 +32,7 @@ from svcmesh.lib.files import STATE_FILE, read_limited
 
 FOLDER: Final = "takeover"
 GO_S: Final = 120.0
-"""After so long `go.json` is of an attempt that came to nothing."""
+"""A `go.json` older than this is left over from a failed attempt and is ignored."""
 
 _WAITING: Final = "waiting.json"
 _GO: Final = "go.json"
@@ -40,30 +40,33 @@ _COPY_WANTED: Final = "copy-wanted"
 
 
 class Waiting(Struct, frozen=True):
-    """An agent that is ready."""
+    """The contents of `waiting.json`, which identifies a standby agent that is ready."""
 
     pid: int
 
 
 class CheckSaid(Struct, frozen=True):
-    """What a check said last."""
+    """A check's last result on the Consul agent."""
 
     status: HealthStatus
     output: str = ""
 
 
 class Go(Struct, frozen=True):
-    """What the command knows of Consul's agent in the moment before its end."""
+    """The contents of `go.json`: the Consul agent's state just before it is stopped."""
 
     at_utc: float
     checks: Mapping[str, CheckSaid] = {}
-    """By id."""
+    """The last results by check ID."""
     sidecars: tuple[dict[str, Any], ...] = ()
-    """As it shows them. Those of services in its files are on no disk, nor are their ports."""
+    """The sidecar services in API format.
+
+    Consul does not save sidecars that come from configuration files, nor their assigned ports.
+    """
 
 
 class Handover:
-    """The folder of one agent."""
+    """Reads and writes the handover files in one agent's `data_dir`."""
 
     def __init__(self, data_dir: Path) -> None:
         self._folder = data_dir / FOLDER
@@ -74,14 +77,14 @@ class Handover:
 
     @property
     def is_over(self) -> bool:
-        """Whether this host has changed to svcmesh."""
+        """Whether this host has been migrated to svcmesh."""
         return self.over_file.exists()
 
     def begin(self) -> None:
-        """Forget what an earlier attempt has left.
+        """Create the handover directory and remove the files of any earlier attempt.
 
         Raises:
-            StorageError: The disk refuses.
+            StorageError: A write failed.
         """
         with self._writing():
             self._folder.mkdir(mode=0o700, exist_ok=True)
@@ -89,18 +92,18 @@ class Handover:
             shutil.rmtree(self.copy, ignore_errors=True)
 
     def say_waiting(self, waiting: Waiting) -> None:
-        """Say that the agent is ready.
+        """Signal that the standby agent is ready.
 
         Raises:
-            StorageError: The disk refuses.
+            StorageError: The write failed.
         """
         self._write(_WAITING, waiting)
 
     def say_over(self) -> None:
-        """Say, durably, that this host is svcmesh's; what it took to get there is not needed more.
+        """Durably record that this host is migrated, and remove the other handover files.
 
         Raises:
-            StorageError: The disk refuses.
+            StorageError: A write failed.
         """
         with self._writing():
             replace_file(self.over_file, b"")
@@ -108,17 +111,17 @@ class Handover:
         self.begin()
 
     def want_copy(self) -> None:
-        """Ask for Consul's files.
+        """Ask the command for a copy of Consul's files.
 
         Raises:
-            StorageError: The disk refuses.
+            StorageError: The write failed.
         """
         with self._writing():
             (self._folder / _COPY_WANTED).touch()
 
     @property
     def go(self) -> Go | None:
-        """What the command has said, if it has not been long ago."""
+        """The contents of `go.json`, or None if it is missing or older than `GO_S`."""
         found: Go | None = self._read(_GO, Go)
         return found if found is not None and abs(time.time() - found.at_utc) < GO_S else None
 
@@ -126,20 +129,20 @@ class Handover:
 
     @property
     def waiting(self) -> Waiting | None:
-        """The agent that is ready, if there is one; it may have ended since."""
+        """The standby agent that reported ready, or None. Its process may have exited since."""
         found: Waiting | None = self._read(_WAITING, Waiting)
         return found
 
     @property
     def wants_copy(self) -> bool:
-        """Whether the agent waits for `put_copy`."""
+        """Whether the agent is waiting for `put_copy`."""
         return (self._folder / _COPY_WANTED).exists()
 
     def say_go(self, go: Go | None) -> None:
-        """Say that Consul's agent is being ended; None: it is not, after all.
+        """Signal that the Consul agent is being stopped, or withdraw the signal if `go` is None.
 
         Raises:
-            StorageError: The disk refuses.
+            StorageError: The write failed.
         """
         if go is not None:
             self._write(_GO, go)
@@ -148,10 +151,10 @@ class Handover:
             self._remove(_GO)
 
     def put_copy(self, files: Mapping[str, bytes]) -> None:
-        """Give the agent Consul's files, by their names below Consul's `data_dir`.
+        """Atomically give the agent Consul's files, keyed by path relative to its `data_dir`.
 
         Raises:
-            StorageError: The disk refuses.
+            StorageError: A write failed.
         """
         part = self.copy.with_suffix(".part")
         with self._writing():
@@ -163,10 +166,10 @@ class Handover:
             part.rename(self.copy)
 
     def go_back(self) -> None:
-        """Say that this host is Consul's again: the next agent begins anew.
+        """Record that this host runs Consul again, so that the next agent starts in standby.
 
         Raises:
-            StorageError: The disk refuses.
+            StorageError: The write failed.
         """
         with self._writing():
             self.over_file.unlink(missing_ok=True)
@@ -174,7 +177,7 @@ class Handover:
 
     # ---------------------------------------------------------------------------------------
 
-    def _read(self, name: str, form: Any) -> Any:  # noqa: ANN401 -- as `form` says
+    def _read(self, name: str, form: Any) -> Any:  # noqa: ANN401 -- an instance of `result_type`
         try:
             return msgspec.json.decode(read_limited(self._folder / name, STATE_FILE), type=form)
         except FileNotFoundError:
@@ -196,26 +199,26 @@ class Handover:
 
 @contextmanager
 def writing_below(folder: Path, owned: Path) -> Generator[None, None, None]:
-    """Write into a folder as whom `owned` belongs to.
+    """Run writes under `directory` as the owner of the path `owned`.
 
     Raises:
-        StorageError: The disk refuses.
+        StorageError: The block raised an `OSError`.
     """
     try:
         with as_owner_of(owned):
             yield
     except OSError as error:
-        raise StorageError(f"cannot write below {folder}: {error.strerror}") from error
+        raise StorageError(f"cannot write to {folder}: {error.strerror}") from error
 
 
 @contextmanager
 def as_owner_of(path: Path) -> Generator[None, None, None]:
-    """Read and write files as whom a path belongs to, if we are root and that is somebody else.
+    """Temporarily switch to the user and group that own `path`, if running as root.
 
-    It holds for the whole process. An agent of ours never changes, as the path is its own.
+    The switch affects the whole process. An agent never switches, because it owns the path.
 
     Raises:
-        OSError: There is no such path.
+        OSError: The path does not exist.
     """
     owner, group = path.stat(), os.getegid()
     if os.geteuid() != 0 or owner.st_uid == 0:

@@ -1,4 +1,4 @@
-"""Whether the ports of this host are free that an agent needs: Consul's may still have them."""
+"""Checks whether the ports that the agent needs are free or still held by the Consul agent."""
 
 import errno
 import socket
@@ -14,11 +14,11 @@ from svcmesh.net.http.listeners import TcpAddress
 
 
 class PortError(SvcmeshError):
-    """A port cannot be had, also when it is free. The text names it."""
+    """A port cannot be bound for a reason other than being in use."""
 
 
 class Port(Struct, frozen=True):
-    """One port of one address, TCP or UDP."""
+    """A TCP or UDP port on one address."""
 
     host: str
     number: int
@@ -26,7 +26,7 @@ class Port(Struct, frozen=True):
 
 
 def needed_ports(config: AgentConfig) -> tuple[Port, ...]:
-    """What an agent listens on; gossip first, which Consul's agents all have."""
+    """Return the ports that the agent needs, starting with gossip, which Consul always binds."""
     ports = config.ports
     both = [(config.serf_lan_addr, ports.serf_lan)]
     if ports.dns > 0:
@@ -41,19 +41,19 @@ def needed_ports(config: AgentConfig) -> tuple[Port, ...]:
 
 
 def are_free(ports: Sequence[Port]) -> bool:
-    """Whether nobody listens on any of them; if somebody has the first, this takes some 10 µs.
+    """Return whether all ports are free. Takes about 10 µs if the first one is in use.
 
     Raises:
-        PortError: This process may not listen there, whoever else does.
+        PortError: A port cannot be bound for a reason other than being in use.
     """
     return all(map(_is_free, ports))
 
 
 def check_ports(ports: Sequence[Port]) -> None:
-    """Find out whether this process may listen on all of them, once they are free.
+    """Verify that this process could bind each port once it is free.
 
     Raises:
-        PortError: It may not: say, the host has no such address.
+        PortError: It could not, for example because the host does not have the address.
     """
     for port in ports:
         _is_free(port)
@@ -63,7 +63,7 @@ def _is_free(port: Port) -> bool:
     family = socket.AF_INET6 if ":" in port.host else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM if port.is_udp else socket.SOCK_STREAM) as probe:
         if not port.is_udp:
-            # As servers do it: what is left of old connections does not count.
+            # Ignore connections in TIME_WAIT, as a real listener does.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family is socket.AF_INET6:
             probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)

@@ -1,4 +1,4 @@
-"""What there is to do before a host of Consul's goes over, by the configuration of its agent."""
+"""Derives the steps required before migrating a host from its Consul agent's configuration."""
 
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -15,15 +15,15 @@ from svcmesh.net.tls.certificate import Certificate
 
 OWN_DATA_DIR: Final = "/var/lib/svcmesh"
 OPEN_HTTP: Final = (
-    'Set addresses { http = "0.0.0.0" }, or https with certificates, on all of Consul\'s servers, '
-    "and restart one after the other"
+    'Set addresses { http = "0.0.0.0" }, or https with certificates, on all Consul servers, '
+    "and restart them one at a time"
 )
 
 _OF_FLAGS: Final[Mapping[str, tuple[str, object]]] = {
     "datacenter": ("Datacenter", "dc1"),
     "domain": ("DNSDomain", "consul."),
     "server": ("ServerMode", False),
-    "bind_addr": ("BindAddr", "0.0.0.0"),  # noqa: S104 -- compared with, not bound
+    "bind_addr": ("BindAddr", "0.0.0.0"),  # noqa: S104 -- only compared, never bound
     "client_addr": ("ClientAddrs", ["127.0.0.1"]),
     "retry_join": ("RetryJoinLAN", []),
     "recursors": ("DNSRecursors", []),
@@ -35,15 +35,16 @@ _OF_FLAGS: Final[Mapping[str, tuple[str, object]]] = {
     "ports.grpc": ("GRPCPort", -1),
     "ports.serf_lan": ("SerfPortLAN", 8301),
 }
-"""What Consul's agent may have from its command line: how it calls that, and its default."""
+"""Settings that Consul accepts as flags, each with its `DebugConfig` key and default."""
 
 
 def from_command_line(
     debug: Mapping[str, object], given: Collection[str], *, host_name: str
 ) -> Iterator[str]:
-    """What Consul's agent has although no file gives it, in HCL, without its `data_dir`.
+    """Yield HCL lines for the Consul agent's non-default settings that are in no config file.
 
-    `debug` is its `DebugConfig`, and `given` are the settings of its files.
+    `debug` is the agent's `DebugConfig`, and `given` lists the settings in its files. `data_dir` is
+    not included.
     """
     for path, (key, default) in (*_OF_FLAGS.items(), ("node_name", ("NodeName", host_name))):
         value = debug.get(key)
@@ -59,27 +60,27 @@ def from_command_line(
 
 
 def advice(config: AgentConfig) -> Iterator[str]:
-    """What to do before, in sentences. `config` is Consul's, as far as we can read it."""
+    """Yield the steps to take on a Consul server before migrating, given its configuration."""
     if not config.server:
         return
     if not _answers_others(config):
         yield (
-            "addresses.http: this Consul server answers its own host only, but svcmesh's agents on "
-            f"the others ask it. {OPEN_HTTP}"
+            "addresses.http: this Consul server accepts HTTP only from its own host, but svcmesh "
+            f"agents on other hosts need to reach it. {OPEN_HTTP}"
         )
     if not config.acl.enabled:
         yield (
-            "acl: there is no access control, and whoever reaches the HTTP API of this server "
-            "changes what they like: have a firewall let in the hosts of this cluster only"
+            "acl: ACLs are disabled, so any client that reaches this server's HTTP API can change "
+            "anything: use a firewall to allow only the hosts of this cluster"
         )
 
 
 def differences(config: AgentConfig) -> Iterator[str]:
-    """What of the same configuration would not do for our agent, though it takes it."""
+    """Yield the Consul settings that svcmesh accepts but that must change for a migration."""
     if config.acl.tokens.master:
-        yield "acl.tokens.master: leave it out, as that token comes along with the store"
+        yield "acl.tokens.master: remove it, because the store cutover migrates that token"
     if config.server and (config.bootstrap_expect or config.bootstrap):
-        yield "bootstrap_expect: set it to 0, and this host goes over together with the store"
+        yield "bootstrap_expect: set it to 0, because this host migrates at the store cutover"
 
 
 def security_advice(config: AgentConfig) -> Iterator[str]:
@@ -118,7 +119,7 @@ def expired_certificates(certificates: Iterable[Certificate]) -> list[str]:
 
 
 def _answers_others(config: AgentConfig) -> bool:
-    """Whether the HTTP API can be reached from other hosts."""
+    """Return whether the HTTP API listens on a non-loopback TCP address."""
     return any(
         isinstance(one, TcpAddress) and not ip_address(one.host).is_loopback
         for one in http_listeners(config)
@@ -126,9 +127,9 @@ def _answers_others(config: AgentConfig) -> bool:
 
 
 def own_settings(consul_dir: Path, servers: Sequence[str]) -> str:
-    """What svcmesh's configuration has besides Consul's, in HCL.
+    """Return the HCL that a svcmesh agent needs in addition to Consul's configuration.
 
-    `servers` are where Consul's servers answer by HTTP.
+    `servers` are the HTTP addresses of the Consul servers.
     """
     listed = ", ".join(f'"{one}"' for one in servers or ["ADDRESS:8500"])
     return "\n".join(

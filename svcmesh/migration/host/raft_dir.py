@@ -1,8 +1,8 @@
-"""The folder `raft` of a Consul server that does not run: what it knows when it starts again.
+"""Installs a snapshot in the `raft` directory of a stopped Consul server, for a rollback.
 
-It starts with the latest snapshot in `snapshots/`, each a folder with the state and a `meta.json`
-(hashicorp/raft, `FileSnapshotStore`), and goes on counting above its index. Entries of its log from
-before are passed over. Blocking.
+The server starts from the latest snapshot in `snapshots/`, where each snapshot is a directory with
+the state and a `meta.json` (hashicorp/raft, `FileSnapshotStore`). It continues from that snapshot's
+index and ignores older log entries. All functions block.
 """
 
 import json
@@ -25,32 +25,32 @@ from svcmesh.migration.host.handover import writing_below
 
 FOLDER: Final = "raft"
 NEW_LOG: Final = "wal"
-"""Where later versions of Consul may keep their log, in which no index may be missing."""
+"""The write-ahead log of later Consul versions, which does not tolerate gaps in the index."""
 
 PIECE_BYTES: Final = 1024 * 1024
 _VOTER: Final = 0
 
 
 class RaftState(Struct, frozen=True):
-    """What is put there, besides the state itself."""
+    """The Raft metadata of the snapshot to install."""
 
     index: int
     term: int
     voters: Mapping[str, str]
-    """Addresses by id, of all servers."""
+    """The Raft addresses of all Consul servers, by server ID."""
 
 
 class RaftDir:
-    """That of one server.
+    """The Raft directory of one stopped Consul server.
 
-    | called | the server would start with |
+    | After | The server starts with |
     | --- | --- |
-    | `put` | what was put; what it had itself is kept aside |
-    | then `take_back` | what it had itself |
-    | or `settle` | what was put, for good |
-    | `leave_out` | nothing: it joins the others as a new one |
+    | `put` | the installed snapshot; its own snapshots are set aside |
+    | `put`, then `revert` | its own snapshots |
+    | `put`, then `commit` | the installed snapshot, permanently |
+    | `set_aside` | no state, so it joins as a new server |
 
-    All of them raise `StorageError` when the disk refuses.
+    These methods raise `StorageError` if a write fails.
     """
 
     def __init__(self, consul_dir: Path) -> None:
@@ -62,26 +62,26 @@ class RaftDir:
 
     @property
     def is_there(self) -> bool:
-        """Whether Consul's agent here was a server."""
+        """Whether the directory exists, which means that this Consul agent was a server."""
         return self._folder.is_dir()
 
     @property
     def is_given(self) -> bool:
-        """Whether it would start with what was put there."""
+        """Whether the server would start from a snapshot that `put` installed."""
         return self._given.exists()
 
     @property
     def refusal(self) -> str | None:
-        """Why nothing can be put there; None: it can."""
+        """The reason why no snapshot can be installed, or None if one can."""
         if (self._folder / NEW_LOG).exists():
             return (
-                f"{self._folder / NEW_LOG}: Consul's server has a log of a later kind here, which "
-                "cannot go on from a state of svcmesh's"
+                f"{self._folder / NEW_LOG}: this Consul server uses the WAL log store, which "
+                "cannot continue from a snapshot that svcmesh exports"
             )
         return None
 
     def keep_ahead(self, keys: Iterable[bytes]) -> None:
-        """Have most of a state there before the rest is put, which is quick then."""
+        """Write the pre-exported KV records to disk in advance, so that `put` is fast."""
         with self._writing():
             self._ahead.unlink(missing_ok=True)
             self._ahead.touch(0o600)
@@ -89,7 +89,7 @@ class RaftDir:
                 file.writelines(keys)
 
     def _kept(self, gone: Iterable[list[int]]) -> Iterator[bytes]:
-        """What was kept, if anything was, without what stands at some places."""
+        """Yield the staged KV records, if there are any, without the byte ranges in `gone`."""
         if not self._ahead.exists():
             return
         with self._ahead.open("rb") as file:
@@ -97,7 +97,7 @@ class RaftDir:
             for start, end in [*sorted(gone), (size_bytes, size_bytes)]:
                 while (left := start - file.tell()) > 0:
                     if not (piece := file.read(min(left, PIECE_BYTES))):
-                        raise StorageError(f"{self._ahead} is cut short")
+                        raise StorageError(f"{self._ahead} is truncated")
                     yield piece
                 file.seek(end)
 
@@ -107,9 +107,9 @@ class RaftDir:
         about: RaftState,
         gone: Iterable[list[int]] = (),
     ) -> None:
-        """Have the server start with a state, and with no other.
+        """Install a snapshot as the only one that the server can start from.
 
-        What was kept belongs to it, but for what is `gone` of that.
+        The snapshot consists of `state` and the staged KV records, minus the byte ranges in `gone`.
         """
         part = self._folder / "snapshots.part"
         snapshot_id = f"{about.term}-{about.index}-{time.time_ns() // 1_000_000}"
@@ -128,7 +128,7 @@ class RaftDir:
             self._given.touch()
 
     def take_back(self) -> None:
-        """The store does not go back, after all."""
+        """Restore the server's own snapshots after an aborted rollback."""
         with self._writing():
             self._given.unlink(missing_ok=True)
             if self._before.exists():
@@ -137,13 +137,13 @@ class RaftDir:
             self._ahead.unlink(missing_ok=True)
 
     def settle(self) -> None:
-        """Consul's store counts again, by what was put there."""
+        """Delete the old snapshots and the staged keys after a successful rollback."""
         with self._writing():
             shutil.rmtree(self._before, ignore_errors=True)
             self._ahead.unlink(missing_ok=True)
 
     def leave_out(self) -> None:
-        """The others have gone on without this server, and what it has is of no use any more."""
+        """Move the Raft directory aside, because the rollback went ahead without this server."""
         aside = self._folder.with_name(f"{FOLDER}-before-return")
         with self._writing():
             shutil.rmtree(aside, ignore_errors=True)
@@ -151,7 +151,7 @@ class RaftDir:
 
     @contextmanager
     def _writing(self) -> Iterator[None]:
-        """Write as whom the folder belongs to, and make durable what it has then."""
+        """Write as the directory's owner, then fsync the directory."""
         with writing_below(self._folder, self._folder):
             yield
             if self._folder.exists():

@@ -1,7 +1,7 @@
-"""What Consul's agent has to be told when it gets its host back. No I/O.
+"""Computes the requests that bring a Consul agent up to date after a host rollback. No I/O.
 
-It starts with what it had when it was ended: told is what was registered, changed or removed since,
-and what checks have said.
+The Consul agent restarts with the state it had when it was stopped. The requests replay the
+registrations, changes, deregistrations and check results since then.
 """
 
 from collections.abc import Iterator, Mapping
@@ -20,32 +20,32 @@ from svcmesh.services.definitions.services import ServiceDefinition, definition_
 from svcmesh.services.persistence import KeptState, LastState
 
 _MADE: Final = ("ID", "Kind", "Token")
-"""Fields of a sidecar that follow from its service."""
+"""Sidecar fields that Consul derives from the parent service."""
 _KNOWN: Final = (Alias, Maintenance, Ttl)
-"""Checks whose state Consul's agent knows without a run, or is told by `check/update`."""
+"""Check types whose status Consul knows without running them, or gets from `check/update`."""
 
 
 class ReplayRequest(Struct, frozen=True):
-    """One PUT to Consul's agent."""
+    """A PUT request to the Consul agent's API."""
 
     path: str
-    """Below `/v1/agent/`, escaped."""
+    """The URL-escaped path relative to `/v1/agent/`."""
     body: Mapping[str, object] | None = None
     query: tuple[tuple[str, str], ...] = ()
     token: str | None = None
-    """Whose it is: who had registered it registers it again. None: the operator's."""
+    """The token of the original registration, or None to use the operator's token."""
     is_needed: bool = True
-    """Whether something is lost if it is refused; else the service says the same again soon."""
+    """Whether a failure loses data. If False, the next check result repairs it."""
 
     def __str__(self) -> str:
-        """The path, and the id of what is registered."""
+        """Return the path, followed by the registered ID if the body has one."""
         return f"{self.path} {self.body['ID']}" if self.body and "ID" in self.body else self.path
 
 
 def changes_since(
     consul: ConsulState, kept: KeptState, *, now_utc: float
 ) -> Iterator[ReplayRequest]:
-    """What makes of `consul`, which its agent has on disk, what our agent has `kept`."""
+    """Yield the requests that turn the Consul agent's saved state into svcmesh's `local` state."""
     states = {state.check_id: state for state in kept.last_states}
     services = {one.id: one for one in kept.services}
     checks = {one.id: _as_last_seen(one, states.get(one.id)) for one in kept.checks}
@@ -55,10 +55,10 @@ def changes_since(
     made = {one.id for one in consul.services if one.is_sidecar}
     for service_id in sorted(gone):
         if service_id in made and service_id.removesuffix(SIDECAR) in gone:
-            continue  # It goes with its service.
+            continue  # Consul removes it with its parent service.
         yield ReplayRequest(f"service/deregister/{path_segment(service_id)}")
     for check_id, check in old_checks.items():
-        # Those of services that have gone go with them.
+        # Consul removes a service's checks together with the service.
         if check_id not in checks and check.service_id not in gone:
             yield _maintenance(check, "false") or ReplayRequest(
                 f"check/deregister/{path_segment(check_id)}"
@@ -66,9 +66,9 @@ def changes_since(
     with_service = set[str]()
 
     def described(service: ServiceDefinition) -> dict[str, object]:
-        # With its checks: without any it would pass for a moment.
+        # Include the checks, or the service would briefly appear healthy.
         own = [one for one in checks.values() if one.service_id == service.id]
-        # Consul wants one token for all of it.
+        # Consul requires one token for the whole registration.
         own = [replace(one, token="") for one in own if not isinstance(one.source, Maintenance)]
         with_service.update(one.id for one in own)
         return definition_to_json(replace(service, checks=tuple(own)))
@@ -80,14 +80,14 @@ def changes_since(
         body = described(service)
         beside = changed.get(service_id + SIDECAR)
         if beside is not None and beside.is_sidecar:
-            # Together, so that it goes with its service at Consul's agent, too.
+            # Register them together, so that Consul removes the sidecar with its service.
             sidecar = {key: one for key, one in described(beside).items() if key not in _MADE}
             body["Connect"] = {"SidecarService": sidecar}
         yield ReplayRequest("service/register", body, token=service.token)
     for check_id, check in checks.items():
         old = old_checks.get(check_id)
         is_same = old is not None and check == replace(old, status=check.status)
-        # Consul's agent starts with each check critical until it has run, perhaps for a minute.
+        # Consul starts each check as critical until its first run, which can take a minute.
         is_well = check.status is not HealthStatus.CRITICAL and not isinstance(check.source, _KNOWN)
         if check_id in with_service or (is_same and not (is_well and check_id in states)):
             continue
@@ -95,7 +95,8 @@ def changes_since(
             "check/register", check_to_json(check), token=check.token, is_needed=not is_same
         )
     for state in kept.last_states:
-        # That of another kind, or of one in a file, has an end only if the agent ended in order.
+        # A check from a configuration file has no saved definition, so it may be a TTL check unless
+        # its state has a boot ID. Other check types have one, except after a graceful shutdown.
         source = checks[state.check_id].source if state.check_id in checks else None
         is_ttl = isinstance(source, Ttl) or (source is None and not state.boot)
         if is_ttl and state.expires_utc > now_utc:
@@ -110,7 +111,7 @@ def _as_last_seen(check: CheckDefinition, state: LastState | None) -> CheckDefin
 
 
 def _maintenance(check: CheckDefinition, enable: str) -> ReplayRequest | None:
-    """How maintenance mode is begun or ended, if the check is one."""
+    """Return the request that toggles maintenance mode, or None for other types of check."""
     if not isinstance(check.source, Maintenance):
         return None
     of_service = f"service/maintenance/{path_segment(check.service_id)}"

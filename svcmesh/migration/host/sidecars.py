@@ -1,4 +1,4 @@
-"""What sidecars need of a host that goes over. No I/O."""
+"""Checks what sidecar proxies need when their host is migrated. No I/O."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
@@ -12,7 +12,7 @@ QUERY: Final = "prepared_query"
 
 
 def to_start_anew(services: Iterable[JsonObject]) -> Iterator[str]:
-    """Say what to do about sidecars when their host is over, in sentences."""
+    """Yield, for each sidecar, instructions for restarting Envoy after the migration."""
     for one in services:
         if one.get("Kind") == PROXY_KIND:
             proxy = one.get("Proxy") or {}
@@ -25,7 +25,7 @@ def to_start_anew(services: Iterable[JsonObject]) -> Iterator[str]:
 
 
 def called_by_sidecars(services: Iterable[JsonObject]) -> list[str]:
-    """The services that sidecars among these call, but for what prepared queries find."""
+    """Return the names of the sidecars' upstream services, excluding prepared queries."""
     proxies = [one.get("Proxy") or {} for one in services if one.get("Kind") == PROXY_KIND]
     upstreams = [one for proxy in proxies for one in proxy.get("Upstreams") or ()]
     named = (one["DestinationName"] for one in upstreams if one.get("DestinationType") != QUERY)
@@ -38,31 +38,31 @@ def sidecar_losses(
     debug: JsonObject,
     chains: Mapping[str, JsonObject],
 ) -> Iterator[str]:
-    """Say why sidecars would not be told what they need, in sentences.
+    """Yield a message for each reason why sidecars would lose their configuration.
 
     Args:
-        config: That of our agent.
-        services: Those of Consul's agent.
-        debug: `DebugConfig` of that.
-        chains: By service that is called, how Consul finds its instances.
+        config: The svcmesh agent's configuration.
+        services: The Consul agent's services.
+        debug: The Consul agent's `DebugConfig`.
+        chains: The discovery chain of each upstream service.
     """
     proxies = [name for name, one in services.items() if one.get("Kind") == PROXY_KIND]
     if not proxies:
         return
     ours, consuls = config.ports.grpc, debug.get("GRPCPort") or 0
     if ours <= 0:
-        yield f'service "{proxies[0]}": sidecars are told by ports.grpc, which is not set'
+        yield f'service "{proxies[0]}": sidecars need ports.grpc for xDS, but it is not set'
     elif consuls > 0 and ours != consuls:
-        yield f'ports.grpc is "{ours}": Consul\'s agent has "{consuls}"'
+        yield f'ports.grpc is "{ours}": the Consul agent has "{consuls}"'
     for name in called_by_sidecars(services.values()):
         if name in chains and not _is_plain(chains[name]):
             yield (
                 f'upstream "{name}": has a service-router, service-splitter or service-resolver, '
-                "of which there is none in svcmesh"
+                "which svcmesh does not support"
             )
 
 
 def _is_plain(chain: JsonObject) -> bool:
-    """Whether a discovery chain leads to all instances of the service that it is of."""
+    """Return whether a discovery chain consists of only the default resolver."""
     nodes = [*(chain.get("Nodes") or {}).values()]
     return len(nodes) == 1 and bool((nodes[0].get("Resolver") or {}).get("Default"))

@@ -1,10 +1,10 @@
-"""The agent that is started beside Consul's, and goes on in its place.
+"""The standby agent, which starts next to a Consul agent and replaces it when that stops.
 
-It is ready when everything is loaded and checked. Once `svcmesh migrate host` says that it ends
-Consul's agent, it looks many times a second whether that has let go of the ports, for other members
-take a refused connection for a death after little more than a second. An agent of Consul's that is
-only restarted gets its ports back. What was registered until the last moment comes along: the files
-are read when the ports are free.
+It reports ready once everything is loaded and validated. When `svcmesh migrate host` signals that
+it is stopping the Consul agent, the standby polls the ports rapidly, because other members declare
+a node dead after little more than a second of refused connections. Without that signal it leaves
+the ports alone, so the Consul agent can be restarted normally. Consul's files are read again once
+the ports are free, so last-moment registrations are migrated too.
 """
 
 import asyncio
@@ -25,26 +25,26 @@ from svcmesh.net.http.listeners import listen_early
 logger = logging.getLogger("agent")
 
 LOOK_S: Final = 0.05
-"""How often is looked for the word of `svcmesh migrate host`, perhaps for days ..."""
+"""Interval for polling for the signal from `svcmesh migrate host`, which may take days."""
 QUICK_LOOK_S: Final = 0.005
-"""... and then for free ports."""
+"""Interval for polling for free ports and copied files after the signal."""
 
 
 def takes_over(config: AgentConfig) -> bool:
-    """Whether an agent with this configuration has yet to take the place of Consul's."""
+    """Return whether an agent with this configuration still has to replace a Consul agent."""
     if config.consul.data_dir is None or config.data_dir is None:
         return False
     return not Handover(config.data_dir).is_over
 
 
 class StandbyAgent:
-    """Takes the place of Consul's agent on this host: `wait`, then `take`."""
+    """Replaces the Consul agent on this host. Call `wait`, then `take_over`."""
 
     def __init__(self, config: AgentConfig, data_dir: DataDir) -> None:
-        """Load what is there already, and check that the rest will be possible; blocking.
+        """Import Consul's current state and verify that the takeover will be possible. Blocks.
 
         Raises:
-            SvcmeshError: It will not: a port cannot be had, or Consul's folder is none.
+            SvcmeshError: A port cannot be bound, or Consul's data directory is invalid.
         """
         assert config.consul.data_dir is not None
         assert data_dir.root is not None
@@ -59,25 +59,25 @@ class StandbyAgent:
         except StorageError as error:
             if not isinstance(error.__cause__, PermissionError):
                 raise
-            logger.warning("%s: `svcmesh migrate host`, run as root, will copy it for us", error)
+            logger.warning("%s: `svcmesh migrate host`, run as root, will copy the files", error)
             self._reads = False
         else:
             for refusal in state.refusals:
-                logger.warning("%s: this host has to stay with Consul", refusal)
+                logger.warning("%s: this host cannot be migrated from Consul", refusal)
             self._reads = True
             self._keep(state, None)
 
     async def wait(self) -> None:
-        """Say that we are ready, and return when Consul's agent has ended.
+        """Report ready, then wait until the Consul agent has stopped and released its ports.
 
         Raises:
-            StorageError: The data directory refuses, or nobody copies Consul's files for us.
+            StorageError: A handover file cannot be accessed, or Consul's files were not copied.
         """
         handover = self._handover
         handover.say_waiting(Waiting(os.getpid()))
         logger.info(
-            "ready: everything is loaded. Takes the ports when `svcmesh migrate host` ends "
-            "Consul's agent"
+            "ready: everything is loaded. This agent takes over the ports when "
+            "`svcmesh migrate host` stops the Consul agent"
         )
         while True:
             has_word = handover.go is not None
@@ -91,36 +91,36 @@ class StandbyAgent:
         handover.want_copy()
         while not handover.copy.exists():
             if handover.go is None:
-                raise StorageError("`svcmesh migrate host` has not copied Consul's files for us")
+                raise StorageError("`svcmesh migrate host` did not copy the Consul agent's files")
             await asyncio.sleep(QUICK_LOOK_S)
 
     def take(self) -> None:
-        """Take over what Consul's agent had in the end; blocking.
+        """Import the stopped Consul agent's final state and mark the host as migrated. Blocks.
 
         Raises:
-            StorageError: Something cannot be read or written.
+            StorageError: A file cannot be read or written.
         """
         state = read_consul_dir(self._source)
         for refusal in state.refusals:
-            logger.error("%s: not taken over", refusal)
+            logger.error("%s: not migrated from the Consul agent", refusal)
         self._keep(state, self._handover.go)
         self._handover.say_over()
         logger.info(
-            "taken over from Consul's agent: services=%d checks=%d",
+            "took over from the Consul agent: services=%d checks=%d",
             len(state.services),
             len(state.checks),
         )
 
     def give_up(self) -> None:
-        """Nobody is to rely on us any more.
+        """Remove the handover files, so that the command no longer sees a ready standby agent.
 
         Raises:
-            StorageError: The disk refuses.
+            StorageError: A write failed.
         """
         self._handover.begin()
 
     def _keep(self, state: ConsulState, go: Go | None) -> None:
-        """Write what is not on disk yet: in the end that is little, and quickly done."""
+        """Write only the files that differ, so that the final import is fast."""
         plan = takeover_plan(state, go, self._data_dir)
         self._data_dir.commit(
             {name: new for name, new in plan.items() if self._data_dir.load(name, bytes) != new}

@@ -1,4 +1,4 @@
-"""What Consul's agent had becomes what an agent of ours has kept in its `data_dir`."""
+"""Converts a Consul agent's saved state into the files of a svcmesh `data_dir`."""
 
 from contextlib import suppress
 from typing import Final
@@ -21,16 +21,16 @@ _MADE: Final = {IS_SIDECAR: True}
 
 
 def takeover_plan(state: ConsulState, go: Go | None, data_dir: DataDir) -> Plan:
-    """Replace what `data_dir` has of an earlier time by all that Consul's agent had.
+    """Return the file changes that replace the state in `data_dir` with the Consul agent's.
 
-    `go` has what its checks said last, whatever their kind: files of Consul's have that of TTL
-    checks only. It counts until the checks are run, which they are soon.
+    `go` provides the last results of all checks, because Consul saves only those of TTL checks.
+    These results apply until each check first runs.
     """
     said = {} if go is None else go.checks
     plan: Plan = dict.fromkeys(data_dir.names(REGISTRATIONS))
     plan |= {NODE_ID: state.node_id.encode(), **state.files}
     for sidecar in () if go is None else go.sidecars:
-        with suppress(ConfigError):  # Then our own files say what it is.
+        with suppress(ConfigError):  # In that case, svcmesh's configuration defines it.
             made = read_service(sidecar, _MADE)
             plan |= service_plan(made.id, made)
     for service in state.services:

@@ -1,7 +1,7 @@
-"""Snapshots of Consul's, read into a state of our own, and written for the way back.
+"""Converts Consul snapshots into svcmesh state, and writes Consul's format for a rollback.
 
-`stream.py` takes the file apart, `kinds.py` says what is done with each type of record, and each
-kind that has a place here has a module, which is loaded with its first record. `conversion.py` puts
-together what they collect. `writing.py` has records as Consul's servers read them, also of what
-their API answers (`api_records.py`). Nothing here waits: it belongs on a thread.
+`stream.py` splits a snapshot into records, and `kinds.py` maps each supported record type to a
+reader module, which is imported on first use. `conversion.py` assembles the readers' results.
+`writing.py` encodes records for Consul servers, including those that `api_records.py` builds from
+API responses. The code is synchronous, so run it in a worker thread.
 """

@@ -1,4 +1,4 @@
-"""Access control: tokens, policies, roles and logins, by the same ids and secrets."""
+"""Converts ACL tokens, policies, roles, auth methods and binding rules, keeping IDs and secrets."""
 
 from typing import Final
 from uuid import NAMESPACE_OID, uuid5
@@ -30,28 +30,30 @@ from svcmesh.migration.snapshot.stream import Fields, Raw, RawRecord, moment_ns,
 from svcmesh.migration.snapshot.templates import policy_of
 
 BOOTSTRAP: Final = b"acl-token-bootstrap"
-"""The index under which Consul remembers that there was a first token."""
+"""The key of the index record in which Consul notes that ACLs have been bootstrapped."""
 BIND_TYPES: Final = ("service", "role", "node")
 JWT: Final = "jwt"
 SERVICE_TEMPLATE, NODE_TEMPLATE = "builtin/service", "builtin/node"
 
 
 class Reader:
-    """Takes records; what belongs to a way to log in that is not built is sorted out at the end."""
+    """Converts ACL records.
+
+    Those that depend on unsupported auth methods are removed at the end.
+    """
 
     def __init__(self, into: StateBuilder) -> None:
         self._into = into
         self._methods: dict[str, str] = {}
-        """Names of auth methods, by those in lower case."""
+        """Auth method names, keyed by their lowercase form."""
         self._unbuilt: dict[str, str] = {}
-        """Why auth methods are not taken, by name."""
+        """For each unsupported auth method, the reason, keyed by name."""
         self._of_browser: list[AuthMethod] = []
-        """Those that were of type `oidc`."""
+        """Auth methods converted from type `oidc`, whose binding rules still need checking."""
         self._of_templates: set[str] = set()
-        """Policies that are there already."""
+        """IDs of the policies that have already been generated from templates."""
 
     def take(self, record: RawRecord) -> None:
-        """Take a record of one of the types."""
         raw: Raw = record.value
         if record.type == RecordType.INDEX:
             if raw[b"Key"] == BOOTSTRAP:
@@ -79,11 +81,11 @@ class Reader:
         self._into.access.append(found)
 
     def finish(self) -> None:
-        """Leave out what hangs on auth methods that are not built, or refuse it by name."""
+        """Validate OIDC methods, and drop and report unsupported methods with their dependents."""
         access = self._into.access
         for at, one in enumerate(access):
             if isinstance(one, BindingRule):
-                # Consul takes the name in any letter case, and keeps it as it was given.
+                # Consul matches the name case-insensitively, but stores it as it was given.
                 name = self._methods.get(one.auth_method.lower(), one.auth_method)
                 access[at] = replace(one, auth_method=name)
         roles = {one.name.lower() for one in access if isinstance(one, Role)}
@@ -107,11 +109,11 @@ class Reader:
                 logins[one.auth_method] += 1
         self._into.access[:] = kept
         for name, why in self._unbuilt.items():
-            what = f"auth method {name!r:.100} with {logins[name]} tokens of its logins: {why}"
+            what = f"auth method {name!r:.100} with {logins[name]} login tokens: {why}"
             self._into.refuse(UnsupportedRecordError(AUTH_METHODS, what))
 
     def _token(self, one: Fields, raw: Raw, indexes: tuple[int, int]) -> Token:
-        # The leader of a Consul that has just been upgraded may not have named it yet.
+        # Just after a Consul upgrade, a legacy token may not have an accessor ID yet.
         accessor = one["AccessorID"] or str(uuid5(NAMESPACE_OID, one["SecretID"]))
         policies = self._policies(one, f"token {accessor}", indexes)
         if one.get("Rules"):
@@ -139,7 +141,7 @@ class Reader:
         )
 
     def _policies(self, one: Fields, holder: str, indexes: tuple[int, int]) -> tuple[str, ...]:
-        """Those that it is linked with, and one for each template that is no identity."""
+        """Return the linked policy IDs, plus a generated one for each non-identity template."""
         ids = [*_links(one["Policies"])]
         for each in one.get("TemplatedPolicies") or ():
             if _is_identity(each):
@@ -159,7 +161,7 @@ class Reader:
         self._methods[name.lower()] = name
         try:
             if kind not in (JWT, OIDC):
-                raise LoginError(f"type {kind!r:.40} is not built")
+                raise LoginError(f"type {kind!r:.40} is not supported")
             if kind == OIDC:
                 config = jwt_config(config)
             read_config(config)
@@ -181,14 +183,14 @@ class Reader:
 
 def _binding_rule(one: Fields, indexes: tuple[int, int]) -> BindingRule:
     if one["BindType"] not in BIND_TYPES:
-        what = f"binding rule {one['ID']} has the type {one['BindType']!r:.40}, which is not built"
+        what = f"binding rule {one['ID']} has the unsupported type {one['BindType']!r:.40}"
         raise UnsupportedRecordError(AUTH_METHODS, what)
     about = one["AuthMethod"], one["BindType"], one["BindName"], one["Selector"]
     return BindingRule(one["ID"].lower(), *about, one["Description"], *indexes)
 
 
 def _own_policy(accessor: str, rules: str, indexes: tuple[int, int]) -> Policy:
-    """The rules of a token from before Consul 1.4, in today's words."""
+    """Create a policy from a legacy (pre-1.4) token's rules, translated to the current syntax."""
     name = f"of-token-{accessor}"
     try:
         text = translate_rules(rules)
@@ -203,13 +205,16 @@ def _links(linked: list[Fields] | None) -> tuple[str, ...]:
 
 
 def _is_identity(template: Fields) -> bool:
-    """Whether a templated policy is the same as an identity; that of a node has data centers."""
+    """Return whether a templated policy is equivalent to a service or node identity.
+
+    A node template is equivalent only if it lists datacenters.
+    """
     name = template["TemplateName"]
     return name == SERVICE_TEMPLATE or bool(name == NODE_TEMPLATE and template.get("Datacenters"))
 
 
 def _identities(one: Fields) -> tuple[tuple[ServiceIdentity, ...], tuple[NodeIdentity, ...]]:
-    """Those that were given as such, and as the templates of the same meaning."""
+    """Return the service and node identities, including those expressed as templated policies."""
     services = [
         ServiceIdentity(each["ServiceName"], tuple(each["Datacenters"] or ()))
         for each in one["ServiceIdentities"] or ()

@@ -1,6 +1,7 @@
-"""Records as a snapshot has them, made from what Consul's API answers about the same things.
+"""Builds snapshot records from Consul API responses.
 
-A snapshot takes long. What has changed since one is asked for, and read by the same readers.
+Taking a snapshot is slow, so later changes are read through the API and then converted by the same
+readers as the snapshot.
 """
 
 from collections.abc import Iterator, Mapping
@@ -11,7 +12,7 @@ from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.migration.snapshot.stream import YEAR_1_S, RawRecord
 
 Answer = Mapping[str, Any]
-"""One thing, by the names of the API."""
+"""One object from a Consul API response."""
 
 _ALWAYS: Final[Mapping[int, Answer]] = {
     RecordType.SESSION: {"TTL": "", "Behavior": "", "Name": "", "LockDelay": 0},
@@ -25,15 +26,15 @@ _ALWAYS: Final[Mapping[int, Answer]] = {
     RecordType.BINDING_RULE: {"Description": "", "Selector": "", "BindName": ""},
     RecordType.AUTH_METHOD: {"Description": "", "Config": None},
 }  # fmt: skip
-"""What the API leaves out when it is empty, and a snapshot does not."""
+"""Fields that the API omits when they are empty, but that a snapshot always contains."""
 _UTC: Final = b"\xff\xff"
-"""The zone of a time."""
+"""The zone offset that denotes UTC in Go's binary time format."""
 _MOMENTS: Final = ("CreateTime", "ExpirationTime")
 _IN_LISTS: Final = {"ServiceIdentities": {"Datacenters": None}}
 
 
 def record_of(kind: int, answer: Answer) -> RawRecord:
-    """Anything but a node."""
+    """Build a snapshot record of type `kind`, other than a node, from an API object."""
     fields = {**_ALWAYS[kind], **answer}
     for name, always in _IN_LISTS.items():
         if fields.get(name):
@@ -48,7 +49,7 @@ def record_of(kind: int, answer: Answer) -> RawRecord:
 
 
 def records_of_node(answer: Answer, datacenter: str) -> Iterator[RawRecord]:
-    """A node with its services and checks, from a list with all of them."""
+    """Yield the records for a node and its services and checks, from `/v1/internal/ui/nodes`."""
     node = {
         "Node": answer["Node"],
         "ID": answer.get("ID") or "",
@@ -67,7 +68,7 @@ def records_of_node(answer: Answer, datacenter: str) -> Iterator[RawRecord]:
 
 
 def _raw(value: Any) -> Any:  # noqa: ANN401 -- whatever JSON has
-    """Texts as a snapshot has them."""
+    """Encode all strings in `value` as bytes, as they appear in a snapshot."""
     if isinstance(value, str):
         return value.encode("utf-8", "replace")
     if isinstance(value, Mapping):
@@ -78,7 +79,7 @@ def _raw(value: Any) -> Any:  # noqa: ANN401 -- whatever JSON has
 
 
 def _moment(text: str | None) -> bytes | None:
-    """A time as Go packs it; None if none was given."""
+    """Encode a timestamp in Go's binary time format. Return None for a missing or zero time."""
     if not (found_ns := parse_instant_ns(text) if text else 0):
         return None
     seconds, nanoseconds = divmod(found_ns, 10**9)

@@ -1,4 +1,4 @@
-"""The settings of autopilot."""
+"""Converts the autopilot configuration."""
 
 from typing import Final
 
@@ -22,13 +22,13 @@ DURATIONS: Final = {
 
 
 class Reader:
-    """Takes the one record there is."""
+    """Converts the snapshot's single autopilot record."""
 
     def __init__(self, into: StateBuilder) -> None:
         self._into = into
 
     def take(self, record: RawRecord) -> None:
-        """Take all settings that the version had."""
+        """Convert the settings that are present, which vary with the Consul version."""
         one = texts(record.value)
         self._into.autopilot = {name: one[key] for name, key in PLAIN.items() if key in one} | {
             name: duration_string(one[key] / 1e9) for name, key in DURATIONS.items() if key in one
@@ -36,4 +36,4 @@ class Reader:
         self._into.autopilot_index = max(AUTOPILOT_UNSET, one["ModifyIndex"])
 
     def finish(self) -> None:
-        """Nothing is left to do."""
+        """Do nothing, because `add` completes the conversion."""

@@ -1,4 +1,4 @@
-"""What the readers of all kinds of records put together, and what they cannot take."""
+"""Accumulates the converted snapshot records and the reports of unsupported ones."""
 
 from collections import Counter
 from collections.abc import Collection
@@ -13,7 +13,7 @@ from svcmesh.mesh import records as mesh
 from svcmesh.migration.snapshot.stream import RawRecord
 
 NAMED_MAX: Final = 3
-"""Of what is refused for one reason so many are named."""
+"""How many unsupported records of each category are listed in the error message."""
 
 TENANTS: Final = "tenants"
 PEERS: Final = "peers"
@@ -25,11 +25,11 @@ AUTH_METHODS: Final = "auth-methods"
 ACCESS: Final = "access"
 MESH: Final = "mesh"
 SKIPPABLE: Final = (TENANTS, PEERS, UNKNOWN, KEYS, NODES, QUERIES, AUTH_METHODS, ACCESS, MESH)
-"""What `-skip` takes: of each, only those records are left out that would be refused."""
+"""The categories that `-skip` accepts. Only a category's unsupported records are omitted."""
 
 
 class UnsupportedRecordError(SvcmeshError):
-    """A record has no counterpart here: the whole is refused, unless it is to be left out."""
+    """A record cannot be converted. The restore fails unless its category `kind` is skipped."""
 
     def __init__(self, kind: str, what: str) -> None:
         super().__init__(what)
@@ -37,22 +37,22 @@ class UnsupportedRecordError(SvcmeshError):
 
 
 class StateBuilder:
-    """The parts of a new state."""
+    """Collects the parts of a svcmesh state while a Consul snapshot is converted."""
 
     def __init__(
         self, keys: IO[bytes], skipped: Collection[str], agents: Collection[str] | None = None
     ) -> None:
-        """Begin with nothing.
+        """Create an empty builder.
 
         Args:
-            keys: Takes their rows, as they stand in a state.
-            skipped: Kinds to leave out.
-            agents: Nodes that have an agent of ours, in lower case; None: all members have one, or
-                will.
+            keys: The file that receives the KV rows, in svcmesh's snapshot format.
+            skipped: Categories of unsupported records to omit instead of reporting.
+            agents: The lowercase names of the nodes that run a svcmesh agent. None means that every
+                gossip member does or will.
         """
         self.keys, self.agents = keys, agents
         self.has_raw_names = False
-        """Whether a key is no UTF-8."""
+        """Whether any key name is not valid UTF-8."""
         self.sessions: list[list[Any]] = []
         self.external: dict[RecordKey, Body] = {}
         self.access: list[Record] = []
@@ -61,13 +61,13 @@ class StateBuilder:
         self.autopilot: dict[str, Any] = {}
         self.autopilot_index = 1
         self.notes: list[str] = []
-        """What will not be as it was, in sentences."""
+        """Warnings about data that behaves differently after the conversion."""
         self._skipped = skipped
         self._refused: dict[str, list[str]] = {}
         self._counts: Counter[str] = Counter()
 
     def refuse(self, error: UnsupportedRecordError) -> None:
-        """Note what has no counterpart."""
+        """Record an unsupported record, unless its category is skipped."""
         if error.kind in self._skipped:
             return
         self._counts[error.kind] += 1
@@ -76,7 +76,7 @@ class StateBuilder:
             named.append(str(error))
 
     def problem(self) -> str | None:
-        """Why it cannot be restored as it is, with the way out."""
+        """Describe the unsupported records and their `-skip` flags, or return None if none."""
         reasons = []
         for kind, named in self._refused.items():
             listed = first_of(named, NAMED_MAX, count=self._counts[kind])
@@ -85,17 +85,17 @@ class StateBuilder:
 
 
 class RecordReader(Protocol):
-    """Takes the records of one kind; each module of one has a `Reader`."""
+    """Converts one group of record types. Each reader module implements it as `Reader`."""
 
     def __init__(self, into: StateBuilder) -> None: ...
 
     def take(self, record: RawRecord) -> None:
-        """Take one.
+        """Convert one record.
 
         Raises:
-            UnsupportedRecordError: It has no counterpart.
-            ValueError, TypeError, KeyError, AttributeError: It is none.
+            UnsupportedRecordError: svcmesh has no equivalent of the record.
+            ValueError, TypeError, KeyError, AttributeError: The record is malformed.
         """
 
     def finish(self) -> None:
-        """All records have been taken."""
+        """Complete the conversion after the last record."""

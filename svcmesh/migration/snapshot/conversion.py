@@ -1,4 +1,4 @@
-"""A whole snapshot of Consul's becomes one of ours, or is refused with all that is in the way."""
+"""Converts a whole Consul snapshot to svcmesh's format, or reports everything that prevents it."""
 
 import tempfile
 from collections.abc import Callable, Collection, Iterable
@@ -37,15 +37,15 @@ TENANTS_OF: Final = {
     b"SourceNS": "namespace",
     b"DestinationNS": "namespace",
 }
-"""Fields that say of which tenant a record is, and the last two an intention."""
+"""Fields that name a record's namespace or partition. The last two occur in intentions."""
 OWNERS: Final = frozenset({*TENANTS_OF, b"PeerName"})
-"""Those that say whose it is; most have none of them."""
+"""All fields that name a namespace, partition or peer. Most records have none of them."""
 NO_TENANT: Final = (None, b"", b"default", b"*")
 MISSHAPEN: Final = (
     ValueError, TypeError, LookupError, AttributeError, RecursionError, OverflowError,
     msgpack.UnpackException,
 )  # fmt: skip
-"""What comes of reading a record of another shape than Consul gives it."""
+"""The exceptions that reading a record with an unexpected structure can raise."""
 
 
 def convert_untrusted(
@@ -55,21 +55,21 @@ def convert_untrusted(
     *,
     note: Callable[[str], None] = lambda _: None,
 ) -> SnapshotArchive:
-    """Read a snapshot of Consul's as one of ours.
+    """Convert a Consul snapshot to a svcmesh snapshot, which the caller must close.
 
     Args:
-        given: The snapshot.
-        skipped: Kinds of records to leave out.
-        agents: As `StateBuilder` has it.
-        note: Told what will not be as it was, in sentences.
+        given: The Consul snapshot.
+        skipped: Categories of unsupported records to omit.
+        agents: See `StateBuilder`.
+        note: Called with each warning about data that will behave differently.
 
     Raises:
-        ArchiveError: It cannot be read, or has what cannot be restored.
-        OSError: The disk refuses.
+        ArchiveError: The snapshot is unreadable or contains unsupported records.
+        OSError: The temporary file cannot be written.
     """
     if unknown := sorted(set(skipped).difference(SKIPPABLE)):
         raise ArchiveError(f"cannot skip {unknown[0]!r:.60}: expected {', '.join(SKIPPABLE)}")
-    keys = tempfile.TemporaryFile()  # noqa: SIM115  # closed with what is returned
+    keys = tempfile.TemporaryFile()  # noqa: SIM115  # closed with the returned archive
     try:
         into = StateBuilder(keys, skipped, agents)
         index = max(given.meta.index, collect_untrusted(read_untrusted(given.file()), into))
@@ -87,10 +87,10 @@ def convert_untrusted(
 
 
 def collect_untrusted(records: Iterable[RawRecord], into: StateBuilder) -> int:
-    """Give every record to its reader; the index of the state, 0 without its header.
+    """Pass each record to its reader. Return the header's index, or 0 if there is no header.
 
     Raises:
-        ArchiveError: One cannot be read, or has no counterpart.
+        ArchiveError: A record is malformed or unsupported.
     """
     try:
         index = _collect(records, into)
@@ -139,14 +139,14 @@ def _unreadable(error: DecodeError) -> ArchiveError:
 
 
 def _misshapen(what: str, error: Exception) -> DecodeError:
-    text = f"{what} has another shape: {type(error).__name__}"
+    text = f"{what} has an unexpected structure: {type(error).__name__}"
     return DecodeError("consul-state", text)
 
 
 def _check_owner(record: RawRecord) -> None:
-    """Refuse what belongs to a tenant of Consul Enterprise, or to another cluster."""
+    """Reject a record from a Consul Enterprise namespace or partition, or from a cluster peer."""
     value = record.value
-    if record.type == RecordType.CONFIG_ENTRY:  # wrapped: its reader looks inside
+    if record.type == RecordType.CONFIG_ENTRY:  # wrapped, so its reader validates the contents
         return
     parts = [value]
     if record.type == RecordType.NODE:
@@ -166,7 +166,7 @@ def _check_owner(record: RawRecord) -> None:
 
 
 def state_head(into: StateBuilder, index: int) -> dict[str, Any]:
-    """As a state of ours begins."""
+    """Return the header of a svcmesh state, which holds everything except the KV entries."""
     head = {
         "format": FORMAT,
         "index": index,

@@ -1,4 +1,4 @@
-"""What is in a snapshot of Consul's, by kind, before anything is done with it."""
+"""Counts the records in a Consul snapshot by type, for `snapshot inspect`."""
 
 from svcmesh.errors import DecodeError
 from svcmesh.migration.snapshot.conversion import convert_untrusted
@@ -10,13 +10,14 @@ Counts = list[tuple[str, int, int]]
 
 
 def count_untrusted(given: SnapshotArchive) -> tuple[Counts, list[str], list[str]]:
-    """Kinds with how many there are and their bytes; those that are left out; sentences.
+    """Summarize a Consul snapshot by counting its records and trying to convert it.
 
-    These say what will not be as it was, and what is in the way.
+    Return the name, count and total bytes of each record type, the names of the types that a
+    restore omits, and the conversion's warnings and errors.
 
     Raises:
-        ArchiveError: It cannot be read.
-        OSError: The disk refuses.
+        ArchiveError: The snapshot is unreadable.
+        OSError: A file operation failed.
     """
     found: dict[str, tuple[int, int]] = {}
     left_out: dict[str, None] = {}

@@ -1,6 +1,6 @@
-"""Keys, with their flags, locks and indexes.
+"""Converts KV entries, preserving their flags, locks and indexes.
 
-There may be very many: they go to a file as rows of the new state, a part at a time.
+There can be very many, so they are written to a file in batches.
 """
 
 from svcmesh.migration.snapshot.builder import KEYS, StateBuilder, UnsupportedRecordError
@@ -11,7 +11,7 @@ from svcmesh.store.state.snapshot import ENTRIES, PART_BYTES, ROWS_PER_PART
 
 
 class Reader:
-    """Writes rows in the order of the file, which is that of the keys."""
+    """Writes KV rows in the snapshot's order, which is sorted by key."""
 
     def __init__(self, into: StateBuilder) -> None:
         self._into = into
@@ -19,7 +19,7 @@ class Reader:
         self._bytes = 0
 
     def take(self, record: RawRecord) -> None:
-        """Take a key, whose name may have any bytes."""
+        """Convert a KV entry. Its key may contain arbitrary bytes."""
         one = record.value
         key, value, session = one[b"Key"], one[b"Value"] or b"", one[b"Session"]
         name = key.decode("utf-8", "surrogateescape")
@@ -36,7 +36,7 @@ class Reader:
             self.finish()
 
     def finish(self) -> None:
-        """Write what is left."""
+        """Write the buffered rows."""
         if self._rows:
             self._into.keys.write(pack([ENTRIES, self._rows]))
             self._rows, self._bytes = [], 0

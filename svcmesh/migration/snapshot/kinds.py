@@ -1,4 +1,4 @@
-"""What is done with each type of record: taken by a module of this folder, counted, or skipped."""
+"""Classifies Consul's snapshot record types as converted, counted only, or ignored."""
 
 from collections.abc import Mapping
 from enum import IntEnum
@@ -13,10 +13,10 @@ HEADER: Final = -1
 
 
 class RecordType(IntEnum):
-    """What Consul's numbers stand for, of records that are taken."""
+    """Consul's type numbers for the records that svcmesh converts."""
 
     NODE = 0
-    """Or one of its services or checks."""
+    """A node, or one of its services or checks."""
     KEY = 2
     SESSION = 3
     QUERY = 7
@@ -52,8 +52,10 @@ TAKEN: Final[Mapping[int, tuple[str, str | None]]] = {
     RecordType.CA_SETTINGS: ("mesh", "Mesh CA: settings"),
     RecordType.CONFIG_ENTRY: ("mesh", None),
 }
-"""The module of each, and what people call it; in the order in which modules end: queries name
-tokens."""
+"""The reader module and display name of each converted type.
+
+Readers finish in this order, because prepared queries refer to tokens.
+"""
 
 WITHOUT_PLACE: Final = {
     32: "Virtual IPs",
@@ -63,14 +65,14 @@ WITHOUT_PLACE: Final = {
     40: "Peerings",
     42: "Resources",
 }
-"""They are counted, so that nobody misses them later."""
+"""Types without a svcmesh equivalent. They are counted so that the operator sees the loss."""
 
 SKIPPED: Final = frozenset({5, 6, 29, 30, 31})
-"""Deleted keys, coordinates, halves of writes, and what Consul keeps for itself."""
+"""Tombstones, network coordinates, partial chunked writes, and Consul's internal records."""
 
 
 def name_of(record: RawRecord) -> str | None:
-    """What people call a record; None for one that is nobody's business."""
+    """Return the display name of a record's type, or None for internal records."""
     if record.type == RecordType.CONFIG_ENTRY:
         return f"Config entries: {config_kind(record.value)}"
     if record.type in TAKEN:
@@ -83,14 +85,14 @@ def name_of(record: RawRecord) -> str | None:
 
 
 def is_left_out(record: RawRecord) -> bool:
-    """Whether a record has nothing that it could become."""
+    """Return whether a record is omitted because svcmesh has no equivalent of it."""
     if record.type == RecordType.CONFIG_ENTRY:
         return config_kind(record.value) not in KINDS
     return record.type in WITHOUT_PLACE
 
 
-def config_kind(value: Any) -> str:  # noqa: ANN401 -- not looked at yet
-    """It is wrapped: two values within one, of which the first is the kind."""
+def config_kind(value: Any) -> str:  # noqa: ANN401 -- not yet validated
+    """Return the kind of an encoded config entry (its first msgpack value), or "unknown"."""
     unpacker = msgpack.Unpacker(raw=True)
     try:
         unpacker.feed(value)

@@ -1,4 +1,4 @@
-"""The service mesh: the same authority, so that old and new sidecars trust each other."""
+"""Converts service mesh records. The CA is preserved, so old and new sidecars trust each other."""
 
 import time
 from typing import Any
@@ -19,19 +19,18 @@ from svcmesh.services.definitions.config_entries import KINDS, parse_entry
 
 
 class Reader:
-    """Takes records; the authority is put together at the end."""
+    """Converts intentions, config entries and CA records. The CA is assembled in `finish`."""
 
     def __init__(self, into: StateBuilder) -> None:
         self._into = into
         self._roots: list[tuple[bool, Root]] = []
-        """Each with whether it signs."""
+        """Each root, with whether it is the active one."""
         self._keys: dict[str, str] = {}
-        """By the certificate of the root."""
+        """Private keys by root certificate."""
         self._cluster_id, self._settings = "", dict(SETTINGS)
         self._indexes = 1, 1
 
     def take(self, record: RawRecord) -> None:
-        """Take a record of one of the types."""
         if record.type == RecordType.CONFIG_ENTRY:
             self._take_entry(record.value)
             return
@@ -57,7 +56,10 @@ class Reader:
                 self._settings |= {name: str(given[name]) for name in SETTINGS if given.get(name)}
 
     def finish(self) -> None:
-        """Put the authority together. One whose key is elsewhere, as in Vault, is made anew."""
+        """Assemble the CA.
+
+        If its key is external, as with Vault, omit it so a new CA is created.
+        """
         self._roots.sort(key=lambda one: not one[0])
         if not self._roots or not self._roots[0][0] or not self._cluster_id:
             return
@@ -86,7 +88,7 @@ class Reader:
         )
 
     def _take_entry(self, packed: bytes) -> None:
-        """It is wrapped: its kind, and a request with the entry in it, which may be wrapped too."""
+        """Convert a config entry, encoded as its kind followed by a request that contains it."""
         unpacker = msgpack.Unpacker(raw=True)
         unpacker.feed(packed)
         kind, raw = texts(unpacker.unpack()), unpacker.unpack()[b"Entry"]

@@ -1,8 +1,8 @@
-"""Nodes without an agent, with their services and checks, by the rules of the API.
+"""Converts external nodes with their services and checks, validating them as the API does.
 
-A node that has `serfHealth` is, or was, a member: its agent registers it again. Otherwise there
-would be addresses that nobody watches. But while the store moves some members still have an agent
-of Consul's: what runs there comes along as it is.
+A node with a `serfHealth` check is or was a gossip member. It is omitted, because its agent
+registers it again and a copy would never be health checked. During a store cutover, however,
+members that still run a Consul agent are converted too.
 """
 
 from collections.abc import Iterable
@@ -24,7 +24,7 @@ from svcmesh.services.definitions.external import (
 
 SERF_CHECK: Final = SERF_CHECK_ID.encode()
 CONSUL: Final = b"consul"
-"""The service that its own servers are."""
+"""The service that Consul servers register for themselves."""
 OF_NODE: Final = (b"Node", b"ID", b"Address", b"Datacenter", b"TaggedAddresses", b"NodeMeta")
 OF_SERVICE: Final = (
     *(b"ID", b"Service", b"Tags", b"Address", b"Port", b"Meta", b"Weights"),
@@ -38,7 +38,7 @@ DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfte
 
 
 class Reader:
-    """Collects by node, since only the last record may tell that it is a member."""
+    """Groups records by node, because only a node's last record may show that it is a member."""
 
     def __init__(self, into: StateBuilder) -> None:
         self._into = into
@@ -46,7 +46,7 @@ class Reader:
         self._members: set[str] = set()
 
     def take(self, record: RawRecord) -> None:
-        """Take a node, or a service or check of it."""
+        """Collect a node, service or check record, unless it belongs to an agent."""
         one: Raw = record.value
         service, check = one.get(b"Service"), one.get(b"Check")
         name = _name(one).lower()
@@ -55,7 +55,7 @@ class Reader:
             return
         if check and check[b"CheckID"] == SERF_CHECK:
             if agents is not None:
-                return  # gossip says so here, too
+                return  # svcmesh derives this check from gossip too
             self._members.add(name)
         if name in self._members:
             self._nodes.pop(name, None)
@@ -63,7 +63,7 @@ class Reader:
             self._nodes.setdefault(name, []).append(one)
 
     def finish(self) -> None:
-        """Read those that are left as registrations."""
+        """Convert the collected records to external catalog records."""
         for name, entries in self._nodes.items():
             for one in entries:
                 try:
@@ -78,10 +78,10 @@ class Reader:
 
 
 def _record(one: Raw) -> NodeRecord | ServiceRecord | CheckRecord:
-    """What one registration is about.
+    """Parse the node, service or check in one registration.
 
     Raises:
-        FieldError, RegistrationError: The API would refuse it.
+        FieldError, RegistrationError: The API would reject the registration.
     """
     if service := one[b"Service"]:
         return parse_service(JsonFields(_given(service, OF_SERVICE)))
@@ -98,13 +98,13 @@ def _name(one: Raw) -> str:
 
 
 def _given(one: Raw, names: Iterable[bytes]) -> Fields:
-    """These fields, without those that are nil: in the bodies of requests they are not there."""
+    """Return the named fields as strings, omitting nil values as a request body would."""
     fields: Fields = texts({name: value for name in names if (value := one.get(name)) is not None})
     return fields
 
 
 def _definition(fields: Fields | None) -> Fields:
-    """How a check is to be run, with durations as people write them."""
+    """Return a check definition without empty fields, with durations formatted as strings."""
     definition = {name: value for name, value in (fields or {}).items() if value}
     for name in DURATIONS:
         if isinstance(definition.get(name), int):

@@ -1,8 +1,8 @@
-"""Auth methods of type `oidc`, as ones of type `jwt` that take ID tokens of the same provider.
+"""Converts `oidc` auth methods to `jwt` methods that accept the same provider's ID tokens.
 
-Consul's servers got these by way of a browser, and were stricter with them than with other JWTs.
-They also asked the provider's `userinfo` for claims, which an ID token may lack. So nobody may get
-more than before because a claim is missing.
+Consul obtained ID tokens through a browser and validated them more strictly than other JWTs. It
+also fetched claims from the provider's `userinfo` endpoint, which an ID token may lack. The
+conversion must never grant more access than before because a claim is missing.
 """
 
 import re
@@ -24,38 +24,38 @@ OF_BROWSER: Final = (
     "OIDCClientSecret", "AllowedRedirectURIs", "OIDCScopes", "VerboseOIDCLogging",
     "OIDCClientUsePKCE", "OIDCClientAssertion",
 )  # fmt: skip
-"""How an ID token was asked for, and what was logged of it: it is the same one without them."""
+"""Settings for the browser flow and for logging, which do not affect token validation."""
 _NAMES: Final = {name.lower(): name for name in (CLIENT, AUDIENCES, *TAKEN, *OF_BROWSER)}
 
 _OF_ATTEMPT: Final = ("nonce", "/nonce")
-"""A claim that whoever asks for an ID token chooses. Consul took it away."""
+"""The nonce claim, which the requester of an ID token chooses. Consul removed it."""
 _ALGORITHMS: Final = ["RS256"]
 _NONE: Final = -1
-"""As leeway: no time at all."""
+"""The leeway value that allows no tolerance at all."""
 
 _VARIABLE: Final = re.compile(r"\$\{[^}]*\}")
 _NEVER_EMPTY: Final = frozenset(
     {Operator.EQUAL, Operator.IN, Operator.IS_NOT_EMPTY, Operator.MATCHES}
 )
-"""What these compare with is not there when a claim is missing, unless they ask for nothing."""
+"""Operators that are false for a missing claim, unless their operand matches an empty value."""
 
 
 def jwt_config(given: Mapping[str, Any]) -> dict[str, Any]:
-    """What a method of type `jwt` is configured with to take the ID tokens.
+    """Return the `jwt` auth method configuration that accepts an `oidc` method's ID tokens.
 
     Raises:
-        LoginError: It would let in others. The text says why.
+        LoginError: The configuration is unsupported, or would accept more tokens than before.
     """
     fields = {_NAMES.get(name.lower(), name): value for name, value in given.items() if value}
     if unknown := sorted(fields.keys() - _NAMES.values()):
-        raise LoginError(f"its {unknown[0]!r:.60} is not built")
+        raise LoginError(f"its setting {unknown[0]!r:.60} is not supported")
     client, audiences = fields.get(CLIENT, ""), fields.get(AUDIENCES) or ()
     if not client:
         raise LoginError(f"it has no {CLIENT}")
     if audiences and client not in ([audiences] if isinstance(audiences, str) else audiences):
-        raise LoginError(f"its {AUDIENCES} lacks its client, and only a JWT for both would do")
+        raise LoginError(f"its {AUDIENCES} lacks its client ID, and svcmesh cannot require both")
     if any(claim in _OF_ATTEMPT for name in MAPPINGS for claim in fields.get(name, ())):
-        raise LoginError("it maps the claim nonce, which everybody chooses")
+        raise LoginError("it maps the claim nonce, which any client can choose")
     return {
         ALGORITHMS: _ALGORITHMS,
         **{name: fields[name] for name in TAKEN if name in fields},
@@ -66,16 +66,16 @@ def jwt_config(given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def check_rules(rules: Iterable[BindingRule], roles: Collection[str]) -> None:
-    """Go on if nobody gets anything by these rules for a claim that is missing.
+    """Verify that no binding rule grants access because a claim is missing.
 
-    `roles` are names in lower case: they are found in any.
+    `roles` are the existing role names in lowercase, because role lookup is case-insensitive.
 
     Raises:
-        LoginError: Somebody might. The text names the rule.
+        LoginError: A rule might grant such access. The message names the rule.
     """
     for rule in rules:
         variables, rest = _VARIABLE.findall(rule.bind_name), _VARIABLE.sub("", rule.bind_name)
-        # An identity neither begins nor ends with a hyphen.
+        # An identity name cannot start or end with a hyphen or underscore.
         is_name = (
             rest.lower() in roles if rule.bind_type == "role" else rest == rest.strip("-_") != ""
         )
@@ -86,18 +86,18 @@ def check_rules(rules: Iterable[BindingRule], roles: Collection[str]) -> None:
         else:
             continue
         raise LoginError(
-            f"the {field} of binding rule {rule.id} also counts where a claim is missing, as it "
-            "may be in an ID token"
+            f"the {field} of binding rule {rule.id} can also match when a claim is missing, which "
+            "can happen in an ID token"
         )
 
 
 def advice(method: AuthMethod) -> str:
-    """What its users do instead of logging in by browser."""
+    """Return instructions for logging in to a converted auth method without a browser."""
     return (
-        f"auth method {method.name!r:.100}: there is no login by browser. Who has an ID token of "
-        f"{method.config['OIDCDiscoveryURL']} for the client {method.config[AUDIENCES][0]!r:.100} "
-        f"logs in with `svcmesh login -method={method.name} -bearer-token-file=FILE "
-        "-token-sink-file=FILE`, or on the web page"
+        f"auth method {method.name!r:.100}: browser login is not supported. With an ID token from "
+        f"{method.config['OIDCDiscoveryURL']} for the client {method.config[AUDIENCES][0]!r:.100}, "
+        f"log in with `svcmesh login -method={method.name} -bearer-token-file=FILE "
+        "-token-sink-file=FILE` or in the web UI"
     )
 
 
@@ -109,7 +109,7 @@ def _may_hold_without(selector: str) -> bool:
 
 
 def _is_met(tree: Expression, *, wanted: bool) -> bool:
-    """Whether a part may be `wanted` because a claim is missing."""
+    """Return whether a missing claim can make the expression evaluate to `wanted`."""
     match tree:
         case Not():
             return _is_met(tree.operand, wanted=not wanted)
@@ -118,6 +118,6 @@ def _is_met(tree: Expression, *, wanted: bool) -> bool:
         case Match():
             has_pattern = tree.operator in (Operator.MATCHES, Operator.NOT_MATCHES)
             fits = compile_go_regex(tree.value or "")("") if has_pattern else tree.value == ""
-            # An empty text has the empty one in it, and an empty list nothing.
+            # An empty string contains the empty string, but an empty list contains nothing.
             fits = fits and tree.selector[0] != "list"
             return ((tree.operator in _NEVER_EMPTY) == fits) == wanted

@@ -1,4 +1,4 @@
-"""Prepared queries: their fields are those of the API's bodies."""
+"""Converts prepared queries, whose snapshot fields match those of the API."""
 
 from msgspec.structs import replace
 
@@ -15,14 +15,13 @@ FIELDS = ("Name", "Session", "Token", "DNS", "Template", "Service")
 
 
 class Reader:
-    """Takes queries, and names their tokens once all are known."""
+    """Converts prepared queries, and resolves their tokens after all tokens have been read."""
 
     def __init__(self, into: StateBuilder) -> None:
         self._into = into
         self._queries: list[QueryRecord] = []
 
     def take(self, record: RawRecord) -> None:
-        """Take a query."""
         one = texts(record.value)
         body = {name: given(one[name]) for name in FIELDS if one.get(name) is not None}
         try:
@@ -38,7 +37,7 @@ class Reader:
         self._queries.append(query)
 
     def finish(self) -> None:
-        """Put the accessor in place of the secret, which every agent would know."""
+        """Store the queries with accessor IDs in place of secrets, as every agent gets a copy."""
         tokens = {one.secret: one.id for one in self._into.access if isinstance(one, Token)}
         for query in self._queries:
             accessor = tokens.get(query.token)

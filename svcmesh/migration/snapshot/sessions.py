@@ -1,4 +1,4 @@
-"""Sessions, by the same ids. How much of a TTL is left is not in the file: it begins anew."""
+"""Converts sessions, keeping their IDs. TTLs restart, as snapshots omit the remaining time."""
 
 from svcmesh.migration.snapshot.builder import StateBuilder
 from svcmesh.migration.snapshot.stream import RawRecord, texts
@@ -6,13 +6,10 @@ from svcmesh.store.state.records import Session
 
 
 class Reader:
-    """Takes sessions."""
-
     def __init__(self, into: StateBuilder) -> None:
         self._sessions = into.sessions
 
     def take(self, record: RawRecord) -> None:
-        """Take a session."""
         one = texts(record.value)
         of_services = one.get("ServiceChecks") or ()
         session = Session(
@@ -26,10 +23,10 @@ class Reader:
             one["TTL"],
             one["CreateIndex"],
             one["ModifyIndex"],
-            # Before Consul 1.7 they stood here.
+            # Before Consul 1.7, checks were stored in this field.
             tuple(one.get("Checks") or ()),
         )
         self._sessions.append(session.pack())
 
     def finish(self) -> None:
-        """Nothing is left to do."""
+        """Do nothing, because `add` completes the conversion."""

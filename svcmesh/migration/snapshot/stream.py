@@ -1,6 +1,6 @@
-"""The records of a Consul state: one byte for the type, then one value of its old msgpack.
+"""Splits a Consul snapshot into records: a type byte followed by a legacy msgpack value.
 
-That has one form for texts and bytes. So everything is bytes here, until a field's reader knows.
+Legacy msgpack does not distinguish strings from bytes, so both are decoded as bytes here.
 """
 
 from collections.abc import Iterator
@@ -13,29 +13,29 @@ from svcmesh.errors import DecodeError
 
 RECORD_BYTES_MAX: Final = 64 * 1024 * 1024
 ELEMENTS_MAX: Final = 20_000
-"""Of one list or map: room for them is made before they are read."""
+"""Maximum length of a list or map, because memory is allocated before the elements are read."""
 READ_BYTES: Final = 1024 * 1024
 YEAR_1_S: Final = 62_135_596_800
-"""From the first instant of Go's clock to that of Unix."""
+"""Seconds from Go's zero time (year 1) to the Unix epoch."""
 
 Raw = dict[bytes, Any]
 Fields = dict[str, Any]
 
 
 class RawRecord(Struct, frozen=True, gc=False):
-    """One record as it stands in the file."""
+    """One snapshot record, with its strings still as bytes."""
 
     type: int
     value: Any
-    """A map, for all that are taken."""
+    """The decoded msgpack value, which is a map for most record types."""
     size_bytes: int
 
 
 def read_untrusted(state: IO[bytes]) -> Iterator[RawRecord]:
-    """The header, which has no type and is given -1, and all records.
+    """Yield the snapshot header as a record of type -1, then all other records.
 
     Raises:
-        DecodeError: It is no such state, or cut short.
+        DecodeError: The data is malformed or truncated.
     """
     unpacker = msgpack.Unpacker(
         state,
@@ -57,28 +57,28 @@ def read_untrusted(state: IO[bytes]) -> Iterator[RawRecord]:
                 return
             kind = head[0]
     except msgpack.OutOfData:
-        raise DecodeError("consul-state", "it is cut short") from None
+        raise DecodeError("consul-state", "the snapshot is truncated") from None
     except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as error:
         text = str(error) or type(error).__name__
         raise DecodeError("consul-state", f"a record of type {kind}: {text}") from error
 
 
 def texts(value: Any) -> Any:  # noqa: ANN401 -- whatever was decoded
-    """The same with texts in place of bytes."""
-    # Once more through the codec takes a tenth of the time of going over it here.
+    """Return a copy of `value` with all bytes decoded to strings, replacing invalid UTF-8."""
+    # A msgpack round trip takes a tenth of the time of a traversal in Python.
     packed = msgpack.packb(value, use_bin_type=False)
     return msgpack.unpackb(packed, unicode_errors="replace", strict_map_key=False)
 
 
-def given(value: Any) -> Any:  # noqa: ANN401 -- likewise
-    """Without the fields that are nil: in the bodies of requests these are not there."""
+def given(value: Any) -> Any:  # noqa: ANN401 -- whatever was decoded
+    """Remove None values from nested maps, because request bodies omit those fields."""
     if isinstance(value, dict):
         return {name: given(inner) for name, inner in value.items() if inner is not None}
     return value
 
 
 def moment_ns(raw: bytes | None) -> int:
-    """A time in nanoseconds since 1970; 0 if none was given."""
+    """Decode Go's binary time format to nanoseconds since 1970. Return 0 for an unset time."""
     if not raw:
         return 0
     seconds = int.from_bytes(raw[1:9], "big", signed=True) - YEAR_1_S

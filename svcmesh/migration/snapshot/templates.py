@@ -1,7 +1,7 @@
-"""Templated policies, which Consul has since 1.17, as policies of their own.
+"""Converts templated policies (Consul 1.17 and later) to ordinary policies.
 
-A snapshot has the number of a template and the name that it is filled in with. The rules are those
-of Consul's public sources.
+A snapshot holds only a template's ID and its name variable. The rules follow Consul's public source
+code.
 """
 
 import json
@@ -15,12 +15,12 @@ from svcmesh.acl.records import Policy
 from svcmesh.migration.snapshot.stream import Fields
 
 Rule = tuple[str, bool, str]
-"""What it is about, whether that is the name or begins any name, and what is allowed."""
+"""The resource, whether the rule applies to the template's name variable, and the access level."""
 
 _EACH: Final = product(
     ("agent", "key", "node", "service", "session"), ("_prefix", ""), ("read", "write")
 )
-"""One resource, and one kind of access to it, for each of these templates."""
+"""The single-rule templates, one per resource and access level, in order of ID."""
 _FIRST_OF_EACH: Final = 10
 
 RULES: Final[Mapping[int, tuple[Rule, ...]]] = {
@@ -53,12 +53,15 @@ RULES: Final[Mapping[int, tuple[Rule, ...]]] = {
         for number, (resource, ending, access) in enumerate(_EACH, _FIRST_OF_EACH)
     },
 }
-"""By the template's number: for a node in all data centers, DNS, servers of Nomad, API gateways,
-clients of Nomad, and one resource each."""
+"""Rules by template number.
+
+In order: node in all datacenters, DNS, Nomad server, API gateway, Nomad client, and the single-rule
+templates.
+"""
 
 
 def policy_of(template: Fields, indexes: tuple[int, int]) -> Policy | None:
-    """The policy that a filled-in template stands for; None if it is not known."""
+    """Return the policy equivalent to a templated policy, or None if the template is unknown."""
     number = (template.get("TemplateID") or "").rpartition("-")[2]
     rules = RULES.get(int(number)) if number.isdecimal() else None
     if rules is None:

@@ -1,4 +1,4 @@
-"""A state as Consul's servers read it: the other way round of `stream.py`."""
+"""Encodes records in Consul's snapshot format; the inverse of `stream.py`."""
 
 from base64 import b64decode
 from typing import Any, Final
@@ -12,21 +12,21 @@ from svcmesh.store.state import Row
 
 TOMBSTONE: Final = 5
 _DURATIONS: Final = (b"Interval", b"Timeout", b"DeregisterCriticalServiceAfter")
-"""Of the definition of a check, which the API has as texts."""
+"""Check definition fields that are strings in the API but nanoseconds in a snapshot."""
 
 
 def header(index: int) -> bytes:
-    """How a state begins."""
+    """Encode the header that starts a snapshot."""
     return _packed({"LastIndex": index})
 
 
 def record(type_: int, value: Any) -> bytes:  # noqa: ANN401 -- whatever a record has
-    """A record of any type."""
+    """Encode a record as its type byte followed by its value."""
     return bytes([type_]) + _packed(value)
 
 
 def record_of_answer(one: RawRecord) -> bytes:
-    """A record that was made of what the API answers (`api_records.py`)."""
+    """Encode a record that `api_records.py` built from an API response."""
     value: Raw = one.value
     if one.type == RecordType.NODE and value[b"Check"] is not None:
         value = {**value, b"Check": _check(value[b"Check"])}
@@ -36,13 +36,13 @@ def record_of_answer(one: RawRecord) -> bytes:
 
 
 def key(row: Row) -> bytes:
-    """A key with all that belongs to it."""
+    """Encode a KV entry with its flags, lock and indexes."""
     name, value, flags, lock_index, session, created, modified = row
     return record(
         RecordType.KEY,
         {
             "Key": name.encode("utf-8", "surrogateescape"),
-            # An empty one is none for Consul, and shown so.
+            # Consul stores an empty value as nil and returns it as null.
             "Value": value or None,
             "Flags": flags,
             "LockIndex": lock_index,
@@ -54,12 +54,12 @@ def key(row: Row) -> bytes:
 
 
 def deleted_key(name: str, index: int) -> bytes:
-    """That there was a key: who waits for a change of its folder has to hear of it."""
+    """Encode a tombstone, so that blocking queries on the key's prefix notice the deletion."""
     return record(TOMBSTONE, {"Key": name.encode("utf-8", "surrogateescape"), "ModifyIndex": index})
 
 
 def table_index(table: str, index: int) -> bytes:
-    """When a table was changed last."""
+    """Encode the index of a table's last change."""
     return record(RecordType.INDEX, {"Key": table, "Value": index})
 
 
@@ -73,6 +73,6 @@ def _check(check: Raw) -> Raw:
     return {**check, b"Definition": {**definition, **durations}}
 
 
-def _packed(value: Any) -> bytes:  # noqa: ANN401 -- likewise
+def _packed(value: Any) -> bytes:  # noqa: ANN401 -- whatever a record has
     packed: bytes = msgpack.packb(value, use_bin_type=False)
     return packed

@@ -1,4 +1,4 @@
-"""A stand-in for a server of Consul's: speaks its HTTP, and answers as the test says."""
+"""A fake Consul HTTP server whose responses are supplied by the test."""
 
 import asyncio
 import ssl
@@ -11,17 +11,17 @@ from svcmesh.config.settings.consul import ConsulAddress
 
 
 class Asked(Struct):
-    """A request as it came."""
+    """A request that the fake server received."""
 
     method: str
     target: str
     headers: dict[str, str]
-    """By name in lower case."""
+    """Keyed by lowercase name."""
     body: bytes
 
 
 class Told(Struct):
-    """What is answered; with status 0 it hangs up instead."""
+    """The response to send. Status 0 closes the connection instead."""
 
     body: bytes = b""
     status: int = 200
@@ -32,18 +32,18 @@ Answer = Callable[[Asked], Awaitable[Told]]
 
 
 class StandIn:
-    """One server."""
+    """A fake Consul server that records its requests."""
 
     def __init__(self, answer: Answer) -> None:
         self._answer = answer
         self.asked: list[Asked] = []
         self.connections = 0
-        """That were ever made."""
+        """The total number of accepted connections."""
         self.address: ConsulAddress
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def take(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answer what comes by one connection."""
+        """Serve the requests on one connection."""
         task = asyncio.current_task()
         assert task is not None
         self.connections += 1
@@ -75,7 +75,7 @@ class StandIn:
         return told.status != 0
 
     async def end(self) -> None:
-        """Hang up everywhere."""
+        """Close all connections."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -83,7 +83,7 @@ class StandIn:
 
 @asynccontextmanager
 async def consul(answer: Answer, *, tls: ssl.SSLContext | None = None) -> AsyncIterator[StandIn]:
-    """Run one on a port of its own."""
+    """Run a fake Consul server on a free loopback port."""
     stand_in = StandIn(answer)
     server = await asyncio.start_server(stand_in.take, "127.0.0.1", 0, ssl=tls)
     port = server.sockets[0].getsockname()[1]
@@ -96,7 +96,7 @@ async def consul(answer: Answer, *, tls: ssl.SSLContext | None = None) -> AsyncI
 
 
 async def nobody() -> ConsulAddress:
-    """An address that refuses connections."""
+    """Return a loopback address that refuses connections."""
     server = await asyncio.start_server(lambda _, __: None, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
     server.close()

@@ -1,4 +1,4 @@
-"""Which store counts for a guest."""
+"""Tracking of the authoritative store in coexistence mode."""
 
 import asyncio
 import logging
@@ -17,7 +17,7 @@ def test_consul_counts_as_long_as_nobody_says_otherwise():
 
 
 class Following:
-    """A guest that is told what the test wants, and by whom nobody leads Consul's servers yet."""
+    """A tracker whose polls return a fixed state, with no Consul leader until `leads` is set."""
 
     def __init__(self, said: CutoverState | None) -> None:
         self.said, self.leads = said, asyncio.Event()
@@ -54,7 +54,7 @@ def test_nobody_reads_of_a_move_when_a_guest_only_starts(caplog: pytest.LogCaptu
 
     caplog.set_level(logging.INFO)
     run(test())
-    assert caplog.messages == ["whose store counts: Consul"]
+    assert caplog.messages == ["authoritative store: Consul"]
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""What a guest concludes from its disk, from members, and from servers that answer or do not."""
+"""The active store as derived from saved state, gossip and server responses."""
 
 import pytest
 
@@ -60,7 +60,7 @@ def test_a_members_word_stops_requests_until_our_servers_have_answered(rumor: Cu
     guest.learn(NOTHING_SAID, asked_after=NOTHING_SAID)
     guest.hear(rumor, now=5.0)
     assert guest.counts(now=5.0) is ActiveStore.MOVING
-    # This was asked before.
+    # This poll was sent before the gossip arrived.
     guest.learn(NOTHING_SAID, asked_after=NOTHING_SAID)
     assert guest.counts(now=5.0 + LATER) is ActiveStore.UNKNOWN
     guest.learn(rumor, asked_after=rumor)
@@ -109,7 +109,7 @@ def test_a_persons_word_ends_a_hold_that_our_servers_cannot_end():
     guest = ActiveStoreState(MOVING, now=0.0)
     guest.hear(CutoverState(3, CutoverPhase.FORCED), now=50.0)
     assert guest.counts(now=50.0) is ActiveStore.CONSUL
-    # Our servers are back, and do not know of it yet.
+    # The svcmesh servers are back but have not learned of the forced state.
     guest.learn(MOVING, asked_after=guest.rumor)
     assert guest.counts(now=60.0) is ActiveStore.CONSUL
     guest.learn(AGAIN, asked_after=guest.rumor)
@@ -119,7 +119,7 @@ def test_a_persons_word_ends_a_hold_that_our_servers_cannot_end():
 
 @pytest.mark.parametrize("kept", [NOTHING_SAID, BACK])
 def test_a_person_can_also_end_what_only_members_have_told(kept: CutoverState):
-    """Our servers were lost before they said it themselves."""
+    """The svcmesh servers were lost before they reported the cutover to this agent."""
     guest = ActiveStoreState(kept, now=0.0)
     guest.miss(now=0.1)
     assert not guest.may_be_forced

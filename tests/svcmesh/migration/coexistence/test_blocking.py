@@ -1,4 +1,4 @@
-"""Questions of several clients to Consul's servers that wait for the same change."""
+"""Blocking queries that several clients share."""
 
 import asyncio
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""The agent's services are brought into Consul's catalog."""
+"""Syncing local services and checks to the Consul catalog."""
 
 import asyncio
 import json
@@ -22,7 +22,7 @@ NODE = {"ID": "i", "Address": "10.0.0.1", "TaggedAddresses": {}, "Meta": {}}
 
 
 def agent(*services: dict[str, Any]) -> Agent:
-    """One with these services and without access control."""
+    """Return an agent with these services and no ACL tokens."""
     definitions = [parse_service_definition(one, where="s", strict=True) for one in services]
     running = SimpleNamespace(services={one.id: one for one in definitions}, table={})
     return Agent(
@@ -36,7 +36,7 @@ def agent(*services: dict[str, Any]) -> Agent:
         check=lambda _: {},
         agent_token=str,
         default_token=str,
-        place=lambda: None,  # nobody asks
+        place=lambda: None,  # unused
         members=int,
         expect_nobody=lambda: None,
     )
@@ -59,7 +59,7 @@ def test_each_is_written_by_its_token_and_none_by_that_of_consuls_server(
             ours = agent({"name": "web", "token": "t"}, {"name": "db"})
             work = CatalogSyncer(ours, servers, Settable(), Random())
             running = asyncio.create_task(work.run())
-            # Also compared again, and what was refused is tried again.
+            # Wait for another full comparison, which retries the rejected write.
             await until(lambda: sum(asked.method == "PUT" for asked in one.asked) > 5)
             by_token = {
                 (
@@ -72,7 +72,7 @@ def test_each_is_written_by_its_token_and_none_by_that_of_consuls_server(
             assert by_token == {(None, "anonymous"), ("web", "t"), ("db", "anonymous")}
             assert "Permission denied" in work.failures["service db"]
             assert "service web" not in work.failures
-            assert caplog.text.count("service db is not as it should be") == 1
+            assert caplog.text.count("service db could not be synced") == 1
             running.cancel()
             servers.close()
 
@@ -82,7 +82,7 @@ def test_each_is_written_by_its_token_and_none_by_that_of_consuls_server(
 def test_a_check_whose_name_is_no_utf_8_stays_in_consuls_catalog(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """There it has marks. Of two that look alike so, the one that fails is seen."""
+    """Consul replaces invalid bytes. If two IDs then collide, the critical check is kept."""
     monkeypatch.setattr(module, "COMPARE_S", 0.01)
     failing, well = b"caf\xe8", b"caf\xe9"
     names = (one.decode("utf-8", "surrogateescape") for one in (failing, well))
@@ -95,7 +95,7 @@ def test_a_check_whose_name_is_no_utf_8_stays_in_consuls_catalog(
             is_health = "/health/" in asked.target
             return Told(json.dumps([*there.values()] if is_health else node).encode())
         body = json.loads(asked.body)
-        assert asked.target.endswith("/register"), "nothing has gone"
+        assert asked.target.endswith("/register"), "nothing is deregistered"
         there.update({one["CheckID"]: one for one in body.get("Checks", ())})
         return Told(b"true")
 
@@ -134,7 +134,8 @@ def test_somebody_else_at_the_address_of_consul_is_told_by_what_he_says(
             servers = ConsulServers([one.address], Random())
             work = CatalogSyncer(agent(), servers, Settable(), Random())
             running = asyncio.create_task(work.run())
-            await until(lambda: f"is not Consul: of this node it says {found}" in caplog.text)
+            expected = f"is not a Consul server: its catalog entry for this node is {found}"
+            await until(lambda: expected in caplog.text)
             running.cancel()
             servers.close()
 

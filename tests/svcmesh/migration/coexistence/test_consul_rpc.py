@@ -1,4 +1,4 @@
-"""Consul's servers by the port on which they call each other."""
+"""Connections to a Consul server's RPC port."""
 
 import asyncio
 
@@ -9,7 +9,7 @@ from svcmesh.net.rpc import OutgoingTlsPolicy
 
 
 async def test_a_server_is_told_to_ask_for_votes_as_by_a_leader_that_hands_over() -> None:
-    """The bytes by which a Consul 1.8.7 was seen to do it."""
+    """The expected bytes were recorded from a Consul 1.8.7 leadership transfer."""
     told = bytearray()
 
     async def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -1,4 +1,4 @@
-"""DNS of an agent in a cluster of Consul's: its servers know the names."""
+"""DNS in coexistence mode, where lookups go to the Consul servers."""
 
 import asyncio
 import json
@@ -33,7 +33,7 @@ def instance(address: str, status: str = "passing") -> dict[str, Any]:
 
 
 class Consul:
-    """Its answers, and how it is asked."""
+    """A fake Consul catalog that supports blocking queries."""
 
     def __init__(self) -> None:
         self.instances = [instance("10.1.0.2"), instance("10.1.0.3", "critical")]
@@ -65,14 +65,14 @@ class Consul:
 
 
 class Names:
-    """The DNS of a guest."""
+    """The DNS responder of an agent in coexistence mode."""
 
     def __init__(self, servers: ConsulServers, view: CatalogView) -> None:
         self.counting = Settable()
         self.reads = ConsulReads("dc1", {"dc1": servers}, self.counting, lambda: "d", Random())
         calls = GuestCalls(
             None, self.reads, name_methods(self.reads, Random())
-        )  # there is no other data center
+        )  # there is no remote datacenter
         self.others = RemoteNames(calls, only_passing=False, max_stale_s=9, rng=Random())
         own = CatalogDirectory(view, is_ready=lambda: True, rng=Random(), others=self.others)
         directory = GuestDirectory(own, self.reads, list)
@@ -93,7 +93,7 @@ def test_names_are_consuls_until_the_store_has_moved() -> None:
         async with consul(theirs.answer) as one:
             servers = ConsulServers([one.address], Random())
             names = Names(servers, view_with_web())
-            # Without the critical one.
+            # The critical instance is excluded.
             assert (await names.ask("db.service.consul")).answer == [
                 "db.service.consul. 0 IN A 10.1.0.2"
             ]

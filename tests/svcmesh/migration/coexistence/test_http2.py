@@ -1,4 +1,4 @@
-"""Many questions that wait at a server of Consul's, by one connection; the server is `h2`'s."""
+"""Blocking queries multiplexed over HTTP/2, against a server built on `h2`."""
 
 import asyncio
 import ssl
@@ -23,14 +23,14 @@ from tests.svcmesh.net.tls.certificates import make_certificate
 
 
 class Server(asyncio.Protocol):
-    """Answers when the test says."""
+    """An HTTP/2 server that responds when the test calls `answer`."""
 
     def __init__(self) -> None:
         self.h2 = h2.connection.H2Connection(
             h2.config.H2Configuration(client_side=False, header_encoding="utf-8")
         )
         self.asked: dict[str, int] = {}
-        """Streams by path."""
+        """Stream IDs by request path."""
         self.reset: list[int] = []
         self.heard = asyncio.Event()
 
@@ -117,14 +117,14 @@ async def test_a_lost_connection_ends_all_questions() -> None:
         )
         await server.until_asked("/a")
         server.transport.abort()
-        with pytest.raises(BrokenError, match="it hung up"):
+        with pytest.raises(BrokenError, match="connection closed by the server"):
             await asking
         assert not shared.is_open
 
 
 @pytest.fixture
 def https(tmp_path: Path) -> ssl.SSLContext:
-    """A server's, which speaks what a test has it offer."""
+    """A server TLS context, on which each test sets the ALPN protocols."""
     make_certificate(tmp_path, "server")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "server.pem", tmp_path / "server.key")
@@ -132,7 +132,7 @@ def https(tmp_path: Path) -> ssl.SSLContext:
 
 
 def asking(address: ConsulAddress) -> ConsulServers:
-    """As a guest whose settings trust everybody."""
+    """Return a client that does not verify certificates."""
     plain, shared = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     for context in (plain, shared):
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -156,7 +156,7 @@ async def test_by_https_all_questions_that_wait_have_one_connection(https: ssl.S
     port = listener.sockets[0].getsockname()[1]
     servers = asking(ConsulAddress("127.0.0.1", port, has_tls=True))
     answers = [asyncio.create_task(servers.ask(one)) for one in WAITING]
-    while not made:  # noqa: ASYNC110  # whoever connects says nothing here
+    while not made:  # noqa: ASYNC110 -- there is no event to wait for
         await asyncio.sleep(0.001)
     await made[0].until_asked("/a", "/b")
     for path in ("/a", "/b"):

@@ -1,4 +1,4 @@
-"""What a guest knows of Consul's service mesh, and keeps."""
+"""The local replica of Consul's service mesh state."""
 
 import asyncio
 import json
@@ -32,11 +32,11 @@ ROOT = {
 }  # fmt: skip
 
 KEPT = b"d9:2d", b"api"
-"""Of the root and of the intention."""
+"""Bytes that identify the root and the intention in the saved file."""
 
 
 class Cluster:
-    """Its servers' answers, of which the one for intentions follows `allowed`."""
+    """Fake Consul mesh endpoints, whose intention's action depends on `allowed`."""
 
     def __init__(self) -> None:
         self.allowed, self.index, self.matches = True, 5, 0
@@ -64,7 +64,7 @@ class Cluster:
             token, self.matches = asked.headers["x-consul-token"], self.matches + 1
             if any(token not in (f"of-{name}", "of-all") for name in given["name"]):
                 return Told(b"Permission denied", 403)
-            # For `web` alone, and for all others.
+            # `web` has its own intention, and all other services match the wildcard.
             one = {"ID": "a", "SourceName": "api", "Action": "allow" if self.allowed else "deny"}
             value = {
                 name: [one | {"DestinationName": "web" if name == "web" else "*"}]
@@ -111,7 +111,7 @@ async def test_what_is_for_all_services_is_as_the_latest_answer_says(tmp_path: P
     async with consul(cluster.answer) as one, following(tmp_path, one) as mesh:
         await mesh.use("db", "of-db")
         assert decision(mesh, "db")
-        # Nobody asks for `db` any more, whose list has the one of before.
+        # Stop watching `db`, whose last response had the old wildcard intention.
         mesh._tokens.clear()
         cluster.change()
         await mesh.use("cache", "of-cache")
@@ -128,14 +128,14 @@ async def test_one_question_is_about_all_services_with_the_same_token(tmp_path: 
         cluster.change()
         await until(lambda: not decision(mesh) and not mesh._outdated)
         assert cluster.matches == before + 1
-        # One that the token may not know of any more does not keep the others from being known.
+        # A service that the token can no longer read does not block the others.
         mesh._tokens |= {"web": "of-web", "db": "of-web"}
         cluster.change()
         await until(lambda: decision(mesh))
 
 
 @pytest.mark.parametrize(
-    ("source", "is_about_us"),
+    ("source", "is_local"),
     [
         ({}, True),
         ({"SourceNS": "default", "SourcePartition": "default"}, True),
@@ -148,11 +148,11 @@ async def test_one_question_is_about_all_services_with_the_same_token(tmp_path: 
     ],
 )
 def test_a_service_is_not_taken_for_one_of_another_cluster_with_its_name(
-    source: dict[str, str], is_about_us: bool
+    source: dict[str, str], is_local: bool
 ) -> None:
     one = {"SourceName": "api", "DestinationName": "web", "Action": "allow", **source}
     (found,) = intentions_untrusted(json.dumps({"web": [one]}).encode()).values()
-    assert [intention.source for intention in found] == ["api"] * is_about_us
+    assert [intention.source for intention in found] == ["api"] * is_local
 
 
 async def test_who_may_not_know_the_intentions_is_told_none(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Certificates that Consul's servers sign. The stand-in answers as Consul 1.8.7 was seen to."""
+"""Certificate signing by Consul's CA. The fake server mimics recorded Consul 1.8.7 responses."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -27,7 +27,7 @@ Answer = Callable[[dict[str, Any]], tuple[str, object]]
 
 
 def signed(asked: dict[str, Any]) -> tuple[str, object]:
-    """Sign as Consul does: the names of the request, and its key."""
+    """Sign a request as Consul does, using its names and public key."""
     request = x509.load_pem_x509_csr(asked["CSR"].encode())
     names = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     (uri,) = names.get_values_for_type(x509.UniformResourceIdentifier)
@@ -52,7 +52,7 @@ async def server(answer: Answer, name: str = "s1") -> AsyncIterator[Member]:
         assert head == {"ServiceMethod": METHOD, "Seq": 1}
         error, value = answer(body)
         told = {"Error": error, "Seq": 1, "ServiceMethod": METHOD}
-        # As its old msgpack: texts are bytes, too.
+        # Legacy msgpack encodes strings and bytes alike.
         packed = msgpack.packb(told) + msgpack.packb(value, use_bin_type=False)
         for at in range(0, len(packed), 100):
             writer.write(packed[at : at + 100])

@@ -1,4 +1,4 @@
-"""Alias checks of nodes that only Consul's servers know."""
+"""Alias checks that target nodes in the Consul catalog."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ class Unused(OtherNodes):
 
 
 def running(token: str) -> ActiveServices:
-    """With an alias of the node, whose service has this token."""
+    """Return local services with an alias check of node `Db`, whose service has `token`."""
     follower = CheckDefinition(id="c", name="c", source=Alias("", "Db"), service_id="api")
     table, services = {"c": SimpleNamespace(definition=follower)}, {"api": SimpleNamespace()}
     services["api"].token = token

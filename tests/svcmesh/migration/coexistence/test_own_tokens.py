@@ -1,4 +1,4 @@
-"""The agent's own tokens when the store moves: whose word on them counts."""
+"""Re-resolving the agent's own tokens at the store cutover."""
 
 import asyncio
 
@@ -23,7 +23,7 @@ def test_nobody_is_shown_less_while_they_are_judged_anew() -> None:
         known = judge.by_default
         assert known is not None
         judge.forget_own()
-        # DNS waits then, instead of saying that there is nothing.
+        # DNS then waits instead of returning an empty result.
         assert judge.by_default is None
         await judge.look()
         assert told == [known, None, known]

@@ -1,4 +1,4 @@
-"""What a server of ours is in a pool with servers of Consul's."""
+"""The gossip role of a svcmesh server in a pool with Consul servers."""
 
 import asyncio
 from collections.abc import Callable
@@ -25,7 +25,7 @@ def server(status: MemberStatus = MemberStatus.ALIVE) -> Member:
 
 
 class Lan:
-    """As much of the pool as is looked at."""
+    """A minimal fake of `LanPool`."""
 
     def __init__(self) -> None:
         self.consul_servers = {"c1": server()}
@@ -71,11 +71,11 @@ def test_it_is_a_server_like_any_other_once_nothing_of_consuls_is_left(
         lan.change(c1=server(MemberStatus.FAILED))
         await until(lambda: said[1:] == ["lost 10.0.0.1"])
         counting.become(ActiveStore.SVCMESH)
-        assert lan.is_guest  # as long as a server of Consul's may come back
+        assert lan.is_guest  # a failed Consul server may come back
         lan.change()
         await until(lambda: not lan.is_guest and said[2:] == ["WAN"])
         counting.become(ActiveStore.CONSUL)
-        assert lan.is_guest  # at once: Consul's servers are about to return
+        assert lan.is_guest  # immediately, because Consul servers are about to start
         await until(lambda: said[3:] == ["no WAN"])
         await pool.close()
 
@@ -93,7 +93,7 @@ def test_who_has_only_agents_of_consuls_around_waits_for_no_other(
         lan.ours = [own, own]
 
         async def be_in_wan(_: bool) -> None:
-            """Nobody asks."""
+            """Do nothing."""
 
         pool = GuestPool(
             lan,

@@ -1,4 +1,4 @@
-"""Who answers on a host in a cluster of Consul's: its servers, or this agent."""
+"""Routing of HTTP requests between the Consul servers and the local agent."""
 
 import asyncio
 import json
@@ -22,14 +22,14 @@ HERE = Response(b"from here")
 
 
 class Settable(ActiveStoreTracker):
-    """Says whose store counts as the test wants it."""
+    """A tracker whose active store the test sets directly."""
 
     def become(self, now: ActiveStore) -> None:
         self._become(now)
 
 
 class Agent:
-    """As much of one as `ConsulProxy` needs."""
+    """The parts of an agent that `ConsulProxy` needs."""
 
     def __init__(self, servers: Mapping[str, StandIn], default_token: str = "") -> None:
         self.counting = Settable()
@@ -57,7 +57,7 @@ class Agent:
         return self._never() if "index=" in request.target else HERE
 
     async def _never(self) -> Response:
-        """Wait for a change, and there is none."""
+        """Block forever, like a blocking query whose result never changes."""
         self.blocks.set()
         await asyncio.Event().wait()
         return HERE
@@ -177,7 +177,7 @@ def test_equal_blocking_queries_are_asked_once() -> None:
             asking = [asyncio.create_task(agent.ask("GET", "/v1/kv/a?index=3")) for _ in range(9)]
             other = asyncio.create_task(agent.ask("GET", "/v1/kv/a?index=3", token="other"))
             await begun.wait()
-            asking.pop().cancel()  # the others go on
+            asking.pop().cancel()  # the others continue
             changed.set()
             assert {(await each).body for each in (*asking, other)} == {b"news"}
             assert sorted(one.headers["x-consul-token"] for one in one.asked) == [
@@ -253,7 +253,7 @@ def test_queries_that_wait_at_consul_are_answered_here_when_the_store_has_moved(
             await begun.wait()
             agent.counting.become(ActiveStore.SVCMESH)
             assert await waiting is HERE
-            # Consul's index says nothing here: with it the answer would have to wait.
+            # Consul's index is dropped, because it would make the local query block.
             assert agent.here == ["/v1/kv/a?wait=60s"]
 
     asyncio.run(main())
@@ -270,7 +270,7 @@ def test_on_the_way_back_discovery_goes_on_here_and_the_rest_goes_to_consul_in_t
         assert (held.done(), blocked.done(), one.asked) == (False, False, [])
         agent.counting.become(ActiveStore.CONSUL)
         assert [(await each).body for each in (held, blocked)] == [b"from Consul"] * 2
-        # Who waited is answered at once: something may have changed for him.
+        # The blocking query returns immediately, because its result may have changed.
         assert "/v1/health/service/web" in [each.target for each in one.asked]
 
     run(test)
@@ -280,7 +280,7 @@ def test_who_does_not_know_which_store_counts_answers_no_request_for_keys() -> N
     async def test(agent: Agent, one: StandIn) -> None:
         agent.counting.become(ActiveStore.UNKNOWN)
         for method in ("GET", "PUT"):
-            with pytest.raises(ApiError, match="does not know which one counts"):
+            with pytest.raises(ApiError, match="does not know which store is authoritative"):
                 await agent.ask(method, "/v1/kv/a")
         assert one.asked == []
         assert (await agent.ask("GET", "/v1/catalog/nodes")).body == b"from Consul"

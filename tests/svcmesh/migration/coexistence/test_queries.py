@@ -1,4 +1,4 @@
-"""Prepared queries that look for instances in a data center that is still Consul's."""
+"""Prepared query failover to a datacenter that Consul still manages."""
 
 import asyncio
 import json
@@ -45,7 +45,7 @@ def test_its_servers_are_asked_for_instances_and_for_their_own_queries() -> None
             reads = ConsulReads(
                 "dc1", {"dc2": servers}, Settable(ActiveStore.SVCMESH), str, Random()
             )
-            calls = GuestCalls(None, reads, query_methods(reads))  # nobody else is asked
+            calls = GuestCalls(None, reads, query_methods(reads))  # no svcmesh RPC is needed
 
             async def places() -> list[DcPlace]:
                 return [DcPlace("dc1", ()), DcPlace("dc2", ())]

@@ -1,4 +1,4 @@
-"""What an agent writes into Consul's catalog. `Catalog` is as much of one as is needed."""
+"""The writes that sync local state to the Consul catalog."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -32,14 +32,14 @@ def own(
 
 
 class Catalog:
-    """Consul's, with the one node."""
+    """A minimal Consul catalog with one node."""
 
     def __init__(self) -> None:
         self.node: Json | None = None
         self.checks: dict[str, Json] = {"serfHealth": check("serfHealth")}
 
     def do(self, write: Write) -> None:
-        """Do what is asked, as Consul does."""
+        """Apply a write as Consul does."""
         body = write.body
         if write.path == DEREGISTER:
             assert self.node is not None
@@ -63,7 +63,7 @@ class Catalog:
 
 
 def synchronize(catalog: Catalog, wanted: Own, known: Registrations | None = None) -> list[Write]:
-    """Do all there is to do, and see that nothing is left."""
+    """Apply all pending writes, assert that none remain, and return them."""
     if known is None:
         known = Registrations("web-1", "dc1")
         known.take(catalog.node, [*catalog.checks.values()])
@@ -131,7 +131,7 @@ def test_a_check_that_has_not_run_yet_leaves_what_the_catalog_says_of_it() -> No
     synchronize(catalog, own(services, {"c": Entry(check("c", "web"), "t")}))
     fresh = Entry(check("c", "web", "critical"), "t", is_known=False)
     assert synchronize(catalog, own(services, {"c": fresh})) == []
-    # One that the catalog does not have is written as it is.
+    # A check that is missing from the catalog is written anyway.
     catalog.checks.clear()
     assert len(synchronize(catalog, own(services, {"c": fresh}))) == 1
 
@@ -156,7 +156,7 @@ def test_what_a_proxy_does_is_compared_by_what_it_says() -> None:
     assert catalog.node is not None
     there = catalog.node["Services"]["web-proxy"]
     assert there["Proxy"] == proxy
-    # As Consul shows it.
+    # Consul adds empty fields in its responses.
     shown = {**upstream, "Datacenter": "", "Config": None, "MeshGateway": {}}
     there["Proxy"] = {**proxy, "Upstreams": [shown], "MeshGateway": {}, "Expose": {}}
     assert synchronize(catalog, wanted) == []

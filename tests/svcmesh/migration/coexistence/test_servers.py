@@ -1,4 +1,4 @@
-"""Consul's servers are asked over HTTP: one after the other, and no write twice."""
+"""Failover between Consul servers, without ever sending a write twice."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -16,7 +16,7 @@ READ, WRITE = ConsulRequest("GET", "/v1/kv/a"), ConsulRequest("PUT", "/v1/kv/a",
 
 
 @pytest.fixture(autouse=True)
-def _without_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+def _no_retries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "HOLD_S", 0.0)
 
 
@@ -33,7 +33,7 @@ async def refuse(_: Asked) -> Told:
 
 
 async def say_ours(_: Asked) -> Told:
-    return Told(b"This agent is none of Consul's", 421)
+    return Told(b"This is a svcmesh agent, not a Consul server", 421)
 
 
 def asking(*stand_ins: StandIn) -> ConsulServers:
@@ -79,7 +79,7 @@ def test_a_write_that_may_have_been_done_is_not_sent_again() -> None:
     async def main() -> None:
         async with consul(hang_up) as bad, consul(fine) as good:
             servers = asking(bad, good)
-            with pytest.raises(ConsulSilentError, match="may have done it or not"):
+            with pytest.raises(ConsulSilentError, match="has an unknown outcome"):
                 await servers.ask(WRITE)
             assert good.asked == []
             servers.close()
@@ -115,7 +115,7 @@ def test_nobody_can_be_reached_when_all_have_come_over() -> None:
     async def main() -> None:
         async with consul(say_ours) as one:
             servers = asking(one)
-            with pytest.raises(ConsulUnreachableError, match="svcmesh's"):
+            with pytest.raises(ConsulUnreachableError, match="now run svcmesh"):
                 await servers.ask(WRITE)
             servers.close()
 
@@ -148,7 +148,6 @@ def test_servers_that_take_no_more_are_asked_again(monkeypatch: pytest.MonkeyPat
 def test_a_query_that_waits_hears_when_its_connection_is_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The kernel looks whether the server is still there."""
     kept = list[object]()
     monkeypatch.setattr("svcmesh.migration.coexistence.server.keep_alive", kept.append)
 

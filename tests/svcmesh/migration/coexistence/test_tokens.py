@@ -1,4 +1,4 @@
-"""Who may do what on a guest, as Consul's servers say."""
+"""ACL resolution through the Consul servers."""
 
 import asyncio
 import json
@@ -24,13 +24,13 @@ from tests.svcmesh.migration.coexistence.test_proxy import Settable
 
 
 class ConsulAccess:
-    """Answers as Consul 1.8.7 does: one token, which may read the node n1 and what is companion."""
+    """Mimics Consul 1.8.7's ACL endpoints, with one token that can read only node n1."""
 
     def __init__(self) -> None:
         self.is_up = True
 
     async def answer(self, asked: Asked) -> Told:
-        """As recorded."""
+        """Respond as in recordings of Consul."""
         if not self.is_up:
             return Told(b"No cluster leader", 500)
         if asked.headers["x-consul-token"] != "good":
@@ -81,7 +81,7 @@ async def rights_of(tokens: ConsulTokens) -> Authorizer:
 
 
 @pytest.fixture(autouse=True)
-def _without_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+def _no_retries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(servers_module, "HOLD_S", 0.0)
 
 

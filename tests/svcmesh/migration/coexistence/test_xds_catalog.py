@@ -13,7 +13,7 @@ from tests.svcmesh.integrations.xds.test_endpoints import WEB, following
 
 
 class Reads:
-    """Consul's servers, as long as their store counts."""
+    """A fake `ConsulReads` whose store can be switched between Consul and svcmesh."""
 
     def __init__(self) -> None:
         self.counts, self.asked = True, list[tuple[str, str | None]]()

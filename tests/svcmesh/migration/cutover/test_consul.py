@@ -1,4 +1,4 @@
-"""What Consul's servers are asked by whoever moves the store."""
+"""The cutover's client for the Consul servers."""
 
 import json
 from contextlib import AsyncExitStack, closing
@@ -26,7 +26,7 @@ SILENT, OURS = Told(status=0), Told(status=421)
 async def test_a_leader_is_seen_whatever_the_token_may_do(
     servers: list[Told], expected: bool | None
 ) -> None:
-    """`None`: nobody can say. A server that has ended does not count."""
+    """`None` means that the result cannot be determined. Stopped servers are ignored."""
     async with AsyncExitStack() as stack:
         addresses = [await nobody()]
         for told in servers:
@@ -40,7 +40,7 @@ async def test_a_leader_is_seen_whatever_the_token_may_do(
         cluster = ConsulCluster(addresses, rules=OutgoingTlsPolicy, datacenter="dc1", token="wrong")
         stack.callback(cluster.close)
         if expected is None:
-            with pytest.raises(ConsulError, match="does not say it"):
+            with pytest.raises(ConsulError, match="cannot get the leader status"):
                 await cluster.has_leader()
         else:
             assert await cluster.has_leader() is expected
@@ -65,7 +65,7 @@ EVERYTHING = " ".join(
 async def test_a_token_that_does_not_see_everything_is_refused(
     rules: str, datacenters: list[str] | None, hidden: str
 ) -> None:
-    """Consul would leave keys out of its lists, as if they had been deleted."""
+    """Consul would filter keys out of its listings, as if they had been deleted."""
     policy = {"Rules": rules} | ({"Datacenters": datacenters} if datacenters else {})
     answers: dict[str, object] = {
         "/v1/agent/self": {"Config": {"NodeName": "s1"}},
@@ -82,7 +82,7 @@ async def test_a_token_that_does_not_see_everything_is_refused(
         cluster = ConsulCluster([one.address], rules=OutgoingTlsPolicy, datacenter="dc1", token="t")
         with closing(cluster):
             if hidden:
-                with pytest.raises(ConsulError, match=f"may not read every {hidden}"):
+                with pytest.raises(ConsulError, match=f"not allowed to read every {hidden}"):
                     await cluster.look()
             else:
                 await cluster.look()

@@ -1,4 +1,4 @@
-"""How a move ends that its server cannot go on with."""
+"""Reporting of unexpected errors during a cutover."""
 
 import errno
 import os
@@ -13,20 +13,20 @@ from svcmesh.migration.cutover.request import CutoverContext, CutoverRequest
 
 
 def failing(error: Exception) -> Iterator[object]:
-    """Consul's servers, as who copies from them fails."""
+    """Stand in for the list of Consul servers, and raise `error` when iterated."""
     raise error
     yield
 
 
 @pytest.mark.parametrize(
-    ("error", "said"),
+    ("error", "message"),
     [
-        (OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)), "db-1 cannot do it: No space left"),
-        (ValueError("our mistake"), "fault of svcmesh's: the log of db-1 has it"),
+        (OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)), "error on db-1: No space left"),
+        (ValueError("our mistake"), "internal svcmesh error: see the log of db-1"),
     ],
 )
 async def test_who_moves_the_store_hears_which_server_fails_and_why(
-    error: Exception, said: str
+    error: Exception, message: str
 ) -> None:
     consul = SimpleNamespace(servers=failing(error))
     config = SimpleNamespace(node_name="db-1", datacenter="dc1", consul=consul)
@@ -38,5 +38,5 @@ async def test_who_moves_the_store_hears_which_server_fails_and_why(
     mover = CutoverCoordinator(agent)
     report = mover.begin(CutoverRequest(token="operator"))
     await report.wait_for_news(0)
-    assert said in report.failure
+    assert message in report.failure
     await mover.close()

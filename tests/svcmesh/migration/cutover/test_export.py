@@ -1,4 +1,4 @@
-"""The keys that Consul's servers get, most of them before requests wait."""
+"""The export of KV entries for a rollback."""
 
 from io import BytesIO
 from types import SimpleNamespace
@@ -45,7 +45,7 @@ def test_what_came_ahead_and_what_has_changed_are_all_keys_once(
 
 
 async def test_a_token_that_does_not_see_everything_is_refused() -> None:
-    """Our API would leave sessions out of its lists, and Consul would go on without them."""
+    """The API would filter sessions out of its listings, and the rollback would lose them."""
     store = StoreState()
     records = (
         Policy("p", "p", text='acl = "write" key_prefix "" { policy = "read" }'),
@@ -58,5 +58,5 @@ async def test_a_token_that_does_not_see_everything_is_refused() -> None:
     agent: Any = SimpleNamespace(
         server=SimpleNamespace(state=store), config=lambda: config, read=None
     )
-    with pytest.raises(ConsulError, match="may not read every node"):
+    with pytest.raises(ConsulError, match="not allowed to read every node"):
         await compose(agent, RollbackRecords(1, (), ()), "secret", KeysAhead())

@@ -1,4 +1,4 @@
-"""Finding what has changed at Consul, by a stand-in that answers as its API does."""
+"""Detection of changed KV entries, against a fake of Consul's KV API."""
 
 from base64 import b64encode
 from typing import Any
@@ -10,15 +10,15 @@ from svcmesh.net.http.encoding import marked
 
 
 class Store:
-    """Keys with their indexes, asked as `ConsulCluster` is."""
+    """A fake KV store with the `get` method of `ConsulCluster`."""
 
     def __init__(self, names: list[str]) -> None:
         self.index = 0
         self.keys: dict[str, int] = {}
         self.changed: dict[str, int] = {}
-        """Deleted ones included."""
+        """The index of each key's last change, including deleted keys."""
         self.read = 0
-        """Values that were read."""
+        """The number of values that were read."""
         for name in names:
             self.put(name)
 

@@ -1,4 +1,4 @@
-"""What is read of Consul's store besides keys, by the answers and snapshots of Consul 1.8.7."""
+"""Reading non-KV records, using recorded responses and snapshots of Consul 1.8.7."""
 
 import json
 from io import BytesIO
@@ -20,7 +20,7 @@ LISTS = {"tokens": "17", "policies": "19", "roles": "23", "binding-rules": "25"}
 
 
 class Consul:
-    """Answers about access control."""
+    """Serves the recorded ACL responses."""
 
     def __init__(self, *, has_acls: bool) -> None:
         self._has_acls, self.singly = has_acls, 0

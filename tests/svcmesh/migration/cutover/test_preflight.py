@@ -1,4 +1,4 @@
-"""What is named before the store moves."""
+"""Precondition checks for the store cutover and rollback."""
 
 from gossip.serf.events import Member, MemberStatus
 from gossip.types import Address, Incarnation, MemberName
@@ -31,9 +31,9 @@ POOL = [
 
 def test_each_host_that_is_not_ready_is_named_with_what_to_do() -> None:
     assert list(missing_hosts(POOL, ())) == [
-        "h2 is down: start svcmesh there, or say -without=h2 if the host is off",
-        "h4 is still Consul's: run `svcmesh migrate host` there",
-        "h5 is no guest of Consul's: set consul.servers there",
+        "h2 is down: start svcmesh there, or pass -without=h2 if the host is off",
+        "h4 is still running Consul: run `svcmesh migrate host` there",
+        "h5 is not in coexistence mode: set consul.servers there",
     ]
     assert list(missing_hosts(POOL, ("h2", "h4", "h5"))) == []
 
@@ -47,7 +47,7 @@ def test_consuls_servers_need_somebody_who_ends_them() -> None:
     assert consul_servers(POOL) == ["s1"]
     assert list(missing_servers(["s1"], ["s1"], ["s1"])) == []
     (nowhere, idle) = missing_servers(["s1"], [], [])
-    assert nowhere.startswith("s1 is none of consul.servers")
+    assert nowhere.startswith("s1 is not in consul.servers")
     assert "`svcmesh migrate host`" in idle
 
 
@@ -61,13 +61,15 @@ def test_without_servers_that_can_take_the_store_it_is_said_what_they_lack() -> 
 
 def test_before_the_way_back_each_host_is_named_that_is_not_ready() -> None:
     down, stranger, consul, idle = missing_to_return(POOL, (), ["s2", "s3"], ["s3"])
-    assert down.startswith("h2 is down: start svcmesh there, or say -without=h2")
-    assert stranger.startswith("h5 is no guest any more: put the consul block back")
-    assert consul.startswith("Consul's server runs on s1")
+    assert down.startswith("h2 is down: start svcmesh there, or pass -without=h2")
+    assert stranger.startswith("h5 is no longer in coexistence mode: put the consul block back")
+    assert consul.startswith("A Consul server is running on s1")
     assert "`svcmesh migrate host -back`" in idle
     assert idle.endswith("-without=s2")
     assert [*missing_to_return(POOL[:1], (), ["s3"], ["s3"])] == []
 
 
 def test_a_host_that_nobody_knows_is_no_reason_to_go_without_it() -> None:
-    assert [*unknown(["h1", "h9"], ["h1"])] == ["h9 is no member: see -without"]
+    assert [*unknown(["h1", "h9"], ["h1"])] == [
+        "h9 is not a cluster member: check the -without flag"
+    ]

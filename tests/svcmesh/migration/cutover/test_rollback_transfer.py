@@ -1,4 +1,4 @@
-"""How a state reaches the hosts of Consul's servers."""
+"""Delivery of the rollback state to the Consul servers' hosts."""
 
 import asyncio
 import tempfile
@@ -18,14 +18,14 @@ OFFER = RollbackState(5, 3, 90, 3, tuple(Voter(node, f"id-{node}", node) for nod
 
 
 def composed(content: bytes) -> ExportedState:
-    file = tempfile.TemporaryFile()  # noqa: SIM115 -- the offering's
+    file = tempfile.TemporaryFile()  # noqa: SIM115 -- closed by the transfer
     file.write(content)
     file.flush()
     return ExportedState(file, len(content), 90)
 
 
 async def at_once(call: Any) -> Any:
-    """In place of a thread, which has no virtual time."""
+    """Replace `in_thread`, because threads do not run in simulated time."""
     return call()
 
 
@@ -59,9 +59,9 @@ def test_a_host_that_waits_no_more_is_named() -> None:
         to = RollbackTransfer()
         await to.ask("s1", 0)
         assert to.waiting == {"s1"}
-        with pytest.raises(SvcmeshError, match="does not wait any more on s1"):
+        with pytest.raises(SvcmeshError, match="is no longer waiting on s1"):
             await to.bring(composed(b""), OFFER, ["s1"])
-        with pytest.raises(SvcmeshError, match="not offered any more"):
+        with pytest.raises(SvcmeshError, match="no longer offered"):
             await to.read(4, 0)
         to.close()
 
@@ -69,7 +69,7 @@ def test_a_host_that_waits_no_more_is_named() -> None:
 
 
 def test_a_host_may_take_long_to_write_but_not_begin_anew() -> None:
-    """Keys come ahead, and what comes afterwards is for who has them."""
+    """The final state is usable only on hosts that still have the KV pre-export."""
 
     async def test() -> None:
         to, has = RollbackTransfer(), dict.fromkeys(["s1", "s2"], 0)
@@ -88,7 +88,7 @@ def test_a_host_may_take_long_to_write_but_not_begin_anew() -> None:
         rest = asyncio.ensure_future(to.bring(composed(b"x"), offer, has))
         assert await to.ask("s1", 7000) == offer
         await to.ask("s2", 0)
-        with pytest.raises(SvcmeshError, match="does not wait any more on s2"):
+        with pytest.raises(SvcmeshError, match="is no longer waiting on s2"):
             await rest
         to.close()
 

@@ -1,4 +1,4 @@
-"""The order to move the store, where it can reach nobody."""
+"""A cutover request when no leader is reachable."""
 
 from random import Random
 

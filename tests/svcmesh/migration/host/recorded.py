@@ -1,4 +1,4 @@
-"""The `data_dir` of a client of Consul 1.8.7, as it was on disk."""
+"""The recorded `data_dir` of a Consul 1.8.7 client agent."""
 
 import json
 from pathlib import Path
@@ -43,7 +43,7 @@ _NO_KIND: dict[str, Any] = {
 
 
 def check(check_id: str, service_id: str = "", **kind: object) -> dict[str, Any]:
-    """A check as Consul keeps it; without a kind one of maintenance mode."""
+    """Return a check as Consul saves it. Without `kind`, it is a maintenance check."""
     return {
         "Check": {
             "Node": "web-1", "CheckID": check_id, "Name": f"name of {check_id}",
@@ -75,7 +75,7 @@ def write_consul_dir(
     checks: tuple[dict[str, Any], ...] = CHECKS,
     expires_utc: int = 4_000_000_000,
 ) -> Path:
-    """Write one; files have digests for names in Consul."""
+    """Write a Consul data directory. Real file names are digests, which the reader ignores."""
     files: dict[str, object] = {
         "node-id": NODE_ID,
         "acl-tokens.json": {"default": TOKEN},

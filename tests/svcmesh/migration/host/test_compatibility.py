@@ -24,7 +24,7 @@ def configured(tmp_path: Path, *fragments: str) -> AgentConfig:
 def running(
     services: dict[str, Any] = SERVICES, checks: dict[str, Any] | None = None, **debug: object
 ) -> RunningConsul:
-    """What Consul 1.8.7 says of itself, as far as it is looked at."""
+    """Return the relevant parts of a Consul 1.8.7 agent's API responses."""
     itself = {
         "Config": {"Datacenter": "dc1", "NodeName": "web-1", "NodeID": NODE_ID, "Server": False},
         "Meta": {"consul-network-segment": "", "rack": "a1"},
@@ -57,7 +57,7 @@ def test_what_consul_has_from_files_has_to_be_in_ours(tmp_path: Path, kept: Cons
 @pytest.mark.parametrize(
     ("upstream", "grpc", "said"),
     [
-        ({}, -1, 'service "side-sidecar-proxy": sidecars are told by ports.grpc'),
+        ({}, -1, 'service "side-sidecar-proxy": sidecars need ports.grpc'),
         ({}, 8503, 'ports.grpc is "8503"'),
         ({"DestinationType": "prepared_query", "DestinationName": "cache"}, 8502, None),
         ({"DestinationName": "cache"}, 8502, 'upstream "cache": has a service-router'),
@@ -94,9 +94,9 @@ def test_sidecars_of_services_in_files_come_with_these(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("debug", "said"),
     [
-        ({"HTTPPort": 80}, 'ports.http is "8500": Consul\'s agent has "80"'),
+        ({"HTTPPort": 80}, 'ports.http is "8500": the Consul agent has "80"'),
         ({"AdvertiseAddrLAN": "10.0.0.1"}, "advertise_addr"),
-        ({"DNSDomain": "example.org."}, 'Consul\'s agent answers for "example.org."'),
+        ({"DNSDomain": "example.org."}, 'the Consul agent serves "example.org."'),
     ],
 )
 def test_settings_by_which_others_would_not_find_this_node_are_named(
@@ -110,8 +110,8 @@ def test_what_programs_on_this_host_ask_has_to_stay(tmp_path: Path, kept: Consul
     had = running(ClientAddrs=["127.0.0.1", "172.17.0.1"], DNSRecursors=["10.0.0.53"])
     found = [*losses(configured(tmp_path, OWN_API), had, kept)]
     assert found == [
-        'client_addr is "127.0.0.1": Consul\'s agent has "127.0.0.1 172.17.0.1"',
-        'recursors is missing: Consul\'s agent has "10.0.0.53"',
+        'client_addr is "127.0.0.1": the Consul agent has "127.0.0.1 172.17.0.1"',
+        'recursors is missing: the Consul agent has "10.0.0.53"',
     ]
     same = ('client_addr = "0.0.0.0"', 'recursors = ["10.0.0.54"]', OWN_API)
     assert [*losses(configured(tmp_path, *same), had, kept)] == []
@@ -129,7 +129,7 @@ def test_missing_metadata_of_the_node_is_named(tmp_path: Path, kept: ConsulState
     consul = running()
     consul.itself["Meta"]["zone"] = "b"
     (found,) = losses(configured(tmp_path, OWN_API), consul, kept)
-    assert found == 'node_meta.zone is missing: Consul\'s agent has "b"'
+    assert found == 'node_meta.zone is missing: the Consul agent has "b"'
 
 
 def test_checks_that_run_commands_need_the_setting_for_it(tmp_path: Path) -> None:

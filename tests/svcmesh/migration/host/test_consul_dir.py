@@ -79,5 +79,5 @@ def test_a_node_id_that_is_none_is_named(tmp_path: Path) -> None:
 
 
 def test_an_empty_folder_is_no_consul_agent_s(tmp_path: Path) -> None:
-    with pytest.raises(StorageError, match="no Consul agent has run here"):
+    with pytest.raises(StorageError, match="not a Consul data directory"):
         read_consul_dir(tmp_path)

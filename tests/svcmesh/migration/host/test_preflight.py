@@ -37,7 +37,7 @@ def test_what_would_not_do_for_our_agent() -> None:
 
 
 def test_what_consuls_agent_has_from_its_command_line() -> None:
-    """Consul 1.8.7 of Debian's package, started with -client, -dns-port and -server."""
+    """Recorded from Debian's Consul 1.8.7, started with -client, -dns-port and -server."""
     debug = {
         "DataDir": "/var/lib/consul", "NodeName": "db-1", "BindAddr": "10.0.0.1", "DNSPort": 53,
         "ClientAddrs": ["127.0.0.1", "10.0.0.1"], "ServerMode": True, "HTTPPort": 8500,

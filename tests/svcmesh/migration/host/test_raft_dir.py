@@ -1,4 +1,4 @@
-"""What a Consul server finds in its folder when it is started again."""
+"""Installing a snapshot in a stopped Consul server's Raft directory."""
 
 import json
 from base64 import b64decode
@@ -17,7 +17,7 @@ ABOUT = RaftState(index=90, term=3, voters={"id-1": "10.0.0.1:8300"})
 
 @pytest.fixture
 def raft(tmp_path: Path) -> Path:
-    """The folder `raft`, with a snapshot of the server's own."""
+    """A Raft directory that contains one of the server's own snapshots."""
     (tmp_path / "raft/snapshots/2-7-1").mkdir(parents=True)
     return tmp_path / "raft"
 
@@ -53,7 +53,7 @@ def test_what_came_ahead_belongs_to_it_without_what_has_gone_since(raft: Path) -
 def test_nothing_is_put_if_what_came_ahead_is_cut_short(raft: Path) -> None:
     folder = RaftDir(raft.parent)
     folder.keep_ahead([b"01"])
-    with pytest.raises(StorageError, match="keys-of-svcmesh is cut short"):
+    with pytest.raises(StorageError, match="keys-of-svcmesh is truncated"):
         folder.put([b"rest"], ABOUT, gone=[[8, 10]])
     assert [one.name for one in (raft / "snapshots").iterdir()] == ["2-7-1"]
 
@@ -106,4 +106,4 @@ def test_a_server_that_was_left_out_joins_as_a_new_one(raft: Path) -> None:
 def test_a_log_of_a_later_kind_is_refused(raft: Path) -> None:
     assert RaftDir(raft.parent).refusal is None
     (raft / "wal").mkdir()
-    assert "log of a later kind" in str(RaftDir(raft.parent).refusal)
+    assert "WAL log store" in str(RaftDir(raft.parent).refusal)

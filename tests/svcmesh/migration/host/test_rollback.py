@@ -56,7 +56,7 @@ def test_a_new_service_and_its_sidecar_are_one_registration(consul: ConsulState)
     assert told.body["ID"] == "web"
     beside = told.body["Connect"]["SidecarService"]
     assert (beside["Port"], len(beside["Checks"]), "ID" in beside) == (21000, 2, False)
-    # It goes with its service.
+    # The sidecar is removed together with its service.
     before = replace(consul, services=(*consul.services, sidecar, web))
     assert changes(before, KeptState(consul.services, consul.checks)) == [
         ReplayRequest("service/deregister/web")

@@ -21,7 +21,7 @@ OTHER = WORKER | {"Service": WORKER["Service"] | {"ID": "late"}}
 
 @pytest.fixture
 def gossip_port() -> Iterator[socket.socket]:
-    """The port that Consul's agent has until the test closes it."""
+    """A port that stands for the Consul agent's, held until the test closes it."""
     with socket.create_server(("127.0.0.1", 0)) as held:
         yield held
 
@@ -83,7 +83,7 @@ async def test_checks_begin_with_what_they_said_in_consul(
     successor.take()
     states = {one.check_id: one for one in load_kept(data_dir).last_states}
     assert (states["web"].status, states["web"].output) == (HealthStatus.PASSING, "200 OK")
-    assert states["web"].boot, "it holds although it has no end"
+    assert states["web"].boot, "the boot ID keeps it valid without an expiration time"
     assert states["service:worker-7"].expires_utc == 4_000_000_000
 
 
@@ -120,7 +120,7 @@ async def test_files_that_are_for_consuls_user_only_are_copied_for_us(
     assert handover.waiting is not None
     handover.say_go(Go(time.time()))
     gossip_port.close()
-    while not handover.wants_copy:  # noqa: ASYNC110  # as the command does it
+    while not handover.wants_copy:  # noqa: ASYNC110 -- polls like the command
         await asyncio.sleep(0.001)
     files = {path.relative_to(folder) for path in folder.rglob("*") if path.is_file()}
     handover.put_copy({str(name): (folder / name).read_bytes() for name in files})
@@ -139,7 +139,7 @@ def test_who_cannot_have_a_port_says_so_while_consul_runs(tmp_path: Path) -> Non
 
 def test_a_folder_that_is_not_there_is_told_while_consul_runs(tmp_path: Path) -> None:
     config = configured(tmp_path, 8301)
-    with pytest.raises(StorageError, match="no Consul agent has run here"):
+    with pytest.raises(StorageError, match="not a Consul data directory"):
         StandbyAgent(config, opened(config))
 
 

@@ -1,4 +1,4 @@
-"""What Consul 1.8.7 answered about the samples reads as its snapshots of them do."""
+"""Recorded Consul 1.8.7 API responses convert to the same state as its snapshots."""
 
 import json
 from io import BytesIO
@@ -31,7 +31,7 @@ def test_answers_of_the_api_are_read_as_the_records_of_a_snapshot(name: str, mis
         saved = [one for one in read_untrusted(archive.file()) if one.type in kinds]
     found, expected = collected(asked), collected(saved)
     assert all(one in expected.access for one in found.access)
-    # One token is of before Consul 1.4: it has a policy of its own, and no id to be asked for.
+    # One legacy token has a generated policy and no accessor ID, so the API cannot return it.
     assert len(expected.access) - len(found.access) == missing
     assert found.external == expected.external
     assert found.sessions == expected.sessions

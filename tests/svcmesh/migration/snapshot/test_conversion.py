@@ -1,6 +1,6 @@
-"""Snapshots that Consul 1.8.7 wrote (`samples`), and records of later versions, as states here.
+"""Conversion of Consul 1.8.7 snapshots (`samples`) and of records from later versions.
 
-All names, tokens and keys in the samples were made up for them.
+All names, tokens and keys in the samples are made up.
 """
 
 import time
@@ -65,7 +65,7 @@ def sample(name: str) -> SnapshotArchive:
 
 
 def made(*records: tuple[int, dict[str, Any]], end: bytes = b"") -> SnapshotArchive:
-    """As a later version may write it."""
+    """Build a snapshot from `records`, as a later Consul version might write it."""
     state = msgpack.packb({"LastIndex": 9}, use_bin_type=False)
     for kind, value in records:
         state += bytes([kind]) + msgpack.packb(value, use_bin_type=False)
@@ -74,7 +74,7 @@ def made(*records: tuple[int, dict[str, Any]], end: bytes = b"") -> SnapshotArch
 
 
 def wrapped(entry: dict[str, Any]) -> bytes:
-    """A config entry, as Consul writes it."""
+    """Encode a config entry as Consul does."""
     packed = (entry["Kind"], {"Entry": {**entry, **INDEXES}})
     return b"".join(msgpack.packb(one, use_bin_type=False) for one in packed)
 
@@ -259,7 +259,7 @@ def test_other_templates_become_policies(
     may: tuple[Resource, AccessLevel, str],
     may_not: tuple[Resource, AccessLevel, str],
 ) -> None:
-    """Numbers and rules are those of Consul's sources."""
+    """The template numbers and rules come from Consul's source code."""
     template = {
         "TemplateID": f"00000000-0000-0000-0000-{number:012}",
         "TemplateName": "builtin/some",
@@ -281,7 +281,7 @@ def test_other_templates_become_policies(
     "end",
     [
         b"\x02", b"\x02\x81", b"\x02\xc1", b"\x02\x01", b"\x02\x80", b"\x02\xdd\xff\xff\xff\xff",
-        # A config entry, which is wrapped, and cut short within.
+        # A config entry whose inner encoding is truncated.
         b"\x16\xa1\xa9",
     ],
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Fields are those of Consul's documentation of auth methods of type `oidc`."""
+"""Conversion of `oidc` auth methods. The fields follow Consul's documentation."""
 
 import time
 from io import BytesIO
@@ -70,7 +70,7 @@ def test_who_has_an_id_token_logs_in_with_the_same_rules() -> None:
     found = identify(shown, read_config(method.config), [KEY.public_key()], now_utc=now)
     assert (found.values, found.lists) == ({"team": "ops"}, {"groups": ["a", "b"]})
     (note,) = into.notes
-    assert f"ID token of {ISSUER} for the client '{CLIENT}'" in note
+    assert f"ID token from {ISSUER} for the client '{CLIENT}'" in note
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_nobody_else_does(changed: dict[str, Any], algorithm: str) -> None:
 def test_what_would_let_in_others_is_refused_with_its_tokens(
     config: dict[str, Any], named: str
 ) -> None:
-    with pytest.raises(ArchiveError, match=rf"'corp' with 1 tokens of its logins: .*{named}"):
+    with pytest.raises(ArchiveError, match=rf"'corp' with 1 login tokens: .*{named}"):
         taken(config)
     assert not [one for one in taken(config, {}, AUTH_METHODS).access if isinstance(one, Token)]
 
@@ -136,21 +136,21 @@ def test_what_would_let_in_others_is_refused_with_its_tokens(
 def test_a_claim_that_only_userinfo_has_gives_nobody_more(
     rule: dict[str, str], is_taken: bool
 ) -> None:
-    """Consul's servers asked the provider for it; an ID token may lack it."""
+    """Consul fetched claims from `userinfo`, which an ID token may lack."""
     if is_taken:
         assert [one.id for one in taken({}, rule).access if isinstance(one, BindingRule)] == ["r1"]
         return
-    with pytest.raises(ArchiveError, match="of binding rule r1 also counts where a claim is miss"):
+    with pytest.raises(ArchiveError, match="of binding rule r1 can also match when a claim is"):
         taken({}, rule)
 
 
 def test_a_binding_rule_names_its_method_in_any_letter_case() -> None:
-    """As Consul's servers keep it."""
+    """Consul stores the name as it was given."""
     (rule,) = (
         one for one in taken({}, {"AuthMethod": "Corp"}).access if isinstance(one, BindingRule)
     )
     assert rule.auth_method == "corp"
-    with pytest.raises(ArchiveError, match="of binding rule r1 also counts"):
+    with pytest.raises(ArchiveError, match="of binding rule r1 can also match"):
         taken({}, {"AuthMethod": "Corp", "Selector": 'value.team != "guests"'})
 
 

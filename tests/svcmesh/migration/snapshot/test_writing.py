@@ -1,4 +1,4 @@
-"""A state for Consul's servers, by what Consul 1.8.7 itself says and writes of the same things."""
+"""Encoding of Consul snapshot records, compared with those that Consul 1.8.7 wrote."""
 
 import json
 from io import BytesIO
@@ -23,7 +23,7 @@ def read_back(*records: bytes) -> list[RawRecord]:
 
 
 def recorded(name: str, kind: int) -> dict[bytes, Any]:
-    """All of a type in a snapshot, by what names them."""
+    """Return a sample snapshot's records of one type, keyed by ID, secret or name."""
     with (SAMPLES / f"{name}.snap").open("rb") as file, read_archive_untrusted(file) as archive:
         records = [one.value for one in read_untrusted(archive.file()) if one.type == kind]
     return {name_of(one): one for one in records}
@@ -54,11 +54,11 @@ def test_what_the_api_says_of_a_thing_becomes_what_a_snapshot_has(name: str, kin
         shared = {field: one.value[field] for field in original if field in one.value}
         expected = {field: original[field] for field in shared}
         for field in shared.keys() & {b"CreateTime", b"ExpirationTime"}:
-            # The same instant; the zone is that of whoever made it.
+            # Compare instants, because the time zone depends on the writer.
             assert len(shared[field] or b"") == len(expected[field] or b"")
             assert moment_ns(shared.pop(field)) == moment_ns(expected.pop(field))
         assert shared == expected
-        # Consul reads what is missing as nothing. Tokens of the oldest kind have a policy here.
+        # Consul reads missing fields as empty. A legacy token's rules become a policy in svcmesh.
         missing = original.keys() - one.value.keys() - {b"Type", b"Rules"}
         assert not any(original[field] for field in missing)
 
