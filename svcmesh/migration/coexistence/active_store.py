@@ -27,19 +27,19 @@ __all__ = ["ActiveStore", "ActiveStoreTracker"]
 
 logger = logging.getLogger("guest")
 
-ASK_AGAIN_S: Final = 0.25
+URGENT_RETRY_S: Final = 0.25
 """Delay after a failed poll of the svcmesh servers, unless Consul's store is active."""
-REST_S: Final = 1.0
+RETRY_S: Final = 1.0
 """Delay after a failed poll while Consul's store is active, and after an outdated response."""
 DRAIN_S: Final = 0.2
 """How long to wait for writes in progress before polling the svcmesh servers again."""
-STARTS_S: Final = 30.0
+CONSUL_STARTUP_S: Final = 30.0
 """How long requests stay paused after a rollback while the Consul servers start.
 
 This includes their leader election, which alone takes up to 10 s with default settings.
 """
 
-Ask = Callable[[CutoverState, bool], Awaitable[CutoverState]]
+PollState = Callable[[CutoverState, bool], Awaitable[CutoverState]]
 """Long-polls the svcmesh servers for a cutover state that differs from the given one.
 
 The boolean reports whether this agent has paused requests as that state demands. The call blocks
@@ -51,7 +51,7 @@ Save = Callable[[CutoverState], Awaitable[bool]]
 """Persists a cutover state and returns True on success."""
 
 
-async def _at_once() -> None:
+async def _no_wait() -> None:
     """Return immediately: the default for `wait_for_consul_leader`."""
 
 
@@ -63,9 +63,9 @@ class ActiveStoreTracker:
     """
 
     def __init__(self, now: ActiveStore = ActiveStore.CONSUL) -> None:
-        self._kept = NOTHING_SAID
+        self._saved = NOTHING_SAID
         """The cutover state that is on disk."""
-        self._knowledge: ActiveStoreState | None = None
+        self._state: ActiveStoreState | None = None
         self.now = now
         """The store that is authoritative, or the transition that is in progress."""
         self._changed = asyncio.Event()
@@ -74,14 +74,14 @@ class ActiveStoreTracker:
         self._writes = 0
         self._is_idle = asyncio.Event()
         self._is_idle.set()
-        self._news = asyncio.Event()
+        self._poll_needed = asyncio.Event()
         """Set when gossip or an operator reports a state that calls for a new poll."""
         self._timer: asyncio.TimerHandle | None = None
-        self.consul_leads: Callable[[], Awaitable[None]] = _at_once
+        self.consul_leads: Callable[[], Awaitable[None]] = _no_wait
         """Blocks until the Consul servers have a leader."""
         self._starting: asyncio.Task[None] | None = None
         """The task that waits for a Consul leader after a rollback."""
-        self._started_by = 0.0
+        self._startup_deadline_at = 0.0
 
     @property
     def is_ours(self) -> bool:
@@ -126,22 +126,22 @@ class ActiveStoreTracker:
             if not self._writes:
                 self._is_idle.set()
 
-    def hear(self, words: Iterable[CutoverState]) -> None:
+    def hear(self, states: Iterable[CutoverState]) -> None:
         """Process the cutover states that members advertise in their gossip tags."""
-        known = self._knowledge
-        if known is None:
+        machine = self._state
+        if machine is None:
             return
-        before = known.rumor
-        for word in words:
-            known.hear(word, now=self._time())
-        if known.rumor != before and known.is_contradicted:
-            self._news.set()
+        before = machine.rumor
+        for state in states:
+            machine.hear(state, now=self._time())
+        if machine.rumor != before and machine.is_contradicted:
+            self._poll_needed.set()
         self._look()
 
     def begin(self, kept: CutoverState) -> None:
         """Start from the cutover state that an earlier run saved. Call `run` next."""
-        self._kept = kept
-        self._knowledge = ActiveStoreState(kept, now=self._time())
+        self._saved = kept
+        self._state = ActiveStoreState(kept, now=self._time())
         self._look()
 
     def force(self) -> bool:
@@ -150,32 +150,34 @@ class ActiveStoreTracker:
         Return False and change nothing unless a cutover was in progress according to the last known
         state.
         """
-        known = self._knowledge
-        if known is None or not known.may_be_forced:
+        machine = self._state
+        if machine is None or not machine.may_be_forced:
             return False
         # Choose a version above any outcome that the interrupted cutover may have recorded.
-        last = max(known.word.edition, known.rumor.edition)
-        known.force(CutoverState(last + 2, CutoverPhase.FORCED))
-        self._news.set()
+        last = max(machine.word.edition, machine.rumor.edition)
+        machine.force(CutoverState(last + 2, CutoverPhase.FORCED))
+        self._poll_needed.set()
         self._look()
         return True
 
-    async def run(self, ask: Ask, save: Save, tell: Callable[[CutoverState], None]) -> None:
+    async def run(
+        self, ask: PollState, save: Save, advertise: Callable[[CutoverState], None]
+    ) -> None:
         """Poll the svcmesh servers for the cutover state until cancelled.
 
         Each new state is persisted with `save` and published to other members with `advertise`.
         """
-        known = self._knowledge
-        assert known is not None
-        told = known.tellable
-        tell(told)
+        machine = self._state
+        assert machine is not None
+        advertised = machine.tellable
+        advertise(advertised)
         try:
             while True:
-                await self._ask_once(known, ask, save)
-                await self._keep(known.word, save)
-                if known.tellable != told:
-                    told = known.tellable
-                    tell(told)
+                await self._poll_once(machine, ask, save)
+                await self._persist(machine.word, save)
+                if machine.tellable != advertised:
+                    advertised = machine.tellable
+                    advertise(advertised)
         finally:
             self.close()
 
@@ -186,72 +188,74 @@ class ActiveStoreTracker:
         if self._starting is not None:
             self._starting.cancel()
 
-    async def _ask_once(self, known: ActiveStoreState, ask: Ask, save: Save) -> None:
-        is_held = False
+    async def _poll_once(self, known: ActiveStoreState, ask: PollState, save: Save) -> None:
+        is_paused = False
         if known.word.phase in HELD:
             await is_set_within(self._is_idle, DRAIN_S)
-            is_held = not self._writes and await self._keep(known.word, save)
-        self._news.clear()
+            is_paused = not self._writes and await self._persist(known.word, save)
+        self._poll_needed.clear()
         rumor = known.rumor
-        asking = asyncio.ensure_future(ask(known.asked_word, is_held))
-        hearing = asyncio.ensure_future(self._news.wait())
+        polling = asyncio.ensure_future(ask(known.asked_word, is_paused))
+        interrupted = asyncio.ensure_future(self._poll_needed.wait())
         try:
-            await asyncio.wait((asking, hearing), return_when=asyncio.FIRST_COMPLETED)
-            if not asking.done():
+            await asyncio.wait((polling, interrupted), return_when=asyncio.FIRST_COMPLETED)
+            if not polling.done():
                 # The poll in flight predates the new information, so start another.
                 return
-            told = asking.result()
+            reported = polling.result()
         except SvcmeshError:
             known.miss(now=self._time())
             self._look()
             is_urgent = self.now is not ActiveStore.CONSUL
-            await is_set_within(self._news, ASK_AGAIN_S if is_urgent else REST_S)
+            await is_set_within(self._poll_needed, URGENT_RETRY_S if is_urgent else RETRY_S)
             return
         finally:
-            asking.cancel()
-            hearing.cancel()
-        known.learn(told, asked_after=rumor)
+            polling.cancel()
+            interrupted.cancel()
+        known.learn(reported, asked_after=rumor)
         self._look()
-        if known.word != told:
+        if known.word != reported:
             # The local state is newer. Polling again now would return the same response at once.
-            await asyncio.sleep(REST_S)
+            await asyncio.sleep(RETRY_S)
 
-    async def _keep(self, word: CutoverState, save: Save) -> bool:
+    async def _persist(self, state: CutoverState, save: Save) -> bool:
         """Save `state` unless it is already on disk. Return True if it is on disk afterward."""
-        if word != self._kept and await save(word):
-            self._kept = word
-        return self._kept == word
+        if state != self._saved and await save(state):
+            self._saved = state
+        return self._saved == state
 
     def _look(self) -> None:
         """Recompute `current`, and set a timer for the next time that a timeout could change it."""
-        known, now = self._knowledge, self._time()
-        assert known is not None
+        machine, now = self._state, self._time()
+        assert machine is not None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        counts, next_at = known.counts(now=now), known.next_at
-        if counts is ActiveStore.CONSUL and self.is_ours:
+        active, next_at = machine.counts(now=now), machine.next_at
+        if active is ActiveStore.CONSUL and self.is_ours:
             # Until the Consul servers have a leader, only svcmesh can serve the catalog.
             if self._starting is None:
-                self._started_by = now + STARTS_S
-                self._starting = asyncio.create_task(self._go_to_consul())
-            counts = ActiveStore.RETURNING if now < self._started_by else ActiveStore.CUT_OFF
-            next_at = self._started_by
+                self._startup_deadline_at = now + CONSUL_STARTUP_S
+                self._starting = asyncio.create_task(self._switch_to_consul())
+            active = (
+                ActiveStore.RETURNING if now < self._startup_deadline_at else ActiveStore.CUT_OFF
+            )
+            next_at = self._startup_deadline_at
         elif self._starting is not None:
             self._starting.cancel()
             self._starting = None
         if next_at is not None and next_at > now:
             self._timer = asyncio.get_running_loop().call_at(next_at, self._look)
-        if counts is not self.now and not known.is_first_asked:
-            logger.info("authoritative store: %s", counts.value)
-        self._become(counts)
+        if active is not self.now and not machine.is_first_asked:
+            logger.info("authoritative store: %s", active.value)
+        self._become(active)
 
-    async def _go_to_consul(self) -> None:
+    async def _switch_to_consul(self) -> None:
         """Switch to Consul's store once it has a leader, unless the state has changed by then."""
-        assert self._knowledge is not None
+        assert self._state is not None
         await self.consul_leads()
         self._starting = None
-        if self._knowledge.counts(now=self._time()) is ActiveStore.CONSUL:
+        if self._state.counts(now=self._time()) is ActiveStore.CONSUL:
             logger.info("authoritative store: %s", ActiveStore.CONSUL.value)
             self._become(ActiveStore.CONSUL)
 

@@ -46,7 +46,7 @@ class ActiveStore(Enum):
 OURS: Final = frozenset({ActiveStore.SVCMESH, ActiveStore.RETURNING, ActiveStore.CUT_OFF})
 """The states in which svcmesh is authoritative for the catalog and ACLs."""
 
-_SVCMESHS: Final = frozenset({CutoverPhase.SVCMESH, CutoverPhase.RETURNING})
+_SVCMESH_PHASES: Final = frozenset({CutoverPhase.SVCMESH, CutoverPhase.RETURNING})
 
 
 class ActiveStoreState:
@@ -66,14 +66,14 @@ class ActiveStoreState:
         """Whether the servers did not confirm `rumor`, so it stems from an earlier Raft cluster."""
         self.is_told = False
         """Whether the svcmesh servers reported `confirmed` during this run."""
-        self._has_asked = False
+        self._has_polled = False
         """Whether a poll of the svcmesh servers has succeeded or failed during this run."""
         self._unsure_since: float | None = now
 
     def counts(self, *, now: float) -> ActiveStore:
         """Return the store that is authoritative at `now`, or the transition in progress."""
         may_wait = self.next_at is None or now < self.next_at
-        if self.word.phase in _SVCMESHS:
+        if self.word.phase in _SVCMESH_PHASES:
             if (
                 self.word.phase is CutoverPhase.SVCMESH
                 and self.is_told
@@ -88,19 +88,19 @@ class ActiveStoreState:
     @property
     def is_first_asked(self) -> bool:
         """Whether Consul's store is presumed active but the first poll has not finished yet."""
-        return self.word.phase in CONSULS and not (self._has_asked or self.is_contradicted)
+        return self.word.phase in CONSULS and not (self._has_polled or self.is_contradicted)
 
     @property
     def next_at(self) -> float | None:
         """The time at which `active_store` may change without new input, or None."""
         if self._unsure_since is None:
             return None
-        return self._unsure_since + (LEADER_S if self.word.phase in _SVCMESHS else ANSWER_S)
+        return self._unsure_since + (LEADER_S if self.word.phase in _SVCMESH_PHASES else ANSWER_S)
 
     @property
     def is_contradicted(self) -> bool:
         """Whether gossip reports a newer, conflicting state that the servers have not refuted."""
-        agreeing = {CutoverPhase.SVCMESH} if self.word.phase in _SVCMESHS else CONSULS
+        agreeing = {CutoverPhase.SVCMESH} if self.word.phase in _SVCMESH_PHASES else CONSULS
         return (
             not self._is_refuted
             and self.rumor.edition > self.word.edition
@@ -113,8 +113,8 @@ class ActiveStoreState:
 
         Gossip is included because the svcmesh servers may have failed before informing this agent.
         """
-        said = {self.word.phase, self.rumor.phase if self.is_contradicted else None}
-        return CutoverPhase.MOVING in said
+        phases = {self.word.phase, self.rumor.phase if self.is_contradicted else None}
+        return CutoverPhase.MOVING in phases
 
     @property
     def tellable(self) -> CutoverState:
@@ -147,14 +147,14 @@ class ActiveStoreState:
         """Adopt `state`, by which an operator made Consul's store active, if it is newer."""
         if said.edition > self.word.edition:
             self.word, self.is_told, self._unsure_since = said, False, None
-            self._has_asked = True
+            self._has_polled = True
 
     def learn(self, told: CutoverState, *, asked_after: CutoverState) -> None:
         """Process the cutover state that the svcmesh servers returned.
 
         `rumor_at_poll` is the value that `rumor` had when the poll was sent.
         """
-        self._has_asked = True
+        self._has_polled = True
         if told.edition < self.word.edition:
             if self.word.phase is CutoverPhase.SVCMESH:
                 # The servers have lost their state, but Consul's store is still gone.
@@ -172,7 +172,7 @@ class ActiveStoreState:
 
     def miss(self, *, now: float) -> None:
         """Record that no svcmesh server responded to a poll."""
-        self._has_asked = True
+        self._has_polled = True
         is_certain = self.word.phase in CONSULS or (
             self.word.phase is CutoverPhase.SVCMESH and self.is_told
         )

@@ -11,14 +11,14 @@ class ConsulUpstream:
     """Implements `svcmesh.api.extensions.Upstream` with Consul's HTTP API."""
 
     def __init__(self, guest: Coexistence, config: ConsulConfig) -> None:
-        self._guest, self._counting = guest, guest.counting
+        self._coexistence, self._active_store = guest, guest.counting
         self.datacenters = guest.datacenters
         # This stays true after the cutover, because a rollback registers with Consul again.
         self.needs_registration_tokens = config.is_guest
 
     @property
     def is_authoritative(self) -> bool:
-        return not self._counting.is_ours
+        return not self._active_store.is_ours
 
     def forward(
         self,
@@ -28,8 +28,8 @@ class ConsulUpstream:
         secret: str,
         handle_locally: Handle,
     ) -> Awaitable[Answer] | None:
-        return self._guest.passing.take(request, path, params, secret, handle_locally)
+        return self._coexistence.passing.take(request, path, params, secret, handle_locally)
 
     def stats(self) -> Mapping[str, Mapping[str, int]]:
-        counters = self._guest.counters()
+        counters = self._coexistence.counters()
         return {"guest": counters} if counters else {}

@@ -26,7 +26,7 @@ POLL_S: Final = 2.0
 """Average polling interval for queries that exceed the connection limit."""
 
 
-class _Asked(Struct, eq=False):
+class _SharedQuery(Struct, eq=False):
     task: asyncio.Task[Response]
     clients: int = 0
 
@@ -38,12 +38,12 @@ class ConsulBlockingQueries:
         """`rng` adds jitter to the polling interval."""
         self._servers, self._rng = servers, rng
         self._loop = asyncio.get_running_loop()
-        self._asked: dict[tuple[str, frozenset[tuple[str, str]]], _Asked] = {}
+        self._queries: dict[tuple[str, frozenset[tuple[str, str]]], _SharedQuery] = {}
 
     def end(self) -> None:
         """Cancel all pending blocking queries, so that their `send` calls return None."""
-        for asked in self._asked.values():
-            asked.task.cancel()
+        for query in self._queries.values():
+            query.task.cancel()
 
     async def ask(self, question: ConsulRequest, index: int) -> Response | None:
         """Send a request and return the response, or None if `cancel_all` interrupted it.
@@ -57,34 +57,34 @@ class ConsulBlockingQueries:
         if not index:
             return await self._servers.ask(question)
         key = (question.target, frozenset(question.headers.items()))
-        asked = self._asked.get(key)
+        asked = self._queries.get(key)
         if asked is None:
-            task = self._loop.create_task(self._answer(question, index))
-            asked = self._asked[key] = _Asked(task)
+            task = self._loop.create_task(self._block_or_poll(question, index))
+            asked = self._queries[key] = _SharedQuery(task)
         asked.clients += 1
         try:
             # Other clients may share this query, so it must survive this one's disconnect.
             return await asyncio.shield(asked.task)
         except asyncio.CancelledError:
-            own = asyncio.current_task()
-            if own is None or own.cancelling():
+            current_task = asyncio.current_task()
+            if current_task is None or current_task.cancelling():
                 raise
             return None
         finally:
             asked.clients -= 1
             if not asked.clients:
                 # Remove it now, so that the next caller does not join a cancelled query.
-                del self._asked[key]
+                del self._queries[key]
                 asked.task.cancel()
 
-    async def _answer(self, question: ConsulRequest, index: int) -> Response:
+    async def _block_or_poll(self, question: ConsulRequest, index: int) -> Response:
         if self._servers.may_wait:
             return await self._servers.ask(question)
-        ends_at = self._loop.time() + question.waits_s
-        again = replace(question, target=without(question.target, "index", "wait"), waits_s=0.0)
+        deadline_at = self._loop.time() + question.waits_s
+        poll = replace(question, target=without(question.target, "index", "wait"), waits_s=0.0)
         while True:
-            response = await self._servers.ask(again)
-            left_s = ends_at - self._loop.time()
+            response = await self._servers.ask(poll)
+            left_s = deadline_at - self._loop.time()
             if response.status != 200 or index_of(response) != index or left_s <= 0:
                 return response
             await asyncio.sleep(min(left_s, POLL_S * self._rng.uniform(0.75, 1.25)))

@@ -45,19 +45,19 @@ COMPARE_S: Final = 60.0
 RETRY_S: Final = 2.0
 WRITES_MAX: Final = 8
 """Maximum number of concurrent catalog writes."""
-PLACE_S: Final = 15.0
+COORDINATE_INTERVAL_S: Final = 15.0
 """Minimum interval between network coordinate updates, as in Consul agents."""
-PLACES_PER_S: Final = 64
+COORDINATES_PER_S: Final = 64
 """Target rate of coordinate updates for the whole cluster; it lengthens the interval."""
 
-FOUND_LETTERS: Final = 100
+EXCERPT_CHARS: Final = 100
 """How much of an unexpected response is quoted in the error message."""
 
 _NOT_RUN: Final = (Alias, Maintenance, Ttl)
 """Check types whose status is known without running them."""
 
 
-class NotWrittenError(SvcmeshError):
+class WriteRejectedError(SvcmeshError):
     """A Consul server rejected a catalog write. The message includes its response."""
 
 
@@ -90,20 +90,25 @@ class CatalogSyncer:
     """Syncs the local node, services and checks to the Consul catalog while Consul is active."""
 
     def __init__(
-        self, agent: Agent, servers: ConsulServers, counting: ActiveStoreTracker, rng: Random
+        self, agent: Agent, servers: ConsulServers, active_store: ActiveStoreTracker, rng: Random
     ) -> None:
         """`rng` adds jitter, so that agents do not all sync at the same time."""
-        self._agent, self._servers, self._counting, self._rng = agent, servers, counting, rng
+        self._agent, self._servers, self._active_store, self._rng = (
+            agent,
+            servers,
+            active_store,
+            rng,
+        )
         self._loop = asyncio.get_running_loop()
         self._registrations = Registrations(agent.node_name, agent.datacenter)
         self._changed = asyncio.Event()
-        counting.listen(self._changed.set)
+        active_store.listen(self._changed.set)
         self._compare_at = 0.0
         self._is_behind = False
         """Whether a sync failure has been logged and the sync has not recovered since."""
         self.failures: dict[str, str] = {}
         """Error messages for the entries that Consul rejected, keyed by entry description."""
-        self._noted: set[str] = set()
+        self._recent_failures: set[str] = set()
         """The keys of `failures` that have failed since the last full comparison."""
 
     def compare_soon(self) -> None:
@@ -120,7 +125,7 @@ class CatalogSyncer:
             watch = agent.view.watch(topics, self._changed.set)
             try:
                 pause_s = COMPARE_S
-                if self._counting.now is ActiveStore.CONSUL:
+                if self._active_store.now is ActiveStore.CONSUL:
                     pause_s = await self._write_all()
                 else:
                     self._compare_at = 0.0
@@ -133,23 +138,23 @@ class CatalogSyncer:
         try:
             if self._loop.time() >= self._compare_at:
                 await self._compare()
-            writes = [*self._registrations.writes(self._own())]
+            writes = [*self._registrations.writes(self._local_state())]
             if writes and NODE in writes[0].says:
                 await self._write(writes.pop(0))
-            turns = asyncio.Semaphore(WRITES_MAX)
+            slots = asyncio.Semaphore(WRITES_MAX)
 
             async def write(one: Write) -> None:
-                async with turns:
+                async with slots:
                     await self._write(one)
 
             outcomes = list[BaseException | None]()
             # Services go first, because Consul rejects a check whose service is missing.
             for kind in "ServiceID", "CheckID":
-                of_kind = (write(one) for one in writes if next(iter(one.says))[0] == kind)
+                of_kind = (write(change) for change in writes if next(iter(change.says))[0] == kind)
                 outcomes += await asyncio.gather(*of_kind, return_exceptions=True)
             for failure in filter(None, outcomes):
                 raise failure
-            for name in self.failures.keys() - self._noted:
+            for name in self.failures.keys() - self._recent_failures:
                 del self.failures[name]
         except SvcmeshError as error:
             if not self._is_behind:
@@ -167,12 +172,12 @@ class CatalogSyncer:
         self._compare_at = self._loop.time() + COMPARE_S * self._rng.uniform(0.75, 1.0)
         node: Any = None
         try:
-            node = await self._ask("GET", f"/v1/catalog/node/{name}")
-            checks = await self._ask("GET", f"/v1/health/node/{name}")
+            node = await self._request("GET", f"/v1/catalog/node/{name}")
+            checks = await self._request("GET", f"/v1/health/node/{name}")
             self._registrations.take(node, checks or [])
         except (AttributeError, LookupError, TypeError) as error:
             self._compare_at = 0.0
-            found = json.dumps(node)[:FOUND_LETTERS]
+            found = json.dumps(node)[:EXCERPT_CHARS]
             raise SvcmeshError(
                 "an address in consul.servers is not a Consul server: "
                 f"its catalog entry for this node is {found}"
@@ -180,28 +185,30 @@ class CatalogSyncer:
         except SvcmeshError:
             self._compare_at = 0.0
             raise
-        self._noted.clear()
+        self._recent_failures.clear()
 
     async def _write(self, write: Write) -> None:
         try:
-            await self._ask("PUT", write.path, write.body, write.token)
-        except NotWrittenError as error:
+            await self._request("PUT", write.path, write.body, write.token)
+        except WriteRejectedError as error:
             # Continue with the other writes. This one is retried after the next full comparison.
             for key in write.says:
-                self._note_failure(key, str(error))
+                self._record_failure(key, str(error))
         else:
             for key in write.says:
-                self.failures.pop(_words(key), None)
+                self.failures.pop(_describe(key), None)
         self._registrations.note(write)
 
-    def _note_failure(self, key: Key, why: str) -> None:
-        name = _words(key)
-        self._noted.add(name)
+    def _record_failure(self, key: Key, why: str) -> None:
+        name = _describe(key)
+        self._recent_failures.add(name)
         if name not in self.failures:
             logger.warning("%s could not be synced to the Consul catalog: %s", name, why)
         self.failures[name] = f"could not be synced to the Consul catalog: {why}"
 
-    async def _ask(self, method: str, path: str, body: Json | None = None, token: str = "") -> Any:  # noqa: ANN401 -- JSON
+    async def _request(
+        self, method: str, path: str, body: Json | None = None, token: str = ""
+    ) -> Any:  # noqa: ANN401 -- JSON
         """Send a request to the Consul servers and return the decoded JSON response.
 
         Raises:
@@ -211,24 +218,24 @@ class CatalogSyncer:
         # Always send a token. Otherwise the Consul server would use its own default token.
         headers = {"X-Consul-Token": token or self._agent.agent_token() or ANONYMOUS}
         content = b"" if body is None else json.dumps(body).encode()
-        question = ConsulRequest(method, path, headers, content, is_harmless=True)
-        response = await self._servers.ask(question)
+        request = ConsulRequest(method, path, headers, content, is_harmless=True)
+        response = await self._servers.ask(request)
         text = response.body.decode("utf-8", "replace").strip()
         if response.status != 200:
-            is_refusal = response.status < 500 or "Permission denied" in text
-            error = NotWrittenError if is_refusal and method != "GET" else SvcmeshError
+            is_rejection = response.status < 500 or "Permission denied" in text
+            error = WriteRejectedError if is_rejection and method != "GET" else SvcmeshError
             raise error(f"{path}: {response.status} {text[:200]}")
         try:
             return json.loads(response.body or b"null")
         except ValueError as error:
             raise SvcmeshError(f"{path}: Consul's response is not valid JSON") from error
 
-    def _own(self) -> Own:
+    def _local_state(self) -> Own:
         agent, running = self._agent, self._agent.running
         default = agent.default_token() or ANONYMOUS
         services = {
-            marked(service_id): Entry(_as_seen(agent.service(one)), one.token or default)
-            for service_id, one in running.services.items()
+            marked(service_id): Entry(_as_stored(agent.service(service)), service.token or default)
+            for service_id, service in running.services.items()
         }
         row, checks = agent.view.node(agent.node_name), dict[str, Entry]()
         published = {} if row is None else row.checks
@@ -240,15 +247,19 @@ class CatalogSyncer:
             if is_maintenance(check_id) and of_service is None:
                 token = agent.agent_token()
             # Prefer the published record, which changes less often than the check's output.
-            shown = published.get(check_id)
-            record = running.check_record(check_id) if shown is None else shown.record
+            published_check = published.get(check_id)
+            record = (
+                running.check_record(check_id)
+                if published_check is None
+                else published_check.record
+            )
             has_run = state.checked_at is not None or isinstance(definition.source, _NOT_RUN)
-            alike = checks.get(marked(check_id))
+            duplicate = checks.get(marked(check_id))
             # If two IDs are identical after UTF-8 replacement, the critical check takes precedence.
-            if alike is None or alike.value["Status"] != HealthStatus.CRITICAL:
-                value = _as_seen(agent.check(record))
+            if duplicate is None or duplicate.value["Status"] != HealthStatus.CRITICAL:
+                value = _as_stored(agent.check(record))
                 checks[marked(check_id)] = Entry(value, token, is_known=has_run)
-        return Own(_as_seen(agent.node()), services, checks)
+        return Own(_as_stored(agent.node()), services, checks)
 
     # -- network coordinate -----------------------------------------------------------------------
 
@@ -256,26 +267,26 @@ class CatalogSyncer:
         """Send this node's network coordinate to Consul periodically, for sorting by `near`."""
         agent = self._agent
         while True:
-            pause_s = max(PLACE_S, agent.members() / PLACES_PER_S)
+            pause_s = max(COORDINATE_INTERVAL_S, agent.members() / COORDINATES_PER_S)
             await asyncio.sleep(pause_s * self._rng.uniform(0.9, 1.1))
-            if self._counting.now is not ActiveStore.CONSUL:
+            if self._active_store.now is not ActiveStore.CONSUL:
                 continue
             body = {"Node": agent.node_name, "Segment": "", "Coord": agent.place()}
             try:
-                await self._ask("PUT", "/v1/coordinate/update", body)
+                await self._request("PUT", "/v1/coordinate/update", body)
             except SvcmeshError as error:
                 logger.debug("cannot send this node's network coordinate to Consul: %s", error)
 
 
-def _as_seen(shown: Json) -> Json:
+def _as_stored(value: Json) -> Json:
     """Return `value` as Consul will store it, with invalid UTF-8 bytes replaced.
 
     Without this, the comparison would never match and the entry would be rewritten indefinitely.
     """
-    seen: Json = orjson.loads(json_bytes(shown))
-    return seen
+    stored: Json = orjson.loads(json_bytes(value))
+    return stored
 
 
-def _words(key: Key) -> str:
+def _describe(key: Key) -> str:
     kind, name = key
     return {"Node": "the node", "ServiceID": f"service {name}"}.get(kind, f"check {name}")

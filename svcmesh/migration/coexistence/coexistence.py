@@ -34,7 +34,7 @@ class Coexistence:
     def __init__(
         self,
         config: AgentConfig,
-        counting: ActiveStoreTracker,
+        active_store: ActiveStoreTracker,
         agent: Agent,
         rules: Callable[[], OutgoingTlsPolicy],
         lan: LanPool,
@@ -49,7 +49,7 @@ class Coexistence:
             lan: The LAN gossip pool, which is shared with the Consul agents.
         """
         consul = config.consul
-        self.counting, self._lan = counting, lan
+        self.counting, self._lan = active_store, lan
         self._work = BackgroundTasks()
         self._servers = {
             name: ConsulServers(
@@ -63,39 +63,39 @@ class Coexistence:
             if addresses
         }
         self.passing = ConsulProxy(
-            config, counting, self._servers, default_token=agent.default_token, rng=Random()
+            config, active_store, self._servers, default_token=agent.default_token, rng=Random()
         )
         self.reads = ConsulReads(
-            config.datacenter.lower(), self._servers, counting, agent.default_token, Random()
+            config.datacenter.lower(), self._servers, active_store, agent.default_token, Random()
         )
-        self._agent, self._ours = agent, self._servers.get(config.datacenter)
-        self._registering = None
-        if self._ours is not None:
-            counting.consul_leads = self._ours.wait_for_leader
-            self._registering = CatalogSyncer(agent, self._ours, counting, Random())
+        self._agent, self._local_servers = agent, self._servers.get(config.datacenter)
+        self._syncer = None
+        if self._local_servers is not None:
+            active_store.consul_leads = self._local_servers.wait_for_leader
+            self._syncer = CatalogSyncer(agent, self._local_servers, active_store, Random())
         self._nodes = GuestNodes(
-            agent.others, config.datacenter, self.reads, counting, agent.running
+            agent.others, config.datacenter, self.reads, active_store, agent.running
         )
         agent.running.follow_by(self._nodes)
         self._tokens: ConsulTokens | None = None
         self._mesh: ConsulMesh | None = None
         self._pool = GuestPool(
             lan,
-            counting,
+            active_store,
             on_found=self._compare_soon,
             on_lost=self._drop,
             on_alone=agent.expect_nobody,
         )
 
-    def start(self, be_in_wan: Callable[[bool], Awaitable[None]]) -> None:
+    def start(self, set_wan_membership: Callable[[bool], Awaitable[None]]) -> None:
         """Start the background tasks.
 
         `set_wan_membership` joins the WAN pool when called with True, and leaves it with False.
         """
-        if self._registering is not None:
-            self._pool.start(be_in_wan)
-            self._work.spawn(self._registering.run())
-            self._work.spawn(self._registering.tell_place())
+        if self._syncer is not None:
+            self._pool.start(set_wan_membership)
+            self._work.spawn(self._syncer.run())
+            self._work.spawn(self._syncer.tell_place())
         if self._mesh is not None:
             self._work.spawn(self._mesh.run())
 
@@ -107,36 +107,36 @@ class Coexistence:
         `rules` returns the TLS policy for RPC to Consul servers. `domains` are the DNS domains.
         """
         datacenter = self._agent.datacenter
-        copy = self._mesh = ConsulMesh(self.reads, self.counting, disk, datacenter)
+        replica = self._mesh = ConsulMesh(self.reads, self.counting, disk, datacenter)
         authority = ConsulAuthority(
             lambda: self._lan.consul_servers.values(),
             rules,
-            copy,
+            replica,
             datacenter=datacenter,
             domains=domains,
             rng=Random(),
         )
-        return GuestMesh(copy, authority, self.counting)
+        return GuestMesh(replica, authority, self.counting)
 
     def token_source(self, own: TokenSource, config: AclConfig) -> TokenSource:
         """Return a token source that uses Consul before the cutover and `own` after it.
 
         Return `own` itself if no Consul servers are configured for the local datacenter.
         """
-        if self._ours is None:
+        if self._local_servers is None:
             return own
         agent = self._agent
 
         def companions(resource: Resource) -> Iterable[str]:
             match resource:
                 case Resource.NODE:
-                    return (one.name for one in self._lan.members())
+                    return (member.name for member in self._lan.members())
                 case Resource.SERVICE:
-                    return (one.name for one in agent.running.services.values())
+                    return (service.name for service in agent.running.services.values())
                 case _:
                     return ()
 
-        self._tokens = ConsulTokens(own, self._ours, self.counting, config, companions)
+        self._tokens = ConsulTokens(own, self._local_servers, self.counting, config, companions)
         return self._tokens
 
     async def afterwards(self, work: Callable[[], Awaitable[None]]) -> None:
@@ -160,8 +160,8 @@ class Coexistence:
             servers.close()
 
     def _compare_soon(self) -> None:
-        if self._registering is not None:
-            self._registering.compare_soon()
+        if self._syncer is not None:
+            self._syncer.compare_soon()
 
     def _drop(self, host: str) -> None:
         for servers in self._servers.values():
@@ -189,20 +189,22 @@ class Coexistence:
     async def lost_consul(self) -> LostConsul | None:
         """Describe the outage if Consul's store is active but has no leader, else return None."""
         is_starting = self.counting.is_starting
-        if self._ours is None or not (is_starting or self.counting.now is ActiveStore.CONSUL):
+        if self._local_servers is None or not (
+            is_starting or self.counting.now is ActiveStore.CONSUL
+        ):
             return None
-        if await self._ours.know_leader():
+        if await self._local_servers.know_leader():
             return None
         members = self._lan.members()
-        failed = [one for one in members if one.status is MemberStatus.FAILED]
-        down = sorted(one.name for one in failed if is_consul_server(one.tags))
+        failed = [member for member in members if member.status is MemberStatus.FAILED]
+        down = sorted(member.name for member in failed if is_consul_server(member.tags))
         return LostConsul(down, has_returned=is_starting)
 
     def counters(self) -> Mapping[str, int]:
         """Return the counts of requests to Consul servers and of failures since startup."""
-        return sum((one.counters for one in self._servers.values()), Counter())
+        return sum((servers.counters for servers in self._servers.values()), Counter())
 
     @property
     def failures(self) -> Mapping[str, str]:
         """Error messages for the local entries that could not be synced to the Consul catalog."""
-        return {} if self._registering is None else self._registering.failures
+        return {} if self._syncer is None else self._syncer.failures

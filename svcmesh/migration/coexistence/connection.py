@@ -11,7 +11,7 @@ from svcmesh.net.http_response import NoAnswerError, ResponseReader
 ANSWER_BYTES_MAX: Final = 256 * 1024 * 1024
 """About twice the size of a response with 100,000 instances and their checks."""
 HEAD_BYTES_MAX: Final = 64 * 1024
-QUIET_S: Final = 10.0
+STALL_TIMEOUT_S: Final = 10.0
 """How long a partly received response may stall before the request fails."""
 
 OF_CONNECTION: Final = frozenset(
@@ -31,8 +31,8 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._receiver: asyncio.Transport
         self._reader = ResponseReader(is_head=False)
-        self._answer: asyncio.Future[Response] | None = None
-        self._quiet: asyncio.TimerHandle | None = None
+        self._response: asyncio.Future[Response] | None = None
+        self._stall_timer: asyncio.TimerHandle | None = None
         self.is_open = False
         """Whether another request can be sent."""
 
@@ -44,7 +44,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Fail the pending request, unless the close marks the end of a body without a length."""
         self.is_open = False
-        if self._answer is not None:
+        if self._response is not None:
             if exc is None:
                 self._reader.end()
             self._finish()
@@ -56,18 +56,18 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Parse response data. Abort the connection if no request is pending."""
-        if self._answer is None:
+        if self._response is None:
             self.abort()
             return
         reader = self._reader
-        most = ANSWER_BYTES_MAX if reader.has_header else HEAD_BYTES_MAX + len(data)
+        limit = ANSWER_BYTES_MAX if reader.has_header else HEAD_BYTES_MAX + len(data)
         try:
             reader.feed(data)
         except NoAnswerError as error:
             self._fail(f"response is not valid HTTP: {error}")
         else:
             self._finish()
-            if reader.read_bytes > most:
+            if reader.read_bytes > limit:
                 self._fail("response is too large")
 
     @property
@@ -84,27 +84,29 @@ class Connection(asyncio.Protocol):
             IncompleteResponseError: No complete response arrived. The server may still have applied
                 the request.
         """
-        assert self._answer is None
+        assert self._response is None
         self._reader = ResponseReader(is_head=is_head)
-        self._answer = asyncio.get_running_loop().create_future()
-        self._quiet = asyncio.get_running_loop().call_later(patience_s, self._look, 0)
+        self._response = asyncio.get_running_loop().create_future()
+        self._stall_timer = asyncio.get_running_loop().call_later(patience_s, self._look, 0)
         self._transport.write(request)
         try:
-            return await self._answer
+            return await self._response
         except BaseException:
             self.abort()
             raise
         finally:
-            self._answer = None
-            self._quiet.cancel()
+            self._response = None
+            self._stall_timer.cancel()
 
     def _look(self, read_bytes: int) -> None:
         """Fail the request if still only `read_bytes` have arrived; otherwise check again later."""
-        now = self._reader.read_bytes
-        if now == read_bytes:
+        received = self._reader.read_bytes
+        if received == read_bytes:
             self._fail("timed out waiting for a response")
         else:
-            self._quiet = asyncio.get_running_loop().call_later(QUIET_S, self._look, now)
+            self._stall_timer = asyncio.get_running_loop().call_later(
+                STALL_TIMEOUT_S, self._look, received
+            )
 
     def abort(self) -> None:
         """Close the connection immediately, discarding buffered data."""
@@ -114,7 +116,7 @@ class Connection(asyncio.Protocol):
     def _finish(self) -> None:
         """Deliver the response to the caller if it is complete."""
         reader = self._reader
-        if not reader.is_whole or self._answer is None or self._answer.done():
+        if not reader.is_whole or self._response is None or self._response.done():
             return
         self.is_open = self.is_open and reader.keeps_alive
         headers = dict[str, str]()
@@ -122,8 +124,8 @@ class Connection(asyncio.Protocol):
             key, text = name.decode("latin-1"), value.decode("latin-1")
             if key.lower() not in OF_CONNECTION:
                 headers[key] = f"{headers[key]}, {text}" if key in headers else text
-        self._answer.set_result(Response(bytes(reader.body), headers, reader.status))
+        self._response.set_result(Response(bytes(reader.body), headers, reader.status))
 
     def _fail(self, why: str) -> None:
-        if self._answer is not None and not self._answer.done():
-            self._answer.set_exception(BrokenError(why))
+        if self._response is not None and not self._response.done():
+            self._response.set_exception(BrokenError(why))

@@ -15,7 +15,7 @@ from svcmesh.net.rpc.security import dns_names
 CALL_S: Final = 10.0
 CALLS, RAFT, TLS = b"\x00", b"\x01", b"\x03"
 """The first byte of a connection, which selects its protocol."""
-VOTE_NOW: Final = b"\x03"
+TIMEOUT_NOW: Final = b"\x03"
 """The type byte of Raft's TimeoutNow message, which a leader sends to transfer leadership."""
 RAFT_VERSION: Final = 3
 
@@ -57,5 +57,5 @@ async def have_vote(raft_address: str, rules: OutgoingTlsPolicy, datacenter: str
         asyncio.timeout(CALL_S),
         connected(host.strip("[]"), int(port), rules, datacenter) as (reader, writer),
     ):
-        writer.write(RAFT + VOTE_NOW + msgpack.packb({"ProtocolVersion": RAFT_VERSION}))
+        writer.write(RAFT + TIMEOUT_NOW + msgpack.packb({"ProtocolVersion": RAFT_VERSION}))
         await reader.read(1)

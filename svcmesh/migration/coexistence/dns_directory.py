@@ -32,9 +32,9 @@ from svcmesh.migration.coexistence.queries import execute_there
 from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.migration.coexistence.rows import nodes_untrusted
 
-KEPT_S: Final = 1.0
+CACHE_TTL_S: Final = 1.0
 """How long the result of a prepared query is cached."""
-KEPT_MAX: Final = 256
+CACHE_ENTRIES_MAX: Final = 256
 
 FAILURES: Final = (NoPathError, UnreachableError, DecodeError)
 
@@ -55,7 +55,7 @@ class GuestDirectory:
         self._selected: BoundedDict[
             tuple[str, str, str], tuple[float, Awaitable[QueryAnswer | None]]
         ]
-        self._selected = BoundedDict(KEPT_MAX)
+        self._selected = BoundedDict(CACHE_ENTRIES_MAX)
 
     @property
     def others(self) -> RemoteDirectory:
@@ -114,9 +114,9 @@ class GuestDirectory:
         if not self.asks_others:
             return self._own.servers()
         return tuple(
-            ServerAnswer(one.name, one.address.host)
-            for one in self._members()
-            if one.status is MemberStatus.ALIVE and is_consul_server(one.tags)
+            ServerAnswer(member.name, member.address.host)
+            for member in self._members()
+            if member.status is MemberStatus.ALIVE and is_consul_server(member.tags)
         )
 
     def by_address(self, address: str) -> ToFetch[ReverseAnswer]:
@@ -124,10 +124,10 @@ class GuestDirectory:
 
         async def fetch() -> ReverseAnswer | Lost:
             try:
-                answer = await self._reads.read(
+                response = await self._reads.read(
                     self.datacenter, "/v1/catalog/nodes", {"filter": f'Address == "{address}"'}
                 )
-                nodes = nodes_untrusted(answer.body)
+                nodes = nodes_untrusted(response.body)
             except FAILURES:
                 return Lost.UNREACHABLE
             instances = self.services_by_address(address)
@@ -148,15 +148,15 @@ class GuestDirectory:
             return self._own.prepared_query(name, datacenter, client)
         where = datacenter or self.datacenter
 
-        async def ask() -> QueryAnswer | None:
+        async def execute() -> QueryAnswer | None:
             key, now = (name, where, client), self._loop.time()
-            asked_at, asking = self._selected.get(key, (0.0, None))
-            if asking is None or now - asked_at > KEPT_S:
-                asking = self._loop.create_task(self._select(name, where, client))
-                self._selected[key] = now, asking
-            return await asyncio.shield(asking)
+            started_at, task = self._selected.get(key, (0.0, None))
+            if task is None or now - started_at > CACHE_TTL_S:
+                task = self._loop.create_task(self._select(name, where, client))
+                self._selected[key] = now, task
+            return await asyncio.shield(task)
 
-        return AskOthers(ask)
+        return AskOthers(execute)
 
     async def _select(self, name: str, datacenter: str, client: str) -> QueryAnswer | None:
         try:

@@ -35,7 +35,7 @@ def name_methods(reads: ConsulReads, rng: Random) -> Mapping[str, Method]:
     async def service(datacenter: str, body: Body) -> Body:
         name, tag, version, wait_s, *more = body
         kind = "connect" if name.startswith(CONNECT) else "service"
-        answer = await reads.read(
+        response = await reads.read(
             datacenter,
             f"/v1/health/{kind}/{path_segment(name.removeprefix(CONNECT))}",
             {} if tag is None else {"tag": tag},
@@ -43,22 +43,22 @@ def name_methods(reads: ConsulReads, rng: Random) -> Mapping[str, Method]:
             wait_s=wait_s,
         )
         found = []
-        for row in instances_untrusted(answer.body):
+        for row in instances_untrusted(response.body):
             if instance_status(row) is not HealthStatus.CRITICAL:
                 shown = instance_answer(row, prefers_wan=more == [True])
                 found.append(pack_instance(RemoteInstance(shown, is_passing(row))))
-        return [str(index_of(answer)), rng.sample(found, min(len(found), INSTANCES_MAX))]
+        return [str(index_of(response)), rng.sample(found, min(len(found), INSTANCES_MAX))]
 
     async def node(datacenter: str, body: Body) -> Body:
         name, _, version, wait_s, *more = body
-        answer = await reads.read(
+        response = await reads.read(
             datacenter,
             f"/v1/catalog/node/{path_segment(name)}",
             index=int(version or 0),
             wait_s=wait_s,
         )
-        found = node_untrusted(answer.body)
+        found = node_untrusted(response.body)
         shown = None if found is None else node_answer(found, prefers_wan=more == [True])
-        return [str(index_of(answer)), None if shown is None else pack_node(shown)]
+        return [str(index_of(response)), None if shown is None else pack_node(shown)]
 
     return {SERVICE: service, NODE: node}

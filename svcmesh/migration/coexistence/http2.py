@@ -25,7 +25,7 @@ WINDOW_BYTES: Final = 2**24
 """The flow control window: how much unread data the server may send."""
 
 
-class _Answer(Struct, eq=False):
+class _PendingResponse(Struct, eq=False):
     """The part of a response that has arrived so far."""
 
     done: asyncio.Future[Response]
@@ -43,7 +43,7 @@ class Http2Connection(asyncio.Protocol):
         self._h2 = h2.connection.H2Connection(
             h2.config.H2Configuration(client_side=True, header_encoding="latin-1")
         )
-        self._answers: dict[int, _Answer] = {}
+        self._responses: dict[int, _PendingResponse] = {}
         self.is_open = False
         """Whether another request can be sent."""
 
@@ -57,26 +57,26 @@ class Http2Connection(asyncio.Protocol):
         self._h2.initiate_connection()
         self._h2.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_BYTES})
         self._h2.increment_flow_control_window(WINDOW_BYTES)
-        self._send()
+        self._flush()
         self.is_open = True
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fail all pending requests."""
         self.is_open = False
-        for answer in self._answers.values():
-            _fail(answer, f"connection closed by the server{f' ({exc})' if exc else ''}")
+        for pending in self._responses.values():
+            _fail(pending, f"connection closed by the server{f' ({exc})' if exc else ''}")
         release(self._receiver)
 
     def data_received(self, data: bytes) -> None:
         try:
             for event in self._h2.receive_data(data):
-                self._take(event)
+                self._handle_event(event)
         except (h2.exceptions.H2Error, UnicodeDecodeError, ValueError) as error:
-            for answer in self._answers.values():
-                _fail(answer, f"response is not valid HTTP/2: {error}")
+            for pending in self._responses.values():
+                _fail(pending, f"response is not valid HTTP/2: {error}")
             self.abort()
         else:
-            self._send()
+            self._flush()
 
     async def ask(self, question: ConsulRequest, host: str, *, patience_s: float) -> Response:
         """Send a read request and return the response. Cancellation resets the stream.
@@ -85,68 +85,70 @@ class Http2Connection(asyncio.Protocol):
             IncompleteResponseError: The stream failed or did not complete within `timeout_s`.
         """
         assert question.is_read
-        answer = _Answer(asyncio.get_running_loop().create_future())
+        pending = _PendingResponse(asyncio.get_running_loop().create_future())
         try:
             stream = self._h2.get_next_available_stream_id()
             self._h2.send_headers(stream, question.fields(host), end_stream=True)
         except h2.exceptions.H2Error as error:
             self.is_open = False
             raise BrokenError(f"connection accepts no more requests: {error}") from error
-        self._answers[stream] = answer
-        self._send()
+        self._responses[stream] = pending
+        self._flush()
         try:
             async with asyncio.timeout(patience_s):
-                return await answer.done
+                return await pending.done
         except TimeoutError:
             raise BrokenError("timed out waiting for a response") from None
         finally:
-            del self._answers[stream]
+            del self._responses[stream]
             if self.is_open:
                 # Resetting a stream that has already closed raises an error.
                 with suppress(h2.exceptions.H2Error):
                     self._h2.reset_stream(stream, h2.errors.ErrorCodes.CANCEL)
-                self._send()
+                self._flush()
 
     def abort(self) -> None:
         """Close the connection immediately, discarding buffered data."""
         self.is_open = False
         self._transport.abort()
 
-    def _send(self) -> None:
+    def _flush(self) -> None:
         if data := self._h2.data_to_send():
             self._transport.write(data)
 
-    def _take(self, event: h2.events.Event) -> None:
+    def _handle_event(self, event: h2.events.Event) -> None:
         if isinstance(event, h2.events.ConnectionTerminated):
             # After GOAWAY, the server still completes the streams that it has accepted.
             self.is_open = False
             return
-        answer = self._answers.get(getattr(event, "stream_id", None) or 0)
+        pending = self._responses.get(getattr(event, "stream_id", None) or 0)
         match event:
             case h2.events.DataReceived():
                 if size := event.flow_controlled_length:
                     self._h2.acknowledge_received_data(size, event.stream_id or 0)
-                if answer is not None:
-                    answer.body += event.data or b""
-                    if len(answer.body) > ANSWER_BYTES_MAX:
-                        _fail(answer, "response is too large")
-            case h2.events.ResponseReceived() if answer is not None:
+                if pending is not None:
+                    pending.body += event.data or b""
+                    if len(pending.body) > ANSWER_BYTES_MAX:
+                        _fail(pending, "response is too large")
+            case h2.events.ResponseReceived() if pending is not None:
                 fields = {str(name): str(value) for name, value in event.headers or ()}
-                answer.status = int(fields.pop(":status"))
+                pending.status = int(fields.pop(":status"))
                 # Capitalize header names as Go servers do over HTTP/1.1.
-                answer.headers = {
+                pending.headers = {
                     name.title(): value
                     for name, value in fields.items()
                     if name not in OF_CONNECTION
                 }
-            case h2.events.StreamEnded() if answer is not None and not answer.done.done():
-                answer.done.set_result(Response(bytes(answer.body), answer.headers, answer.status))
-            case h2.events.StreamReset() if answer is not None:
-                _fail(answer, "stream reset by the server")
+            case h2.events.StreamEnded() if pending is not None and not pending.done.done():
+                pending.done.set_result(
+                    Response(bytes(pending.body), pending.headers, pending.status)
+                )
+            case h2.events.StreamReset() if pending is not None:
+                _fail(pending, "stream reset by the server")
             case _:
                 return
 
 
-def _fail(answer: _Answer, why: str) -> None:
+def _fail(answer: _PendingResponse, why: str) -> None:
     if not answer.done.done():
         answer.done.set_exception(BrokenError(why))

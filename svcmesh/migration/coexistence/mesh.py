@@ -23,35 +23,39 @@ class GuestMesh:
     """Implements `svcmesh.mesh.mesh.HostCluster` by switching between Consul and svcmesh."""
 
     def __init__(
-        self, copy: ConsulMesh, authority: ConsulAuthority, counting: ActiveStoreTracker
+        self, replica: ConsulMesh, authority: ConsulAuthority, active_store: ActiveStoreTracker
     ) -> None:
-        self._copy, self._authority, self._counting = copy, authority, counting
+        self._copy, self._authority, self._active_store = replica, authority, active_store
 
     def known(self, own: MeshState) -> MeshState:
         """Return a mesh state that reads from Consul before the cutover and from `own` after it."""
-        return _EitherKnown(own, self._copy, self._counting)
+        return _SwitchingState(own, self._copy, self._active_store)
 
     def signer(self, own: Signer) -> Signer:
         """Return a signer that uses Consul's CA before the cutover and `own` after it."""
-        return _EitherSigner(own, self._authority, self._counting)
+        return _SwitchingSigner(own, self._authority, self._active_store)
 
 
-class _EitherKnown:
+class _SwitchingState:
     """A `MeshState` that delegates to the authoritative store."""
 
-    def __init__(self, own: MeshState, copy: ConsulMesh, counting: ActiveStoreTracker) -> None:
-        self._own, self._copy, self._counting = own, copy, counting
+    def __init__(
+        self, own: MeshState, replica: ConsulMesh, active_store: ActiveStoreTracker
+    ) -> None:
+        self._own, self._copy, self._active_store = own, replica, active_store
         self._watches: WatchRegistry[str] = WatchRegistry()
         self._listen(own)
-        self._listen(copy)
-        counting.listen(self._tell)
+        self._listen(replica)
+        active_store.listen(self._notify)
 
     @property
     def _current(self) -> MeshState:
         """The state to read. After the cutover, this is Consul's until svcmesh's has a CA."""
-        is_ours = self._counting.is_ours
-        has_more = self._own.table.authority is None and self._copy.table.authority is not None
-        return self._own if is_ours and not has_more else self._copy
+        is_svcmesh = self._active_store.is_ours
+        only_consul_has_ca = (
+            self._own.table.authority is None and self._copy.table.authority is not None
+        )
+        return self._own if is_svcmesh and not only_consul_has_ca else self._copy
 
     @property
     def table(self) -> MeshTable:
@@ -62,7 +66,7 @@ class _EitherKnown:
         return self._current.age_s
 
     async def use(self, service: str = "", token: str = "") -> MeshTable:
-        if not self._counting.is_ours:
+        if not self._active_store.is_ours:
             return await self._copy.use(service, token)
         try:
             await self._own.use(service, token)
@@ -77,22 +81,22 @@ class _EitherKnown:
     def _listen(self, known: MeshState) -> None:
         def on_change() -> None:
             known.watch(on_change)
-            self._tell()
+            self._notify()
 
         known.watch(on_change)
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._watches.fire(_ANY)
 
 
-class _EitherSigner:
+class _SwitchingSigner:
     """A `Signer` that delegates to the CA of the authoritative store."""
 
     def __init__(
-        self, own: Signer, authority: ConsulAuthority, counting: ActiveStoreTracker
+        self, own: Signer, authority: ConsulAuthority, active_store: ActiveStoreTracker
     ) -> None:
-        self._own, self._authority, self._counting = own, authority, counting
+        self._own, self._authority, self._active_store = own, authority, active_store
 
     async def sign(self, service: str, key: str, token: str, *, is_for_root: bool) -> Leaf:
-        signer = self._own if self._counting.is_ours else self._authority
+        signer = self._own if self._active_store.is_ours else self._authority
         return await signer.sign(service, key, token, is_for_root=is_for_root)

@@ -50,9 +50,9 @@ logger = logging.getLogger("mesh")
 FILE: Final = "consul-mesh"
 WAIT_S: Final = 30.0
 """Wait time of a blocking query, and thus the maximum age of an up-to-date replica."""
-FIRST_S: Final = 8.0
+INITIAL_WAIT_S: Final = 8.0
 """How long `use` waits for the CA roots when none are known yet."""
-PATIENCE_S: Final = 1.0
+REFRESH_WAIT_S: Final = 1.0
 """How long `use` waits for fresh intentions when cached ones exist."""
 RETRY_S: Final = 1.0
 SAVE_S: Final = 0.5
@@ -63,11 +63,11 @@ SERVICES_MAX: Final = 1024
 ROOTS: Final = "/v1/connect/ca/roots"
 INTENTIONS: Final = "/v1/connect/intentions"
 MATCH: Final = f"{INTENTIONS}/match"
-NONE_OF_THEM: Final = {"filter": 'ID == "-"'}
+MATCH_NOTHING: Final = {"filter": 'ID == "-"'}
 """A filter that lets a blocking query detect changes without returning any intention."""
 
 
-class _Kept(Struct, array_like=True):
+class _Snapshot(Struct, array_like=True):
     """The replicated Consul mesh state, in its on-disk format."""
 
     authority: CertificateAuthority | None = None
@@ -79,9 +79,9 @@ class _Kept(Struct, array_like=True):
     """Intentions with the wildcard destination, which Consul returns for every service."""
 
 
-_DECODER: Final = msgspec.msgpack.Decoder(_Kept)
+_DECODER: Final = msgspec.msgpack.Decoder(_Snapshot)
 
-Take = Callable[[bytes, int], Awaitable[None]]
+ResponseHandler = Callable[[bytes, int], Awaitable[None]]
 """Processes a response body and its index."""
 
 
@@ -91,17 +91,21 @@ class ConsulMesh:
     def __init__(
         self,
         reads: ConsulReads,
-        counting: ActiveStoreTracker,
+        active_store: ActiveStoreTracker,
         disk: GroupCommitter,
         datacenter: str,
     ) -> None:
         """Load the replica that an earlier run saved. `datacenter` is the local datacenter."""
-        self._reads, self._counting, self._file = reads, counting, WriteBehindFile(disk, FILE)
+        self._reads, self._active_store, self._file = (
+            reads,
+            active_store,
+            WriteBehindFile(disk, FILE),
+        )
         self._datacenter = datacenter.lower()
         self._watches: WatchRegistry[str] = WatchRegistry()
         self._used = asyncio.Event()
         self._heard_at = asyncio.get_running_loop().time()
-        self._why = "the Consul servers have not responded yet"
+        self._last_error = "the Consul servers have not responded yet"
         self._tokens: BoundedDict[str, str] = BoundedDict(SERVICES_MAX)
         """For each service whose intentions are watched, the token used to read them."""
         self._outdated: set[str] = set()
@@ -109,11 +113,11 @@ class ConsulMesh:
         self._intentions_index = 0
         self._tasks = BackgroundTasks()
         self._saving = Coalesced(self._save, delay_s=SAVE_S)
-        self._kept = _Kept()
+        self._snapshot = _Snapshot()
         self.table = MeshTable(NOTHING)
-        if (kept := disk.data_dir.load(FILE, _DECODER.decode)) is not None:
-            self._kept = kept
-            self._make_table()
+        if (saved := disk.data_dir.load(FILE, _DECODER.decode)) is not None:
+            self._snapshot = saved
+            self._update_table()
             self._used.set()
 
     async def close(self) -> None:
@@ -136,14 +140,16 @@ class ConsulMesh:
         if service and self._tokens.get(service) != token:
             self._tokens[service] = token
             self._outdated.add(service)
-            learning = self._tasks.spawn(self._learn_intentions(token, [service]))
-            is_known = service in self._kept.intentions
-            await asyncio.wait((learning,), timeout=PATIENCE_S if is_known else None)
-        await wait_for(self, lambda table: table.authority is not None, wait_s=FIRST_S)
-        if self.table.authority is None or (service and service not in self._kept.intentions):
+            fetching = self._tasks.spawn(self._update_intentions(token, [service]))
+            is_known = service in self._snapshot.intentions
+            await asyncio.wait((fetching,), timeout=REFRESH_WAIT_S if is_known else None)
+        await wait_for(self, lambda table: table.authority is not None, wait_s=INITIAL_WAIT_S)
+        if self.table.authority is None or (service and service not in self._snapshot.intentions):
             # Retry on the next call, because the failure may be a brief loss of the leader.
             self._tokens.pop(service, None)
-            raise MeshUnknownError(f"cannot load the service mesh state from Consul: {self._why}")
+            raise MeshUnknownError(
+                f"cannot load the service mesh state from Consul: {self._last_error}"
+            )
         return self.table
 
     def watch(self, on_change: Callable[[], None]) -> Callable[[], object]:
@@ -156,109 +162,121 @@ class ConsulMesh:
         The watches start on first use, and pause while svcmesh's store is authoritative.
         """
         await self._used.wait()
-        async with asyncio.TaskGroup() as following:
-            following.create_task(self._follow(ROOTS, self._take_roots))
+        async with asyncio.TaskGroup() as watches:
+            watches.create_task(self._watch_path(ROOTS, self._handle_roots))
             for kind in DEFAULTS, PROXY:
-                following.create_task(self._follow(f"/v1/config/{kind}", self._entry_taker(kind)))
-            following.create_task(self._follow(INTENTIONS, self._look_at_intentions, NONE_OF_THEM))
+                watches.create_task(
+                    self._watch_path(f"/v1/config/{kind}", self._entry_handler(kind))
+                )
+            watches.create_task(
+                self._watch_path(INTENTIONS, self._refresh_intentions, MATCH_NOTHING)
+            )
 
-    async def _follow(
-        self, path: str, take: Take, parameters: Mapping[str, str] | None = None
+    async def _watch_path(
+        self, path: str, handle: ResponseHandler, parameters: Mapping[str, str] | None = None
     ) -> None:
         """Run blocking queries on `path` in a loop, passing each response to `handle`."""
         index = 0
         while True:
-            while self._counting.is_ours:
-                await self._counting.wait_changed()
+            while self._active_store.is_ours:
+                await self._active_store.wait_changed()
             # Use the token of a local mesh client, because the agent's may lack read permission.
             TOKEN.set(next(reversed(self._tokens.values()), None))
             try:
-                answer = await self._reads.read(
+                response = await self._reads.read(
                     self._datacenter, path, parameters, index=index, wait_s=WAIT_S
                 )
-                found = index_of(answer)
-                await take(answer.body, found)
+                latest_index = index_of(response)
+                await handle(response.body, latest_index)
             except SvcmeshError as error:
-                self._why = f"{path}: {error.__cause__ or error}"
+                self._last_error = f"{path}: {error.__cause__ or error}"
                 await asyncio.sleep(RETRY_S)
                 continue
             self._heard_at = asyncio.get_running_loop().time()
             # The index can go backward after a snapshot restore.
-            index = found if found >= index else 0
+            index = latest_index if latest_index >= index else 0
 
-    async def _take_roots(self, body: bytes, _: int) -> None:
-        self._take(structs.replace(self._kept, authority=authority_untrusted(body)))
+    async def _handle_roots(self, body: bytes, _: int) -> None:
+        self._apply(structs.replace(self._snapshot, authority=authority_untrusted(body)))
 
-    def _entry_taker(self, kind: str) -> Take:
-        async def take(body: bytes, _: int) -> None:
-            entries = self._kept.entries | {kind: entries_untrusted(body, kind)}
-            self._take(structs.replace(self._kept, entries=entries))
+    def _entry_handler(self, kind: str) -> ResponseHandler:
+        async def handle(body: bytes, _: int) -> None:
+            entries = self._snapshot.entries | {kind: entries_untrusted(body, kind)}
+            self._apply(structs.replace(self._snapshot, entries=entries))
 
-        return take
+        return handle
 
-    async def _look_at_intentions(self, _: bytes, index: int) -> None:
+    async def _refresh_intentions(self, _: bytes, index: int) -> None:
         if index != self._intentions_index:
             self._intentions_index = index
             self._outdated.update(self._tokens)
         by_token = dict[str, list[str]]()
         for service in self._outdated & self._tokens.keys():
             by_token.setdefault(self._tokens[service], []).append(service)
-        await asyncio.gather(*(self._learn_intentions(*one) for one in by_token.items()))
+        await asyncio.gather(*(self._update_intentions(*item) for item in by_token.items()))
 
-    async def _learn_intentions(self, token: str, services: Sequence[str]) -> None:
+    async def _update_intentions(self, token: str, services: Sequence[str]) -> None:
         """Fetch the intentions of `services`. On failure, the cached intentions stay in effect."""
         found, index = dict[str, list[Intention]](), -1
         # Repeat if the intentions changed during the request, as the response may be outdated.
         while index != self._intentions_index:
             index = self._intentions_index
             try:
-                found = await self._ask_for_intentions(token, services)
+                found = await self._fetch_intentions(token, services)
             except SvcmeshError as error:
-                self._why = f"{MATCH} for {services[0]}: {error.__cause__ or error}"
-                logger.debug("%s", self._why)
+                self._last_error = f"{MATCH} for {services[0]}: {error.__cause__ or error}"
+                logger.debug("%s", self._last_error)
                 if len(services) > 1:
                     # The token may have lost permission for just one of the services.
-                    for one in services:
-                        await self._learn_intentions(token, [one])
+                    for name in services:
+                        await self._update_intentions(token, [name])
                 return
         self._outdated.difference_update(services)
-        intentions = dict(self._kept.intentions)
-        of_all = self._kept.of_all
+        intentions = dict(self._snapshot.intentions)
+        wildcard_intentions = self._snapshot.of_all
         for service in services:
-            many = found.get(service, [])
-            intentions[service] = [one for one in many if one.destination != ALL]
-            of_all = [one for one in many if one.destination == ALL]
-        self._take(structs.replace(self._kept, intentions=intentions, of_all=of_all))
+            matches = found.get(service, [])
+            intentions[service] = [
+                intention for intention in matches if intention.destination != ALL
+            ]
+            wildcard_intentions = [
+                intention for intention in matches if intention.destination == ALL
+            ]
+        self._apply(
+            structs.replace(self._snapshot, intentions=intentions, of_all=wildcard_intentions)
+        )
 
-    async def _ask_for_intentions(
+    async def _fetch_intentions(
         self, token: str, services: Sequence[str]
     ) -> dict[str, list[Intention]]:
         TOKEN.set(token)
-        asked = {"by": "destination", "name": services}
+        parameters = {"by": "destination", "name": services}
         # No stale read: a lagging server may not have the change that triggered this fetch.
-        answer = await self._reads.read(self._datacenter, MATCH, asked, is_stale=False)
-        return intentions_untrusted(answer.body)
+        response = await self._reads.read(self._datacenter, MATCH, parameters, is_stale=False)
+        return intentions_untrusted(response.body)
 
-    def _take(self, kept: _Kept) -> None:
-        if kept != self._kept:
-            self._kept = kept
-            self._make_table()
+    def _apply(self, kept: _Snapshot) -> None:
+        if kept != self._snapshot:
+            self._snapshot = kept
+            self._update_table()
             self._watches.fire(("",))
             self._saving.soon()
 
-    def _make_table(self) -> None:
-        kept = self._kept
+    def _update_table(self) -> None:
+        snapshot = self._snapshot
         records: dict[Key, Record] = {
-            key_of(one): one for many in (*kept.intentions.values(), kept.of_all) for one in many
+            key_of(record): record
+            for many in (*snapshot.intentions.values(), snapshot.of_all)
+            for record in many
         }
-        records |= {key_of(one): one for many in kept.entries.values() for one in many}
-        if kept.authority is not None:
-            records[AUTHORITY] = kept.authority
+        records |= {key_of(record): record for many in snapshot.entries.values() for record in many}
+        if snapshot.authority is not None:
+            records[AUTHORITY] = snapshot.authority
         # Update the table in place, so that sidecars can tell which services are affected.
-        written = [one for key, one in records.items() if self.table.get(key) != one]
-        gone = [key for one in self.table.every() if (key := key_of(one)) not in records]
-        edition = max(1, self.table.index + 1), int(time.time() * 1000)
-        self.table.change(edition, written, gone)
+        written = [record for key, record in records.items() if self.table.get(key) != record]
+        deleted = [key for record in self.table.every() if (key := key_of(record)) not in records]
+        version = max(1, self.table.index + 1), int(time.time() * 1000)
+        self.table.change(version, written, deleted)
 
     def _save(self) -> None:
-        self._tasks.spawn(self._file.keep(msgspec.msgpack.encode(self._kept)))
+        self._tasks.spawn(self._file.keep(msgspec.msgpack.encode(self._snapshot)))

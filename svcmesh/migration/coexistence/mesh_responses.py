@@ -57,11 +57,13 @@ class _Intention(Struct, rename="pascal"):
         A sameness group may or may not include the local cluster, so its deny intentions apply and
         its allow intentions do not.
         """
-        is_elsewhere = self.source_peer or not {self.source_ns, self.source_partition} <= _HERE
+        is_elsewhere = (
+            self.source_peer or not {self.source_ns, self.source_partition} <= _LOCAL_SCOPES
+        )
         return not (is_elsewhere or (self.source_sameness_group and self.action == "allow"))
 
 
-_HERE: Final = frozenset({"", "default", "*"})
+_LOCAL_SCOPES: Final = frozenset({"", "default", "*"})
 """Namespace and partition names that match the local ones."""
 _ROOTS: Final = msgspec.json.Decoder(_Roots)
 _MATCHES: Final = msgspec.json.Decoder(dict[str, list[_Intention] | None])
@@ -78,7 +80,7 @@ def authority_untrusted(body: bytes) -> CertificateAuthority | None:
     if not found.roots:
         return None
     try:
-        roots = tuple(map(_root, sorted(found.roots, key=lambda one: not one.active)))
+        roots = tuple(map(_root, sorted(found.roots, key=lambda root: not root.active)))
     except ValueError as error:
         raise DecodeError(REASON, str(error)) from error
     return CertificateAuthority(
@@ -86,7 +88,7 @@ def authority_untrusted(body: bytes) -> CertificateAuthority | None:
         roots,
         settings=dict(SETTINGS),
         create_index=found.roots[0].create_index,
-        modify_index=max(one.modify_index for one in found.roots),
+        modify_index=max(root.modify_index for root in found.roots),
     )
 
 
@@ -98,7 +100,7 @@ def intentions_untrusted(body: bytes) -> dict[str, list[Intention]]:
     """
     found = decoded_untrusted(_MATCHES.decode, body, REASON)
     return {
-        service: [_intention(one) for one in many or () if one.is_about_us]
+        service: [_intention(match) for match in many or () if match.is_about_us]
         for service, many in found.items()
     }
 
@@ -112,10 +114,10 @@ def entries_untrusted(body: bytes, kind: str) -> list[ConfigEntry]:
     return [
         ConfigEntry(
             kind,
-            str(one.get("Name")),
-            {name: value for name, value in one.items() if value and name not in _OF_ENTRY},
+            str(entry.get("Name")),
+            {name: value for name, value in entry.items() if value and name not in _OF_ENTRY},
         )
-        for one in decoded_untrusted(_ENTRIES.decode, body, REASON) or ()
+        for entry in decoded_untrusted(_ENTRIES.decode, body, REASON) or ()
     ]
 
 

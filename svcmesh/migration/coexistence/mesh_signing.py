@@ -19,9 +19,9 @@ from svcmesh.migration.coexistence.consul_rpc import CALL_S, CALLS, connected
 from svcmesh.net.rpc import OutgoingTlsPolicy, RpcError
 
 METHOD: Final = "ConnectCA.Sign"
-ANSWER_BYTES_MAX: Final = 1024 * 1024
+RESPONSE_BYTES_MAX: Final = 1024 * 1024
 READ_BYTES: Final = 65_536
-REFUSALS: Final = ("Permission denied", "ACL not found")
+ACL_ERRORS: Final = ("Permission denied", "ACL not found")
 
 
 class ConsulAuthority:
@@ -58,23 +58,23 @@ class ConsulAuthority:
         if authority is None:
             raise SvcmeshError("the Consul cluster has no certificate authority")
         uri = authority.uri_of(self._datacenter, service)
-        asked = {
+        request = {
             "Datacenter": self._datacenter,
             "CSR": request_leaf(
                 uri, service, key, datacenter=self._datacenter, domains=self._domains
             ),
             "Token": token,
         }
-        answer = await self._call(METHOD, asked)
-        chain = answer.get(b"CertPEM")
+        response = await self._call(METHOD, request)
+        chain = response.get(b"CertPEM")
         if not isinstance(chain, bytes):
             raise SvcmeshError("Consul's response to the signing request has no certificate")
         return read_leaf(chain.decode("ascii", "replace"), authority.roots[0].id)
 
     async def _call(self, method: str, body: Mapping[str, str]) -> Mapping[bytes, Any]:
-        servers = [one for one in self._members() if one.status is MemberStatus.ALIVE]
+        servers = [member for member in self._members() if member.status is MemberStatus.ALIVE]
         self._rng.shuffle(servers)
-        why = SvcmeshError("cannot sign a certificate: no Consul server is alive")
+        reason = SvcmeshError("cannot sign a certificate: no Consul server is alive")
         for server in servers:
             try:
                 async with asyncio.timeout(CALL_S):
@@ -82,8 +82,8 @@ class ConsulAuthority:
             except RpcError:
                 raise
             except (OSError, TimeoutError, SvcmeshError) as error:
-                why = SvcmeshError(f"{server.name}: {str(error) or 'timed out'}")
-        raise why
+                reason = SvcmeshError(f"{server.name}: {str(error) or 'timed out'}")
+        raise reason
 
     async def _call_one(
         self, server: Member, method: str, body: Mapping[str, str]
@@ -100,10 +100,10 @@ class ConsulAuthority:
         ):
             head = {"ServiceMethod": method, "Seq": 1}
             writer.write(CALLS + msgpack.packb(head) + msgpack.packb(body))
-            return await _read_answer(reader)
+            return await _read_response(reader)
 
 
-async def _read_answer(reader: asyncio.StreamReader) -> Mapping[bytes, Any]:
+async def _read_response(reader: asyncio.StreamReader) -> Mapping[bytes, Any]:
     """Read an RPC response and return its body.
 
     Raises:
@@ -112,7 +112,7 @@ async def _read_answer(reader: asyncio.StreamReader) -> Mapping[bytes, Any]:
     """
     import msgpack
 
-    unpacker = msgpack.Unpacker(raw=True, strict_map_key=False, max_buffer_size=ANSWER_BYTES_MAX)
+    unpacker = msgpack.Unpacker(raw=True, strict_map_key=False, max_buffer_size=RESPONSE_BYTES_MAX)
     found = list[Any]()
     try:
         while len(found) < 2:
@@ -121,13 +121,13 @@ async def _read_answer(reader: asyncio.StreamReader) -> Mapping[bytes, Any]:
                 raise SvcmeshError("connection closed by the server")
             unpacker.feed(data)
             found.extend(unpacker)
-        head, body = found[:2]
-        refusal = head[b"Error"].decode("utf-8", "replace")
+        header, body = found[:2]
+        error_text = header[b"Error"].decode("utf-8", "replace")
     except (ValueError, TypeError, LookupError, AttributeError, msgpack.UnpackException) as error:
         raise SvcmeshError(f"malformed RPC response: {error!r}") from error
-    if refusal:
-        is_final = any(one in refusal for one in REFUSALS)
-        raise RpcError(REFUSED, refusal) if is_final else SvcmeshError(refusal)
+    if error_text:
+        is_denied = any(text in error_text for text in ACL_ERRORS)
+        raise RpcError(REFUSED, error_text) if is_denied else SvcmeshError(error_text)
     if not isinstance(body, dict):
         raise SvcmeshError("RPC response has no body")
     return body

@@ -26,7 +26,7 @@ WAIT_S: Final = 300.0
 RETRY_S: Final = 2.0
 
 
-class _Followed(Struct, eq=False):
+class _WatchedNode(Struct, eq=False):
     """A node that at least one alias check watches."""
 
     task: "asyncio.Task[None] | None" = None
@@ -53,51 +53,51 @@ class GuestNodes:
         own: OtherNodes,
         datacenter: str,
         reads: ConsulReads,
-        counting: ActiveStoreTracker,
+        active_store: ActiveStoreTracker,
         running: ActiveServices,
     ) -> None:
         """`running` provides the alias checks and the tokens for reading their target nodes."""
         self._own, self.own_name = own, own.own_name
         self._datacenter, self._reads, self._running = datacenter.lower(), reads, running
-        self._counting = counting
-        self._followed: dict[str, _Followed] = {}
-        counting.listen(self._tell_all)
+        self._active_store = active_store
+        self._watched: dict[str, _WatchedNode] = {}
+        active_store.listen(self._notify_all)
 
     def close(self) -> None:
         """Cancel all blocking queries."""
-        for followed in self._followed.values():
-            if followed.task is not None:
-                followed.task.cancel()
-        self._followed.clear()
+        for watched in self._watched.values():
+            if watched.task is not None:
+                watched.task.cancel()
+        self._watched.clear()
 
     def checks(self, node: str, service_id: str) -> list[CheckRecord] | None:
         """Return the checks of a node and one of its services; see `OtherNodes.checks`."""
-        if self._counting.is_ours:
+        if self._active_store.is_ours:
             return self._own.checks(node, service_id)
-        followed = self._followed.get(node.lower())
-        if followed is None or not followed.is_known:
+        watched = self._watched.get(node.lower())
+        if watched is None or not watched.is_known:
             raise NotKnownYetError
-        return None if followed.found is None else followed.found.of(service_id)
+        return None if watched.found is None else watched.found.of(service_id)
 
     def watch(self, node: str, on_change: Callable[[], None]) -> Callable[[], None]:
         """Call `on_change` once when the node's checks change. Return a cancel function."""
-        if self._counting.is_ours:
+        if self._active_store.is_ours:
             return self._own.watch(node, on_change)
         name, key = node.lower(), object()
-        followed = self._followed.get(name)
-        if followed is None:
-            followed = self._followed[name] = _Followed()
-            followed.task = asyncio.create_task(self._follow(name, followed))
-        followed.watches[key] = on_change
+        watched = self._watched.get(name)
+        if watched is None:
+            watched = self._watched[name] = _WatchedNode()
+            watched.task = asyncio.create_task(self._watch_node(name, watched))
+        watched.watches[key] = on_change
 
         def cancel() -> None:
-            followed.watches.pop(key, None)
+            watched.watches.pop(key, None)
 
         return cancel
 
-    def _tell_all(self) -> None:
-        for followed in [*self._followed.values()]:
-            followed.tell()
+    def _notify_all(self) -> None:
+        for watched in [*self._watched.values()]:
+            watched.tell()
 
     def _token(self, name: str) -> str:
         """Return the token of an alias check that targets node `name`, or "" for the default."""
@@ -109,27 +109,27 @@ class GuestNodes:
                     return token
         return ""
 
-    async def _follow(self, name: str, followed: _Followed) -> None:
+    async def _watch_node(self, name: str, watched: _WatchedNode) -> None:
         index = 0
-        while followed.watches and not self._counting.is_ours:
+        while watched.watches and not self._active_store.is_ours:
             TOKEN.set(self._token(name))
             try:
-                answer = await self._reads.read(
+                response = await self._reads.read(
                     self._datacenter,
                     f"/v1/internal/ui/node/{path_segment(name)}",
                     index=index,
                     wait_s=WAIT_S,
                 )
-                found = node_checks_untrusted(answer.body)
+                found = node_checks_untrusted(response.body)
             except (NoPathError, UnreachableError, DecodeError):
                 await asyncio.sleep(RETRY_S)
                 continue
-            index = index_of(answer)
-            if not followed.is_known or found != followed.found:
-                followed.is_known, followed.found = True, found
-                followed.tell()
+            index = index_of(response)
+            if not watched.is_known or found != watched.found:
+                watched.is_known, watched.found = True, found
+                watched.tell()
                 # Yield, so that the notified alias checks can register their next watch.
                 await asyncio.sleep(0)
             if not index:
                 await asyncio.sleep(RETRY_S)
-        self._followed.pop(name, None)
+        self._watched.pop(name, None)

@@ -21,7 +21,7 @@ from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreT
 
 logger = logging.getLogger("agent.consul")
 
-LOOK_S: Final = 0.1
+DEBOUNCE_S: Final = 0.1
 """Delay after a membership change, because a pool that is forming changes many times."""
 
 
@@ -31,7 +31,7 @@ class GuestPool:
     def __init__(
         self,
         lan: LanPool,
-        counting: ActiveStoreTracker,
+        active_store: ActiveStoreTracker,
         *,
         on_found: Callable[[], None],
         on_lost: Callable[[str], None],
@@ -46,73 +46,75 @@ class GuestPool:
             on_lost: Called with the host of a Consul server that is no longer alive.
             on_alone: Called when Consul servers are alive and this is the only svcmesh agent.
         """
-        self._lan, self._counting = lan, counting
+        self._lan, self._active_store = lan, active_store
         self._on_found, self._on_lost, self._on_alone = on_found, on_lost, on_alone
         self._alive: dict[str, str] = {}
         """The hosts of the alive Consul servers, by node name."""
-        self._looking = Coalesced(self._look, delay_s=LOOK_S)
+        self._debounced_check = Coalesced(self._look, delay_s=DEBOUNCE_S)
         self._tasks = BackgroundTasks()
         self._is_in_wan = False
         """Whether this agent should be in the WAN pool. The join may still be in progress."""
         self._changing_wan = asyncio.Lock()
 
-    def start(self, be_in_wan: Callable[[bool], Awaitable[None]]) -> None:
+    def start(self, set_wan_membership: Callable[[bool], Awaitable[None]]) -> None:
         """Start monitoring. `set_wan_membership` joins or leaves the WAN pool, idempotently."""
-        self._be_in_wan = be_in_wan
-        self._lan.listen(self._looking.soon)
-        self._counting.listen(self._follow_store)
-        self._follow_store()
+        self._set_wan_membership = set_wan_membership
+        self._lan.listen(self._debounced_check.soon)
+        self._active_store.listen(self._on_store_change)
+        self._on_store_change()
 
     async def close(self) -> None:
-        self._looking.close()
+        self._debounced_check.close()
         await self._tasks.end()
 
-    def _follow_store(self) -> None:
+    def _on_store_change(self) -> None:
         # Change the role immediately: restarting Consul servers would add this server as a voter.
         self._choose_role()
-        self._looking.soon()
+        self._debounced_check.soon()
 
     def _look(self) -> None:
         before, self._alive = (
             self._alive,
             {
-                name: one.address.host
-                for name, one in self._lan.consul_servers.items()
-                if one.status is MemberStatus.ALIVE
+                name: member.address.host
+                for name, member in self._lan.consul_servers.items()
+                if member.status is MemberStatus.ALIVE
             },
         )
         for name in before.keys() - self._alive.keys():
             self._on_lost(before[name])
         if self._alive.keys() - before.keys():
             self._on_found()
-        asks_consul = not self._counting.is_ours
-        ours = (
-            one
-            for one in self._lan.members()
-            if "svcmesh" in one.tags and (one.status is MemberStatus.ALIVE or not asks_consul)
+        uses_consul = not self._active_store.is_ours
+        svcmesh_members = (
+            member
+            for member in self._lan.members()
+            if "svcmesh" in member.tags and (member.status is MemberStatus.ALIVE or not uses_consul)
         )
-        if self._alive and len([*islice(ours, 2)]) < 2:
+        if self._alive and len([*islice(svcmesh_members, 2)]) < 2:
             self._on_alone()
         self._choose_role()
 
     def _choose_role(self) -> None:
-        is_guest = self._counting.now is not ActiveStore.SVCMESH or bool(self._lan.consul_servers)
-        self._lan.be_guest(is_guest=is_guest)
-        if not is_guest:
+        is_coexisting = self._active_store.now is not ActiveStore.SVCMESH or bool(
+            self._lan.consul_servers
+        )
+        self._lan.be_guest(is_guest=is_coexisting)
+        if not is_coexisting:
             self._change_wan(is_in=True)
-        elif self._lan.consul_servers or not self._counting.is_ours:
+        elif self._lan.consul_servers or not self._active_store.is_ours:
             self._change_wan(is_in=False)
 
     def _change_wan(self, *, is_in: bool) -> None:
         if is_in is not self._is_in_wan:
             self._is_in_wan = is_in
-            self._tasks.spawn(self._follow_wan())
+            self._tasks.spawn(self._sync_wan_membership())
 
-    async def _follow_wan(self) -> None:
+    async def _sync_wan_membership(self) -> None:
         async with self._changing_wan:
             for delay_s in retry_delays_s():
                 try:
-                    await self._be_in_wan(self._is_in_wan)
+                    await self._set_wan_membership(self._is_in_wan)
                     return
                 except (GossipError, OSError) as error:
                     logger.error("cannot join the WAN pool: %s", error)

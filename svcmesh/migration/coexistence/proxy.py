@@ -36,9 +36,16 @@ from svcmesh.net.http.messages import Answer, ApiError, Request, Response, await
 from svcmesh.net.rpc.token_context import ANONYMOUS
 
 EVENTS: Final = "/v1/event/"
-OURS: Final = ("/v1/agent/", EVENTS, "/ui/", "/v1/operator/raft/recover")
+LOCAL_PREFIXES: Final = ("/v1/agent/", EVENTS, "/ui/", "/v1/operator/raft/recover")
 """Path prefixes that this agent handles itself. The last one does not exist in Consul."""
-MOVING: Final = ("/v1/kv/", "/v1/session/", "/v1/txn", "/v1/query", "/v1/acl/", "/v1/snapshot")
+STORE_PREFIXES: Final = (
+    "/v1/kv/",
+    "/v1/session/",
+    "/v1/txn",
+    "/v1/query",
+    "/v1/acl/",
+    "/v1/snapshot",
+)
 """Path prefixes for which even reads are paused during a cutover or rollback."""
 READS: Final = ("GET", "HEAD")
 SNAPSHOT: Final = "/v1/snapshot"
@@ -49,19 +56,19 @@ BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 
 WAIT_S_MAX: Final = 600.0
 
-PASSED: Final = frozenset(
+FORWARDED_HEADERS: Final = frozenset(
     {"accept", "accept-encoding", "cache-control", "content-encoding", "content-type"}
 )
 """Request headers that are forwarded to Consul, in addition to `x-consul-*`."""
 TOKEN_HEADER: Final = "X-Consul-Token"  # noqa: S105 -- a header name
 CLIENT_HEADER: Final = "X-Forwarded-For"
 
-Here = Callable[[Request], Answer | Awaitable[Answer]]
+LocalHandler = Callable[[Request], Answer | Awaitable[Answer]]
 """Handles a request on this agent instead of forwarding it."""
 Parameters = Mapping[str, Sequence[str]]
 
 
-class _Asked(Struct, frozen=True):
+class _ClientRequest(Struct, frozen=True):
     """A client's HTTP request that may be forwarded to Consul."""
 
     request: Request
@@ -69,7 +76,7 @@ class _Asked(Struct, frozen=True):
     params: Parameters
     secret: str
     """The request's ACL token, or empty."""
-    here: Here
+    here: LocalHandler
     """The handler to use if svcmesh's store is authoritative."""
 
     @property
@@ -79,7 +86,7 @@ class _Asked(Struct, frozen=True):
     @property
     def moves(self) -> bool:
         """Whether the request is paused during a cutover or rollback."""
-        return not self.is_read or self.path.startswith(MOVING)
+        return not self.is_read or self.path.startswith(STORE_PREFIXES)
 
     @property
     def index(self) -> int:
@@ -99,7 +106,7 @@ class ConsulProxy:
     def __init__(
         self,
         config: AgentConfig,
-        counting: ActiveStoreTracker,
+        active_store: ActiveStoreTracker,
         servers: Mapping[str, ConsulServers],
         *,
         default_token: Callable[[], str],
@@ -117,11 +124,13 @@ class ConsulProxy:
         """
         self._node_name, self._wait_s = config.node_name, config.default_query_time_s
         self._datacenter = config.datacenter.lower()
-        self._counting, self._default_token = counting, default_token
-        self._waiting = {name: ConsulBlockingQueries(one, rng) for name, one in servers.items()}
+        self._active_store, self._default_token = active_store, default_token
+        self._waiting = {
+            name: ConsulBlockingQueries(client, rng) for name, client in servers.items()
+        }
         self._blocked: set[asyncio.Task[Answer]] = set()
         """Reads that this agent is serving locally, which a rollback must interrupt."""
-        counting.listen(self._release)
+        active_store.listen(self._release)
 
     def close(self) -> None:
         """Interrupt all blocking queries that were forwarded to Consul."""
@@ -130,71 +139,77 @@ class ConsulProxy:
 
     def _release(self) -> None:
         """Interrupt blocking queries on the inactive store, so that the active one serves them."""
-        if not self._counting.is_ours:
+        if not self._active_store.is_ours:
             for answering in self._blocked:
                 answering.cancel()
         elif self._datacenter in self._waiting:
             self._waiting[self._datacenter].end()
 
     def take(
-        self, request: Request, path: str, params: Parameters, secret: str, here: Here
+        self, request: Request, path: str, params: Parameters, secret: str, here: LocalHandler
     ) -> Awaitable[Answer] | None:
         """Return an awaitable response, or None if the caller should handle the request itself.
 
         `secret` is the request's ACL token. `handle_locally` is used if svcmesh's store turns out
         to be authoritative.
         """
-        asked = _Asked(request, path, params, secret, here)
+        incoming = _ClientRequest(request, path, params, secret, here)
         if GUEST_HEADER.lower() in request.headers:
             raise ApiError(MISDIRECTED, "This is a svcmesh agent, not a Consul server")
         if path == "/" or request.method == "OPTIONS":
             return None
         datacenter = params.get("dc", [""])[0].lower()
         is_elsewhere = datacenter not in ("", self._datacenter)
-        if path.startswith(OURS) and not (is_elsewhere and path.startswith(EVENTS)):
+        if path.startswith(LOCAL_PREFIXES) and not (is_elsewhere and path.startswith(EVENTS)):
             return None
-        if not self._counting.is_ours:
-            return self._answer(asked)
+        if not self._active_store.is_ours:
+            return self._serve_before_cutover(incoming)
         if is_elsewhere:
-            return self._answer_other(datacenter, asked) if datacenter in self._waiting else None
-        is_settled = not asked.moves or self._counting.now is ActiveStore.SVCMESH
-        if asked.is_read and is_settled and not asked.index:
+            return (
+                self._forward_to_datacenter(datacenter, incoming)
+                if datacenter in self._waiting
+                else None
+            )
+        is_settled = not incoming.moves or self._active_store.now is ActiveStore.SVCMESH
+        if incoming.is_read and is_settled and not incoming.index:
             return None
-        return self._answer_ours(asked)
+        return self._serve_after_cutover(incoming)
 
-    async def _answer_ours(self, asked: _Asked) -> Answer:
+    async def _serve_after_cutover(self, asked: _ClientRequest) -> Answer:
         """Serve a request locally, but forward it to Consul if a rollback happens first."""
-        if not asked.moves or await self._settled() is ActiveStore.SVCMESH:
+        if not asked.moves or await self._wait_for_active_store() is ActiveStore.SVCMESH:
             if not asked.is_read:
-                with self._counting.writing():
+                with self._active_store.writing():
                     return await asked.answer_here()
-            answering = asyncio.create_task(asked.answer_here())
-            self._blocked.add(answering)
+            task = asyncio.create_task(asked.answer_here())
+            self._blocked.add(task)
             try:
-                return await answering
+                return await task
             except asyncio.CancelledError:
-                own = asyncio.current_task()
-                if own is None or own.cancelling() or self._counting.is_ours:
+                current_task = asyncio.current_task()
+                if current_task is None or current_task.cancelling() or self._active_store.is_ours:
                     raise
                 asked.request.target = without(asked.request.target, "index")
             finally:
-                self._blocked.discard(answering)
-        return await self._answer(asked)
+                self._blocked.discard(task)
+        return await self._serve_before_cutover(asked)
 
-    async def _answer(self, asked: _Asked) -> Answer:
-        question, moves = await self._question(asked), asked.moves
+    async def _serve_before_cutover(self, asked: _ClientRequest) -> Answer:
+        forwarded, is_pausable = await self._question(asked), asked.moves
         while not (
-            await self._settled() is ActiveStore.SVCMESH if moves else self._counting.is_ours
+            await self._wait_for_active_store() is ActiveStore.SVCMESH
+            if is_pausable
+            else self._active_store.is_ours
         ):
             try:
                 # Do not yield between the check above and the write: the cutover waits only for
                 # writes that are already registered.
-                response = await (self._read if asked.is_read else self._write)(question, asked)
+                response = await (self._read if asked.is_read else self._write)(forwarded, asked)
             except ApiError as error:
                 is_lost = isinstance(error.__cause__, ConsulUnreachableError)
-                if not is_lost or self._counting.now is ActiveStore.CONSUL:
+                if not is_lost or self._active_store.now is ActiveStore.CONSUL:
                     raise
-                if moves:
+                if is_pausable:
                     continue
                 # The Consul servers are stopping for the cutover. Use the local catalog.
                 break
@@ -202,28 +217,28 @@ class ConsulProxy:
                 return response
         # The index came from Consul and is meaningless here. Without it, the query returns at once.
         asked.request.target = without(asked.request.target, "index")
-        with nullcontext() if asked.is_read else self._counting.writing():
+        with nullcontext() if asked.is_read else self._active_store.writing():
             return await asked.answer_here()
 
-    async def _write(self, question: ConsulRequest, _: _Asked) -> Response | None:
-        with self._counting.writing():
-            return await self._ask(self._datacenter, question, 0)
+    async def _write(self, question: ConsulRequest, _: _ClientRequest) -> Response | None:
+        with self._active_store.writing():
+            return await self._send(self._datacenter, question, 0)
 
-    async def _read(self, question: ConsulRequest, asked: _Asked) -> Response | None:
+    async def _read(self, question: ConsulRequest, asked: _ClientRequest) -> Response | None:
         has_mode = not {"stale", "consistent"}.isdisjoint(asked.params)
-        if self._counting.now is not ActiveStore.CONSUL and not has_mode:
+        if self._active_store.now is not ActiveStore.CONSUL and not has_mode:
             # The Consul servers may have no leader during the cutover.
             question = replace(question, target=with_flag(question.target, "stale"))
-        return await self._ask(self._datacenter, question, asked.index)
+        return await self._send(self._datacenter, question, asked.index)
 
-    async def _answer_other(self, datacenter: str, asked: _Asked) -> Answer:
+    async def _forward_to_datacenter(self, datacenter: str, asked: _ClientRequest) -> Answer:
         index = asked.index if asked.is_read else 0
-        response = await self._ask(datacenter, await self._question(asked), index)
+        response = await self._send(datacenter, await self._question(asked), index)
         if response is None:
             raise ApiError(500, "The agent is shutting down")
         return response
 
-    async def _ask(self, datacenter: str, question: ConsulRequest, index: int) -> Response | None:
+    async def _send(self, datacenter: str, question: ConsulRequest, index: int) -> Response | None:
         """Send a request to Consul. Return None if it was a blocking query that was interrupted.
 
         Raises:
@@ -236,35 +251,35 @@ class ConsulProxy:
         except ConsulSilentError as error:
             raise ApiError(500, f"rpc error making call: {error}") from error
 
-    async def _settled(self) -> ActiveStore:
+    async def _wait_for_active_store(self) -> ActiveStore:
         """Wait for any cutover or rollback to finish, and return the authoritative store.
 
         Raises:
             ApiError: 500 if the store cannot be determined, or Consul has no leader after a
                 rollback.
         """
-        counts = await self._counting.wait_settled()
-        if counts is None and self._counting.is_starting:
+        active = await self._active_store.wait_settled()
+        if active is None and self._active_store.is_starting:
             raise ApiError(
                 500,
                 "The store was rolled back to Consul, but the Consul servers have no leader. Run "
                 "`svcmesh migrate status` for next steps",
             )
-        if counts is None:
+        if active is None:
             raise ApiError(
                 500,
                 "This agent cannot reach the svcmesh servers to learn the outcome of a store "
                 "cutover or rollback, so it does not know which store is authoritative. Run "
                 "`svcmesh migrate status` for next steps",
             )
-        return counts
+        return active
 
-    async def _question(self, asked: _Asked) -> ConsulRequest:
+    async def _question(self, asked: _ClientRequest) -> ConsulRequest:
         request, path = asked.request, asked.path
         headers = {
             name: value
             for name, value in request.headers.items()
-            if name in PASSED or name.startswith("x-consul-")
+            if name in FORWARDED_HEADERS or name.startswith("x-consul-")
         }
         headers.pop(TOKEN_HEADER.lower(), None)
         headers[TOKEN_HEADER] = asked.secret or self._default_token() or ANONYMOUS

@@ -31,8 +31,8 @@ async def execute_there(
     """
     path = f"/v1/query/{path_segment(query)}/execute"
     parameters = {"connect": "true"} if is_connect else None
-    answer = await reads.read(datacenter, path, parameters, client=client)
-    return None if answer.status == NOT_FOUND else selected_untrusted(answer.body)
+    response = await reads.read(datacenter, path, parameters, client=client)
+    return None if response.status == NOT_FOUND else selected_untrusted(response.body)
 
 
 def query_methods(reads: ConsulReads) -> Mapping[str, Method]:

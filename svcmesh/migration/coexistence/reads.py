@@ -34,14 +34,16 @@ class ConsulReads:
         self,
         datacenter: str,
         servers: Mapping[str, ConsulServers],
-        counting: ActiveStoreTracker,
+        active_store: ActiveStoreTracker,
         default_token: Callable[[], str],
         rng: Random,
     ) -> None:
         """`datacenter` is the local datacenter. `servers` is keyed by datacenter name."""
-        self._datacenter, self._counting = datacenter, counting
+        self._datacenter, self._active_store = datacenter, active_store
         self._default_token = default_token
-        self._waiting = {name: ConsulBlockingQueries(one, rng) for name, one in servers.items()}
+        self._waiting = {
+            name: ConsulBlockingQueries(client, rng) for name, client in servers.items()
+        }
 
     def close(self) -> None:
         """Interrupt all blocking queries."""
@@ -50,14 +52,14 @@ class ConsulReads:
 
     def listen(self, on_change: Callable[[], None]) -> None:
         """Call `on_change` whenever the local datacenter's authoritative store may have changed."""
-        self._counting.listen(on_change)
+        self._active_store.listen(on_change)
 
     def is_ours(self, datacenter: str) -> bool:
         return datacenter == self._datacenter
 
     def is_consuls(self, datacenter: str) -> bool:
         """Return whether reads for `datacenter` go to Consul servers."""
-        return not self._counting.is_ours or (
+        return not self._active_store.is_ours or (
             datacenter != self._datacenter and datacenter in self._waiting
         )
 
@@ -87,33 +89,33 @@ class ConsulReads:
             NoPathError: Consul has no route to the datacenter.
             UnreachableError: The request failed for any other reason.
         """
-        by_ours = not self._counting.is_ours
-        said: dict[str, str | Sequence[str]] = {"stale": ""} if is_stale else {}
-        said |= parameters or {}
-        if by_ours and datacenter != self._datacenter:
-            said["dc"] = datacenter
+        via_local_servers = not self._active_store.is_ours
+        query: dict[str, str | Sequence[str]] = {"stale": ""} if is_stale else {}
+        query |= parameters or {}
+        if via_local_servers and datacenter != self._datacenter:
+            query["dc"] = datacenter
         if index:
-            said |= {"index": str(index), "wait": f"{wait_s:g}s"}
+            query |= {"index": str(index), "wait": f"{wait_s:g}s"}
         headers = {"X-Consul-Token": TOKEN.get() or self._default_token() or ANONYMOUS}
         if client:
             headers["X-Forwarded-For"] = client
-        question = ConsulRequest(
+        request = ConsulRequest(
             "GET",
-            f"{path}?{urlencode(said, doseq=True)}",
+            f"{path}?{urlencode(query, doseq=True)}",
             headers,
             waits_s=wait_s * WAIT_SPREAD if index else 0.0,
         )
-        asked = self._waiting[self._datacenter if by_ours else datacenter]
+        consul = self._waiting[self._datacenter if via_local_servers else datacenter]
         try:
-            response = await asked.ask(question, index)
+            response = await consul.ask(request, index)
         except SvcmeshError as error:
             raise UnreachableError from error
         if response is None:
             raise UnreachableError
         if response.status not in (200, NOT_FOUND):
             text = response.body.decode("utf-8", "replace").strip()
-            refusal = SvcmeshError(f"{response.status} {text[:200]}")
-            raise (NoPathError if NO_PATH in text else UnreachableError) from refusal
+            cause = SvcmeshError(f"{response.status} {text[:200]}")
+            raise (NoPathError if NO_PATH in text else UnreachableError) from cause
         return response
 
 

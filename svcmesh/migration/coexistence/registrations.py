@@ -77,7 +77,7 @@ class Registrations:
 
     def __init__(self, node_name: str, datacenter: str) -> None:
         self._name, self._datacenter = node_name, datacenter
-        self._there: dict[Key, Json] = {}
+        self._remote: dict[Key, Json] = {}
 
     def take(self, node: Json | None, checks: list[Json]) -> None:
         """Replace the tracked entries with `/v1/catalog/node/` and `/v1/health/node/` responses.
@@ -85,33 +85,33 @@ class Registrations:
         Raises:
             AttributeError, LookupError, TypeError: A response has an unexpected structure.
         """
-        self._there = {}
+        self._remote = {}
         if node is None:
             return
-        self._there[NODE] = _picked(node["Node"], _NODE)
+        self._remote[NODE] = _comparable(node["Node"], _NODE)
         for service_id, service in (node["Services"] or {}).items():
-            self._there["ServiceID", service_id] = _picked(service, _SERVICE)
+            self._remote["ServiceID", service_id] = _comparable(service, _SERVICE)
         for check in checks:
             if check["CheckID"] != SERF_HEALTH:
-                self._there["CheckID", check["CheckID"]] = _picked(check, _CHECK)
+                self._remote["CheckID", check["CheckID"]] = _comparable(check, _CHECK)
 
     def note(self, write: Write) -> None:
         """Update the tracked entries as if `write` had been applied."""
         for key, value in write.says.items():
             if value is None:
-                self._there.pop(key, None)
-                for other, there in [*self._there.items()]:
-                    if key[0] == "ServiceID" and there.get("ServiceID") == key[1]:
-                        del self._there[other]
+                self._remote.pop(key, None)
+                for other, remote in [*self._remote.items()]:
+                    if key[0] == "ServiceID" and remote.get("ServiceID") == key[1]:
+                        del self._remote[other]
             else:
-                self._there[key] = value
+                self._remote[key] = value
 
     def writes(self, own: Own) -> Iterator[Write]:
         """Yield the writes that make the catalog match `local`, in order, with the node first."""
-        node = _picked(own.node, _NODE)
+        node = _comparable(own.node, _NODE)
         base: Json = {"Datacenter": self._datacenter, "Node": self._name, **node}
         base["NodeMeta"] = base.pop("Meta")
-        if self._there.get(NODE) != node:
+        if self._remote.get(NODE) != node:
             yield Write(REGISTER, base, "", {NODE: node})
         # As in Consul agents, so that a service's token does not need node write permission.
         base = {**base, "SkipNodeUpdate": True}
@@ -123,34 +123,37 @@ class Registrations:
         for service_id, service in own.services.items():
             if self._differs("ServiceID", service_id, service):
                 # Include the checks, or the service would appear healthy until they arrive.
-                beside = checks.pop((service_id, service.token), [])
-                yield self._register(base, service, service_id, beside)
-        for (_, token), some in checks.items():
-            yield self._register(base, None, "", some, token=token)
+                service_checks = checks.pop((service_id, service.token), [])
+                yield self._register(base, service, service_id, service_checks)
+        for (_, token), group in checks.items():
+            yield self._register(base, None, "", group, token=token)
         yield from self._removals(own)
 
     def _removals(self, own: Own) -> Iterator[Write]:
         wanted = {"ServiceID": own.services, "CheckID": own.checks}
-        gone = dict.fromkeys(
-            key for key in self._there if key != NODE and key[1] not in wanted[key[0]]
+        obsolete = dict.fromkeys(
+            key for key in self._remote if key != NODE and key[1] not in wanted[key[0]]
         )
-        for key in gone:
-            if ("ServiceID", self._there[key].get("ServiceID")) not in gone:
+        for key in obsolete:
+            if ("ServiceID", self._remote[key].get("ServiceID")) not in obsolete:
                 yield Write(DEREGISTER, {"Node": self._name, key[0]: key[1]}, "", {key: None})
 
     def _differs(self, kind: str, entry_id: str, entry: Entry) -> bool:
-        there = self._there.get((kind, entry_id))
-        if there is None:
+        remote = self._remote.get((kind, entry_id))
+        if remote is None:
             return True
         if kind == "CheckID":
-            return entry.is_known and there != _picked(entry.value, _CHECK)
-        return there != self._service(entry_id, entry)
+            return entry.is_known and remote != _comparable(entry.value, _CHECK)
+        return remote != self._service(entry_id, entry)
 
     def _service(self, service_id: str, entry: Entry) -> Json:
         """Return the desired service entry, keeping the catalog's tags if `EnableTagOverride`."""
-        wanted, there = _picked(entry.value, _SERVICE), self._there.get(("ServiceID", service_id))
-        if there is not None and wanted["EnableTagOverride"]:
-            wanted["Tags"] = there["Tags"]
+        wanted, remote = (
+            _comparable(entry.value, _SERVICE),
+            self._remote.get(("ServiceID", service_id)),
+        )
+        if remote is not None and wanted["EnableTagOverride"]:
+            wanted["Tags"] = remote["Tags"]
         return wanted
 
     def _register(
@@ -162,36 +165,39 @@ class Registrations:
         *,
         token: str = "",
     ) -> Write:
-        says: dict[Key, Json | None] = {}
+        effects: dict[Key, Json | None] = {}
         body = dict(base)
         if service is not None:
             token, wanted = service.token, self._service(service_id, service)
-            says["ServiceID", service_id] = wanted
+            effects["ServiceID", service_id] = wanted
             body["Service"] = {"ID": service_id, **wanted}
         if checks:
-            body["Checks"] = [{"Node": self._name, **one.value} for one in checks]
-            says |= {
-                ("CheckID", one.value["CheckID"]): _picked(one.value, _CHECK) for one in checks
+            body["Checks"] = [{"Node": self._name, **check.value} for check in checks]
+            effects |= {
+                ("CheckID", check.value["CheckID"]): _comparable(check.value, _CHECK)
+                for check in checks
             }
-        return Write(REGISTER, body, token, says)
+        return Write(REGISTER, body, token, effects)
 
 
-def _picked(value: Json, fields: Json) -> Json:
+def _comparable(value: Json, fields: Json) -> Json:
     """Return the given `fields` of `value`, with defaults in place of null or empty values."""
     found = {name: value.get(name) or absent for name, absent in fields.items()}
     if not all(isinstance(found[name], str) for name, absent in fields.items() if absent == ""):
         raise TypeError("expected a string field in the catalog entry")
     if "Proxy" in found:
-        found["Proxy"] = _said(found["Proxy"])
+        found["Proxy"] = _without_empty(found["Proxy"])
     return found
 
 
-def _said(value: Any) -> Any:  # noqa: ANN401 -- JSON
+def _without_empty(value: Any) -> Any:  # noqa: ANN401 -- JSON
     """Remove empty fields recursively, because Consul includes them only sometimes."""
     if isinstance(value, list):
-        return [_said(one) for one in value]
+        return [_without_empty(item) for item in value]
     if not isinstance(value, dict):
         return value
     # `Config` is opaque proxy configuration, so its contents are left as they are.
-    said = {name: one if name == "Config" else _said(one) for name, one in value.items()}
-    return {name: one for name, one in said.items() if one not in (None, "", False, {}, [])}
+    cleaned = {
+        name: item if name == "Config" else _without_empty(item) for name, item in value.items()
+    }
+    return {name: item for name, item in cleaned.items() if item not in (None, "", False, {}, [])}

@@ -124,7 +124,7 @@ def instances_untrusted(body: bytes) -> list[ServiceRow]:
     Raises:
         DecodeError: The response is malformed.
     """
-    return [_instance(one) for one in decoded_untrusted(_INSTANCES.decode, body, REASON)]
+    return [_instance(instance) for instance in decoded_untrusted(_INSTANCES.decode, body, REASON)]
 
 
 def selected_untrusted(body: bytes) -> Selected:
@@ -134,7 +134,7 @@ def selected_untrusted(body: bytes) -> Selected:
         DecodeError: The response is malformed.
     """
     found = decoded_untrusted(_SELECTED.decode, body, REASON)
-    rows = [_instance(one) for one in found.nodes or ()]
+    rows = [_instance(instance) for instance in found.nodes or ()]
     return Selected(found.service, rows, found.datacenter, found.dns.get("TTL", ""))
 
 
@@ -160,8 +160,8 @@ def node_checks_untrusted(body: bytes) -> NodeChecks | None:
     checks: dict[str, list[CheckRecord]] = {"": []}
     for service in found.services or ():
         checks[service.id] = []
-    for one in found.checks or ():
-        checks.setdefault(one.service_id, []).append(_check(one))
+    for check in found.checks or ():
+        checks.setdefault(check.service_id, []).append(_check(check))
     return NodeChecks(checks)
 
 
@@ -171,7 +171,7 @@ def nodes_untrusted(body: bytes) -> list[NodeRow]:
     Raises:
         DecodeError: The response is malformed.
     """
-    return [_node(one) for one in decoded_untrusted(_NODES.decode, body, REASON)]
+    return [_node(node) for node in decoded_untrusted(_NODES.decode, body, REASON)]
 
 
 def _node(given: _Node) -> NodeRow:
@@ -196,8 +196,8 @@ def _instance(given: _Instance) -> ServiceRow:
         port=_number(service.port),
         address=service.address,
         tagged_addresses={
-            tag: TaggedAddress(one.address, _number(one.port))
-            for tag, one in (service.tagged_addresses or {}).items()
+            tag: TaggedAddress(tagged.address, _number(tagged.port))
+            for tag, tagged in (service.tagged_addresses or {}).items()
         },
         meta=service.meta or {},
         weight_passing=_number(service.weights.passing),
@@ -205,9 +205,9 @@ def _instance(given: _Instance) -> ServiceRow:
     )
     row = node.services[record.id] = ServiceRow(node, record)
     checks: dict[str, tuple[CheckRow, ...]] = {}
-    for one in given.checks or ():
-        node.checks[one.id] = found = CheckRow(node, _check(one))
-        checks[one.service_id] = (*checks.get(one.service_id, ()), found)
+    for check in given.checks or ():
+        node.checks[check.id] = found = CheckRow(node, _check(check))
+        checks[check.service_id] = (*checks.get(check.service_id, ()), found)
     node.checks_by_service = checks
     return row
 

@@ -24,16 +24,16 @@ if TYPE_CHECKING:
 P = TypeVar("P", bound=asyncio.Protocol)
 
 CONNECT_S: Final = 1.0
-SECURE_S: Final = 3.0
+TLS_CONNECT_S: Final = 3.0
 """Connect timeout with TLS, which allows extra time for the handshake."""
-ANSWER_S: Final = 10.0
+RESPONSE_TIMEOUT_S: Final = 10.0
 """Longer than the 7 s for which a Consul server waits for a new leader."""
-AWAY_S: Final = 3.0
+BACKOFF_S: Final = 3.0
 """How long a failed server is tried last. Doubles with each consecutive failure.
 
 The backoff matters because a write that is sent to a hung server cannot be retried elsewhere.
 """
-AWAY_S_MAX: Final = 60.0
+BACKOFF_S_MAX: Final = 60.0
 FAILURES_MAX: Final = 8
 
 IDLE_S: Final = 30.0
@@ -42,21 +42,21 @@ IDLE_S: Final = 30.0
 This exceeds the 15 s between coordinate updates, which saves the Consul servers costly handshakes.
 """
 IDLE_MAX: Final = 8
-ASKING_MAX: Final = 40
+IN_FLIGHT_MAX: Final = 40
 """Maximum number of concurrent non-blocking requests. Further requests are queued."""
 
-WAITING_MAX: Final = 120
+BLOCKING_MAX: Final = 120
 """Maximum number of blocking queries over HTTP/1.1, each of which needs a connection.
 
 Consul allows 200 connections per client address (`limits.http_max_conns_per_client`), and other
 programs on this host may use some of them.
 """
-SHARED_MAX: Final = 240
+HTTP2_BLOCKING_MAX: Final = 240
 """Maximum number of blocking queries over HTTP/2. Go servers allow 250 streams."""
 
 MISDIRECTED: Final = 421
 """The status that a svcmesh agent returns if `consul.servers` lists an already migrated host."""
-OURS_S: Final = 10.0
+MIGRATED_BACKOFF_S: Final = 10.0
 """How long a host that turned out to run svcmesh is tried last."""
 
 
@@ -84,33 +84,33 @@ class ConsulServer:
         self._loop = asyncio.get_running_loop()
         self._idle: list[tuple[Connection, float]] = []
         """Idle connections and the time each became idle, most recent last."""
-        self._is_looked_after = False
+        self._is_expiry_scheduled = False
         """Whether a timer is set to close connections that have been idle too long."""
         self._busy: set[Connection] = set()
         self._shared: Http2Connection | None = None
         """The HTTP/2 connection for blocking queries, once it has been opened."""
-        self._has_shared = address.has_tls
+        self._may_support_http2 = address.has_tls
         """True for HTTPS servers until ALPN shows that they lack HTTP/2."""
-        self._sharing = SharedTasks[None, "Http2Connection | None"]()
+        self._http2_opener = SharedTasks[None, "Http2Connection | None"]()
         """Lets concurrent callers share one attempt to open the HTTP/2 connection."""
-        self._turns = asyncio.Semaphore(ASKING_MAX)
+        self._turns = asyncio.Semaphore(IN_FLIGHT_MAX)
         """Limits concurrent non-blocking requests."""
         self.waiting = 0
         """The number of blocking queries in progress."""
-        self._dialling = asyncio.Lock()
-        self._failed = 0
-        self._failures = 0
-        self._away_until = 0.0
+        self._dial_lock = asyncio.Lock()
+        self._total_failures = 0
+        self._consecutive_failures = 0
+        self._backoff_until = 0.0
 
     @property
     def is_away(self) -> bool:
         """Whether other servers should be tried before this one."""
-        return self._away_until > self._loop.time()
+        return self._backoff_until > self._loop.time()
 
     @property
     def has_room(self) -> bool:
         """Whether this server has capacity for another blocking query."""
-        return self.waiting < (WAITING_MAX if self._shared is None else SHARED_MAX)
+        return self.waiting < (BLOCKING_MAX if self._shared is None else HTTP2_BLOCKING_MAX)
 
     async def ask(self, question: ConsulRequest, asked: list[Connection]) -> Response:
         """Send a request to this server and return the response.
@@ -126,21 +126,25 @@ class ConsulServer:
                 return await self._exchange(question, asked)
         self.waiting += 1
         try:
-            shared = await self._share() if question.is_read and self._has_shared else None
-            if shared is None:
+            http2 = (
+                await self._http2_connection()
+                if question.is_read and self._may_support_http2
+                else None
+            )
+            if http2 is None:
                 return await self._exchange(question, asked)
-            patience_s = ANSWER_S + question.waits_s
-            return await self._judged(shared.ask(question, self._host, patience_s=patience_s))
+            timeout_s = RESPONSE_TIMEOUT_S + question.waits_s
+            return await self._track_outcome(http2.ask(question, self._host, patience_s=timeout_s))
         finally:
             self.waiting -= 1
 
     def drop(self) -> None:
         """Record a failure and close all connections, because the server's host has failed."""
-        self._note_failure()
+        self._record_failure()
         self.hang_up()
 
     def hang_up(self) -> None:
-        for connection in [*self._busy, *(one for one, _ in self._idle)]:
+        for connection in [*self._busy, *(idle for idle, _ in self._idle)]:
             with suppress(RuntimeError):
                 connection.abort()
         self._idle.clear()
@@ -154,40 +158,40 @@ class ConsulServer:
     async def _exchange(self, question: ConsulRequest, asked: list[Connection]) -> Response:
         connection = await self._connection()
         self._busy.add(connection)
-        asking = connection.ask(
+        pending = connection.ask(
             question.pack(self._host),
-            patience_s=ANSWER_S + question.waits_s,
+            patience_s=RESPONSE_TIMEOUT_S + question.waits_s,
             is_head=question.method == "HEAD",
         )
         asked.append(connection)
         try:
-            response = await self._judged(asking)
+            response = await self._track_outcome(pending)
         finally:
             asked.remove(connection)
             self._busy.discard(connection)
-        self._keep(connection)
+        self._release(connection)
         return response
 
-    async def _judged(self, answering: Awaitable[Response]) -> Response:
+    async def _track_outcome(self, pending: Awaitable[Response]) -> Response:
         """Await a response and update the server's backoff according to the outcome."""
         try:
-            response = await answering
+            response = await pending
         except BrokenError as error:
-            self._note_failure()
+            self._record_failure()
             raise BrokenError(f"{self.address}: {error}") from error
-        self._failures = 0
-        is_ours = response.status == MISDIRECTED
-        self._away_until = self._loop.time() + OURS_S if is_ours else 0.0
+        self._consecutive_failures = 0
+        is_migrated = response.status == MISDIRECTED
+        self._backoff_until = self._loop.time() + MIGRATED_BACKOFF_S if is_migrated else 0.0
         return response
 
-    def _note_failure(self) -> None:
+    def _record_failure(self) -> None:
         self._counters["failed"] += 1
-        self._failed += 1
+        self._total_failures += 1
         if self.is_away:
             return  # concurrent requests fail together and count as one failure
-        away_s = min(AWAY_S * 2**self._failures, AWAY_S_MAX)
-        self._away_until = self._loop.time() + away_s
-        self._failures = min(self._failures + 1, FAILURES_MAX)
+        backoff_s = min(BACKOFF_S * 2**self._consecutive_failures, BACKOFF_S_MAX)
+        self._backoff_until = self._loop.time() + backoff_s
+        self._consecutive_failures = min(self._consecutive_failures + 1, FAILURES_MAX)
 
     async def _connection(self) -> Connection:
         """Return an idle connection, or open a new one.
@@ -195,11 +199,11 @@ class ConsulServer:
         Connections are opened one at a time. A busy server might finish none of many concurrent
         handshakes in time, and most requests take less time than a handshake.
         """
-        failed = self._failed
+        failed = self._total_failures
         if (free := self._free_connection()) is not None:
             return free
-        async with self._dialling:
-            if self._failed != failed:
+        async with self._dial_lock:
+            if self._total_failures != failed:
                 raise ConsulUnreachableError(
                     f"{self.address}: a concurrent request to this server just failed"
                 )
@@ -217,23 +221,23 @@ class ConsulServer:
             connection.abort()
         return None
 
-    async def _share(self) -> "Http2Connection | None":
+    async def _http2_connection(self) -> "Http2Connection | None":
         """Return the HTTP/2 connection, opening it if needed, or None if it is not supported."""
         if self._shared is not None and self._shared.is_open:
             return self._shared
-        return await asyncio.shield(self._sharing.begin(None, self._open_shared))
+        return await asyncio.shield(self._http2_opener.begin(None, self._open_http2))
 
-    async def _open_shared(self) -> "Http2Connection | None":
+    async def _open_http2(self) -> "Http2Connection | None":
         # Imported lazily, because most agents never need HTTP/2 and it costs memory and time.
         module = await imported("svcmesh.migration.coexistence.http2")
         rules = self._rules()
-        transport, shared = await self._dial(module.Http2Connection, rules, rules.shared_tls)
+        transport, connection = await self._dial(module.Http2Connection, rules, rules.shared_tls)
         if transport.get_extra_info("ssl_object").selected_alpn_protocol() == "h2":
-            shared.begin()
-            self._shared = shared
+            connection.begin()
+            self._shared = connection
         else:
-            shared.abort()
-            self._has_shared = False
+            connection.abort()
+            self._may_support_http2 = False
         return self._shared
 
     async def _dial(
@@ -241,7 +245,7 @@ class ConsulServer:
     ) -> tuple[asyncio.Transport, P]:
         address, names = self.address, rules.server_names(self._datacenter)
         try:
-            async with asyncio.timeout(SECURE_S if tls else CONNECT_S):
+            async with asyncio.timeout(TLS_CONNECT_S if tls else CONNECT_S):
                 transport, connection = await self._loop.create_connection(
                     protocol,
                     address.host,
@@ -250,9 +254,11 @@ class ConsulServer:
                     server_hostname=address.host if tls else None,
                 )
         except (OSError, TimeoutError) as error:
-            self._note_failure()
-            why = refusal_of(error).text if isinstance(error, ssl.SSLError) else str(error)
-            raise ConsulUnreachableError(f"{address}: {why or 'connection timed out'}") from error
+            self._record_failure()
+            reason = refusal_of(error).text if isinstance(error, ssl.SSLError) else str(error)
+            raise ConsulUnreachableError(
+                f"{address}: {reason or 'connection timed out'}"
+            ) from error
         # A query can block for minutes, and firewalls drop idle connections.
         keep_alive(transport.get_extra_info("socket"))
         if names and not {*names}.intersection(dns_names(transport.get_extra_info("peercert"))):
@@ -261,19 +267,19 @@ class ConsulServer:
             raise ConsulUnreachableError(text)
         return transport, connection
 
-    def _keep(self, connection: Connection) -> None:
+    def _release(self, connection: Connection) -> None:
         if not connection.is_open:
             return
         self._idle.append((connection, self._loop.time()))
         if len(self._idle) > IDLE_MAX:
             self._idle.pop(0)[0].abort()
-        if not self._is_looked_after:
-            self._is_looked_after = True
+        if not self._is_expiry_scheduled:
+            self._is_expiry_scheduled = True
             self._loop.call_later(IDLE_S, self._expire)
 
     def _expire(self) -> None:
         while self._idle and self._loop.time() - self._idle[0][1] >= IDLE_S:
             self._idle.pop(0)[0].abort()
-        self._is_looked_after = bool(self._idle)
+        self._is_expiry_scheduled = bool(self._idle)
         if self._idle:
             self._loop.call_at(self._idle[0][1] + IDLE_S, self._expire)

@@ -30,10 +30,10 @@ SLOW_S: Final = 2.0
 """How long to wait for a read before also sending it to the next server."""
 HOLD_S: Final = 7.0
 """How long to keep retrying when no server is reachable (Consul's `rpc_hold_timeout`)."""
-AGAIN_S: Final = 0.1
+RETRY_S: Final = 0.1
 
 LEADER: Final = "/v1/status/leader"
-NOBODY: Final = (b"", b'""')
+NO_LEADER: Final = (b"", b'""')
 
 TOO_MANY: Final = 429
 NOT_DONE: Final = (TOO_MANY, MISDIRECTED)
@@ -69,7 +69,9 @@ class ConsulServers:
             is_needed: Returns whether to keep retrying when no server is reachable.
         """
         self.counters: Counter[str] = Counter()
-        self._servers = [ConsulServer(one, rules, datacenter, self.counters) for one in addresses]
+        self._servers = [
+            ConsulServer(address, rules, datacenter, self.counters) for address in addresses
+        ]
         rng.shuffle(self._servers)
         self._is_needed = is_needed
         self._loop = asyncio.get_running_loop()
@@ -88,7 +90,7 @@ class ConsulServers:
     @property
     def may_wait(self) -> bool:
         """Whether any server has capacity for another blocking query."""
-        return any(one.has_room for one in self._servers)
+        return any(server.has_room for server in self._servers)
 
     async def ask(self, question: ConsulRequest) -> Response:
         """Send a request to the first server that accepts it, and return the response.
@@ -98,15 +100,15 @@ class ConsulServers:
             ConsulOutcomeUnknownError: A write was sent and may or may not have been applied.
         """
         self.counters["asked"] += 1
-        ends_at = self._loop.time() + HOLD_S
+        deadline_at = self._loop.time() + HOLD_S
         while True:
             try:
-                return await self._ask_in_turn(question)
+                return await self._try_each_server(question)
             except ConsulUnreachableError:
-                if self._loop.time() >= ends_at or not self._is_needed():
+                if self._loop.time() >= deadline_at or not self._is_needed():
                     self.counters["unreachable"] += 1
                     raise
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RETRY_S)
 
     async def have_leader(self) -> bool:
         """Return whether the first server to respond reports a leader. Needs no ACL token.
@@ -117,20 +119,23 @@ class ConsulServers:
         response = await self.ask(ConsulRequest("GET", LEADER))
         if response.status != 200:
             raise SvcmeshError(f"{LEADER}: {response.status}")
-        return response.body.strip() not in NOBODY
+        return response.body.strip() not in NO_LEADER
 
     async def know_leader(self) -> bool:
         """Query all servers concurrently and return whether any of them reports a leader.
 
         This tolerates partitioned and unresponsive servers, and returns within `SLOW_S`.
         """
-        question = ConsulRequest("GET", LEADER)
-        tasks = [self._loop.create_task(one.ask(question, [])) for one in self._servers]
-        done, silent = await asyncio.wait(tasks, timeout=SLOW_S)
-        for task in silent:
+        request = ConsulRequest("GET", LEADER)
+        tasks = [self._loop.create_task(server.ask(request, [])) for server in self._servers]
+        done, pending = await asyncio.wait(tasks, timeout=SLOW_S)
+        for task in pending:
             task.cancel()
-        answers = [task.result() for task in done if task.exception() is None]
-        return any(one.status == 200 and one.body.strip() not in NOBODY for one in answers)
+        responses = [task.result() for task in done if task.exception() is None]
+        return any(
+            response.status == 200 and response.body.strip() not in NO_LEADER
+            for response in responses
+        )
 
     async def wait_for_leader(self) -> None:
         """Block until a Consul server reports a leader."""
@@ -138,7 +143,7 @@ class ConsulServers:
             with suppress(SvcmeshError):
                 if await self.have_leader():
                     return
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RETRY_S)
 
     def _in_order(self, question: ConsulRequest) -> Sequence[ConsulServer]:
         """Return the servers in the order in which to try them, with failed servers last.
@@ -147,26 +152,26 @@ class ConsulServers:
         successive stale reads do not go back in time.
         """
         if question.waits_s:
-            return sorted(self._servers, key=lambda one: (one.is_away, one.waiting))
-        return sorted(self._servers, key=lambda one: one.is_away)
+            return sorted(self._servers, key=lambda server: (server.is_away, server.waiting))
+        return sorted(self._servers, key=lambda server: server.is_away)
 
-    async def _ask_in_turn(self, question: ConsulRequest) -> Response:
+    async def _try_each_server(self, question: ConsulRequest) -> Response:
         """Try each server in order. If one is slow, also send a repeatable request to the next."""
-        left = [*self._in_order(question)]
+        remaining = [*self._in_order(question)]
         slow_s = SLOW_S if question.may_repeat and not question.waits_s else None
         tasks: dict[asyncio.Task[Response], ConsulServer] = {}
-        asked: list[Connection] = []
-        refused: Response | None = None
-        why = ""
+        in_flight: list[Connection] = []
+        rejection: Response | None = None
+        reason = ""
         try:
-            while left or tasks:
+            while remaining or tasks:
                 # A server that has started to send a long response is not considered slow.
-                if left and not any(one.has_begun for one in asked):
-                    server = left.pop(0)
-                    tasks[self._loop.create_task(server.ask(question, asked))] = server
+                if remaining and not any(connection.has_begun for connection in in_flight):
+                    server = remaining.pop(0)
+                    tasks[self._loop.create_task(server.ask(question, in_flight))] = server
                 done, _ = await asyncio.wait(
                     tasks,
-                    timeout=slow_s if left else None,
+                    timeout=slow_s if remaining else None,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
                 for task in done:
@@ -177,15 +182,15 @@ class ConsulServers:
                         if isinstance(error, BrokenError) and not question.may_repeat:
                             text = f"write to {server.address} has an unknown outcome: {error}"
                             raise ConsulSilentError(text) from error
-                        why = str(error)
+                        reason = str(error)
                         continue
                     if response.status not in NOT_DONE:
                         return response
-                    refused = response
+                    rejection = response
         finally:
             for task in tasks:
                 task.cancel()
-        raise _failure(refused, why)
+        raise _failure(rejection, reason)
 
 
 def _failure(refused: Response | None, why: str) -> ConsulUnreachableError:

@@ -39,11 +39,11 @@ AUTHORIZE: Final = "/v1/internal/acl/authorize"
 NEEDS_MAX: Final = 64
 """Maximum number of permissions checked in one request."""
 TOKENS_MAX: Final = 4096
-VERDICTS_MAX: Final = 65_536
+DECISIONS_MAX: Final = 65_536
 """Maximum number of cached authorization decisions per token."""
-PATIENCE_S: Final = 1.0
+REFRESH_WAIT_S: Final = 1.0
 """How long to wait for a server when an expired cache entry could be used instead."""
-AWAY_S: Final = 2.0
+BACKOFF_S: Final = 2.0
 """How long expired cache entries are used without waiting after a failed or slow lookup."""
 UNKNOWN_S: Final = 1.0
 """How long an unknown token is cached. Short, because it may be in the process of creation."""
@@ -69,8 +69,8 @@ class ConsulToken(Struct, eq=False):
     @property
     def holder(self) -> ResolvedToken | None:
         """The resolved token, or None if it does not exist or has expired."""
-        has_ended = self.ends_utc is not None and time.time() >= self.ends_utc
-        return None if has_ended else self.bearer
+        has_expired = self.ends_utc is not None and time.time() >= self.ends_utc
+        return None if has_expired else self.bearer
 
 
 class ConsulAuthorizer(Authorizer):
@@ -81,7 +81,7 @@ class ConsulAuthorizer(Authorizer):
     ) -> None:
         """`extra` grants permissions in addition to the token's."""
         super().__init__(())
-        self._token, self._tokens, self._more = token, tokens, more
+        self._token, self._tokens, self._extra = token, tokens, more
 
     def allows(self, resource: Resource, access: AccessLevel, name: str = "") -> bool:
         """Return whether the token has `access` to the resource `name`.
@@ -92,7 +92,7 @@ class ConsulAuthorizer(Authorizer):
         Raises:
             UndecidedError: No decision is cached and the caller can wait for one.
         """
-        if self._more is not None and self._more.allows(resource, access, name):
+        if self._extra is not None and self._extra.allows(resource, access, name):
             return True
         need = RequiredAccess(resource, access, name)
         found = self._token.verdicts.get(need)
@@ -126,16 +126,16 @@ class ConsulTokens:
         self,
         own: TokenSource,
         servers: ConsulServers,
-        counting: ActiveStoreTracker,
+        active_store: ActiveStoreTracker,
         config: AclConfig,
         companions: Companions,
     ) -> None:
-        self._own, self._servers, self._counting = own, servers, counting
+        self._own, self._servers, self._active_store = own, servers, active_store
         self._config, self._companions = config, companions
         self._loop = asyncio.get_running_loop()
         self._tokens: BoundedDict[str, ConsulToken] = BoundedDict(TOKENS_MAX)
         self._finding = SharedTasks[str, ResolvedToken | None]()
-        self._away_until = 0.0
+        self._backoff_until = 0.0
         self._tasks = BackgroundTasks()
 
     async def close(self) -> None:
@@ -145,20 +145,20 @@ class ConsulTokens:
         await self._tasks.end()
 
     @property
-    def _is_moved(self) -> bool:
-        return self._counting.is_ours
+    def _is_cut_over(self) -> bool:
+        return self._active_store.is_ours
 
     # -- TokenSource methods -- --------------------------------------------------------------------
 
     def known(self, secret: str) -> ResolvedToken | None:
         """Return the token from the cache without blocking, or None if no usable entry exists."""
-        if self._is_moved:
+        if self._is_cut_over:
             return self._own.known(secret)
         token, now = self._tokens.get(secret), self._loop.time()
         if token is None or now < token.good_until:
             return None if token is None else token.holder
         policy = self._config.down_policy
-        if policy == "async-cache" or (policy == "extend-cache" and now < self._away_until):
+        if policy == "async-cache" or (policy == "extend-cache" and now < self._backoff_until):
             self._finding.begin(secret, lambda: self._find(secret))
             return token.holder
         return None
@@ -169,16 +169,16 @@ class ConsulTokens:
         Raises:
             AclUnavailableError: No server is reachable and `acl.down_policy` provides no fallback.
         """
-        if self._is_moved:
+        if self._is_cut_over:
             return await self._own.find(secret)
         if (known := self.known(secret)) is not None:
             return known
         token = self._tokens.get(secret)
         finding = self._finding.begin(secret, lambda: self._find(secret))
         if token is not None and token.holder and self._config.down_policy == "extend-cache":
-            await asyncio.wait({finding}, timeout=PATIENCE_S)
+            await asyncio.wait({finding}, timeout=REFRESH_WAIT_S)
             if not finding.done():
-                self._away_until = self._loop.time() + AWAY_S
+                self._backoff_until = self._loop.time() + BACKOFF_S
                 return token.holder
         elif token is not None and self._loop.time() < token.good_until:
             return None
@@ -190,21 +190,21 @@ class ConsulTokens:
         Raises:
             AclUnavailableError: Always, while Consul's store is authoritative.
         """
-        if self._is_moved:
+        if self._is_cut_over:
             return await self._own.find_accessor(accessor)
         raise AclUnavailableError
 
     def secret_of(self, accessor: str) -> str | None:
         """Return the secret ID for an accessor ID if known locally; None before the cutover."""
-        return self._own.secret_of(accessor) if self._is_moved else None
+        return self._own.secret_of(accessor) if self._is_cut_over else None
 
     async def find_secrets(self, accessors: Collection[str]) -> Mapping[str, str]:
         """Return secret IDs keyed by accessor ID. The result is empty before the cutover."""
-        return await self._own.find_secrets(accessors) if self._is_moved else {}
+        return await self._own.find_secrets(accessors) if self._is_cut_over else {}
 
     def left_s(self, secret: str) -> float | None:
         """Return the seconds until the token expires, or None if it has no known expiration."""
-        if self._is_moved:
+        if self._is_cut_over:
             return self._own.left_s(secret)
         token = self._tokens.get(secret)
         return None if token is None or token.ends_utc is None else token.ends_utc - time.time()
@@ -214,14 +214,14 @@ class ConsulTokens:
     async def _find(self, secret: str) -> ResolvedToken | None:
         token = ConsulToken(secret)
         try:
-            status, answer = await self._ask("GET", SELF, secret)
+            status, result = await self._request("GET", SELF, secret)
             if status == 200:
                 token.bearer = ResolvedToken(
-                    str(answer["AccessorID"]), ConsulAuthorizer(token, self)
+                    str(result["AccessorID"]), ConsulAuthorizer(token, self)
                 )
-                if ends := answer.get("ExpirationTime"):
+                if ends := result.get("ExpirationTime"):
                     token.ends_utc = datetime.fromisoformat(ends).timestamp()
-            elif DISABLED in str(answer):
+            elif DISABLED in str(result):
                 token.bearer = ResolvedToken("", EVERYTHING)
         except (LookupError, TypeError, ValueError, SvcmeshError) as error:
             return self._while_down(secret, error)
@@ -236,7 +236,7 @@ class ConsulTokens:
         Raises:
             AclUnavailableError: The policy is `deny`, or it needs a cached token and there is none.
         """
-        self._away_until = self._loop.time() + AWAY_S
+        self._backoff_until = self._loop.time() + BACKOFF_S
         token, policy = self._tokens.get(secret), self._config.down_policy
         if policy == "allow":
             return ResolvedToken("", Authorizer((), default=AccessLevel.WRITE))
@@ -255,10 +255,10 @@ class ConsulTokens:
         names = dict.fromkeys([need.name])
         if need.access is AccessLevel.READ:
             names |= dict.fromkeys(self._companions(need.resource))
-        if len(token.verdicts) > VERDICTS_MAX:
+        if len(token.verdicts) > DECISIONS_MAX:
             token.verdicts.clear()
         needs = [RequiredAccess(need.resource, need.access, name) for name in names]
-        needs = [one for one in needs if one not in token.verdicts]
+        needs = [access for access in needs if access not in token.verdicts]
         parts = [needs[at : at + NEEDS_MAX] for at in range(0, len(needs), NEEDS_MAX)]
         for found in await asyncio.gather(*(self._authorize(token, part) for part in parts)):
             token.verdicts |= found
@@ -267,14 +267,14 @@ class ConsulTokens:
         """Fetch the decision on `need` in the background, for callers that cannot wait."""
         token.wanted[need] = None
         if len(token.wanted) == 1:
-            self._tasks.spawn(self._decide_and_tell(token))
+            self._tasks.spawn(self._decide_pending(token))
 
-    async def _decide_and_tell(self, token: ConsulToken) -> None:
+    async def _decide_pending(self, token: ConsulToken) -> None:
         """Fetch the pending decisions, then replace the resolved token to signal the change.
 
         They are fetched one at a time, because one response usually covers the others too.
         """
-        has_news = False
+        has_changed = False
         try:
             with suppress(AclUnavailableError):
                 while token.wanted:
@@ -282,30 +282,37 @@ class ConsulTokens:
                     if need not in token.verdicts:
                         await self.decide(token, need)
                     del token.wanted[need]
-                    has_news = True
+                    has_changed = True
         finally:
             token.wanted.clear()
-        if has_news and token.bearer is not None:
+        if has_changed and token.bearer is not None:
             token.bearer = ResolvedToken(token.bearer.accessor, ConsulAuthorizer(token, self))
 
     async def _authorize(
         self, token: ConsulToken, needs: Sequence[RequiredAccess]
     ) -> Mapping[RequiredAccess, bool]:
         body = [
-            {"Resource": one.resource.value, "Segment": one.name, "Access": one.access.name.lower()}
-            for one in needs
+            {
+                "Resource": access.resource.value,
+                "Segment": access.name,
+                "Access": access.access.name.lower(),
+            }
+            for access in needs
         ]
         try:
-            status, answer = await self._ask("POST", AUTHORIZE, token.secret, body)
+            status, result = await self._request("POST", AUTHORIZE, token.secret, body)
             if status != 200:
                 return dict.fromkeys(needs, False)
-            return {need: one["Allow"] is True for need, one in zip(needs, answer, strict=True)}
+            return {
+                need: decision["Allow"] is True
+                for need, decision in zip(needs, result, strict=True)
+            }
         except (LookupError, TypeError, ValueError, SvcmeshError) as error:
             if self._config.down_policy == "allow":
                 return dict.fromkeys(needs, True)
             raise AclUnavailableError from error
 
-    async def _ask(
+    async def _request(
         self, method: str, path: str, secret: str, body: object = None
     ) -> tuple[int, Any]:
         """Send a request with the token `secret`. Return the status and the JSON or error text.
@@ -315,10 +322,8 @@ class ConsulTokens:
             ValueError: A successful response is not valid JSON.
         """
         content = b"" if body is None else json.dumps(body).encode()
-        question = ConsulRequest(
-            method, path, {"X-Consul-Token": secret}, content, is_harmless=True
-        )
-        response = await self._servers.ask(question)
+        request = ConsulRequest(method, path, {"X-Consul-Token": secret}, content, is_harmless=True)
+        response = await self._servers.ask(request)
         text = response.body.decode("utf-8", "replace")
         if response.status == 200:
             return 200, json.loads(text)

@@ -10,7 +10,9 @@ _SEPARATOR: Final = re.compile("[&;]")
 def without(target: str, *names: str) -> str:
     """Return `target` (path and query) without the query parameters in `names`."""
     path, mark, query = target.partition("?")
-    parts = [one for one in _SEPARATOR.split(query) if unquote(one.partition("=")[0]) not in names]
+    parts = [
+        part for part in _SEPARATOR.split(query) if unquote(part.partition("=")[0]) not in names
+    ]
     return path + mark + "&".join(parts) if any(parts) else path
 
 
@@ -25,7 +27,7 @@ def near_node(target: str, node_name: str) -> str:
         return target
     path, mark, query = target.partition("?")
     parts = [
-        f"near={quote(node_name, safe='')}" if unquote(one) == "near=_agent" else one
-        for one in _SEPARATOR.split(query)
+        f"near={quote(node_name, safe='')}" if unquote(part) == "near=_agent" else part
+        for part in _SEPARATOR.split(query)
     ]
     return path + mark + "&".join(parts)

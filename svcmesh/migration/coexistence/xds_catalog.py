@@ -41,9 +41,9 @@ class ConsulXdsCatalog:
         path = f"/v1/health/{kind}/{path_segment(name)}"
         parameters = {} if service.tag is None else {"tag": service.tag}
         TOKEN.set(token or None)
-        answer = await self._reads.read(datacenter, path, parameters, index=index, wait_s=WAIT_S)
-        latest = index_of(answer)
-        return instances_untrusted(answer.body), latest if latest >= index else 0
+        response = await self._reads.read(datacenter, path, parameters, index=index, wait_s=WAIT_S)
+        latest = index_of(response)
+        return instances_untrusted(response.body), latest if latest >= index else 0
 
     async def execute_query(self, query: str, datacenter: str, token: str) -> Selected | None:
         TOKEN.set(token or None)

@@ -20,11 +20,11 @@ from svcmesh.migration.host.protections import Protection, consul_protections
 from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import OutgoingTlsPolicy
 
-READ: Final = (Resource.KEY, Resource.NODE, Resource.SERVICE, Resource.SESSION)
+FILTERED_RESOURCES: Final = (Resource.KEY, Resource.NODE, Resource.SERVICE, Resource.SESSION)
 """Resource types for which Consul silently omits list entries that the token cannot read."""
-NEEDED: Final = "the store cutover requires a management token in CONSUL_HTTP_TOKEN or -token"
+PERMISSION_HINT: Final = "the store cutover requires a management token in CONSUL_HTTP_TOKEN or -token"
 
-LONG_S: Final = 600.0
+SNAPSHOT_TIMEOUT_S: Final = 600.0
 """Consul can take a minute to create a snapshot of a large store."""
 
 
@@ -94,7 +94,7 @@ class ConsulCluster:
         Raises:
             ConsulError: There was no leader, or it did not respond at any configured address.
         """
-        leader = next((one for one in self.peers if one.is_leader), None)
+        leader = next((peer for peer in self.peers if peer.is_leader), None)
         if leader is None:
             raise ConsulError("the Consul servers have no leader")
         if leader.node not in self._by_node:
@@ -106,8 +106,8 @@ class ConsulCluster:
 
     async def leaders(self) -> list[bool | BaseException]:
         """Return for each server whether it reports a leader, or the error. Needs no ACL token."""
-        asked = (one.have_leader() for one in self._addresses)
-        return await asyncio.gather(*asked, return_exceptions=True)
+        requests = (server.have_leader() for server in self._addresses)
+        return await asyncio.gather(*requests, return_exceptions=True)
 
     async def has_leader(self) -> bool:
         """Return whether any Consul server reports a leader.
@@ -115,11 +115,14 @@ class ConsulCluster:
         Raises:
             ConsulError: None reports a leader, but an unresponsive server may still be running.
         """
-        said = await self.leaders()
-        if True in said:
+        results = await self.leaders()
+        if True in results:
             return True
-        for found, address in zip(said, self._addresses.values(), strict=True):
-            if not (isinstance(found, bool | ConsulReplacedError) or await _refuses(address)):
+        for found, address in zip(results, self._addresses.values(), strict=True):
+            if not (
+                isinstance(found, bool | ConsulReplacedError)
+                or await _is_connection_refused(address)
+            ):
                 raise ConsulError(f"cannot get the leader status from {address}: {found}")
         return False
 
@@ -130,25 +133,27 @@ class ConsulCluster:
             ConsulError: No server responded, or the token cannot read everything.
         """
         found = await asyncio.gather(
-            *(self._name(one) for one in self._addresses), return_exceptions=True
+            *(self._name(server) for server in self._addresses), return_exceptions=True
         )
         named = zip(found, self._addresses, strict=True)
-        self._by_node = {name: one for name, one in named if isinstance(name, str) and name}
+        self._by_node = {name: server for name, server in named if isinstance(name, str) and name}
         if not self._by_node:
-            why = next((str(one) for one in found if isinstance(one, SvcmeshError)), "")
-            raise ConsulError(f"no Consul server responded: {why or 'all hosts now run svcmesh'}")
+            reason = next((str(result) for result in found if isinstance(result, SvcmeshError)), "")
+            raise ConsulError(
+                f"no Consul server responded: {reason or 'all hosts now run svcmesh'}"
+            )
         await self.look_who_leads()
-        check_reads_all(await self._rights())
+        check_reads_all(await self._token_authorizer())
 
-    async def _rights(self) -> Authorizer:
+    async def _token_authorizer(self) -> Authorizer:
         """Build an authorizer from the policies of the operator's token and of its roles."""
         try:
             holders = [(await self.get("/v1/acl/token/self")).value]
         except NoAccessControlError:
             return EVERYTHING
-        roles = [one["ID"] for one in holders[0].get("Roles") or ()]
+        roles = [link["ID"] for link in holders[0].get("Roles") or ()]
         holders += [(await self.get(f"/v1/acl/role/{id_}")).value for id_ in roles]
-        ids = {one["ID"] for holder in holders for one in holder.get("Policies") or ()}
+        ids = {link["ID"] for holder in holders for link in holder.get("Policies") or ()}
         rules = list[Rule]()
         for id_ in sorted(ids):
             policy = (await self.get(f"/v1/acl/policy/{id_}")).value
@@ -164,14 +169,14 @@ class ConsulCluster:
         """
         listed = (await self.get("/v1/operator/raft/configuration")).value
         self.peers = [
-            Peer(one["Node"], one["ID"], one["Address"], one["Leader"], one["Voter"])
-            for one in listed["Servers"]
+            Peer(peer["Node"], peer["ID"], peer["Address"], peer["Leader"], peer["Voter"])
+            for peer in listed["Servers"]
         ]
 
     async def _name(self, server: ConsulServers) -> str:
         """Return the server's node name, or "" if its host now runs svcmesh."""
         try:
-            response = await self._ask(server, "/v1/agent/self")
+            response = await self._request(server, "/v1/agent/self")
         except ConsulReplacedError:
             return ""
         return str(self._read(response).value["Config"]["NodeName"])
@@ -185,7 +190,7 @@ class ConsulCluster:
         try:
             return not await self._name(server)
         except SvcmeshError:
-            return await _refuses(self._addresses[server])
+            return await _is_connection_refused(self._addresses[server])
 
     async def last_term(self, node: str) -> int:
         """Return the term of the last Raft log entry on the Consul server `node`.
@@ -193,9 +198,9 @@ class ConsulCluster:
         Raises:
             ConsulError: The server did not respond or did not report the term.
         """
-        itself = (await self.get("/v1/agent/self", at=node)).value
+        agent_self = (await self.get("/v1/agent/self", at=node)).value
         try:
-            return int(itself["Stats"]["raft"]["last_log_term"])
+            return int(agent_self["Stats"]["raft"]["last_log_term"])
         except (KeyError, TypeError, ValueError):
             raise ConsulError(f"Consul server {node} did not report its last Raft term") from None
 
@@ -205,8 +210,8 @@ class ConsulCluster:
         Raises:
             ConsulError: The leader is unknown or does not respond.
         """
-        itself = (await self.get("/v1/agent/self", at=self.leader)).value
-        return consul_protections(itself.get("DebugConfig") or {})
+        agent_self = (await self.get("/v1/agent/self", at=self.leader)).value
+        return consul_protections(agent_self.get("DebugConfig") or {})
 
     async def get(self, path: str, *flags: str, at: str = "") -> Read:
         """Read `path` from the Consul server on node `at`, or from any server if `at` is empty.
@@ -217,7 +222,7 @@ class ConsulCluster:
             ConsulError: The request failed.
         """
         target = f"{path}?{'&'.join(flags)}" if flags else path
-        return self._read(await self._ask(self._server(at), target))
+        return self._read(await self._request(self._server(at), target))
 
     async def snapshot(self, *, at: str) -> bytes:
         """Download a snapshot archive from the Consul server on node `at`.
@@ -225,7 +230,7 @@ class ConsulCluster:
         Raises:
             ConsulError: The request failed.
         """
-        response = await self._ask(self._server(at), "/v1/snapshot", waits_s=LONG_S)
+        response = await self._request(self._server(at), "/v1/snapshot", waits_s=SNAPSHOT_TIMEOUT_S)
         self._check(response)
         return response.body
 
@@ -236,7 +241,9 @@ class ConsulCluster:
             raise ConsulError(f"no HTTP address is known for Consul server {node}")
         return self._by_node[node]
 
-    async def _ask(self, server: ConsulServers, target: str, *, waits_s: float = 0.0) -> Response:
+    async def _request(
+        self, server: ConsulServers, target: str, *, waits_s: float = 0.0
+    ) -> Response:
         headers = {"X-Consul-Token": self._token} if self._token else {}
         try:
             return await server.ask(ConsulRequest("GET", target, headers, waits_s=waits_s))
@@ -258,7 +265,7 @@ class ConsulCluster:
     @staticmethod
     def _check(response: Response) -> None:
         if response.status == 403:
-            raise ConsulError(f"Consul denied the token: {NEEDED}")
+            raise ConsulError(f"Consul denied the token: {PERMISSION_HINT}")
         if response.status != 200:
             text = response.body.decode(errors="replace").strip()
             if response.status == 401:
@@ -272,15 +279,15 @@ def check_reads_all(rights: Authorizer) -> None:
     Raises:
         ConsulError: It cannot, so ACL filtering would silently drop data.
     """
-    for resource in READ:
+    for resource in FILTERED_RESOURCES:
         if not rights.allows_tree(resource, AccessLevel.READ, ""):
             raise ConsulError(
                 f"the token is not allowed to read every {resource}, so hidden entries would be "
-                f"lost: {NEEDED}"
+                f"lost: {PERMISSION_HINT}"
             )
 
 
-async def _refuses(address: ConsulAddress) -> bool:
+async def _is_connection_refused(address: ConsulAddress) -> bool:
     """Return True if a TCP connection to `address` is refused, and False on a timeout."""
     try:
         async with asyncio.timeout(CONNECT_S):

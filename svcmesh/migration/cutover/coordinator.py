@@ -29,9 +29,9 @@ from svcmesh.store.cutover.driver import give_up_others
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state.cutover_component import CutoverPhase
 
-SELDOM_S: Final = 60.0
+ANNOUNCE_INTERVAL_S_MAX: Final = 60.0
 """Caps the backoff, because a leftover Consul server may have no command waiting to stop it."""
-KEPT: Final = 20
+REPORTS_MAX: Final = 20
 """How many status reports are retained for clients to query."""
 
 
@@ -41,19 +41,19 @@ class CutoverCoordinator:
     def __init__(self, agent: CutoverContext) -> None:
         self._agent = agent
         self._tasks = BackgroundTasks()
-        self._is_holding = asyncio.Event()
+        self._attempt_running = asyncio.Event()
         """Set while an attempt by this server is in its switchover phase."""
-        self._reports: BoundedDict[str, CutoverStatus] = BoundedDict(KEPT)
+        self._reports: BoundedDict[str, CutoverStatus] = BoundedDict(REPORTS_MAX)
         self._current: CutoverStatus | None = None
         self.offering = RollbackTransfer()
         """Serves the exported state to the Consul servers' hosts during a rollback."""
 
     def start(self) -> None:
         """Start the tasks that abort a former leader's attempt and stop leftover Consul servers."""
-        self._tasks.spawn(give_up_others(Group(self._agent), self._is_holding))
-        self._tasks.spawn(self._end_consul())
+        self._tasks.spawn(give_up_others(Group(self._agent), self._attempt_running))
+        self._tasks.spawn(self._stop_leftover_consul())
 
-    async def _end_consul(self) -> None:
+    async def _stop_leftover_consul(self) -> None:
         """Keep announcing a finished cutover while Consul servers that could accept writes run.
 
         The server that ran the cutover announces it too, but may crash before it can.
@@ -61,7 +61,7 @@ class CutoverCoordinator:
         pause_s = AGAIN_S
         while True:
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, SELDOM_S)
+            pause_s = min(2 * pause_s, ANNOUNCE_INTERVAL_S_MAX)
             try:
                 has_moved = Group(self._agent).said().phase is CutoverPhase.SVCMESH
             except NoLeaderError:
@@ -90,17 +90,17 @@ class CutoverCoordinator:
         Raises:
             SvcmeshError: This server is not the leader, or another attempt is in progress.
         """
-        return self._begin(CutoverStatus(), partial(self._move, order))
+        return self._begin(CutoverStatus(), partial(self._run_cutover, order))
 
     def begin_return(self, order: CutoverRequest) -> CutoverStatus:
         """Start a rollback in the background and return its status report; raises like `begin`.
 
         The caller must have authorized the request, because a rollback exposes all data.
         """
-        back = StoreRollback(self._agent, self.offering, order, self._is_holding)
+        rollback = StoreRollback(self._agent, self.offering, order, self._attempt_running)
         if self.leads and not (order.is_dry or order.is_undone):
-            back.hand_over()
-        return self._begin(CutoverStatus(f"{BACK}{uuid4()}"), back.run)
+            rollback.hand_over()
+        return self._begin(CutoverStatus(f"{BACK}{uuid4()}"), rollback.run)
 
     def _begin(
         self, report: CutoverStatus, work: Callable[[CutoverStatus], Awaitable[None]]
@@ -149,9 +149,9 @@ class CutoverCoordinator:
         finally:
             report.end()
 
-    async def _move(self, order: CutoverRequest, report: CutoverStatus) -> None:
+    async def _run_cutover(self, order: CutoverRequest, report: CutoverStatus) -> None:
         consul = self._agent.consul(order.token)
         try:
-            await StoreCutover(self._agent, consul, order, report, self._is_holding).run()
+            await StoreCutover(self._agent, consul, order, report, self._attempt_running).run()
         finally:
             consul.close()

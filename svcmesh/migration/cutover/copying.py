@@ -32,7 +32,7 @@ class Copy:
     def __init__(
         self,
         consul: ConsulCluster,
-        restoration: SnapshotRestore,
+        restore: SnapshotRestore,
         catalog: Catalog,
         *,
         datacenter: str,
@@ -49,7 +49,7 @@ class Copy:
             agents: Returns the lowercase names of the nodes that run a svcmesh agent.
             skipped: Categories of unsupported records to omit instead of failing.
         """
-        self._consul, self.restoration, self._catalog = consul, restoration, catalog
+        self._consul, self.restoration, self._catalog = consul, restore, catalog
         self._datacenter, self._agents, self._skipped = datacenter, agents, skipped
         self.keys: dict[str, int] = {}
         """The modify index of each copied key."""
@@ -88,14 +88,14 @@ class Copy:
         Raises:
             ConsulError, SvcmeshError: As for `begin`.
         """
-        found = await find_changes(self._consul, self.keys, self._index, at=at)
-        if found:
-            await self.restoration.add(_pieces(_pack(found)))
-        for key in found.gone:
+        changes = await find_changes(self._consul, self.keys, self._index, at=at)
+        if changes:
+            await self.restoration.add(_pieces(_pack(changes)))
+        for key in changes.gone:
             del self.keys[key]
-        self.keys |= {row[0]: row[MODIFY_INDEX] for row in found.written}
-        self._index = max(self._index, found.index)
-        return len(found)
+        self.keys |= {row[0]: row[MODIFY_INDEX] for row in changes.written}
+        self._index = max(self._index, changes.index)
+        return len(changes)
 
     async def finish(self, *, at: str, term: int, voters: Iterable[Voter]) -> None:
         """Copy the current non-KV records, and store `term` and `voters` for a rollback.
@@ -104,14 +104,14 @@ class Copy:
             ConsulError, SvcmeshError: As for `begin`.
         """
         records = await read_others(self._consul, self._known, datacenter=self._datacenter, at=at)
-        into = StateBuilder(BytesIO(), self._skipped, self._agents())
-        await in_thread(partial(collect_untrusted, records, into))
-        left = RollbackRecords(
+        builder = StateBuilder(BytesIO(), self._skipped, self._agents())
+        await in_thread(partial(collect_untrusted, records, builder))
+        rollback_records = RollbackRecords(
             term, tuple(voters), await in_thread(partial(records_to_leave, records))
         )
-        head = {**state_head(into, self._index), LEFT_KEY: left.pack()}
+        head = {**state_head(builder, self._index), LEFT_KEY: rollback_records.pack()}
         await self.restoration.add(_pieces([pack([HEAD, head])]))
-        await external_records.replace_all(self._catalog, into.external)
+        await external_records.replace_all(self._catalog, builder.external)
 
 
 def _indexes(state: SnapshotArchive) -> dict[str, int]:

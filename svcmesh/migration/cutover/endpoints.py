@@ -26,11 +26,13 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-NO_GUEST: Final = (
+NOT_IN_COEXISTENCE: Final = (
     "This agent is not in coexistence mode: set consul.servers, or use an agent that has it"
 )
 
-NOBODY_WAITS: Final = "This agent knows of no store cutover in progress: there is nothing to force"
+NOTHING_TO_FORCE: Final = (
+    "This agent knows of no store cutover in progress: there is nothing to force"
+)
 
 
 def add_routes(endpoints: Endpoints, calls: "CutoverRpc | None") -> None:
@@ -39,7 +41,11 @@ def add_routes(endpoints: Endpoints, calls: "CutoverRpc | None") -> None:
     # Needs no token, because only the client that started the attempt knows its ID.
     endpoints.add("GET", "/v1/agent/store-move/", partial(follow, calls), OPEN, DcForwarding.OURS)
     endpoints.add(
-        "PUT", "/v1/agent/store-return", partial(begin_return, calls), ACL_WRITE, DcForwarding.OURS
+        "PUT",
+        "/v1/agent/store-return",
+        partial(begin_rollback, calls),
+        ACL_WRITE,
+        DcForwarding.OURS,
     )
     endpoints.add(
         "GET", "/v1/agent/store-return/offer", partial(offer, calls), ACL_WRITE, DcForwarding.OURS
@@ -54,16 +60,18 @@ def add_routes(endpoints: Endpoints, calls: "CutoverRpc | None") -> None:
 
 async def begin(calls: "CutoverRpc | None", call: Call) -> Response:
     """Start a cutover on the svcmesh leader. With `dry-run`, only check that it is possible."""
-    return await json_response(call, _shown(await _asked(_required(calls).begin(_order(call)))))
+    return await json_response(
+        call, _progress_json(await _await_leader(_required(calls).begin(_parse_request(call))))
+    )
 
 
-async def begin_return(calls: "CutoverRpc | None", call: Call) -> Response:
+async def begin_rollback(calls: "CutoverRpc | None", call: Call) -> Response:
     """Start a rollback on the svcmesh leader. With `dry-run`, only check that it is possible."""
-    progress = await _asked(_required(calls).begin_return(_order(call)))
-    return await json_response(call, _shown(progress))
+    progress = await _await_leader(_required(calls).begin_return(_parse_request(call)))
+    return await json_response(call, _progress_json(progress))
 
 
-def _order(call: Call) -> "CutoverRequest":
+def _parse_request(call: Call) -> "CutoverRequest":
     # Imported lazily, because only coexistence mode needs it.
     from svcmesh.migration.cutover.request import CutoverRequest
 
@@ -81,8 +89,8 @@ def _order(call: Call) -> "CutoverRequest":
 async def follow(calls: "CutoverRpc | None", call: Call) -> Response:
     """Return an attempt's status and its progress lines after the first `seen`."""
     check_datacenter(call)
-    progress = await _asked(_required(calls).follow(call.rest, _number(call, "seen")))
-    return await json_response(call, _shown(progress))
+    progress = await _await_leader(_required(calls).follow(call.rest, _number(call, "seen")))
+    return await json_response(call, _progress_json(progress))
 
 
 async def offer(calls: "CutoverRpc | None", call: Call) -> Response:
@@ -96,7 +104,7 @@ async def offer(calls: "CutoverRpc | None", call: Call) -> Response:
     from svcmesh.migration.cutover.rpc import Host
 
     host = Host(call.param("node") or "", _number(call, "has"))
-    found = await _asked(calls.ask_for_state(host))
+    found = await _await_leader(calls.ask_for_state(host))
     return await json_response(
         call,
         {
@@ -104,7 +112,7 @@ async def offer(calls: "CutoverRpc | None", call: Call) -> Response:
             "Bytes": found.size_bytes,
             "Index": found.index,
             "Term": found.term,
-            "Voters": {one.id: one.address for one in found.voters},
+            "Voters": {voter.id: voter.address for voter in found.voters},
             "After": found.after,
             "Gone": found.gone,
         },
@@ -115,17 +123,17 @@ async def state(calls: "CutoverRpc | None", call: Call) -> Response:
     """Return a chunk of the rollback state starting at `offset`. An empty body marks the end."""
     reading = _required(calls).read_state(_number(call, "edition"), _number(call, "offset"))
     headers = {**BASE_HEADERS, "Content-Type": "application/octet-stream"}
-    return Response(await _asked(reading), headers)
+    return Response(await _await_leader(reading), headers)
 
 
 async def force(calls: "CutoverRpc | None", call: Call) -> Response:
     """Make Consul's store authoritative when the svcmesh servers cannot finish a cutover."""
     if not _required(calls).force():
-        raise ApiError(409, NOBODY_WAITS)
+        raise ApiError(409, NOTHING_TO_FORCE)
     return await json_response(call, True)
 
 
-async def _asked(work: Awaitable[T]) -> T:
+async def _await_leader(work: Awaitable[T]) -> T:
     """Await a call to the svcmesh leader.
 
     Raises:
@@ -146,11 +154,11 @@ def _number(call: Call, name: str) -> int:
 
 def _required(calls: "CutoverRpc | None") -> "CutoverRpc":
     if calls is None:
-        raise ApiError(400, NO_GUEST)
+        raise ApiError(400, NOT_IN_COEXISTENCE)
     return calls
 
 
-def _shown(progress: "Progress") -> dict[str, object]:
+def _progress_json(progress: "Progress") -> dict[str, object]:
     return {
         "ID": progress.id,
         "Lines": progress.lines,

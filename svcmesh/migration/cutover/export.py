@@ -76,17 +76,17 @@ class KeysAhead:
 
         The byte ranges of replaced and deleted entries are appended to `gone`.
         """
-        left = dict(self._known)
+        unseen = dict(self._known)
         for row in rows:
-            index, span = left.pop(row[0], (0, None))
+            index, span = unseen.pop(row[0], (0, None))
             if index != row[MODIFY_INDEX]:
                 yield writing.key(row)
                 if span is not None:
                     gone.append(span)
-        gone += (span for _, span in left.values())
+        gone += (span for _, span in unseen.values())
 
 
-class OwnStore:
+class LocalStoreReader:
     """Implements `non_kv_records.Reads` with this server's own HTTP API handlers."""
 
     def __init__(self, agent: CutoverContext, token: str) -> None:
@@ -104,10 +104,10 @@ class OwnStore:
         return Read(msgspec.json.decode(response.body), 0)
 
 
-async def compose_keys(agent: CutoverContext, ahead: KeysAhead) -> ExportedState:
+async def compose_keys(agent: CutoverContext, pre_export: KeysAhead) -> ExportedState:
     """Export all KV entries. Concurrent writes may or may not be included."""
     await agent.server.consensus.whole()
-    file = await in_thread(partial(_write, ahead.pack(_rows(agent))))
+    file = await in_thread(partial(_write, pre_export.pack(_rows(agent))))
     return ExportedState(file, file.tell())
 
 
@@ -118,7 +118,7 @@ def _rows(agent: CutoverContext) -> Iterator[Row]:
 
 
 async def compose(
-    agent: CutoverContext, left: RollbackRecords, token: str, ahead: KeysAhead
+    agent: CutoverContext, left: RollbackRecords, token: str, pre_export: KeysAhead
 ) -> ExportedState:
     """Export everything except the KV entries that are unchanged since the pre-export.
 
@@ -127,7 +127,9 @@ async def compose(
     """
     server, config = agent.server, agent.config()
     state, access = server.state, server.state.part(AclComponent)
-    has_tokens = any(isinstance(one, Token) and one.id != ANONYMOUS for one in access.every())
+    has_tokens = any(
+        isinstance(record, Token) and record.id != ANONYMOUS for record in access.every()
+    )
     if has_tokens and not config.acl.enabled:
         raise SvcmeshError(
             "ACLs are disabled on this server, so the rollback would lose all tokens: set "
@@ -136,8 +138,8 @@ async def compose(
     if has_tokens:
         secret, wall_ms = token or config.acl.tokens.default, time.time_ns() // 1_000_000
         check_reads_all(access.rights_of(secret, wall_ms=wall_ms) or Authorizer(()))
-    store = OwnStore(agent, token)
-    others = await read_others(store, {}, datacenter=config.datacenter, at="")
+    store = LocalStoreReader(agent, token)
+    non_kv = await read_others(store, {}, datacenter=config.datacenter, at="")
     # Each agent has its own catalog index, which starts from the clock if it has no data_dir.
     index = max(state.index, agent.catalog.view.index, time.time_ns() // 1_000_000)
     after = [
@@ -150,8 +152,8 @@ async def compose(
     gone = list[Span]()
     records = chain(
         [writing.header(index)],
-        map(writing.record_of_answer, left.originals(others)),
-        ahead.pack_changed(_rows(agent), gone),
+        map(writing.record_of_answer, left.originals(non_kv)),
+        pre_export.pack_changed(_rows(agent), gone),
         starmap(writing.deleted_key, state.keys.deletions()),
         after,
     )

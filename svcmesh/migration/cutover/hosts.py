@@ -16,11 +16,11 @@ from svcmesh.migration.host.events import (
     speaker_untrusted,
 )
 
-ANSWER_S: Final = 3.0
+RESPONSE_TIMEOUT_S: Final = 3.0
 """How long to wait for the commands to report that they are waiting."""
 AGAIN_S: Final = 1.0
-LOOK_S: Final = 0.05
-OVER_S: Final = 20.0
+POLL_S: Final = 0.05
+STOP_TIMEOUT_S: Final = 20.0
 """How long to wait for the Consul servers to stop after the cutover."""
 
 
@@ -35,28 +35,32 @@ class ConsulHosts:
         before = {event.id for event in self._events.recent(HOST_EVENT)}
 
         async def waits(node: str) -> bool:
-            new = (one for one in self._events.recent(HOST_EVENT) if one.id not in before)
-            return any(speaker_untrusted(one.payload) == node for one in new)
+            new = (event for event in self._events.recent(HOST_EVENT) if event.id not in before)
+            return any(speaker_untrusted(event.payload) == node for event in new)
 
-        word = StoreEvent(StoreEventType.WHO)
-        return {*nodes} - await self._left(word, nodes, waits, within_s=ANSWER_S)
+        message = StoreEvent(StoreEventType.WHO)
+        return {*nodes} - await self._send_until_done(
+            message, nodes, waits, within_s=RESPONSE_TIMEOUT_S
+        )
 
     async def end_followers(self, *, attempt: int, leader: str, followers: Collection[str]) -> None:
         """Tell the hosts to stop the Consul followers, and wait until all of them have stopped."""
-        word = StoreEvent(StoreEventType.END, attempt, leader)
-        await self._left(word, followers, self._consul.has_ended)
+        message = StoreEvent(StoreEventType.END, attempt, leader)
+        await self._send_until_done(message, followers, self._consul.has_ended)
 
     async def end_all(self, servers: Collection[str]) -> set[str]:
         """Announce the finished cutover and wait for the Consul servers to stop.
 
         Return the servers that have not stopped within `STOP_TIMEOUT_S`.
         """
-        word = StoreEvent(StoreEventType.MOVED)
-        return await self._left(word, servers, self._consul.has_ended, within_s=OVER_S)
+        message = StoreEvent(StoreEventType.MOVED)
+        return await self._send_until_done(
+            message, servers, self._consul.has_ended, within_s=STOP_TIMEOUT_S
+        )
 
-    async def _left(
+    async def _send_until_done(
         self,
-        word: StoreEvent,
+        message: StoreEvent,
         nodes: Collection[str],
         is_done: Callable[[str], Awaitable[bool]],
         *,
@@ -67,17 +71,17 @@ class ConsulHosts:
         Return the remaining nodes.
         """
         time = asyncio.get_running_loop().time
-        ends_at, say_at, left = time() + within_s, 0.0, {*nodes}
-        while left and time() < ends_at:
-            if time() >= say_at:
-                self._say(word)
-                say_at = time() + AGAIN_S
-            await asyncio.sleep(LOOK_S)
-            left = {node for node in sorted(left) if not await is_done(node)}
-        return left
+        deadline_at, send_at, remaining = time() + within_s, 0.0, {*nodes}
+        while remaining and time() < deadline_at:
+            if time() >= send_at:
+                self._send(message)
+                send_at = time() + AGAIN_S
+            await asyncio.sleep(POLL_S)
+            remaining = {node for node in sorted(remaining) if not await is_done(node)}
+        return remaining
 
-    def _say(self, word: StoreEvent) -> None:
-        self._events.fire(STORE_EVENT, pack(word))
+    def _send(self, message: StoreEvent) -> None:
+        self._events.fire(STORE_EVENT, pack(message))
 
 
 def say_moved(events: UserEvents) -> None:

@@ -24,7 +24,7 @@ GROUP_MIN: Final = 500
 """The lower bound on the size at which a prefix group is split."""
 GROUPS_MAX: Final = 200
 """Groups grow to keep their number near this, because each costs at least one request."""
-AT_ONCE: Final = 8
+CONCURRENCY: Final = 8
 
 
 class Changes:
@@ -54,62 +54,62 @@ async def find_changes(
     Raises:
         ConsulError: A request failed.
     """
-    found = Changes()
+    changes = Changes()
     # The index also covers deletions, so a shallow listing shows whether anything changed.
     first = await consul.get(key_path(""), "keys", "separator=/", "stale", at=at)
     if copied and first.index <= since:
-        found.index = since
-        return found
+        changes.index = since
+        return changes
     listed = await consul.get(key_path(""), "keys", "stale", at=at)
-    found.index = listed.index
+    changes.index = listed.index
     names: list[str] = listed.value or []
-    found.gone, groups = await in_thread(partial(_compare, copied, names))
-    turns = asyncio.Semaphore(AT_ONCE)
+    changes.gone, groups = await in_thread(partial(_compare, copied, names))
+    slots = asyncio.Semaphore(CONCURRENCY)
 
-    shown: dict[str, list[int]] = {}
+    lossy: dict[str, list[int]] = {}
     """Modify indexes of the keys whose names contain the Unicode replacement character."""
 
-    async def look(group: _Group) -> None:
+    async def read_group(group: _Group) -> None:
         path = key_path(group.prefix)
-        async with turns:
+        async with slots:
             if group.is_key:
-                answer = await consul.get(path, "stale", at=at)
+                response = await consul.get(path, "stale", at=at)
             # A shallow listing is cheap, and most groups are unchanged.
             elif (await consul.get(path, "keys", "separator=/", "stale", at=at)).index <= since:
                 return
             else:
-                answer = await consul.get(path, "recurse", "stale", at=at)
-        for one in answer.value or ():
-            name, index = one["Key"], one["ModifyIndex"]
+                response = await consul.get(path, "recurse", "stale", at=at)
+        for entry in response.value or ():
+            name, index = entry["Key"], entry["ModifyIndex"]
             if MARK in name:
-                shown.setdefault(name, []).append(index)
+                lossy.setdefault(name, []).append(index)
             # Most keys are unchanged, so their values are not decoded.
             elif copied.get(name) != index:
-                found.written.append(_row(one))
+                changes.written.append(_row(entry))
 
     async def read(name: str) -> Row | None:
-        async with turns:
-            answer = await consul.get(key_path(name), "stale", at=at)
-        return _row({**answer.value[0], "Key": name}) if answer.value else None
+        async with slots:
+            response = await consul.get(key_path(name), "stale", at=at)
+        return _row({**response.value[0], "Key": name}) if response.value else None
 
-    async def begins_any(name: str) -> bool:
-        async with turns:
-            answer = await consul.get(key_path(name), "keys", "separator=/", "stale", at=at)
-        return bool(answer.value)
+    async def has_prefix(name: str) -> bool:
+        async with slots:
+            response = await consul.get(key_path(name), "keys", "separator=/", "stale", at=at)
+        return bool(response.value)
 
     try:
         async with asyncio.TaskGroup() as tasks:
             for group in groups:
-                tasks.create_task(look(group))
+                tasks.create_task(read_group(group))
     except BaseExceptionGroup as errors:
         # The tasks usually all fail for the same reason.
         raise errors.exceptions[0] from None
-    for name, row in (await find_rows(shown, copied, read, begins_any)).items():
+    for name, row in (await find_rows(lossy, copied, read, has_prefix)).items():
         if row is None:
-            found.gone.append(name)
+            changes.gone.append(name)
         elif copied.get(name) != row[MODIFY_INDEX]:
-            found.written.append(row)
-    return found
+            changes.written.append(row)
+    return changes
 
 
 class _Group(NamedTuple):
@@ -122,16 +122,16 @@ class _Group(NamedTuple):
 
 def _compare(copied: Mapping[str, int], names: Sequence[str]) -> tuple[list[str], list[_Group]]:
     """Return the copied keys that were deleted, and the groups that cover `names`."""
-    there = set(names)
-    most = max(GROUP_MIN, len(names) // GROUPS_MAX)
+    existing = set(names)
+    size_max = max(GROUP_MIN, len(names) // GROUPS_MAX)
     groups: list[_Group] = []
-    for group in sorted(set(_groups(sorted(names), most))):
+    for group in sorted(set(_groups(sorted(names), size_max))):
         # A prefix that was cut at an invalid byte can cover later groups.
-        is_in = groups and not groups[-1].is_key and group.prefix.startswith(groups[-1].prefix)
-        if not is_in:
+        is_covered = groups and not groups[-1].is_key and group.prefix.startswith(groups[-1].prefix)
+        if not is_covered:
             groups.append(group)
-    gone = [key for key in copied if key not in there and marked(key) not in there]
-    return gone, groups
+    deleted = [key for key in copied if key not in existing and marked(key) not in existing]
+    return deleted, groups
 
 
 def _groups(names: Sequence[str], most: int) -> Iterator[_Group]:

@@ -29,9 +29,11 @@ class Reads(Protocol):
         """
 
 
-ASKED: Final = frozenset({RecordType.KEY, RecordType.NODE, RecordType.SESSION, RecordType.QUERY})
+ALWAYS_REREAD: Final = frozenset(
+    {RecordType.KEY, RecordType.NODE, RecordType.SESSION, RecordType.QUERY}
+)
 """Record types that are always read again in full, so the snapshot's copies are not retained."""
-SINGLY: Final[Mapping[int, tuple[str, str]]] = {
+READ_INDIVIDUALLY: Final[Mapping[int, tuple[str, str]]] = {
     RecordType.TOKEN: ("token", "AccessorID"),
     RecordType.POLICY: ("policy", "ID"),
 }
@@ -41,7 +43,7 @@ IN_LISTS: Final[Mapping[int, tuple[str, str]]] = {
     RecordType.BINDING_RULE: ("binding-rules", "ID"),
     RecordType.AUTH_METHOD: ("auth-methods", "Name"),
 }
-ACCESS: Final = {**SINGLY, **IN_LISTS}
+ACCESS: Final = {**READ_INDIVIDUALLY, **IN_LISTS}
 LISTS: Final[Mapping[int, str]] = {RecordType.TOKEN: "tokens", RecordType.POLICY: "policies"}
 
 Known = Mapping[tuple[int, str], RawRecord]
@@ -58,7 +60,7 @@ def records_to_keep(archive: SnapshotArchive) -> dict[tuple[int, str], RawRecord
     """
     found: dict[tuple[int, str], RawRecord] = {}
     for number, record in enumerate(read_untrusted(archive.file())):
-        if record.type == HEADER or record.type in ASKED | PASSING:
+        if record.type == HEADER or record.type in ALWAYS_REREAD | PASSING:
             continue
         id_ = ""
         if record.type in ACCESS:
@@ -84,8 +86,8 @@ async def read_others(consul: Reads, known: Known, *, datacenter: str, at: str) 
     )
     for node in nodes.value or ():
         found += records_of_node(node, datacenter)
-    found += (record_of(RecordType.SESSION, one) for one in sessions.value or ())
-    found += (record_of(RecordType.QUERY, one) for one in queries.value or ())
+    found += (record_of(RecordType.SESSION, item) for item in sessions.value or ())
+    found += (record_of(RecordType.QUERY, item) for item in queries.value or ())
     return found + access
 
 
@@ -95,18 +97,18 @@ async def _read_access(consul: Reads, known: Known, at: str) -> list[RawRecord]:
         for kind, (path, _) in IN_LISTS.items():
             listed = await _list(consul, path, at)
             if kind == RecordType.AUTH_METHOD:
-                names = [one["Name"] for one in listed]
-                listed = await _singly(consul, "auth-method", names, at)
-            found += (record_of(kind, one) for one in listed)
-        for kind, (path, name) in SINGLY.items():
+                names = [item["Name"] for item in listed]
+                listed = await _read_each(consul, "auth-method", names, at)
+            found += (record_of(kind, item) for item in listed)
+        for kind, (path, name) in READ_INDIVIDUALLY.items():
             new: list[str] = []
-            for one in await _list(consul, LISTS[kind], at):
-                record = known.get((kind, one[name].lower()))
-                if record is not None and record.value[b"ModifyIndex"] == one["ModifyIndex"]:
+            for item in await _list(consul, LISTS[kind], at):
+                record = known.get((kind, item[name].lower()))
+                if record is not None and record.value[b"ModifyIndex"] == item["ModifyIndex"]:
                     found.append(record)
-                elif one[name]:
-                    new.append(one[name])
-            found += (record_of(kind, one) for one in await _singly(consul, path, new, at))
+                elif item[name]:
+                    new.append(item[name])
+            found += (record_of(kind, item) for item in await _read_each(consul, path, new, at))
     except NoAccessControlError:
         # Keep the snapshot's ACL records: ACLs may have been enabled before and may be again.
         return [record for (_, id_), record in known.items() if not id_.startswith("#")]
@@ -117,6 +119,6 @@ async def _list(consul: Reads, path: str, at: str) -> list[Answer]:
     return (await consul.get(f"/v1/acl/{path}", "stale", at=at)).value or []
 
 
-async def _singly(consul: Reads, path: str, ids: Iterable[str], at: str) -> list[Answer]:
+async def _read_each(consul: Reads, path: str, ids: Iterable[str], at: str) -> list[Answer]:
     reads = (consul.get(f"/v1/acl/{path}/{id_}", "stale", at=at) for id_ in ids)
     return [read.value for read in await asyncio.gather(*reads) if read.value is not None]

@@ -23,9 +23,9 @@ def unknown(without: Collection[str], nodes: Collection[str]) -> Iterator[str]:
 def guests_of(members: Sequence[Member], without: Collection[str]) -> list[str]:
     """Return the names of the alive or failed svcmesh agents, except those in `without`."""
     return [
-        one.name
-        for one in members
-        if "svcmesh" in one.tags and one.status in PRESENT and one.name not in without
+        member.name
+        for member in members
+        if "svcmesh" in member.tags and member.status in PRESENT and member.name not in without
     ]
 
 
@@ -34,23 +34,35 @@ def missing_hosts(members: Sequence[Member], without: Collection[str]) -> Iterat
 
     An agent blocks the cutover if it is down, not migrated, or not in coexistence mode.
     """
-    there = [one for one in members if one.status in PRESENT and one.name not in without]
-    down = [one.name for one in there if one.status is MemberStatus.FAILED and _is_client(one)]
+    present = [
+        member for member in members if member.status in PRESENT and member.name not in without
+    ]
+    down = [
+        member.name
+        for member in present
+        if member.status is MemberStatus.FAILED and _is_client(member)
+    ]
     if down:
         yield f"{_listed(down)} down: {_start_or_leave(down)}"
-    alive = [one for one in there if one.status is MemberStatus.ALIVE]
-    of_consul = [one.name for one in alive if "svcmesh" not in one.tags and _is_client(one)]
-    if of_consul:
-        yield f"{_listed(of_consul)} still running Consul: run `svcmesh migrate host` there"
-    strangers = [one.name for one in alive if "svcmesh" in one.tags and COUNTS_TAG not in one.tags]
-    if strangers:
-        yield f"{_listed(strangers)} not in coexistence mode: set consul.servers there"
+    alive = [member for member in present if member.status is MemberStatus.ALIVE]
+    unmigrated = [
+        member.name for member in alive if "svcmesh" not in member.tags and _is_client(member)
+    ]
+    if unmigrated:
+        yield f"{_listed(unmigrated)} still running Consul: run `svcmesh migrate host` there"
+    unconfigured = [
+        member.name
+        for member in alive
+        if "svcmesh" in member.tags and COUNTS_TAG not in member.tags
+    ]
+    if unconfigured:
+        yield f"{_listed(unconfigured)} not in coexistence mode: set consul.servers there"
 
 
 def consul_servers(members: Sequence[Member]) -> list[str]:
     """Return the sorted node names of the alive Consul servers."""
-    alive = [one for one in members if one.status is MemberStatus.ALIVE]
-    return sorted(one.name for one in alive if is_consul_server(one.tags))
+    alive = [member for member in members if member.status is MemberStatus.ALIVE]
+    return sorted(member.name for member in alive if is_consul_server(member.tags))
 
 
 def missing_servers(
@@ -61,9 +73,9 @@ def missing_servers(
     `known` are the servers that respond at an address in `consul.servers`. `waiting` are those on
     which `svcmesh migrate host` is waiting.
     """
-    if unknown := [one for one in servers if one not in known]:
+    if unknown := [node for node in servers if node not in known]:
         yield f"{_listed(unknown)} not in consul.servers, or not responding: add the address"
-    if idle := [one for one in servers if one not in waiting]:
+    if idle := [node for node in servers if node not in waiting]:
         yield (
             f"Nothing is ready to stop the Consul server on {', '.join(sorted(idle))}: start the "
             "svcmesh agent there and run `svcmesh migrate host`, which waits for "
@@ -93,21 +105,23 @@ def missing_to_return(
     `servers` are the former Consul server nodes, except those in `without`. `waiting` are the nodes
     on which `svcmesh migrate host -back` is waiting.
     """
-    there = [one for one in members if one.status in PRESENT and one.name not in without]
-    ours = [one for one in there if "svcmesh" in one.tags]
-    if down := [one.name for one in ours if one.status is MemberStatus.FAILED]:
+    present = [
+        member for member in members if member.status in PRESENT and member.name not in without
+    ]
+    migrated = [member for member in present if "svcmesh" in member.tags]
+    if down := [member.name for member in migrated if member.status is MemberStatus.FAILED]:
         yield f"{_listed(down)} down: {_start_or_leave(down)}"
-    strangers = [one.name for one in ours if COUNTS_TAG not in one.tags]
-    if strangers:
+    unconfigured = [member.name for member in migrated if COUNTS_TAG not in member.tags]
+    if unconfigured:
         yield (
-            f"{_listed(strangers)} no longer in coexistence mode: put the consul block back into "
+            f"{_listed(unconfigured)} no longer in coexistence mode: put the consul block back into "
             "the configuration there, and restart svcmesh"
         )
-    if consuls := [one.name for one in there if is_consul_server(one.tags)]:
-        yield f"A Consul server is running on {', '.join(consuls)} with outdated state: stop it"
+    if running := [member.name for member in present if is_consul_server(member.tags)]:
+        yield f"A Consul server is running on {', '.join(running)} with outdated state: stop it"
     if not servers:
         yield "No host would run a Consul server after the rollback"
-    if idle := [one for one in servers if one not in waiting]:
+    if idle := [node for node in servers if node not in waiting]:
         yield (
             f"Nothing is ready to start the Consul server on {', '.join(sorted(idle))}: run "
             "`svcmesh migrate host -back` there, which waits for this command. If the host no "

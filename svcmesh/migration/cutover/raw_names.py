@@ -17,10 +17,10 @@ _BYTES: Final = (*(chr(0xDC00 + byte) for byte in range(0x80, 0x100)), MARK)
 
 
 async def find_rows(
-    shown: Mapping[str, Iterable[int]],
+    lossy: Mapping[str, Iterable[int]],
     copied: Mapping[str, int],
     read: Callable[[str], Awaitable[Row | None]],
-    begins_any: Callable[[str], Awaitable[bool]],
+    has_prefix: Callable[[str], Awaitable[bool]],
 ) -> dict[str, Row | None]:
     """Re-read the keys with invalid UTF-8 names that may have changed.
 
@@ -33,29 +33,31 @@ async def find_rows(
         has_prefix: Returns whether any key starts with the given prefix.
     """
     known: dict[str, list[str]] = {}
-    for name in copied if shown else ():
-        if not name.isascii() and MARK in (mark := marked(name)):
-            known.setdefault(mark, []).append(name)
+    for name in copied if lossy else ():
+        if not name.isascii() and MARK in (lossy_name := marked(name)):
+            known.setdefault(lossy_name, []).append(name)
     found: dict[str, Row | None] = {}
-    for mark, indexes in shown.items():
-        names, there = known.get(mark, []), sorted(indexes)
-        if sorted(copied[name] for name in names) == there:
+    for lossy_name, indexes in lossy.items():
+        names, current = known.get(lossy_name, []), sorted(indexes)
+        if sorted(copied[name] for name in names) == current:
             continue
         rows = dict(zip(names, await asyncio.gather(*map(read, names)), strict=True))
-        if len(list(filter(None, rows.values()))) < len(there):
-            for name in await _spell(mark, begins_any):
+        if len(list(filter(None, rows.values()))) < len(current):
+            for name in await _candidate_names(lossy_name, has_prefix):
                 if (row := await read(name)) is not None:
                     rows[name] = row
         found |= rows
     return found
 
 
-async def _spell(mark: str, begins_any: Callable[[str], Awaitable[bool]]) -> list[str]:
+async def _candidate_names(
+    lossy_name: str, has_prefix: Callable[[str], Awaitable[bool]]
+) -> list[str]:
     """Return the expansions of `lossy_name` that are a prefix of at least one existing key."""
-    begun, *rest = mark.split(MARK)
-    heads = [begun]
+    first, *rest = lossy_name.split(MARK)
+    heads = [first]
     for part in rest:
         tried = [f"{head}{byte}{part}" for head in heads for byte in _BYTES]
-        there = await asyncio.gather(*map(begins_any, tried))
-        heads = [one for one, is_there in zip(tried, there, strict=True) if is_there]
+        exists = await asyncio.gather(*map(has_prefix, tried))
+        heads = [name for name, is_there in zip(tried, exists, strict=True) if is_there]
     return heads

@@ -29,7 +29,7 @@ from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
 
 logger = logging.getLogger("store")
 
-NEWS_S: Final = 1.0
+PROGRESS_WAIT_S: Final = 1.0
 """How long a progress request blocks while there are no new lines."""
 
 
@@ -80,7 +80,7 @@ class CutoverStatus(Struct):
         """Wait up to `PROGRESS_WAIT_S` for more than `seen` lines or for the attempt to finish."""
         if len(self.lines) <= seen and not self.is_over:
             self.news.clear()
-            await is_set_within(self.news, NEWS_S)
+            await is_set_within(self.news, PROGRESS_WAIT_S)
 
 
 class CutoverContext(Struct, frozen=True):
@@ -113,20 +113,22 @@ class Group:
     """The leader's access to the cutover state in the Raft log; implements `driver.Log`."""
 
     def __init__(self, agent: CutoverContext) -> None:
-        self._server, self._attendance = agent.server, agent.attendance
+        self._server, self._pause_tracker = agent.server, agent.attendance
 
     def said(self) -> CutoverState:
         """Return the committed cutover state. Raises `NoLeaderError` unless this server leads."""
         if not self._server.consensus.is_leader:
             raise NoLeaderError
-        counting = self._server.state.part(CutoverComponent)
-        return CutoverState(counting.edition, counting.phase)
+        active_store = self._server.state.part(CutoverComponent)
+        return CutoverState(active_store.edition, active_store.phase)
 
     async def say(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
         """Commit `phase` as the next cutover state, provided the current state is still `seen`."""
         await self.do(CommandKind.COUNTS_SET, [seen.edition, phase.value])
 
-    async def switch(self, attempt: Attempt, stores: Stores, is_holding: asyncio.Event) -> None:
+    async def switch(
+        self, attempt: Attempt, stores: Stores, attempt_running: asyncio.Event
+    ) -> None:
         """Run `attempt` to completion, and return if the new store has become authoritative.
 
         `attempt_running` is set for the duration, so that the attempt is not aborted as abandoned.
@@ -135,22 +137,22 @@ class Group:
             SvcmeshError: The attempt failed, or this server lost leadership.
         """
         time = asyncio.get_running_loop().time
-        self._attendance.on_held = lambda node, edition: attempt.note_held(
+        self._pause_tracker.on_held = lambda node, edition: attempt.note_held(
             node, edition, now=time()
         )
-        is_holding.set()
+        attempt_running.set()
         try:
             has_moved = await carry_out(attempt, self, stores)
         except NoLeaderError as error:
             raise SvcmeshError(attempt.way.lost) from error
         finally:
-            is_holding.clear()
+            attempt_running.clear()
         if not has_moved:
             raise SvcmeshError(f"{attempt.failure}. {attempt.way.stays}")
 
     async def do(self, kind: CommandKind, body: Sequence[object]) -> Any:  # noqa: ANN401 -- the command's result
         """Commit a command on this server as leader, without forwarding, and return its result."""
-        verdict, value = await self._server.commands.propose(kind, body)
-        if verdict == "error":
+        outcome, value = await self._server.commands.propose(kind, body)
+        if outcome == "error":
             raise SvcmeshError(value)
         return value

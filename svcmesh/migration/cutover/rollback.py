@@ -35,10 +35,10 @@ from svcmesh.store.state.mesh_component import MeshComponent
 logger = logging.getLogger("store")
 
 BACK_ALREADY: Final = "Consul's store is already authoritative"
-STARTS_S: Final = 30.0
+CONSUL_STARTUP_S: Final = 30.0
 """How long to wait for the Consul servers to start before giving up on an early election."""
-LOOK_S: Final = 0.05
-SLOWLY: Final = 5_000_000
+POLL_S: Final = 0.05
+BYTES_PER_S_MIN: Final = 5_000_000
 """A pessimistic transfer rate to the hosts, used to compute the timeout."""
 MESH_CHANGED: Final = (
     "the service mesh has changed since the cutover, and a rollback restores Consul's earlier "
@@ -52,19 +52,19 @@ class StoreRollback:
     def __init__(
         self,
         agent: CutoverContext,
-        offering: RollbackTransfer,
+        transfer: RollbackTransfer,
         order: CutoverRequest,
-        is_holding: asyncio.Event,
+        attempt_running: asyncio.Event,
     ) -> None:
         """`attempt_running` is set during the switchover, so that it is not aborted."""
-        self._agent, self._offering, self._order = agent, offering, order
-        self._is_holding = is_holding
-        self._group = Group(agent)
-        self._counting = agent.server.state.part(CutoverComponent)
-        self._left = RollbackRecords(0, (), ())
-        self._ahead, self._came = KeysAhead(), time.time_ns() // 1_000_000
+        self._agent, self._transfer, self._order = agent, transfer, order
+        self._attempt_running = attempt_running
+        self._log = Group(agent)
+        self._active_store = agent.server.state.part(CutoverComponent)
+        self._records = RollbackRecords(0, (), ())
+        self._pre_export, self._pre_export_version = KeysAhead(), time.time_ns() // 1_000_000
         """The KV entries sent before requests are paused, and the version that identifies them."""
-        self._to: list[str] = []
+        self._targets: list[str] = []
         """The nodes on which Consul servers will start."""
         self._time = asyncio.get_running_loop().time
 
@@ -77,22 +77,24 @@ class StoreRollback:
         if self._order.is_undone:
             await self._undo(report)
             return
-        if self._group.said().phase is not CutoverPhase.SVCMESH:
+        if self._log.said().phase is not CutoverPhase.SVCMESH:
             report.say(BACK_ALREADY)
             return
-        self._left = RollbackRecords.unpack(self._counting.left)
-        self._to = [one.node for one in self._left.voters if one.node not in self._order.without]
-        await self._offering.wait_for(self._to)
+        self._records = RollbackRecords.unpack(self._active_store.left)
+        self._targets = [
+            voter.node for voter in self._records.voters if voter.node not in self._order.without
+        ]
+        await self._transfer.wait_for(self._targets)
         if missing := self._missing():
             raise SvcmeshError("the store cannot be rolled back yet\n" + "\n".join(missing))
         began_at = self._time()
-        keys, read_at = await compose_keys(self._agent, self._ahead), self._time()
-        rest = await self._compose()
+        keys, read_at = await compose_keys(self._agent, self._pre_export), self._time()
+        rest = await self._export()
         rest.file.close()
         took_s, size_bytes = self._time() - read_at, keys.size_bytes + rest.size_bytes
         report.say(
             f"Read everything in {self._time() - began_at:.1f} s: {size_bytes / 1e6:.1f} MB for "
-            f"{', '.join(self._to)}"
+            f"{', '.join(self._targets)}"
         )
         if self._order.is_dry:
             keys.file.close()
@@ -101,24 +103,24 @@ class StoreRollback:
                 "plus the time for the Consul servers to start and elect a leader"
             )
             return
-        patience_s = max(PROGRESS_S, 4 * took_s + size_bytes / SLOWLY)
-        await self._take_votes()
+        timeout_s = max(PROGRESS_S, 4 * took_s + size_bytes / BYTES_PER_S_MIN)
+        await self._demote_leaving_servers()
         try:
-            async with asyncio.timeout(patience_s):
-                await self._offering.bring(
-                    keys, RollbackState(self._came, keys.size_bytes), self._to
+            async with asyncio.timeout(timeout_s):
+                await self._transfer.bring(
+                    keys, RollbackState(self._pre_export_version, keys.size_bytes), self._targets
                 )
             # The remaining data is exported again, and each host merges the two parts.
-            await self._switch(patience_s)
+            await self._switch(timeout_s)
         except TimeoutError:
-            late = f"{BACK.words[Step.READ]} took more than {patience_s:.0f} s"
+            late = f"{BACK.words[Step.READ]} took more than {timeout_s:.0f} s"
             raise SvcmeshError(f"{late}. {BACK.stays}") from None
         finally:
-            self._offering.close()
+            self._transfer.close()
         report.say("The store was rolled back. Requests are paused until Consul has a leader")
         # Finish the report now, because this host may be among those that are rolled back.
         report.end()
-        await self._have_elected()
+        await self._speed_up_election()
 
     def hand_over(self) -> None:
         """If this server's host will be rolled back, transfer leadership to a server that stays.
@@ -126,33 +128,33 @@ class StoreRollback:
         Raises:
             NoLeaderError: A transfer has started, so the request must be retried on the new leader.
         """
-        if self._counting.phase is CutoverPhase.SVCMESH:
-            consensus, (going, staying) = self._agent.server.consensus, self._votes()
-            if consensus.id in going and any(map(consensus.transfer, staying)):
+        if self._active_store.phase is CutoverPhase.SVCMESH:
+            consensus, (leaving, staying) = self._agent.server.consensus, self._split_servers()
+            if consensus.id in leaving and any(map(consensus.transfer, staying)):
                 raise NoLeaderError
 
-    def _votes(self) -> tuple[set[ServerId], list[ServerId]]:
+    def _split_servers(self) -> tuple[set[ServerId], list[ServerId]]:
         """Return the IDs of the servers being rolled back, and the alive voters that remain."""
-        without, left = self._order.without, RollbackRecords.unpack(self._counting.left)
-        going = {ServerId(one.id) for one in left.voters if one.node not in without}
+        without, records = self._order.without, RollbackRecords.unpack(self._active_store.left)
+        leaving = {ServerId(voter.id) for voter in records.voters if voter.node not in without}
         members, voters = self._agent.members(), self._agent.server.consensus.raft.members.voters
-        alive = {one.tags.get("id") for one in members if one.status is MemberStatus.ALIVE}
-        return going, [one for one in voters if one in alive and one not in going]
+        alive = {member.tags.get("id") for member in members if member.status is MemberStatus.ALIVE}
+        return leaving, [voter for voter in voters if voter in alive and voter not in leaving]
 
-    async def _take_votes(self) -> None:
+    async def _demote_leaving_servers(self) -> None:
         """Remove the votes of the servers being rolled back, so that the rest keep a quorum."""
-        going, staying = self._votes()
+        leaving, staying = self._split_servers()
         if staying:
             try:
                 async with asyncio.timeout(PROGRESS_S):
-                    await self._agent.server.group.take_votes(going)
+                    await self._agent.server.group.take_votes(leaving)
             except TimeoutError:
                 raise SvcmeshError(f"timed out changing the svcmesh voters. {BACK.stays}") from None
 
     async def _undo(self, report: CutoverStatus) -> None:
         """Make svcmesh's store authoritative again if Consul has no leader after a rollback."""
-        said, consul = self._group.said(), self._agent.consul(self._order.token)
-        if said.phase is not CutoverPhase.RETURNED:
+        state, consul = self._log.said(), self._agent.consul(self._order.token)
+        if state.phase is not CutoverPhase.RETURNED:
             raise SvcmeshError("the store has not been rolled back: there is nothing to undo")
         try:
             if await consul.has_leader():
@@ -167,25 +169,25 @@ class StoreRollback:
                 ) from error
         finally:
             consul.close()
-        await self._group.say(CutoverPhase.SVCMESH, seen=said)
+        await self._log.say(CutoverPhase.SVCMESH, seen=state)
         report.say("The rollback was undone: svcmesh's store is authoritative again")
 
-    async def _compose(self) -> ExportedState:
-        return await compose(self._agent, self._left, self._order.token, self._ahead)
+    async def _export(self) -> ExportedState:
+        return await compose(self._agent, self._records, self._order.token, self._pre_export)
 
-    async def _have_elected(self) -> None:
+    async def _speed_up_election(self) -> None:
         """Trigger a Consul leader election as soon as all Consul servers have started.
 
         They would otherwise wait for their election timeout, which is 5 to 10 s by default.
         """
         agent, consul = self._agent, self._agent.consul("")
-        voter = next(one for one in self._left.voters if one.node in self._to)
+        voter = next(voter for voter in self._records.voters if voter.node in self._targets)
         try:
-            async with asyncio.timeout(STARTS_S):
-                while (found := await consul.leaders()).count(False) < len(self._to):
+            async with asyncio.timeout(CONSUL_STARTUP_S):
+                while (found := await consul.leaders()).count(False) < len(self._targets):
                     if True in found:
                         return
-                    await asyncio.sleep(LOOK_S)
+                    await asyncio.sleep(POLL_S)
             await have_vote(voter.address, agent.call_rules(), agent.config().datacenter)
         except (OSError, TimeoutError, SvcmeshError) as error:
             logger.info("cannot trigger an early Consul election, so it will be slower: %s", error)
@@ -194,34 +196,36 @@ class StoreRollback:
 
     def _missing(self) -> list[str]:
         members, state = self._agent.members(), self._agent.server.state
-        without, waiting = self._order.without, self._offering.waiting
-        nodes = [one.node for one in self._left.voters] + [one.name for one in members]
+        without, waiting = self._order.without, self._transfer.waiting
+        nodes = [entry.node for entry in self._records.voters] + [entry.name for entry in members]
         missing = [*self._agent.server.group.apart, *unknown(without, nodes)]
-        missing += missing_to_return(members, without, self._to, waiting)
+        missing += missing_to_return(members, without, self._targets, waiting)
         if state.part(MeshComponent).index > state.moved_index and not self._order.is_sure:
             missing.append(MESH_CHANGED)
         return missing
 
     async def _switch(self, patience_s: float) -> None:
-        guests = guests_of(self._agent.members(), self._order.without)
+        agents = guests_of(self._agent.members(), self._order.without)
         attempt = Attempt(
-            guests, self._group.said(), now=self._time(), way=BACK, patience_s=patience_s
+            agents, self._log.said(), now=self._time(), way=BACK, patience_s=patience_s
         )
-        await self._group.switch(attempt, self, self._is_holding)
+        await self._log.switch(attempt, self, self._attempt_running)
 
     # -- `driver.Stores` methods ----------------------------------------------------------------
 
     async def take_over(self, *, seen: CutoverState) -> None:
         """Make Consul's store authoritative."""
-        await self._group.say(CutoverPhase.RETURNED, seen=seen)
+        await self._log.say(CutoverPhase.RETURNED, seen=seen)
 
     async def close(self) -> None:
         """Make svcmesh's store reject all further writes."""
-        await self._group.do(CommandKind.COUNTS_CLOSE, [self._counting.edition])
+        await self._log.do(CommandKind.COUNTS_CLOSE, [self._active_store.edition])
 
     async def read_last(self) -> None:
         """Export the remaining state and wait until every Consul server host has it on disk."""
-        rest, left = await self._compose(), self._left
-        voters = tuple(one for one in left.voters if one.node in self._to)
-        about = self._counting.edition, rest.size_bytes, rest.index, left.term, voters
-        await self._offering.bring(rest, RollbackState(*about, self._came, rest.gone), self._to)
+        rest, records = await self._export(), self._records
+        voters = tuple(voter for voter in records.voters if voter.node in self._targets)
+        fields = self._active_store.edition, rest.size_bytes, rest.index, records.term, voters
+        await self._transfer.bring(
+            rest, RollbackState(*fields, self._pre_export_version, rest.gone), self._targets
+        )

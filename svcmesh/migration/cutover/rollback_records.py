@@ -17,7 +17,7 @@ from svcmesh.migration.snapshot.oidc import OIDC
 from svcmesh.migration.snapshot.stream import RawRecord
 from svcmesh.net.rpc.bodies import decoded_untrusted
 
-RETURNED: Final = frozenset(
+EXPORTED: Final = frozenset(
     {
         HEADER, RecordType.NODE, RecordType.KEY, RecordType.SESSION, RecordType.QUERY,
         RecordType.TOKEN, RecordType.POLICY, RecordType.ROLE, RecordType.BINDING_RULE,
@@ -49,17 +49,17 @@ class RollbackRecords(Struct, frozen=True):
 
     def originals(self, records: Iterable[RawRecord]) -> Iterator[RawRecord]:
         """Yield `records`, replacing unchanged converted auth methods with Consul's originals."""
-        kept = {
+        saved = {
             (value[b"Name"], value[b"ModifyIndex"]): RawRecord(type_, value, 0)
             for type_, packed in self.records
             if type_ == RecordType.AUTH_METHOD
             for value in [msgpack.unpackb(packed, raw=True)]
         }
-        for one in records:
-            if one.type == RecordType.AUTH_METHOD:
-                yield kept.get((one.value[b"Name"], one.value[b"ModifyIndex"]), one)
+        for record in records:
+            if record.type == RecordType.AUTH_METHOD:
+                yield saved.get((record.value[b"Name"], record.value[b"ModifyIndex"]), record)
             else:
-                yield one
+                yield record
 
     def pack(self) -> bytes:
         return msgspec.msgpack.encode(self)
@@ -77,14 +77,14 @@ class RollbackRecords(Struct, frozen=True):
 def records_to_leave(records: Iterable[RawRecord]) -> tuple[tuple[int, bytes], ...]:
     """Encode the records that a rollback could not reproduce from svcmesh's state."""
     return tuple(
-        (one.type, msgpack.packb(one.value, use_bin_type=False))
-        for one in records
-        if (one.type not in RETURNED | PASSING or _is_remade(one))
+        (record.type, msgpack.packb(record.value, use_bin_type=False))
+        for record in records
+        if (record.type not in EXPORTED | PASSING or _is_converted(record))
         # The rollback generates the other table indexes with sufficiently high values.
-        and (one.type != RecordType.INDEX or one.value[b"Key"] == BOOTSTRAP)
+        and (record.type != RecordType.INDEX or record.value[b"Key"] == BOOTSTRAP)
     )
 
 
-def _is_remade(record: RawRecord) -> bool:
+def _is_converted(record: RawRecord) -> bool:
     """Return whether `record` is an OIDC auth method, which svcmesh converts to type `jwt`."""
     return record.type == RecordType.AUTH_METHOD and record.value[b"Type"] == OIDC.encode()

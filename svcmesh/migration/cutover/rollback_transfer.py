@@ -19,9 +19,9 @@ from svcmesh.migration.cutover.export import ExportedState, Span
 from svcmesh.migration.cutover.rollback_records import Voter
 
 PIECE_BYTES: Final = 1024 * 1024
-ASKS_S: Final = 0.5
+POLL_WAIT_S: Final = 0.5
 """How long a host's poll blocks while there is no new state."""
-HERE_S: Final = 5.0
+HOST_TIMEOUT_S: Final = 5.0
 """A host that has not polled for this long is no longer considered to be waiting."""
 
 
@@ -59,30 +59,30 @@ class RollbackTransfer:
     def __init__(self) -> None:
         self._hosts: dict[str, _Host] = {}
         self._offer = NOTHING
-        self._composed: ExportedState | None = None
-        self._offered, self._heard = asyncio.Event(), asyncio.Event()
+        self._exported: ExportedState | None = None
+        self._offered, self._polled = asyncio.Event(), asyncio.Event()
 
     def close(self) -> None:
         """Withdraw the offered state, close its file, and wake the polling hosts."""
         self._offer = NOTHING
         self._wake()
-        if self._composed is not None:
-            self._composed.file.close()
-            self._composed = None
+        if self._exported is not None:
+            self._exported.file.close()
+            self._exported = None
 
     async def wait_for(self, nodes: Collection[str]) -> None:
         """Wait up to `HOST_TIMEOUT_S` until all of `nodes` are polling."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(HERE_S):
+            async with asyncio.timeout(HOST_TIMEOUT_S):
                 while not self.waiting.issuperset(nodes):
-                    self._heard.clear()
-                    await self._heard.wait()
+                    self._polled.clear()
+                    await self._polled.wait()
 
     @property
     def waiting(self) -> set[str]:
         """The nodes on which `svcmesh migrate host -back` has polled recently."""
         now = self._time()
-        return {node for node, one in self._hosts.items() if now < one.heard_at + HERE_S}
+        return {node for node, host in self._hosts.items() if now < host.heard_at + HOST_TIMEOUT_S}
 
     async def ask(self, node: str, has: int) -> RollbackState:
         """Record that `node` has version `has` on disk, and return the current offer.
@@ -90,9 +90,9 @@ class RollbackTransfer:
         Blocks briefly if there is nothing new to offer.
         """
         self._hosts[node] = _Host(self._time(), has)
-        self._heard.set()
+        self._polled.set()
         if self._offer.edition in (0, has):
-            await is_set_within(self._offered, ASKS_S)
+            await is_set_within(self._offered, POLL_WAIT_S)
         self._hosts[node].takes = self._offer.edition
         return self._offer
 
@@ -102,13 +102,13 @@ class RollbackTransfer:
         Raises:
             SvcmeshError: The version `edition` is no longer offered.
         """
-        composed = self._composed
-        if composed is None or edition != self._offer.edition:
+        exported = self._exported
+        if exported is None or edition != self._offer.edition:
             raise SvcmeshError("this rollback state is no longer offered: its attempt has ended")
-        return await read_at(composed.file, offset, PIECE_BYTES)
+        return await read_at(exported.file, offset, PIECE_BYTES)
 
     async def bring(
-        self, composed: ExportedState, offer: RollbackState, to: Collection[str]
+        self, exported: ExportedState, offer: RollbackState, to: Collection[str]
     ) -> None:
         """Offer a state and wait until all `nodes` have it on disk. Takes ownership of its file.
 
@@ -116,18 +116,18 @@ class RollbackTransfer:
             SvcmeshError: The command on one of the hosts has stopped or restarted.
         """
         self.close()
-        self._composed, self._offer = composed, offer
+        self._exported, self._offer = exported, offer
         self._wake()
-        while missing := [one for one in to if self._hosts[one].has != offer.edition]:
+        while missing := [node for node in to if self._hosts[node].has != offer.edition]:
             # A command that has restarted no longer has the KV pre-export.
-            lost = (one for one in missing if offer.after not in (0, self._hosts[one].has))
-            silent = (one for one in missing if self._hosts[one].takes != offer.edition)
+            lost = (node for node in missing if offer.after not in (0, self._hosts[node].has))
+            silent = (node for node in missing if self._hosts[node].takes != offer.edition)
             if gone := sorted({*lost} | {*silent} - self.waiting):
                 raise SvcmeshError(
                     f"`svcmesh migrate host -back` is no longer waiting on {', '.join(gone)}"
                 )
-            self._heard.clear()
-            await is_set_within(self._heard, ASKS_S)
+            self._polled.clear()
+            await is_set_within(self._polled, POLL_WAIT_S)
 
     def _wake(self) -> None:
         self._offered.set()

@@ -51,13 +51,13 @@ class CutoverRpc:
     def __init__(
         self,
         forwarder: Forwarder,
-        mover: CutoverCoordinator | None,
+        coordinator: CutoverCoordinator | None,
         force: Callable[[], bool],
         missing: Callable[[], Awaitable[str | None]],
     ) -> None:
         """`missing` returns the reason why there is no leader, if it is known."""
-        self._forwarder, self._mover, self._missing = forwarder, mover, missing
-        self._patience = LeaderWaitPolicy()
+        self._forwarder, self._coordinator, self._missing = forwarder, coordinator, missing
+        self._leader_wait = LeaderWaitPolicy()
         self.force = force
         """Makes Consul's store authoritative without the servers.
 
@@ -71,10 +71,10 @@ class CutoverRpc:
             SvcmeshError: There is no leader, or it rejected the request.
         """
         try:
-            return await self._ask(METHOD, "begin", order, Progress)
+            return await self._call_leader(METHOD, "begin", order, Progress)
         except NoLeaderError:
-            if why := await self._missing():
-                raise SvcmeshError(why) from None
+            if reason := await self._missing():
+                raise SvcmeshError(reason) from None
             raise
 
     async def follow(self, move_id: str, seen: int) -> Progress:
@@ -83,11 +83,11 @@ class CutoverRpc:
         Raises:
             SvcmeshError: No leader is reachable.
         """
-        return await self._ask(METHOD, "follow", (move_id, seen), Progress)
+        return await self._call_leader(METHOD, "follow", (move_id, seen), Progress)
 
     async def begin_return(self, order: CutoverRequest) -> Progress:
         """Start a rollback on the leader; raises like `begin`."""
-        return await self._ask(BACK_METHOD, "begin", order, Progress)
+        return await self._call_leader(BACK_METHOD, "begin", order, Progress)
 
     async def ask_for_state(self, host: Host) -> RollbackState:
         """Report that `host` is waiting, and return the rollback state that the leader offers.
@@ -95,7 +95,7 @@ class CutoverRpc:
         Raises:
             SvcmeshError: No leader is reachable.
         """
-        return await self._ask(BACK_METHOD, "wait", host, RollbackState)
+        return await self._call_leader(BACK_METHOD, "wait", host, RollbackState)
 
     async def read_state(self, edition: int, offset: int) -> bytes:
         """Return a chunk of the offered rollback state, or empty bytes at the end.
@@ -103,22 +103,22 @@ class CutoverRpc:
         Raises:
             SvcmeshError: No leader is reachable, or the state is no longer offered.
         """
-        return await self._ask(BACK_METHOD, "read", (edition, offset), bytes)
+        return await self._call_leader(BACK_METHOD, "read", (edition, offset), bytes)
 
-    async def _ask(self, method: str, verb: str, body: object, form: type[T]) -> T:
+    async def _call_leader(self, method: str, verb: str, body: object, form: type[T]) -> T:
         # Wait for a leader, because a rollback may begin with a leadership transfer.
-        answer = await self._patience.ask(
-            partial(self._pass_on, method, verb, msgspec.to_builtins(body), hops=0)
+        response = await self._leader_wait.ask(
+            partial(self._serve_or_forward, method, verb, msgspec.to_builtins(body), hops=0)
         )
-        found: T = read_untrusted(answer, form, method)
+        found: T = read_untrusted(response, form, method)
         return found
 
-    async def _pass_on(self, method: str, verb: str, body: object, *, hops: int) -> object:
+    async def _serve_or_forward(self, method: str, verb: str, body: object, *, hops: int) -> object:
         """Serve the call if this server is the leader, and otherwise forward it."""
         try:
-            if self._mover is not None:
+            if self._coordinator is not None:
                 return msgspec.to_builtins(
-                    await _serve(self._mover, method, verb, body), builtin_types=(bytes,)
+                    await _serve(self._coordinator, method, verb, body), builtin_types=(bytes,)
                 )
         except NoLeaderError:
             if hops:
@@ -141,14 +141,14 @@ class CutoverRpc:
     async def _handle(self, method: str, body: Body) -> object:
         verb, inner, hops = read_call_untrusted(body, tuple[str, Any, int], method)
         try:
-            return await for_rpc(self._pass_on(method, verb, inner, hops=hops))
+            return await for_rpc(self._serve_or_forward(method, verb, inner, hops=hops))
         except RpcError:
             raise
         except SvcmeshError as error:
             raise RpcError(REFUSED, str(error)) from error
 
 
-async def _serve(mover: CutoverCoordinator, method: str, verb: str, body: object) -> object:
+async def _serve(coordinator: CutoverCoordinator, method: str, verb: str, body: object) -> object:
     """Dispatch a cutover or rollback call on the leader.
 
     Raises:
@@ -157,25 +157,29 @@ async def _serve(mover: CutoverCoordinator, method: str, verb: str, body: object
     """
     match method, verb:
         case "store.move", "begin":
-            return await _news(mover.begin(read_untrusted(body, CutoverRequest, method)), 0)
+            return await _next_progress(
+                coordinator.begin(read_untrusted(body, CutoverRequest, method)), 0
+            )
         case "store.move", "follow":
             move_id, seen = read_untrusted(body, tuple[str, int], method)
-            report = mover.find(move_id)
-            return await _news(report, 0 if report.is_inherited else seen)
-        case "store.return", _ if not mover.leads:
+            report = coordinator.find(move_id)
+            return await _next_progress(report, 0 if report.is_inherited else seen)
+        case "store.return", _ if not coordinator.leads:
             raise NoLeaderError
         case "store.return", "begin":
-            return await _news(mover.begin_return(read_untrusted(body, CutoverRequest, method)), 0)
+            return await _next_progress(
+                coordinator.begin_return(read_untrusted(body, CutoverRequest, method)), 0
+            )
         case "store.return", "wait":
             host = read_untrusted(body, Host, method)
-            return await mover.offering.ask(host.node, host.has)
+            return await coordinator.offering.ask(host.node, host.has)
         case "store.return", "read":
-            return await mover.offering.read(*read_untrusted(body, tuple[int, int], method))
+            return await coordinator.offering.read(*read_untrusted(body, tuple[int, int], method))
         case _:
             raise RpcError(REFUSED, f"{method}: unknown verb {verb!r:.40}")
 
 
-async def _news(report: CutoverStatus, seen: int) -> Progress:
+async def _next_progress(report: CutoverStatus, seen: int) -> Progress:
     """Wait briefly for new progress, and return the lines after the first `seen`."""
     await report.wait_for_news(seen)
     return Progress(report.id, report.lines[seen:], report.is_over, report.failure)

@@ -86,10 +86,10 @@ async def survey(gossip: Gossip, nodes: Collection[str]) -> dict[str, AgentRepor
         except GossipError as error:
             raise SvcmeshError(f"cannot survey the agents: {error}") from error
         with closing(call):
-            async for answer in call:
-                if answer.member in waiting and (report := _decode_untrusted(answer.payload)):
-                    reports[answer.member] = report
-                    waiting.remove(answer.member)
+            async for response in call:
+                if response.member in waiting and (report := _decode_untrusted(response.payload)):
+                    reports[response.member] = report
+                    waiting.remove(response.member)
                 if not waiting:
                     break
     return reports

@@ -30,7 +30,7 @@ from svcmesh.store.state.cutover_component import CutoverPhase
 
 PASSES_MAX: Final = 10
 """Maximum number of additional catch-up passes before requests are paused."""
-SHORTER: Final = 0.8
+CONVERGENCE_RATIO: Final = 0.8
 """Catch-up ends once a pass takes more than this fraction of the previous pass's time."""
 MOVED_ALREADY: Final = "The store has already moved to svcmesh"
 
@@ -44,15 +44,15 @@ class StoreCutover:
         consul: ConsulCluster,
         order: CutoverRequest,
         report: CutoverStatus,
-        is_holding: asyncio.Event,
+        attempt_running: asyncio.Event,
     ) -> None:
         self._agent, self._consul, self._order = agent, consul, order
-        self._report, self._is_holding = report, is_holding
-        self._group = Group(agent)
+        self._report, self._attempt_running = report, attempt_running
+        self._log = Group(agent)
         self._hosts = ConsulHosts(agent.events, consul)
         self._copy = Copy(
             consul,
-            SnapshotRestore(self._group.do),
+            SnapshotRestore(self._log.do),
             agent.catalog,
             datacenter=agent.config().datacenter,
             agents=lambda: {name.lower() for name in guests_of(agent.members(), ())},
@@ -73,7 +73,7 @@ class StoreCutover:
         Raises:
             SvcmeshError: A precondition is not met, or the attempt failed.
         """
-        if self._group.said().phase is CutoverPhase.SVCMESH:
+        if self._log.said().phase is CutoverPhase.SVCMESH:
             self._report.say(MOVED_ALREADY)
             return
         await self._consul.look()
@@ -94,22 +94,22 @@ class StoreCutover:
     async def _drop_copy(self) -> None:
         """Discard the staged copy, so that it does not stay in the servers' memory."""
         with suppress(SvcmeshError):
-            await SnapshotRestore(self._group.do).begin()
+            await SnapshotRestore(self._log.do).begin()
 
     async def _missing(self) -> list[str]:
-        members, order = self._agent.members(), self._order
-        missing = [*self._agent.server.group.apart, *missing_hosts(members, order.without)]
-        missing += unknown(order.without, [one.name for one in members])
+        members, request = self._agent.members(), self._order
+        missing = [*self._agent.server.group.apart, *missing_hosts(members, request.without)]
+        missing += unknown(request.without, [member.name for member in members])
         servers = consul_servers(members) or [self._leader]
-        if not (self._is_single and order.is_sure):
+        if not (self._is_single and request.is_sure):
             waiting = await self._hosts.who_waits(servers)
             missing += missing_servers(servers, self._consul.nodes, waiting)
-        self._servers = [one for one in servers if one in self._consul.nodes]
+        self._servers = [node for node in servers if node in self._consul.nodes]
         return missing
 
     async def _risks(self) -> list[str]:
         """Return faults and weaker security settings of agents. With `-yes`, only warn."""
-        alive = [one for one in self._agent.members() if one.status is MemberStatus.ALIVE]
+        alive = [member for member in self._agent.members() if member.status is MemberStatus.ALIVE]
         nodes = guests_of(alive, self._order.without)
         reports = await self._agent.survey(nodes)
         if silent := sorted({*nodes} - reports.keys()):
@@ -131,28 +131,28 @@ class StoreCutover:
         self._report.say(f"Copied {len(self._copy.keys)} keys in {self._time() - began_at:.1f} s")
         for note in self._copy.notes:
             self._report.say(f"{note[0].upper()}{note[1:]}")
-        took_s = await self._follow()
+        took_s = await self._catch_up()
         for _ in range(PASSES_MAX):
-            before_s, took_s = took_s, await self._follow()
-            if took_s > SHORTER * before_s:
+            before_s, took_s = took_s, await self._catch_up()
+            if took_s > CONVERGENCE_RATIO * before_s:
                 break
         return took_s
 
-    async def _follow(self) -> float:
+    async def _catch_up(self) -> float:
         began_at = self._time()
         await self._copy.follow(at=self._leader)
         return self._time() - began_at
 
     async def _switch(self) -> None:
         began_at = self._time()
-        guests = guests_of(self._agent.members(), self._order.without)
-        attempt = self._attempt = Attempt(guests, self._group.said(), now=self._time())
-        await self._group.switch(attempt, self, self._is_holding)
+        agents = guests_of(self._agent.members(), self._order.without)
+        attempt = self._attempt = Attempt(agents, self._log.said(), now=self._time())
+        await self._log.switch(attempt, self, self._attempt_running)
         took_s = self._time() - began_at
         self._report.say(f"The store has moved: requests waited for {took_s:.1f} s")
-        left = await self._hosts.end_all(self._servers)
-        if left:
-            self._report.say(f"Consul is still running on {', '.join(sorted(left))}: stop it")
+        running = await self._hosts.end_all(self._servers)
+        if running:
+            self._report.say(f"Consul is still running on {', '.join(sorted(running))}: stop it")
 
     # -- `driver.Stores` methods ----------------------------------------------------------------
 
@@ -162,16 +162,16 @@ class StoreCutover:
             # A single Consul server keeps accepting writes, so agents that have just joined must
             # pause too.
             assert self._attempt is not None
-            guests = guests_of(self._agent.members(), self._order.without)
-            self._attempt.expect(guests, now=self._time())
+            agents = guests_of(self._agent.members(), self._order.without)
+            self._attempt.expect(agents, now=self._time())
             if not self._attempt.is_held:
                 return
         body = [self._copy.restoration.id, seen.edition]
-        await self._group.do(CommandKind.RESTORE_MOVED, body)
+        await self._log.do(CommandKind.RESTORE_MOVED, body)
 
     @property
     def _is_single(self) -> bool:
-        return sum(one.is_voter for one in self._consul.peers) == 1
+        return sum(peer.is_voter for peer in self._consul.peers) == 1
 
     async def close(self) -> None:
         """Stop the Consul followers, so that the leader loses quorum and cannot commit writes."""
@@ -184,7 +184,7 @@ class StoreCutover:
         await self._hosts.end_followers(
             attempt=self._attempt.edition,
             leader=leader,
-            followers=[one for one in self._servers if one != leader],
+            followers=[node for node in self._servers if node != leader],
         )
         # Only a server that stayed leader until the end has every acknowledged write.
         if await self._consul.last_term(leader) != term:
@@ -193,7 +193,7 @@ class StoreCutover:
     async def read_last(self) -> None:
         """Copy the final changes from the former Consul leader, which still serves stale reads."""
         await self._copy.follow(at=self._leader)
-        voters = [Voter(one.node, one.id, one.address) for one in self._consul.peers]
+        voters = [Voter(peer.node, peer.id, peer.address) for peer in self._consul.peers]
         await self._copy.finish(at=self._leader, term=self._term, voters=voters)
         if self._is_single and await self._copy.follow(at=self._leader) and not self._order.is_sure:
             raise SvcmeshError(

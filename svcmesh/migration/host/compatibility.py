@@ -52,30 +52,30 @@ def losses(config: AgentConfig, running: RunningConsul, kept: ConsulState) -> It
     yield from _settings(config, running.itself)
     yield from kept.refusals
     # Do not report an unsupported service or check a second time.
-    refused = " ".join(kept.refusals)
+    already_reported = " ".join(kept.refusals)
     configured = [*_with_sidecars(config.services)]
-    services = {one.id for one in (*kept.services, *configured)}
+    services = {service.id for service in (*kept.services, *configured)}
     for service_id, service in running.services.items():
-        if service_id in services or f'"{service_id}"' in refused:
+        if service_id in services or f'"{service_id}"' in already_reported:
             continue
         if (kind := service.get("Kind")) and kind != PROXY_KIND:
-            why = f"is a {kind}, which svcmesh does not support"
+            reason = f"is a {kind}, which svcmesh does not support"
         else:
-            why = "is in Consul's configuration files, but not in svcmesh's"
-        yield f'service "{service_id}": {why}'
+            reason = "is in Consul's configuration files, but not in svcmesh's"
+        yield f'service "{service_id}": {reason}'
     debug = running.itself.get("DebugConfig") or {}
     for protection in sorted(consul_protections(debug) - protections(config)):
         yield f"less secure than the Consul agent: set {protection}"
     yield from sidecar_losses(config, running.services, debug, running.chains)
-    of_services = (check for one in configured for check in one.checks)
-    checks = {one.id for one in (*kept.checks, *config.checks, *of_services)}
+    of_services = (check for service in configured for check in service.checks)
+    checks = {check.id for check in (*kept.checks, *config.checks, *of_services)}
     for check_id, check in running.checks.items():
         has_service = check.get("ServiceID", "") in (services | {""})
-        if has_service and check_id not in checks and f'"{check_id}"' not in refused:
+        if has_service and check_id not in checks and f'"{check_id}"' not in already_reported:
             yield f"check \"{check_id}\": is in Consul's configuration files, but not in svcmesh's"
-    for one in kept.checks:
-        if one.runs_commands and not config.enable_script_checks:
-            yield f'check "{one.id}": runs a command: set enable_script_checks'
+    for definition in kept.checks:
+        if definition.runs_commands and not config.enable_script_checks:
+            yield f'check "{definition.id}": runs a command: set enable_script_checks'
 
 
 def _with_sidecars(services: Iterable[ServiceDefinition]) -> Iterator[ServiceDefinition]:
@@ -86,33 +86,33 @@ def _with_sidecars(services: Iterable[ServiceDefinition]) -> Iterator[ServiceDef
             yield sidecar
 
 
-def _settings(config: AgentConfig, itself: JsonObject) -> Iterator[str]:
+def _settings(config: AgentConfig, agent_self: JsonObject) -> Iterator[str]:
     """Yield a message for each setting that would change this node's identity or addresses."""
-    about, debug = itself["Config"], itself.get("DebugConfig") or {}
+    consul_config, debug = agent_self["Config"], agent_self.get("DebugConfig") or {}
     pairs: list[tuple[str, object, object]] = [
-        ("node_name", config.node_name, about["NodeName"]),
-        ("datacenter", config.datacenter, about["Datacenter"]),
-        ("node_id", config.node_id or about.get("NodeID"), about.get("NodeID")),
+        ("node_name", config.node_name, consul_config["NodeName"]),
+        ("datacenter", config.datacenter, consul_config["Datacenter"]),
+        ("node_id", config.node_id or consul_config.get("NodeID"), consul_config.get("NodeID")),
         ("advertise_addr", config.advertise_addr, debug.get("AdvertiseAddrLAN")),
     ]
     for name, key in _PORTS.items():
         # A port that is disabled in Consul cannot be lost.
         if isinstance(port := debug.get(key), int) and port > 0:
             pairs.append((f"ports.{name}", getattr(config.ports, name), port))
-    answers_at = {one for one in debug.get("ClientAddrs") or () if "/" not in one}
-    if not (answers_at <= {*config.client_addrs} or _EVERYWHERE & {*config.client_addrs}):
+    consul_addrs = {address for address in debug.get("ClientAddrs") or () if "/" not in address}
+    if not (consul_addrs <= {*config.client_addrs} or _EVERYWHERE & {*config.client_addrs}):
         addrs = " ".join(config.client_addrs)
-        pairs.append(("client_addr", addrs, " ".join(sorted(answers_at))))
+        pairs.append(("client_addr", addrs, " ".join(sorted(consul_addrs))))
     if not config.recursors and (recursors := debug.get("DNSRecursors")):
         pairs.append(("recursors", None, " ".join(recursors)))
-    for key, value in (itself.get("Meta") or {}).items():
+    for key, value in (agent_self.get("Meta") or {}).items():
         if key != SEGMENT:
             pairs.append((f"node_meta.{key}", config.node_meta.get(key), value))
-    for name, ours, consuls in pairs:
-        if consuls is not None and ours != consuls:
+    for name, ours, consul_value in pairs:
+        if consul_value is not None and ours != consul_value:
             given = "is missing" if ours is None else f'is "{ours}"'
-            yield f'{name} {given}: the Consul agent has "{consuls}"'
-    domains = {one.strip(".").lower() for one in (config.domain, config.alt_domain)}
+            yield f'{name} {given}: the Consul agent has "{consul_value}"'
+    domains = {suffix.strip(".").lower() for suffix in (config.domain, config.alt_domain)}
     domain = str(debug.get("DNSDomain") or "").strip(".").lower()
     if domain and domain not in domains:
         yield f'domain is "{config.domain}": the Consul agent serves "{domain}."'

@@ -87,19 +87,19 @@ def read_consul_dir(folder: Path) -> ConsulState:
         raise StorageError(f"{folder / NODE_ID}: {error}") from error
     services: list[ServiceDefinition] = []
     checks: list[CheckDefinition] = []
-    refusals: list[str] = []
+    unsupported: list[str] = []
     for content in _objects(folder / SERVICES):
         service = _object(content, "Service")
         try:
             services.append(read_service(service, content))
         except ConfigError as error:
-            refusals.append(f'service "{service.get("ID")}": {error}')
+            unsupported.append(f'service "{service.get("ID")}": {error}')
     for content in _objects(folder / CHECKS):
         check = _object(content, "Check")
         try:
             checks.append(_check(check, content))
         except ConfigError as error:
-            refusals.append(f'check "{check.get("CheckID")}": {error}')
+            unsupported.append(f'check "{check.get("CheckID")}": {error}')
     files = {name: _read(folder / name) for name in (TOKENS, *KEYRINGS)}
     return ConsulState(
         node_id=node_id,
@@ -107,7 +107,7 @@ def read_consul_dir(folder: Path) -> ConsulState:
         checks=tuple(checks),
         last_states=tuple(filter(None, map(_last_state, _objects(folder / STATES)))),
         files={name: content for name, content in files.items() if content is not None},
-        refusals=tuple(refusals),
+        refusals=tuple(unsupported),
     )
 
 
@@ -166,12 +166,12 @@ def read_service(service: JsonObject, content: JsonObject) -> ServiceDefinition:
     Raises:
         ConfigError: The service is a gateway, is in a namespace or partition, or is invalid.
     """
-    _refuse_tenants(service)
+    _reject_enterprise(service)
     names = (*_SERVICE_FIELDS, *(_PROXY_FIELDS if service.get("Kind") else ("Connect",)))
     given = {key: value for key in names if (value := service.get(key)) is not None}
-    one = {"Weights": {"Passing": 1, "Warning": 1}, "Token": content.get("Token")}
+    defaults = {"Weights": {"Passing": 1, "Warning": 1}, "Token": content.get("Token")}
     found = parse_service_definition(
-        {**one, **given, "Name": service.get("Service")}, where="", strict=False
+        {**defaults, **given, "Name": service.get("Service")}, where="", strict=False
     )
     return replace(found, is_sidecar=content.get(IS_SIDECAR) is True)
 
@@ -183,19 +183,19 @@ def _check(check: JsonObject, content: JsonObject) -> CheckDefinition:
         ConfigError: The check is invalid or of an unsupported type.
     """
     check_id, service_id = check.get("CheckID"), str(check.get("ServiceID") or "")
-    _refuse_tenants(check)
+    _reject_enterprise(check)
     kind = content.get("ChkType")
     if kind is None and check_id == maintenance_id(service_id):
         return maintenance_check(service_id, str(check.get("Notes") or ""))
     if not isinstance(kind, dict):
         raise ConfigError("Consul's file has no check definition (ChkType)")
-    about = {key: check.get(key) for key in ("Name", "Notes", "Status")}
-    own = {"ID": check_id, "ServiceID": service_id, "Token": content.get("Token")}
+    description = {key: check.get(key) for key in ("Name", "Notes", "Status")}
+    identity = {"ID": check_id, "ServiceID": service_id, "Token": content.get("Token")}
     given = {key: value for key, value in kind.items() if key != "CheckID" and value is not None}
-    return parse_check_definition({**given, **about, **own}, where="", strict=False)
+    return parse_check_definition({**given, **description, **identity}, where="", strict=False)
 
 
-def _refuse_tenants(registered: JsonObject) -> None:
+def _reject_enterprise(registered: JsonObject) -> None:
     for key in _TENANTS:
         if registered.get(key) not in (None, "", "default"):
             raise ConfigError(f"belongs to a Consul Enterprise {key.lower()}")

@@ -36,10 +36,10 @@ def reckoned() -> Crc64:
             value = (value >> 1) ^ (_POLYNOMIAL if value & 1 else 0)
         table.append(value)
 
-    def go_on(data: bytes, before: int) -> int:
+    def update(data: bytes, before: int) -> int:
         value = before ^ _ONES
         for byte in data:
             value = table[(value ^ byte) & 0xFF] ^ (value >> 8)
         return value ^ _ONES
 
-    return go_on
+    return update

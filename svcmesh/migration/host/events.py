@@ -66,9 +66,9 @@ class HostEvent(Struct, frozen=True):
 T = TypeVar("T", StoreEvent, HostEvent)
 
 
-def pack(word: StoreEvent | HostEvent) -> bytes:
+def pack(event: StoreEvent | HostEvent) -> bytes:
     """Encode an event payload as JSON."""
-    return msgspec.json.encode(word)
+    return msgspec.json.encode(event)
 
 
 def unpack_untrusted(payload: bytes, form: type[T]) -> T:

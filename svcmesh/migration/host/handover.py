@@ -30,7 +30,7 @@ from svcmesh.errors import StorageError
 from svcmesh.lib.disk.durable import fsync_folder, replace_file
 from svcmesh.lib.files import STATE_FILE, read_limited
 
-FOLDER: Final = "takeover"
+DIRECTORY: Final = "takeover"
 GO_S: Final = 120.0
 """A `go.json` older than this is left over from a failed attempt and is ignored."""
 
@@ -69,7 +69,7 @@ class Handover:
     """Reads and writes the handover files in one agent's `data_dir`."""
 
     def __init__(self, data_dir: Path) -> None:
-        self._folder = data_dir / FOLDER
+        self._folder = data_dir / DIRECTORY
         self.copy = self._folder / "copy"
         self.over_file = self._folder / "over"
 

@@ -35,7 +35,9 @@ def needed_ports(config: AgentConfig) -> tuple[Port, ...]:
     if config.server:
         found.append(Port(config.bind_addr, ports.server))
     found += [
-        Port(one.host, one.port) for one in http_listeners(config) if isinstance(one, TcpAddress)
+        Port(listener.host, listener.port)
+        for listener in http_listeners(config)
+        if isinstance(listener, TcpAddress)
     ]
     return tuple(dict.fromkeys(found))
 

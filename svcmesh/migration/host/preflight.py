@@ -19,7 +19,7 @@ OPEN_HTTP: Final = (
     "and restart them one at a time"
 )
 
-_OF_FLAGS: Final[Mapping[str, tuple[str, object]]] = {
+_FLAG_SETTINGS: Final[Mapping[str, tuple[str, object]]] = {
     "datacenter": ("Datacenter", "dc1"),
     "domain": ("DNSDomain", "consul."),
     "server": ("ServerMode", False),
@@ -46,7 +46,7 @@ def from_command_line(
     `debug` is the agent's `DebugConfig`, and `given` lists the settings in its files. `data_dir` is
     not included.
     """
-    for path, (key, default) in (*_OF_FLAGS.items(), ("node_name", ("NodeName", host_name))):
+    for path, (key, default) in (*_FLAG_SETTINGS.items(), ("node_name", ("NodeName", host_name))):
         value = debug.get(key)
         if path in given or value is None or value == default:
             continue
@@ -63,7 +63,7 @@ def advice(config: AgentConfig) -> Iterator[str]:
     """Yield the steps to take on a Consul server before migrating, given its configuration."""
     if not config.server:
         return
-    if not _answers_others(config):
+    if not _is_reachable_remotely(config):
         yield (
             "addresses.http: this Consul server accepts HTTP only from its own host, but svcmesh "
             f"agents on other hosts need to reach it. {OPEN_HTTP}"
@@ -112,17 +112,17 @@ def expired_certificates(certificates: Iterable[Certificate]) -> list[str]:
     """Return a message for each certificate that has expired."""
     now = datetime.now(UTC)
     return [
-        f"certificate {one.path} expired on {one.expires_utc:%Y-%m-%d}: renew it"
-        for one in certificates
-        if one.expires_utc <= now
+        f"certificate {certificate.path} expired on {certificate.expires_utc:%Y-%m-%d}: renew it"
+        for certificate in certificates
+        if certificate.expires_utc <= now
     ]
 
 
-def _answers_others(config: AgentConfig) -> bool:
+def _is_reachable_remotely(config: AgentConfig) -> bool:
     """Return whether the HTTP API listens on a non-loopback TCP address."""
     return any(
-        isinstance(one, TcpAddress) and not ip_address(one.host).is_loopback
-        for one in http_listeners(config)
+        isinstance(listener, TcpAddress) and not ip_address(listener.host).is_loopback
+        for listener in http_listeners(config)
     )
 
 
@@ -131,7 +131,7 @@ def own_settings(consul_dir: Path, servers: Sequence[str]) -> str:
 
     `servers` are the HTTP addresses of the Consul servers.
     """
-    listed = ", ".join(f'"{one}"' for one in servers or ["ADDRESS:8500"])
+    listed = ", ".join(f'"{server}"' for server in servers or ["ADDRESS:8500"])
     return "\n".join(
         [
             f'data_dir = "{OWN_DATA_DIR}"',

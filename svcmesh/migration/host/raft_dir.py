@@ -23,8 +23,8 @@ from svcmesh.lib.disk.durable import fsync_folder
 from svcmesh.migration.host.crc64 import fastest
 from svcmesh.migration.host.handover import writing_below
 
-FOLDER: Final = "raft"
-NEW_LOG: Final = "wal"
+DIRECTORY: Final = "raft"
+WAL_DIRECTORY: Final = "wal"
 """The write-ahead log of later Consul versions, which does not tolerate gaps in the index."""
 
 PIECE_BYTES: Final = 1024 * 1024
@@ -54,11 +54,11 @@ class RaftDir:
     """
 
     def __init__(self, consul_dir: Path) -> None:
-        self._folder = consul_dir / FOLDER
+        self._folder = consul_dir / DIRECTORY
         self._snapshots = self._folder / "snapshots"
-        self._before = self._folder / "snapshots-before-return"
+        self._backup = self._folder / "snapshots-before-return"
         self._given = self._folder / "given-by-svcmesh"
-        self._ahead = self._folder / "keys-of-svcmesh"
+        self._staged_keys = self._folder / "keys-of-svcmesh"
 
     @property
     def is_there(self) -> bool:
@@ -73,9 +73,9 @@ class RaftDir:
     @property
     def refusal(self) -> str | None:
         """The reason why no snapshot can be installed, or None if one can."""
-        if (self._folder / NEW_LOG).exists():
+        if (self._folder / WAL_DIRECTORY).exists():
             return (
-                f"{self._folder / NEW_LOG}: this Consul server uses the WAL log store, which "
+                f"{self._folder / WAL_DIRECTORY}: this Consul server uses the WAL log store, which "
                 "cannot continue from a snapshot that svcmesh exports"
             )
         return None
@@ -83,21 +83,21 @@ class RaftDir:
     def keep_ahead(self, keys: Iterable[bytes]) -> None:
         """Write the pre-exported KV records to disk in advance, so that `put` is fast."""
         with self._writing():
-            self._ahead.unlink(missing_ok=True)
-            self._ahead.touch(0o600)
-            with self._ahead.open("wb") as file:
+            self._staged_keys.unlink(missing_ok=True)
+            self._staged_keys.touch(0o600)
+            with self._staged_keys.open("wb") as file:
                 file.writelines(keys)
 
-    def _kept(self, gone: Iterable[list[int]]) -> Iterator[bytes]:
+    def _read_staged(self, gone: Iterable[list[int]]) -> Iterator[bytes]:
         """Yield the staged KV records, if there are any, without the byte ranges in `gone`."""
-        if not self._ahead.exists():
+        if not self._staged_keys.exists():
             return
-        with self._ahead.open("rb") as file:
-            size_bytes = self._ahead.stat().st_size
+        with self._staged_keys.open("rb") as file:
+            size_bytes = self._staged_keys.stat().st_size
             for start, end in [*sorted(gone), (size_bytes, size_bytes)]:
-                while (left := start - file.tell()) > 0:
-                    if not (piece := file.read(min(left, PIECE_BYTES))):
-                        raise StorageError(f"{self._ahead} is truncated")
+                while (remaining := start - file.tell()) > 0:
+                    if not (piece := file.read(min(remaining, PIECE_BYTES))):
+                        raise StorageError(f"{self._staged_keys} is truncated")
                     yield piece
                 file.seek(end)
 
@@ -115,15 +115,15 @@ class RaftDir:
         snapshot_id = f"{about.term}-{about.index}-{time.time_ns() // 1_000_000}"
         with self._writing():
             shutil.rmtree(part, ignore_errors=True)
-            folder = part / snapshot_id
-            folder.mkdir(mode=0o700, parents=True)
-            _write(folder, snapshot_id, chain(state, self._kept(gone)), about)
-            fsync_folder(folder)
+            directory = part / snapshot_id
+            directory.mkdir(mode=0o700, parents=True)
+            _write(directory, snapshot_id, chain(state, self._read_staged(gone)), about)
+            fsync_folder(directory)
             fsync_folder(part)
-            if self._before.exists():
+            if self._backup.exists():
                 shutil.rmtree(self._snapshots, ignore_errors=True)
             else:
-                self._snapshots.rename(self._before)
+                self._snapshots.rename(self._backup)
             part.rename(self._snapshots)
             self._given.touch()
 
@@ -131,20 +131,20 @@ class RaftDir:
         """Restore the server's own snapshots after an aborted rollback."""
         with self._writing():
             self._given.unlink(missing_ok=True)
-            if self._before.exists():
+            if self._backup.exists():
                 shutil.rmtree(self._snapshots, ignore_errors=True)
-                self._before.rename(self._snapshots)
-            self._ahead.unlink(missing_ok=True)
+                self._backup.rename(self._snapshots)
+            self._staged_keys.unlink(missing_ok=True)
 
     def settle(self) -> None:
         """Delete the old snapshots and the staged keys after a successful rollback."""
         with self._writing():
-            shutil.rmtree(self._before, ignore_errors=True)
-            self._ahead.unlink(missing_ok=True)
+            shutil.rmtree(self._backup, ignore_errors=True)
+            self._staged_keys.unlink(missing_ok=True)
 
     def leave_out(self) -> None:
         """Move the Raft directory aside, because the rollback went ahead without this server."""
-        aside = self._folder.with_name(f"{FOLDER}-before-return")
+        aside = self._folder.with_name(f"{DIRECTORY}-before-return")
         with self._writing():
             shutil.rmtree(aside, ignore_errors=True)
             self._folder.rename(aside)
@@ -159,12 +159,12 @@ class RaftDir:
 
 
 def _write(folder: Path, snapshot_id: str, state: Iterable[bytes], about: RaftState) -> None:
-    size_bytes, checksum, go_on = 0, 0, fastest()
+    size_bytes, checksum, update_crc = 0, 0, fastest()
     with (folder / "state.bin").open("xb") as file:
         (folder / "state.bin").chmod(0o600)
         for piece in state:
             file.write(piece)
-            checksum = go_on(piece, checksum)
+            checksum = update_crc(piece, checksum)
             size_bytes += len(piece)
         _sync(file)
     meta = {

@@ -19,7 +19,7 @@ from svcmesh.services.definitions.mesh import SIDECAR
 from svcmesh.services.definitions.services import ServiceDefinition, definition_to_json
 from svcmesh.services.persistence import KeptState, LastState
 
-_MADE: Final = ("ID", "Kind", "Token")
+_DERIVED_FIELDS: Final = ("ID", "Kind", "Token")
 """Sidecar fields that Consul derives from the parent service."""
 _KNOWN: Final = (Alias, Maintenance, Ttl)
 """Check types whose status Consul knows without running them, or gets from `check/update`."""
@@ -47,19 +47,19 @@ def changes_since(
 ) -> Iterator[ReplayRequest]:
     """Yield the requests that turn the Consul agent's saved state into svcmesh's `local` state."""
     states = {state.check_id: state for state in kept.last_states}
-    services = {one.id: one for one in kept.services}
-    checks = {one.id: _as_last_seen(one, states.get(one.id)) for one in kept.checks}
-    old_services = {one.id: one.record for one in consul.services}
-    old_checks = {one.id: one for one in consul.checks}
-    gone = old_services.keys() - services.keys()
-    made = {one.id for one in consul.services if one.is_sidecar}
-    for service_id in sorted(gone):
-        if service_id in made and service_id.removesuffix(SIDECAR) in gone:
+    services = {service.id: service for service in kept.services}
+    checks = {check.id: _as_last_seen(check, states.get(check.id)) for check in kept.checks}
+    old_services = {service.id: service.record for service in consul.services}
+    old_checks = {check.id: check for check in consul.checks}
+    removed = old_services.keys() - services.keys()
+    sidecars = {service.id for service in consul.services if service.is_sidecar}
+    for service_id in sorted(removed):
+        if service_id in sidecars and service_id.removesuffix(SIDECAR) in removed:
             continue  # Consul removes it with its parent service.
         yield ReplayRequest(f"service/deregister/{path_segment(service_id)}")
     for check_id, check in old_checks.items():
         # Consul removes a service's checks together with the service.
-        if check_id not in checks and check.service_id not in gone:
+        if check_id not in checks and check.service_id not in removed:
             yield _maintenance(check, "false") or ReplayRequest(
                 f"check/deregister/{path_segment(check_id)}"
             )
@@ -67,29 +67,41 @@ def changes_since(
 
     def described(service: ServiceDefinition) -> dict[str, object]:
         # Include the checks, or the service would briefly appear healthy.
-        own = [one for one in checks.values() if one.service_id == service.id]
+        own = [check for check in checks.values() if check.service_id == service.id]
         # Consul requires one token for the whole registration.
-        own = [replace(one, token="") for one in own if not isinstance(one.source, Maintenance)]
-        with_service.update(one.id for one in own)
+        own = [
+            replace(check, token="") for check in own if not isinstance(check.source, Maintenance)
+        ]
+        with_service.update(check.id for check in own)
         return definition_to_json(replace(service, checks=tuple(own)))
 
-    changed = {one.id: one for one in kept.services if one.record != old_services.get(one.id)}
+    changed = {
+        service.id: service
+        for service in kept.services
+        if service.record != old_services.get(service.id)
+    }
     for service_id, service in changed.items():
         if service.is_sidecar and service_id.removesuffix(SIDECAR) in changed:
             continue
         body = described(service)
-        beside = changed.get(service_id + SIDECAR)
-        if beside is not None and beside.is_sidecar:
+        sidecar_service = changed.get(service_id + SIDECAR)
+        if sidecar_service is not None and sidecar_service.is_sidecar:
             # Register them together, so that Consul removes the sidecar with its service.
-            sidecar = {key: one for key, one in described(beside).items() if key not in _MADE}
+            sidecar = {
+                key: value
+                for key, value in described(sidecar_service).items()
+                if key not in _DERIVED_FIELDS
+            }
             body["Connect"] = {"SidecarService": sidecar}
         yield ReplayRequest("service/register", body, token=service.token)
     for check_id, check in checks.items():
         old = old_checks.get(check_id)
         is_same = old is not None and check == replace(old, status=check.status)
         # Consul starts each check as critical until its first run, which can take a minute.
-        is_well = check.status is not HealthStatus.CRITICAL and not isinstance(check.source, _KNOWN)
-        if check_id in with_service or (is_same and not (is_well and check_id in states)):
+        is_healthy = check.status is not HealthStatus.CRITICAL and not isinstance(
+            check.source, _KNOWN
+        )
+        if check_id in with_service or (is_same and not (is_healthy and check_id in states)):
             continue
         yield _maintenance(check, "true") or ReplayRequest(
             "check/register", check_to_json(check), token=check.token, is_needed=not is_same

@@ -38,7 +38,7 @@ def sandbox_risks(config: AgentConfig, registered: Iterable[CheckDefinition]) ->
 
 
 def _programs(config: AgentConfig, checks: list[CheckDefinition]) -> Iterator[str]:
-    programs = [f'check "{one.id}"' for one in checks if isinstance(one.source, ScriptProbe)]
+    programs = [f'check "{check.id}"' for check in checks if isinstance(check.source, ScriptProbe)]
     programs += [
         f'watch handler "{watch.handler.args[0]}"'
         for watch in config.watches
@@ -51,7 +51,9 @@ def _programs(config: AgentConfig, checks: list[CheckDefinition]) -> Iterator[st
             f"the drop-in {DROP_IN}. Using sudo or writing to other directories needs more "
             "settings, and new files are private: see docs/production.md"
         )
-    if docker := [f'check "{one.id}"' for one in checks if isinstance(one.source, DockerProbe)]:
+    if docker := [
+        f'check "{check.id}"' for check in checks if isinstance(check.source, DockerProbe)
+    ]:
         yield (
             f"{', '.join(docker)}: the user svcmesh needs access to the Docker socket. Set "
             "SupplementaryGroups=docker in a drop-in"
@@ -61,9 +63,9 @@ def _programs(config: AgentConfig, checks: list[CheckDefinition]) -> Iterator[st
 def _paths(config: AgentConfig) -> Iterator[str]:
     written = [("log_file", config.log_file), ("pid_file", config.pid_file)]
     written += [
-        ("addresses.http", one.path)
-        for one in http_listeners(config)
-        if isinstance(one, UnixAddress)
+        ("addresses.http", listener.path)
+        for listener in http_listeners(config)
+        if isinstance(listener, UnixAddress)
     ]
     for name, path in written:
         if path and not _is_under(path, WRITABLE):

@@ -13,22 +13,28 @@ QUERY: Final = "prepared_query"
 
 def to_start_anew(services: Iterable[JsonObject]) -> Iterator[str]:
     """Yield, for each sidecar, instructions for restarting Envoy after the migration."""
-    for one in services:
-        if one.get("Kind") == PROXY_KIND:
-            proxy = one.get("Proxy") or {}
-            beside = proxy.get("DestinationServiceID")
-            which = f"-sidecar-for={beside}" if beside else f"-proxy-id={one['ID']}"
+    for service in services:
+        if service.get("Kind") == PROXY_KIND:
+            proxy = service.get("Proxy") or {}
+            parent_id = proxy.get("DestinationServiceID")
+            flag = f"-sidecar-for={parent_id}" if parent_id else f"-proxy-id={service['ID']}"
             yield (
-                f"{one['ID']}: an Envoy before release 1.36 has to be replaced within 7 hours, by "
-                f"`svcmesh connect envoy {which}`"
+                f"{service['ID']}: an Envoy before release 1.36 has to be replaced within 7 hours, by "
+                f"`svcmesh connect envoy {flag}`"
             )
 
 
 def called_by_sidecars(services: Iterable[JsonObject]) -> list[str]:
     """Return the names of the sidecars' upstream services, excluding prepared queries."""
-    proxies = [one.get("Proxy") or {} for one in services if one.get("Kind") == PROXY_KIND]
-    upstreams = [one for proxy in proxies for one in proxy.get("Upstreams") or ()]
-    named = (one["DestinationName"] for one in upstreams if one.get("DestinationType") != QUERY)
+    proxies = [
+        service.get("Proxy") or {} for service in services if service.get("Kind") == PROXY_KIND
+    ]
+    upstreams = [upstream for proxy in proxies for upstream in proxy.get("Upstreams") or ()]
+    named = (
+        upstream["DestinationName"]
+        for upstream in upstreams
+        if upstream.get("DestinationType") != QUERY
+    )
     return [*dict.fromkeys(named)]
 
 
@@ -46,14 +52,14 @@ def sidecar_losses(
         debug: The Consul agent's `DebugConfig`.
         chains: The discovery chain of each upstream service.
     """
-    proxies = [name for name, one in services.items() if one.get("Kind") == PROXY_KIND]
+    proxies = [name for name, service in services.items() if service.get("Kind") == PROXY_KIND]
     if not proxies:
         return
-    ours, consuls = config.ports.grpc, debug.get("GRPCPort") or 0
-    if ours <= 0:
+    port, consul_port = config.ports.grpc, debug.get("GRPCPort") or 0
+    if port <= 0:
         yield f'service "{proxies[0]}": sidecars need ports.grpc for xDS, but it is not set'
-    elif consuls > 0 and ours != consuls:
-        yield f'ports.grpc is "{ours}": the Consul agent has "{consuls}"'
+    elif consul_port > 0 and port != consul_port:
+        yield f'ports.grpc is "{port}": the Consul agent has "{consul_port}"'
     for name in called_by_sidecars(services.values()):
         if name in chains and not _is_plain(chains[name]):
             yield (

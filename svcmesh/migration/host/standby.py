@@ -24,9 +24,9 @@ from svcmesh.net.http.listeners import listen_early
 
 logger = logging.getLogger("agent")
 
-LOOK_S: Final = 0.05
+SIGNAL_POLL_S: Final = 0.05
 """Interval for polling for the signal from `svcmesh migrate host`, which may take days."""
-QUICK_LOOK_S: Final = 0.005
+PORT_POLL_S: Final = 0.005
 """Interval for polling for free ports and copied files after the signal."""
 
 
@@ -62,10 +62,10 @@ class StandbyAgent:
             logger.warning("%s: `svcmesh migrate host`, run as root, will copy the files", error)
             self._reads = False
         else:
-            for refusal in state.refusals:
-                logger.warning("%s: this host cannot be migrated from Consul", refusal)
+            for problem in state.refusals:
+                logger.warning("%s: this host cannot be migrated from Consul", problem)
             self._reads = True
-            self._keep(state, None)
+            self._import_state(state, None)
 
     async def wait(self) -> None:
         """Report ready, then wait until the Consul agent has stopped and released its ports.
@@ -80,10 +80,10 @@ class StandbyAgent:
             "`svcmesh migrate host` stops the Consul agent"
         )
         while True:
-            has_word = handover.go is not None
-            if has_word and are_free(self._ports):
+            is_signaled = handover.go is not None
+            if is_signaled and are_free(self._ports):
                 break
-            await asyncio.sleep(QUICK_LOOK_S if has_word else LOOK_S)
+            await asyncio.sleep(PORT_POLL_S if is_signaled else SIGNAL_POLL_S)
         listen_early(http_listeners(self._config))
         if self._reads:
             return
@@ -92,7 +92,7 @@ class StandbyAgent:
         while not handover.copy.exists():
             if handover.go is None:
                 raise StorageError("`svcmesh migrate host` did not copy the Consul agent's files")
-            await asyncio.sleep(QUICK_LOOK_S)
+            await asyncio.sleep(PORT_POLL_S)
 
     def take(self) -> None:
         """Import the stopped Consul agent's final state and mark the host as migrated. Blocks.
@@ -101,9 +101,9 @@ class StandbyAgent:
             StorageError: A file cannot be read or written.
         """
         state = read_consul_dir(self._source)
-        for refusal in state.refusals:
-            logger.error("%s: not migrated from the Consul agent", refusal)
-        self._keep(state, self._handover.go)
+        for problem in state.refusals:
+            logger.error("%s: not migrated from the Consul agent", problem)
+        self._import_state(state, self._handover.go)
         self._handover.say_over()
         logger.info(
             "took over from the Consul agent: services=%d checks=%d",
@@ -119,7 +119,7 @@ class StandbyAgent:
         """
         self._handover.begin()
 
-    def _keep(self, state: ConsulState, go: Go | None) -> None:
+    def _import_state(self, state: ConsulState, go: Go | None) -> None:
         """Write only the files that differ, so that the final import is fast."""
         plan = takeover_plan(state, go, self._data_dir)
         self._data_dir.commit(

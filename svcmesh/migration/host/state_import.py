@@ -17,7 +17,7 @@ from svcmesh.services.persistence import (
     service_plan,
 )
 
-_MADE: Final = {IS_SIDECAR: True}
+_SIDECAR_RECORD: Final = {IS_SIDECAR: True}
 
 
 def takeover_plan(state: ConsulState, go: Go | None, data_dir: DataDir) -> Plan:
@@ -26,24 +26,24 @@ def takeover_plan(state: ConsulState, go: Go | None, data_dir: DataDir) -> Plan:
     `go` provides the last results of all checks, because Consul saves only those of TTL checks.
     These results apply until each check first runs.
     """
-    said = {} if go is None else go.checks
+    results = {} if go is None else go.checks
     plan: Plan = dict.fromkeys(data_dir.names(REGISTRATIONS))
     plan |= {NODE_ID: state.node_id.encode(), **state.files}
     for sidecar in () if go is None else go.sidecars:
         with suppress(ConfigError):  # In that case, svcmesh's configuration defines it.
-            made = read_service(sidecar, _MADE)
-            plan |= service_plan(made.id, made)
+            definition = read_service(sidecar, _SIDECAR_RECORD)
+            plan |= service_plan(definition.id, definition)
     for service in state.services:
         plan |= service_plan(service.id, service)
     for check in state.checks:
         plan |= check_plan(check.id, check)
-    expiring = {one.check_id: one for one in state.last_states}
+    expiring = {last.check_id: last for last in state.last_states}
     boot = boot_id()
-    for check_id, word in said.items():
+    for check_id, result in results.items():
         if check_id not in expiring:
             plan |= last_state_plan(
-                check_id, LastState(check_id, word.status, word.output, 0.0, boot)
+                check_id, LastState(check_id, result.status, result.output, 0.0, boot)
             )
-    for one in state.last_states:
-        plan |= last_state_plan(one.check_id, one)
+    for last in state.last_states:
+        plan |= last_state_plan(last.check_id, last)
     return plan

@@ -42,84 +42,89 @@ class Reader:
     Those that depend on unsupported auth methods are removed at the end.
     """
 
-    def __init__(self, into: StateBuilder) -> None:
-        self._into = into
+    def __init__(self, builder: StateBuilder) -> None:
+        self._builder = builder
         self._methods: dict[str, str] = {}
         """Auth method names, keyed by their lowercase form."""
-        self._unbuilt: dict[str, str] = {}
+        self._unsupported: dict[str, str] = {}
         """For each unsupported auth method, the reason, keyed by name."""
-        self._of_browser: list[AuthMethod] = []
+        self._oidc_methods: list[AuthMethod] = []
         """Auth methods converted from type `oidc`, whose binding rules still need checking."""
-        self._of_templates: set[str] = set()
+        self._template_policy_ids: set[str] = set()
         """IDs of the policies that have already been generated from templates."""
 
     def take(self, record: RawRecord) -> None:
         raw: Raw = record.value
         if record.type == RecordType.INDEX:
             if raw[b"Key"] == BOOTSTRAP:
-                self._into.bootstrap_index = raw[b"Value"]
+                self._builder.bootstrap_index = raw[b"Value"]
             return
-        one = texts(raw)
-        indexes = one["CreateIndex"], one["ModifyIndex"]
+        fields = texts(raw)
+        indexes = fields["CreateIndex"], fields["ModifyIndex"]
         found: Record
         match record.type:
             case RecordType.TOKEN:
-                found = self._token(one, raw, indexes)
+                found = self._token(fields, raw, indexes)
             case RecordType.POLICY:
-                datacenters = tuple(one["Datacenters"] or ())
-                about = one["Name"], one["Description"], one["Rules"]
-                found = Policy(one["ID"].lower(), *about, datacenters, *indexes)
+                datacenters = tuple(fields["Datacenters"] or ())
+                about = fields["Name"], fields["Description"], fields["Rules"]
+                found = Policy(fields["ID"].lower(), *about, datacenters, *indexes)
             case RecordType.ROLE:
-                policies = self._policies(one, f"role {one['Name']!r:.100}", indexes)
-                about = one["Name"], one["Description"], policies
-                found = Role(one["ID"].lower(), *about, *_identities(one), *indexes)
+                policies = self._policies(fields, f"role {fields['Name']!r:.100}", indexes)
+                about = fields["Name"], fields["Description"], policies
+                found = Role(fields["ID"].lower(), *about, *_identities(fields), *indexes)
             case RecordType.BINDING_RULE:
-                found = _binding_rule(one, indexes)
+                found = _binding_rule(fields, indexes)
             case _:
-                self._take_method(one, indexes)
+                self._add_method(fields, indexes)
                 return
-        self._into.access.append(found)
+        self._builder.access.append(found)
 
     def finish(self) -> None:
         """Validate OIDC methods, and drop and report unsupported methods with their dependents."""
-        access = self._into.access
-        for at, one in enumerate(access):
-            if isinstance(one, BindingRule):
+        access = self._builder.access
+        for at, record in enumerate(access):
+            if isinstance(record, BindingRule):
                 # Consul matches the name case-insensitively, but stores it as it was given.
-                name = self._methods.get(one.auth_method.lower(), one.auth_method)
-                access[at] = replace(one, auth_method=name)
-        roles = {one.name.lower() for one in access if isinstance(one, Role)}
-        for method in self._of_browser:
-            rules = (one for one in access if isinstance(one, BindingRule))
+                name = self._methods.get(record.auth_method.lower(), record.auth_method)
+                access[at] = replace(record, auth_method=name)
+        roles = {record.name.lower() for record in access if isinstance(record, Role)}
+        for method in self._oidc_methods:
+            rules = (record for record in access if isinstance(record, BindingRule))
             try:
-                check_rules((one for one in rules if one.auth_method == method.name), roles)
+                check_rules(
+                    (record for record in rules if record.auth_method == method.name), roles
+                )
             except LoginError as error:
-                self._unbuilt[method.name] = str(error)
+                self._unsupported[method.name] = str(error)
             else:
                 access.append(method)
-                self._into.notes.append(advice(method))
-        if not self._unbuilt:
+                self._builder.notes.append(advice(method))
+        if not self._unsupported:
             return
-        kept: list[Record] = []
-        logins = dict.fromkeys(self._unbuilt, 0)
-        for one in self._into.access:
-            if not isinstance(one, Token | BindingRule) or one.auth_method not in self._unbuilt:
-                kept.append(one)
-            elif isinstance(one, Token):
-                logins[one.auth_method] += 1
-        self._into.access[:] = kept
-        for name, why in self._unbuilt.items():
-            what = f"auth method {name!r:.100} with {logins[name]} login tokens: {why}"
-            self._into.refuse(UnsupportedRecordError(AUTH_METHODS, what))
+        supported: list[Record] = []
+        logins = dict.fromkeys(self._unsupported, 0)
+        for record in self._builder.access:
+            if (
+                not isinstance(record, Token | BindingRule)
+                or record.auth_method not in self._unsupported
+            ):
+                supported.append(record)
+            elif isinstance(record, Token):
+                logins[record.auth_method] += 1
+        self._builder.access[:] = supported
+        for name, reason in self._unsupported.items():
+            what = f"auth method {name!r:.100} with {logins[name]} login tokens: {reason}"
+            self._builder.refuse(UnsupportedRecordError(AUTH_METHODS, what))
 
     def _token(self, one: Fields, raw: Raw, indexes: tuple[int, int]) -> Token:
         # Just after a Consul upgrade, a legacy token may not have an accessor ID yet.
         accessor = one["AccessorID"] or str(uuid5(NAMESPACE_OID, one["SecretID"]))
         policies = self._policies(one, f"token {accessor}", indexes)
         if one.get("Rules"):
-            own = _own_policy(accessor, one["Rules"], indexes)
-            self._into.access.append(own)
-            policies = (*policies, own.id)
+            legacy_policy = _legacy_policy(accessor, one["Rules"], indexes)
+            self._builder.access.append(legacy_policy)
+            policies = (*policies, legacy_policy.id)
         if one.get("Type") == "management" and GLOBAL_MANAGEMENT not in policies:
             policies = (GLOBAL_MANAGEMENT, *policies)
         services, nodes = _identities(one)
@@ -143,20 +148,20 @@ class Reader:
     def _policies(self, one: Fields, holder: str, indexes: tuple[int, int]) -> tuple[str, ...]:
         """Return the linked policy IDs, plus a generated one for each non-identity template."""
         ids = [*_links(one["Policies"])]
-        for each in one.get("TemplatedPolicies") or ():
-            if _is_identity(each):
+        for template in one.get("TemplatedPolicies") or ():
+            if _is_identity(template):
                 continue
-            if (policy := policy_of(each, indexes)) is None:
-                name = each["TemplateName"]
+            if (policy := policy_of(template, indexes)) is None:
+                name = template["TemplateName"]
                 what = f"{holder} has the templated policy {name!r:.60}: give it a policy instead"
                 raise UnsupportedRecordError(ACCESS, what)
-            if policy.id not in self._of_templates:
-                self._of_templates.add(policy.id)
-                self._into.access.append(policy)
+            if policy.id not in self._template_policy_ids:
+                self._template_policy_ids.add(policy.id)
+                self._builder.access.append(policy)
             ids.append(policy.id)
         return tuple(ids)
 
-    def _take_method(self, one: Fields, indexes: tuple[int, int]) -> None:
+    def _add_method(self, one: Fields, indexes: tuple[int, int]) -> None:
         name, kind, config = one["Name"], one["Type"], one["Config"] or {}
         self._methods[name.lower()] = name
         try:
@@ -166,7 +171,7 @@ class Reader:
                 config = jwt_config(config)
             read_config(config)
         except LoginError as error:
-            self._unbuilt[name] = str(error)
+            self._unsupported[name] = str(error)
             return
         method = AuthMethod(
             name,
@@ -178,7 +183,7 @@ class Reader:
             config,
             *indexes,
         )
-        (self._of_browser if kind == OIDC else self._into.access).append(method)
+        (self._oidc_methods if kind == OIDC else self._builder.access).append(method)
 
 
 def _binding_rule(one: Fields, indexes: tuple[int, int]) -> BindingRule:
@@ -189,7 +194,7 @@ def _binding_rule(one: Fields, indexes: tuple[int, int]) -> BindingRule:
     return BindingRule(one["ID"].lower(), *about, one["Description"], *indexes)
 
 
-def _own_policy(accessor: str, rules: str, indexes: tuple[int, int]) -> Policy:
+def _legacy_policy(accessor: str, rules: str, indexes: tuple[int, int]) -> Policy:
     """Create a policy from a legacy (pre-1.4) token's rules, translated to the current syntax."""
     name = f"of-token-{accessor}"
     try:

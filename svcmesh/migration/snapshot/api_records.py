@@ -14,7 +14,7 @@ from svcmesh.migration.snapshot.stream import YEAR_1_S, RawRecord
 Answer = Mapping[str, Any]
 """One object from a Consul API response."""
 
-_ALWAYS: Final[Mapping[int, Answer]] = {
+_DEFAULTS: Final[Mapping[int, Answer]] = {
     RecordType.SESSION: {"TTL": "", "Behavior": "", "Name": "", "LockDelay": 0},
     RecordType.QUERY: {"Name": "", "Session": "", "Token": "", "DNS": None, "Template": None},
     RecordType.TOKEN: {
@@ -29,22 +29,22 @@ _ALWAYS: Final[Mapping[int, Answer]] = {
 """Fields that the API omits when they are empty, but that a snapshot always contains."""
 _UTC: Final = b"\xff\xff"
 """The zone offset that denotes UTC in Go's binary time format."""
-_MOMENTS: Final = ("CreateTime", "ExpirationTime")
+_TIME_FIELDS: Final = ("CreateTime", "ExpirationTime")
 _IN_LISTS: Final = {"ServiceIdentities": {"Datacenters": None}}
 
 
 def record_of(kind: int, answer: Answer) -> RawRecord:
     """Build a snapshot record of type `kind`, other than a node, from an API object."""
-    fields = {**_ALWAYS[kind], **answer}
+    fields = {**_DEFAULTS[kind], **answer}
     for name, always in _IN_LISTS.items():
         if fields.get(name):
-            fields[name] = [{**always, **one} for one in fields[name]]
+            fields[name] = [{**always, **item} for item in fields[name]]
     if isinstance(longest := fields.get("MaxTokenTTL"), str):
         fields["MaxTokenTTL"] = int(parse_duration(longest) * 1e9) if longest else 0
     value = _raw(fields)
     if kind == RecordType.TOKEN:
-        for name in _MOMENTS:
-            value[name.encode()] = _moment(answer.get(name))
+        for name in _TIME_FIELDS:
+            value[name.encode()] = _go_time(answer.get(name))
     return RawRecord(kind, value, 0)
 
 
@@ -78,7 +78,7 @@ def _raw(value: Any) -> Any:  # noqa: ANN401 -- whatever JSON has
     return value
 
 
-def _moment(text: str | None) -> bytes | None:
+def _go_time(text: str | None) -> bytes | None:
     """Encode a timestamp in Go's binary time format. Return None for a missing or zero time."""
     if not (found_ns := parse_instant_ns(text) if text else 0):
         return None

@@ -24,16 +24,20 @@ DURATIONS: Final = {
 class Reader:
     """Converts the snapshot's single autopilot record."""
 
-    def __init__(self, into: StateBuilder) -> None:
-        self._into = into
+    def __init__(self, builder: StateBuilder) -> None:
+        self._builder = builder
 
     def take(self, record: RawRecord) -> None:
         """Convert the settings that are present, which vary with the Consul version."""
-        one = texts(record.value)
-        self._into.autopilot = {name: one[key] for name, key in PLAIN.items() if key in one} | {
-            name: duration_string(one[key] / 1e9) for name, key in DURATIONS.items() if key in one
+        fields = texts(record.value)
+        self._builder.autopilot = {
+            name: fields[key] for name, key in PLAIN.items() if key in fields
+        } | {
+            name: duration_string(fields[key] / 1e9)
+            for name, key in DURATIONS.items()
+            if key in fields
         }
-        self._into.autopilot_index = max(AUTOPILOT_UNSET, one["ModifyIndex"])
+        self._builder.autopilot_index = max(AUTOPILOT_UNSET, fields["ModifyIndex"])
 
     def finish(self) -> None:
         """Do nothing, because `add` completes the conversion."""

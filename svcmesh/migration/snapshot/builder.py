@@ -63,7 +63,7 @@ class StateBuilder:
         self.notes: list[str] = []
         """Warnings about data that behaves differently after the conversion."""
         self._skipped = skipped
-        self._refused: dict[str, list[str]] = {}
+        self._rejected: dict[str, list[str]] = {}
         self._counts: Counter[str] = Counter()
 
     def refuse(self, error: UnsupportedRecordError) -> None:
@@ -71,14 +71,14 @@ class StateBuilder:
         if error.kind in self._skipped:
             return
         self._counts[error.kind] += 1
-        named = self._refused.setdefault(error.kind, [])
+        named = self._rejected.setdefault(error.kind, [])
         if len(named) < NAMED_MAX:
             named.append(str(error))
 
     def problem(self) -> str | None:
         """Describe the unsupported records and their `-skip` flags, or return None if none."""
         reasons = []
-        for kind, named in self._refused.items():
+        for kind, named in self._rejected.items():
             listed = first_of(named, NAMED_MAX, count=self._counts[kind])
             reasons.append(f"{listed} (leave out with -skip={kind})")
         return "; ".join(reasons) or None
@@ -87,7 +87,7 @@ class StateBuilder:
 class RecordReader(Protocol):
     """Converts one group of record types. Each reader module implements it as `Reader`."""
 
-    def __init__(self, into: StateBuilder) -> None: ...
+    def __init__(self, builder: StateBuilder) -> None: ...
 
     def take(self, record: RawRecord) -> None:
         """Convert one record.

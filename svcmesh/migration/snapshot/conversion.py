@@ -41,7 +41,7 @@ TENANTS_OF: Final = {
 OWNERS: Final = frozenset({*TENANTS_OF, b"PeerName"})
 """All fields that name a namespace, partition or peer. Most records have none of them."""
 NO_TENANT: Final = (None, b"", b"default", b"*")
-MISSHAPEN: Final = (
+MALFORMED_ERRORS: Final = (
     ValueError, TypeError, LookupError, AttributeError, RecursionError, OverflowError,
     msgpack.UnpackException,
 )  # fmt: skip
@@ -71,41 +71,41 @@ def convert_untrusted(
         raise ArchiveError(f"cannot skip {unknown[0]!r:.60}: expected {', '.join(SKIPPABLE)}")
     keys = tempfile.TemporaryFile()  # noqa: SIM115  # closed with the returned archive
     try:
-        into = StateBuilder(keys, skipped, agents)
-        index = max(given.meta.index, collect_untrusted(read_untrusted(given.file()), into))
-        head = pack(state_head(into, index))
-    except MISSHAPEN as error:
+        builder = StateBuilder(keys, skipped, agents)
+        index = max(given.meta.index, collect_untrusted(read_untrusted(given.file()), builder))
+        head = pack(state_head(builder, index))
+    except MALFORMED_ERRORS as error:
         keys.close()
-        raise _unreadable(_misshapen("a record", error)) from error
+        raise _unreadable(_malformed("a record", error)) from error
     except BaseException:
         keys.close()
         raise
-    for one in into.notes:
-        note(one)
+    for warning in builder.notes:
+        note(warning)
     meta = replace(given.meta, index=index, size_bytes=len(head) + keys.tell(), is_ours=True)
     return SnapshotArchive(meta, keys, head=head)
 
 
-def collect_untrusted(records: Iterable[RawRecord], into: StateBuilder) -> int:
+def collect_untrusted(records: Iterable[RawRecord], builder: StateBuilder) -> int:
     """Pass each record to its reader. Return the header's index, or 0 if there is no header.
 
     Raises:
         ArchiveError: A record is malformed or unsupported.
     """
     try:
-        index = _collect(records, into)
+        index = _collect(records, builder)
     except DecodeError as error:
         raise _unreadable(error) from error
-    if len(into.external) > ReplicaConfig().external_records_max:
-        into.refuse(
+    if len(builder.external) > ReplicaConfig().external_records_max:
+        builder.refuse(
             UnsupportedRecordError(NODES, "there are more nodes, services and checks than allowed")
         )
-    if (problem := into.problem()) is not None:
+    if (problem := builder.problem()) is not None:
         raise ArchiveError(f"the snapshot cannot be restored as it is: {problem}")
     return index
 
 
-def _collect(records: Iterable[RawRecord], into: StateBuilder) -> int:
+def _collect(records: Iterable[RawRecord], builder: StateBuilder) -> int:
     index, readers = 0, dict[str, RecordReader]()
     for record in records:
         kind = record.type
@@ -114,7 +114,9 @@ def _collect(records: Iterable[RawRecord], into: StateBuilder) -> int:
                 _check_owner(record)
                 name, _ = TAKEN[kind]
                 if name not in readers:
-                    readers[name] = import_module(f"svcmesh.migration.snapshot.{name}").Reader(into)
+                    readers[name] = import_module(f"svcmesh.migration.snapshot.{name}").Reader(
+                        builder
+                    )
                 readers[name].take(record)
             elif kind == HEADER:
                 index = int(record.value[b"LastIndex"])
@@ -122,15 +124,15 @@ def _collect(records: Iterable[RawRecord], into: StateBuilder) -> int:
                 what = f"a record of type {kind}, which this release does not know"
                 raise UnsupportedRecordError(UNKNOWN, what)
         except UnsupportedRecordError as error:
-            into.refuse(error)
-        except MISSHAPEN as error:
-            raise _misshapen(f"a record of type {kind}", error) from error
+            builder.refuse(error)
+        except MALFORMED_ERRORS as error:
+            raise _malformed(f"a record of type {kind}", error) from error
     for name in dict.fromkeys(module for module, _ in TAKEN.values()):
         try:
             if name in readers:
                 readers[name].finish()
-        except MISSHAPEN as error:
-            raise _misshapen(name, error) from error
+        except MALFORMED_ERRORS as error:
+            raise _malformed(name, error) from error
     return index
 
 
@@ -138,7 +140,7 @@ def _unreadable(error: DecodeError) -> ArchiveError:
     return ArchiveError(f"failed to read snapshot file: {error}")
 
 
-def _misshapen(what: str, error: Exception) -> DecodeError:
+def _malformed(what: str, error: Exception) -> DecodeError:
     text = f"{what} has an unexpected structure: {type(error).__name__}"
     return DecodeError("consul-state", text)
 
@@ -165,7 +167,7 @@ def _check_owner(record: RawRecord) -> None:
             )
 
 
-def state_head(into: StateBuilder, index: int) -> dict[str, Any]:
+def state_head(builder: StateBuilder, index: int) -> dict[str, Any]:
     """Return the header of a svcmesh state, which holds everything except the KV entries."""
     head = {
         "format": FORMAT,
@@ -175,21 +177,21 @@ def state_head(into: StateBuilder, index: int) -> dict[str, Any]:
         "forgotten_index": index,
         "sequences": {},
         "session_index": index,
-        "sessions": into.sessions,
+        "sessions": builder.sessions,
         "delays": {},
-        "autopilot": into.autopilot,
-        "autopilot_index": into.autopilot_index,
+        "autopilot": builder.autopilot,
+        "autopilot_index": builder.autopilot_index,
         "restoring": None,
         external_records.HEAD_KEY: [
-            [*key, encode_body(body)] for key, body in into.external.items()
+            [*key, encode_body(body)] for key, body in builder.external.items()
         ],
     }
-    if into.has_raw_names:
+    if builder.has_raw_names:
         head[RAW_NAMES_KEY] = True
-    if into.access:
+    if builder.access:
         head[ACCESS_KEY] = pack_access(
-            into.access, index=index, bootstrap_index=into.bootstrap_index
+            builder.access, index=index, bootstrap_index=builder.bootstrap_index
         )
-    if into.mesh:
-        head[MESH_KEY] = pack_mesh(into.mesh, index=index)
+    if builder.mesh:
+        head[MESH_KEY] = pack_mesh(builder.mesh, index=index)
     return head

@@ -13,24 +13,24 @@ from svcmesh.store.state.snapshot import ENTRIES, PART_BYTES, ROWS_PER_PART
 class Reader:
     """Writes KV rows in the snapshot's order, which is sorted by key."""
 
-    def __init__(self, into: StateBuilder) -> None:
-        self._into = into
+    def __init__(self, builder: StateBuilder) -> None:
+        self._builder = builder
         self._rows: list[Row] = []
         self._bytes = 0
 
     def take(self, record: RawRecord) -> None:
         """Convert a KV entry. Its key may contain arbitrary bytes."""
-        one = record.value
-        key, value, session = one[b"Key"], one[b"Value"] or b"", one[b"Session"]
+        fields = record.value
+        key, value, session = fields[b"Key"], fields[b"Value"] or b"", fields[b"Session"]
         name = key.decode("utf-8", "surrogateescape")
         if len(value) > VALUE_BYTES_MAX:
             size = f"{len(value)} bytes, and {VALUE_BYTES_MAX} are allowed"
             raise UnsupportedRecordError(KEYS, f"the value of the key {name!r:.100} has {size}")
-        if not (name.isascii() or self._into.has_raw_names):
-            self._into.has_raw_names = has_raw_text(name)
+        if not (name.isascii() or self._builder.has_raw_names):
+            self._builder.has_raw_names = has_raw_text(name)
         holder = session.decode() if session else ""
-        indexes = one[b"CreateIndex"], one[b"ModifyIndex"]
-        self._rows.append((name, value, one[b"Flags"], one[b"LockIndex"], holder, *indexes))
+        indexes = fields[b"CreateIndex"], fields[b"ModifyIndex"]
+        self._rows.append((name, value, fields[b"Flags"], fields[b"LockIndex"], holder, *indexes))
         self._bytes += len(value)
         if len(self._rows) == ROWS_PER_PART or self._bytes >= PART_BYTES:
             self.finish()
@@ -38,5 +38,5 @@ class Reader:
     def finish(self) -> None:
         """Write the buffered rows."""
         if self._rows:
-            self._into.keys.write(pack([ENTRIES, self._rows]))
+            self._builder.keys.write(pack([ENTRIES, self._rows]))
             self._rows, self._bytes = [], 0

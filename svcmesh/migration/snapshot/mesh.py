@@ -21,8 +21,8 @@ from svcmesh.services.definitions.config_entries import KINDS, parse_entry
 class Reader:
     """Converts intentions, config entries and CA records. The CA is assembled in `finish`."""
 
-    def __init__(self, into: StateBuilder) -> None:
-        self._into = into
+    def __init__(self, builder: StateBuilder) -> None:
+        self._builder = builder
         self._roots: list[tuple[bool, Root]] = []
         """Each root, with whether it is the active one."""
         self._keys: dict[str, str] = {}
@@ -32,27 +32,27 @@ class Reader:
 
     def take(self, record: RawRecord) -> None:
         if record.type == RecordType.CONFIG_ENTRY:
-            self._take_entry(record.value)
+            self._add_entry(record.value)
             return
-        one, raw = texts(record.value), record.value
+        fields, raw = texts(record.value), record.value
         match record.type:
             case RecordType.INTENTION:
                 times = moment_ns(raw[b"CreatedAt"]), moment_ns(raw[b"UpdatedAt"])
-                indexes = one["CreateIndex"], one["ModifyIndex"]
-                about = one["SourceName"], one["DestinationName"], one["Action"]
-                meta = one["Meta"] or {}
+                indexes = fields["CreateIndex"], fields["ModifyIndex"]
+                about = fields["SourceName"], fields["DestinationName"], fields["Action"]
+                meta = fields["Meta"] or {}
                 found = Intention(
-                    one["ID"].lower(), *about, one["Description"], meta, *times, *indexes
+                    fields["ID"].lower(), *about, fields["Description"], meta, *times, *indexes
                 )
-                self._into.mesh.append(found)
+                self._builder.mesh.append(found)
             case RecordType.CA_ROOT:
-                self._roots.append((one["Active"], self._root(one, raw)))
+                self._roots.append((fields["Active"], self._root(fields, raw)))
             case RecordType.CA_KEY:
-                self._keys[one["RootCert"].strip()] = one["PrivateKey"]
+                self._keys[fields["RootCert"].strip()] = fields["PrivateKey"]
             case _:
-                self._cluster_id = one["ClusterID"]
-                self._indexes = one["CreateIndex"], one["ModifyIndex"]
-                given = one["Config"] or {}
+                self._cluster_id = fields["ClusterID"]
+                self._indexes = fields["CreateIndex"], fields["ModifyIndex"]
+                given = fields["Config"] or {}
                 self._settings |= {name: str(given[name]) for name in SETTINGS if given.get(name)}
 
     def finish(self) -> None:
@@ -60,7 +60,7 @@ class Reader:
 
         If its key is external, as with Vault, omit it so a new CA is created.
         """
-        self._roots.sort(key=lambda one: not one[0])
+        self._roots.sort(key=lambda pair: not pair[0])
         if not self._roots or not self._roots[0][0] or not self._cluster_id:
             return
         roots = tuple(root for _, root in self._roots)
@@ -69,10 +69,10 @@ class Reader:
             authority = CertificateAuthority(
                 self._cluster_id, roots, key, self._settings, *self._indexes
             )
-            self._into.mesh.append(authority)
+            self._builder.mesh.append(authority)
 
     def _root(self, one: Fields, raw: Any) -> Root:  # noqa: ANN401 -- msgpack
-        ended_ns = moment_ns(raw[b"RotatedOutAt"]) if raw.get(b"RotatedOutAt") else 0
+        rotated_out_ns = moment_ns(raw[b"RotatedOutAt"]) if raw.get(b"RotatedOutAt") else 0
         life_s = parse_duration(self._settings["LeafCertTTL"])
         return Root(
             one["ID"],
@@ -84,25 +84,25 @@ class Reader:
             one.get("PrivateKeyBits") or 256,
             moment_ns(raw[b"NotBefore"]) // 1_000_000_000,
             moment_ns(raw[b"NotAfter"]) // 1_000_000_000,
-            last_leaf_ends_s_utc=int(ended_ns / 1e9 + life_s) if ended_ns else 0,
+            last_leaf_ends_s_utc=int(rotated_out_ns / 1e9 + life_s) if rotated_out_ns else 0,
         )
 
-    def _take_entry(self, packed: bytes) -> None:
+    def _add_entry(self, packed: bytes) -> None:
         """Convert a config entry, encoded as its kind followed by a request that contains it."""
         unpacker = msgpack.Unpacker(raw=True)
         unpacker.feed(packed)
         kind, raw = texts(unpacker.unpack()), unpacker.unpack()[b"Entry"]
         if kind not in KINDS:
             return
-        one = texts(msgpack.unpackb(raw, raw=True) if isinstance(raw, bytes) else raw)
+        fields = texts(msgpack.unpackb(raw, raw=True) if isinstance(raw, bytes) else raw)
         try:
-            entry = parse_entry(JsonFields(one))
+            entry = parse_entry(JsonFields(fields))
         except (FieldError, IntentionError) as error:
-            what = f"config entry {kind}/{one['Name']!r:.100}: {error}"
+            what = f"config entry {kind}/{fields['Name']!r:.100}: {error}"
             raise UnsupportedRecordError(MESH, what) from error
-        ids = {source["Name"]: source.get("LegacyID") for source in one.get("Sources") or ()}
+        ids = {source["Name"]: source.get("LegacyID") for source in fields.get("Sources") or ()}
         for record in as_kept(entry, MeshTable(), now_ns=time.time_ns())[0]:
-            indexes = {"create_index": one["CreateIndex"], "modify_index": one["ModifyIndex"]}
+            indexes = {"create_index": fields["CreateIndex"], "modify_index": fields["ModifyIndex"]}
             if isinstance(record, Intention) and ids[record.source]:
                 indexes["id"] = ids[record.source].lower()
-            self._into.mesh.append(replace(record, **indexes))
+            self._builder.mesh.append(replace(record, **indexes))

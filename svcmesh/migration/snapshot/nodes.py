@@ -40,17 +40,17 @@ DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfte
 class Reader:
     """Groups records by node, because only a node's last record may show that it is a member."""
 
-    def __init__(self, into: StateBuilder) -> None:
-        self._into = into
+    def __init__(self, builder: StateBuilder) -> None:
+        self._builder = builder
         self._nodes: dict[str, list[Raw]] = {}
         self._members: set[str] = set()
 
     def take(self, record: RawRecord) -> None:
         """Collect a node, service or check record, unless it belongs to an agent."""
-        one: Raw = record.value
-        service, check = one.get(b"Service"), one.get(b"Check")
-        name = _name(one).lower()
-        agents = self._into.agents
+        fields: Raw = record.value
+        service, check = fields.get(b"Service"), fields.get(b"Check")
+        name = _name(fields).lower()
+        agents = self._builder.agents
         if agents is not None and name in agents:
             return
         if check and check[b"CheckID"] == SERF_CHECK:
@@ -60,21 +60,21 @@ class Reader:
         if name in self._members:
             self._nodes.pop(name, None)
         elif not (service and (service.get(b"Kind") or service[b"ID"] == CONSUL)):
-            self._nodes.setdefault(name, []).append(one)
+            self._nodes.setdefault(name, []).append(fields)
 
     def finish(self) -> None:
         """Convert the collected records to external catalog records."""
         for name, entries in self._nodes.items():
-            for one in entries:
+            for raw in entries:
                 try:
-                    record = _record(one)
+                    record = _record(raw)
                     if (problem := replication_problem(record)) is not None:
                         raise RegistrationError(f"a record {problem}")
                 except (FieldError, RegistrationError) as error:
-                    what = f"node {_name(one)!r:.100}: {error}"
-                    self._into.refuse(UnsupportedRecordError(NODES, what))
+                    what = f"node {_name(raw)!r:.100}: {error}"
+                    self._builder.refuse(UnsupportedRecordError(NODES, what))
                 else:
-                    self._into.external[body_key(record, node=name)] = record
+                    self._builder.external[body_key(record, node=name)] = record
 
 
 def _record(one: Raw) -> NodeRecord | ServiceRecord | CheckRecord:

@@ -19,18 +19,20 @@ from svcmesh.lib.golang.regex import GoRegexError, compile_go_regex
 OIDC: Final = "oidc"
 CLIENT, AUDIENCES, ALGORITHMS = "OIDCClientID", "BoundAudiences", "JWTSupportedAlgs"
 MAPPINGS: Final = ("ClaimMappings", "ListClaimMappings")
-TAKEN: Final = ("OIDCDiscoveryURL", "OIDCDiscoveryCACert", ALGORITHMS, *MAPPINGS)
-OF_BROWSER: Final = (
+COPIED_FIELDS: Final = ("OIDCDiscoveryURL", "OIDCDiscoveryCACert", ALGORITHMS, *MAPPINGS)
+BROWSER_FIELDS: Final = (
     "OIDCClientSecret", "AllowedRedirectURIs", "OIDCScopes", "VerboseOIDCLogging",
     "OIDCClientUsePKCE", "OIDCClientAssertion",
 )  # fmt: skip
 """Settings for the browser flow and for logging, which do not affect token validation."""
-_NAMES: Final = {name.lower(): name for name in (CLIENT, AUDIENCES, *TAKEN, *OF_BROWSER)}
+_NAMES: Final = {
+    name.lower(): name for name in (CLIENT, AUDIENCES, *COPIED_FIELDS, *BROWSER_FIELDS)
+}
 
-_OF_ATTEMPT: Final = ("nonce", "/nonce")
+_NONCE_CLAIMS: Final = ("nonce", "/nonce")
 """The nonce claim, which the requester of an ID token chooses. Consul removed it."""
 _ALGORITHMS: Final = ["RS256"]
-_NONE: Final = -1
+_NO_LEEWAY: Final = -1
 """The leeway value that allows no tolerance at all."""
 
 _VARIABLE: Final = re.compile(r"\$\{[^}]*\}")
@@ -54,14 +56,14 @@ def jwt_config(given: Mapping[str, Any]) -> dict[str, Any]:
         raise LoginError(f"it has no {CLIENT}")
     if audiences and client not in ([audiences] if isinstance(audiences, str) else audiences):
         raise LoginError(f"its {AUDIENCES} lacks its client ID, and svcmesh cannot require both")
-    if any(claim in _OF_ATTEMPT for name in MAPPINGS for claim in fields.get(name, ())):
+    if any(claim in _NONCE_CLAIMS for name in MAPPINGS for claim in fields.get(name, ())):
         raise LoginError("it maps the claim nonce, which any client can choose")
     return {
         ALGORITHMS: _ALGORITHMS,
-        **{name: fields[name] for name in TAKEN if name in fields},
+        **{name: fields[name] for name in COPIED_FIELDS if name in fields},
         AUDIENCES: [client],
-        "ExpirationLeeway": _NONE,
-        "ClockSkewLeeway": _NONE,
+        "ExpirationLeeway": _NO_LEEWAY,
+        "ClockSkewLeeway": _NO_LEEWAY,
     }
 
 
@@ -114,7 +116,7 @@ def _is_met(tree: Expression, *, wanted: bool) -> bool:
         case Not():
             return _is_met(tree.operand, wanted=not wanted)
         case AllOf() | AnyOf():
-            return any(_is_met(one, wanted=wanted) for one in tree.operands)
+            return any(_is_met(operand, wanted=wanted) for operand in tree.operands)
         case Match():
             has_pattern = tree.operator in (Operator.MATCHES, Operator.NOT_MATCHES)
             fits = compile_go_regex(tree.value or "")("") if has_pattern else tree.value == ""

@@ -17,20 +17,20 @@ FIELDS = ("Name", "Session", "Token", "DNS", "Template", "Service")
 class Reader:
     """Converts prepared queries, and resolves their tokens after all tokens have been read."""
 
-    def __init__(self, into: StateBuilder) -> None:
-        self._into = into
+    def __init__(self, builder: StateBuilder) -> None:
+        self._builder = builder
         self._queries: list[QueryRecord] = []
 
     def take(self, record: RawRecord) -> None:
-        one = texts(record.value)
-        body = {name: given(one[name]) for name in FIELDS if one.get(name) is not None}
+        fields = texts(record.value)
+        body = {name: given(fields[name]) for name in FIELDS if fields.get(name) is not None}
         try:
             query, _ = parse_query(body)
-            query = replace(query, id=one["ID"].lower(), claim=one["CreateIndex"])
+            query = replace(query, id=fields["ID"].lower(), claim=fields["CreateIndex"])
             check_query(query)
             check_template(query)
         except (FieldError, QueryError) as error:
-            name = one["Name"] or one["ID"]
+            name = fields["Name"] or fields["ID"]
             raise UnsupportedRecordError(
                 QUERIES, f"prepared query {name!r:.100}: {error}"
             ) from error
@@ -38,8 +38,10 @@ class Reader:
 
     def finish(self) -> None:
         """Store the queries with accessor IDs in place of secrets, as every agent gets a copy."""
-        tokens = {one.secret: one.id for one in self._into.access if isinstance(one, Token)}
+        tokens = {
+            record.secret: record.id for record in self._builder.access if isinstance(record, Token)
+        }
         for query in self._queries:
             accessor = tokens.get(query.token)
             named = query if accessor is None else replace(query, token=BY_ACCESSOR + accessor)
-            self._into.external[body_key(named)] = named
+            self._builder.external[body_key(named)] = named

@@ -6,25 +6,25 @@ from svcmesh.store.state.records import Session
 
 
 class Reader:
-    def __init__(self, into: StateBuilder) -> None:
-        self._sessions = into.sessions
+    def __init__(self, builder: StateBuilder) -> None:
+        self._sessions = builder.sessions
 
     def take(self, record: RawRecord) -> None:
-        one = texts(record.value)
-        of_services = one.get("ServiceChecks") or ()
+        fields = texts(record.value)
+        of_services = fields.get("ServiceChecks") or ()
         session = Session(
-            one["ID"],
-            one["Name"],
-            one["Node"],
-            tuple(one.get("NodeChecks") or ()),
+            fields["ID"],
+            fields["Name"],
+            fields["Node"],
+            tuple(fields.get("NodeChecks") or ()),
             tuple((check["ID"], check.get("Namespace") or "") for check in of_services),
-            one["LockDelay"],
-            one["Behavior"] or "release",
-            one["TTL"],
-            one["CreateIndex"],
-            one["ModifyIndex"],
+            fields["LockDelay"],
+            fields["Behavior"] or "release",
+            fields["TTL"],
+            fields["CreateIndex"],
+            fields["ModifyIndex"],
             # Before Consul 1.7, checks were stored in this field.
-            tuple(one.get("Checks") or ()),
+            tuple(fields.get("Checks") or ()),
         )
         self._sessions.append(session.pack())
 

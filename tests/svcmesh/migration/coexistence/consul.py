@@ -28,13 +28,13 @@ class Told(Struct):
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
-Answer = Callable[[Asked], Awaitable[Told]]
+Handler = Callable[[Asked], Awaitable[Told]]
 
 
 class StandIn:
     """A fake Consul server that records its requests."""
 
-    def __init__(self, answer: Answer) -> None:
+    def __init__(self, answer: Handler) -> None:
         self._answer = answer
         self.asked: list[Asked] = []
         self.connections = 0
@@ -50,29 +50,31 @@ class StandIn:
         self._tasks.add(task)
         try:
             with suppress(asyncio.IncompleteReadError, ConnectionError):
-                while await self._answer_one(reader, writer):
+                while await self._serve_request(reader, writer):
                     pass
         finally:
             self._tasks.discard(task)
             writer.close()
 
-    async def _answer_one(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
+    async def _serve_request(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> bool:
         first, *fields = (await reader.readuntil(b"\r\n\r\n")).decode().split("\r\n")
         headers = {
             name.lower(): value for name, _, value in (one.partition(": ") for one in fields if one)
         }
         body = await reader.readexactly(int(headers.get("content-length", 0)))
         method, target, _ = first.split(" ")
-        asked = Asked(method, target, headers, body)
-        self.asked.append(asked)
-        told = await self._answer(asked)
-        if told.status:
-            lines = [f"HTTP/1.1 {told.status} Whatever"]
-            lines += [f"{name}: {value}" for name, value in told.headers.items()]
-            lines += [f"Content-Length: {len(told.body)}", "", ""]
-            writer.write("\r\n".join(lines).encode() + told.body)
+        request = Asked(method, target, headers, body)
+        self.asked.append(request)
+        response = await self._answer(request)
+        if response.status:
+            lines = [f"HTTP/1.1 {response.status} Whatever"]
+            lines += [f"{name}: {value}" for name, value in response.headers.items()]
+            lines += [f"Content-Length: {len(response.body)}", "", ""]
+            writer.write("\r\n".join(lines).encode() + response.body)
             await writer.drain()
-        return told.status != 0
+        return response.status != 0
 
     async def end(self) -> None:
         """Close all connections."""
@@ -82,17 +84,17 @@ class StandIn:
 
 
 @asynccontextmanager
-async def consul(answer: Answer, *, tls: ssl.SSLContext | None = None) -> AsyncIterator[StandIn]:
+async def consul(answer: Handler, *, tls: ssl.SSLContext | None = None) -> AsyncIterator[StandIn]:
     """Run a fake Consul server on a free loopback port."""
-    stand_in = StandIn(answer)
-    server = await asyncio.start_server(stand_in.take, "127.0.0.1", 0, ssl=tls)
+    fake = StandIn(answer)
+    server = await asyncio.start_server(fake.take, "127.0.0.1", 0, ssl=tls)
     port = server.sockets[0].getsockname()[1]
-    stand_in.address = ConsulAddress("127.0.0.1", port, has_tls=tls is not None)
+    fake.address = ConsulAddress("127.0.0.1", port, has_tls=tls is not None)
     try:
-        yield stand_in
+        yield fake
     finally:
         server.close()
-        await stand_in.end()
+        await fake.end()
 
 
 async def nobody() -> ConsulAddress:

@@ -12,11 +12,11 @@ from svcmesh.store.state.cutover_component import CutoverPhase
 from tests.virtual import run
 
 
-def test_consul_counts_as_long_as_nobody_says_otherwise():
+def test_consul_is_active_by_default():
     assert ActiveStoreTracker().now is ActiveStore.CONSUL
 
 
-class Following:
+class Harness:
     """A tracker whose polls return a fixed state, with no Consul leader until `leads` is set."""
 
     def __init__(self, said: CutoverState | None) -> None:
@@ -43,13 +43,13 @@ class Following:
         return asyncio.create_task(self.counting.run(self.ask, self.save, self.told.append))
 
 
-def test_nobody_reads_of_a_move_when_a_guest_only_starts(caplog: pytest.LogCaptureFixture) -> None:
+def test_startup_does_not_log_a_cutover(caplog: pytest.LogCaptureFixture) -> None:
     async def test() -> None:
-        guest = Following(CutoverState(1, CutoverPhase.CONSUL))
-        task = guest.start(NOTHING_SAID)
-        assert guest.counting.now is ActiveStore.MOVING
+        subject = Harness(CutoverState(1, CutoverPhase.CONSUL))
+        task = subject.start(NOTHING_SAID)
+        assert subject.counting.now is ActiveStore.MOVING
         await asyncio.sleep(1.0)
-        assert guest.counting.now is ActiveStore.CONSUL
+        assert subject.counting.now is ActiveStore.CONSUL
         task.cancel()
 
     caplog.set_level(logging.INFO)
@@ -60,55 +60,55 @@ def test_nobody_reads_of_a_move_when_a_guest_only_starts(caplog: pytest.LogCaptu
 @pytest.mark.parametrize(
     "kept", [CutoverState(2, CutoverPhase.SVCMESH), CutoverState(1, CutoverPhase.CONSUL)]
 )
-def test_who_is_started_again_is_told_at_once_that_nothing_has_changed(kept: CutoverState) -> None:
+def test_restarted_agent_confirms_an_unchanged_state_immediately(kept: CutoverState) -> None:
     async def test() -> None:
-        guest = Following(kept)
-        task = guest.start(kept)
+        subject = Harness(kept)
+        task = subject.start(kept)
         await asyncio.sleep(0.5)
-        assert await guest.counting.wait_settled() is guest.counting.now
+        assert await subject.counting.wait_settled() is subject.counting.now
         assert asyncio.get_running_loop().time() < 1.0
         task.cancel()
 
     run(test())
 
 
-def test_a_guest_knows_what_runs_where_until_consuls_servers_have_a_leader() -> None:
+def test_rollback_completes_only_once_consul_has_a_leader() -> None:
     async def test() -> None:
-        guest = Following(CutoverState(4, CutoverPhase.RETURNED))
-        task = guest.start(CutoverState(2, CutoverPhase.SVCMESH))
+        subject = Harness(CutoverState(4, CutoverPhase.RETURNED))
+        task = subject.start(CutoverState(2, CutoverPhase.SVCMESH))
         await asyncio.sleep(10.0)
-        assert guest.counting.now is ActiveStore.RETURNING
+        assert subject.counting.now is ActiveStore.RETURNING
         await asyncio.sleep(30.0)
-        assert guest.counting.now is ActiveStore.CUT_OFF
-        guest.leads.set()
+        assert subject.counting.now is ActiveStore.CUT_OFF
+        subject.leads.set()
         await asyncio.sleep(0.1)
-        assert guest.counting.now is ActiveStore.CONSUL
+        assert subject.counting.now is ActiveStore.CONSUL
         task.cancel()
 
     run(test())
 
 
-def test_a_person_can_end_a_hold_and_others_hear_of_it() -> None:
+def test_force_ends_a_pause_and_is_advertised() -> None:
     async def test() -> None:
-        guest = Following(None)
-        task = guest.start(CutoverState(1, CutoverPhase.MOVING))
+        subject = Harness(None)
+        task = subject.start(CutoverState(1, CutoverPhase.MOVING))
         await asyncio.sleep(10.0)
-        assert guest.counting.now is ActiveStore.UNKNOWN
-        assert guest.counting.force()
-        assert guest.counting.now is ActiveStore.CONSUL
+        assert subject.counting.now is ActiveStore.UNKNOWN
+        assert subject.counting.force()
+        assert subject.counting.now is ActiveStore.CONSUL
         await asyncio.sleep(2.0)
-        assert guest.told[-1] == CutoverState(3, CutoverPhase.FORCED)
-        assert not guest.counting.force()
+        assert subject.told[-1] == CutoverState(3, CutoverPhase.FORCED)
+        assert not subject.counting.force()
         task.cancel()
 
     run(test())
 
 
-def test_nobody_can_force_what_does_not_wait() -> None:
+def test_force_fails_outside_a_cutover() -> None:
     async def test() -> None:
-        counting = ActiveStoreTracker()
-        counting.begin(NOTHING_SAID)
-        assert not counting.force()
-        counting.close()
+        active_store = ActiveStoreTracker()
+        active_store.begin(NOTHING_SAID)
+        assert not active_store.force()
+        active_store.close()
 
     run(test())

@@ -20,117 +20,120 @@ MOVING, AGAIN, MOVED = (
 RETURNING, BACK = CutoverState(3, CutoverPhase.RETURNING), CutoverState(4, CutoverPhase.RETURNED)
 
 
-def test_on_the_first_host_consul_counts_without_a_server_of_ours():
-    guest = ActiveStoreState(NOTHING_SAID, now=0.0)
-    guest.miss(now=0.1)
-    assert guest.counts(now=0.1) is ActiveStore.CONSUL
-    assert guest.counts(now=1000.0) is ActiveStore.CONSUL
+def test_consul_is_active_when_there_is_no_svcmesh_server():
+    subject = ActiveStoreState(NOTHING_SAID, now=0.0)
+    subject.miss(now=0.1)
+    assert subject.counts(now=0.1) is ActiveStore.CONSUL
+    assert subject.counts(now=1000.0) is ActiveStore.CONSUL
 
 
 @pytest.mark.parametrize("kept", [NOTHING_SAID, CutoverState(2, CutoverPhase.CONSUL)])
-def test_requests_wait_a_moment_for_who_may_know_more_than_the_disk(kept: CutoverState):
-    guest = ActiveStoreState(kept, now=0.0)
-    assert guest.counts(now=0.1) is ActiveStore.MOVING
-    guest.learn(CutoverState(4, CutoverPhase.SVCMESH), asked_after=kept)
-    assert guest.counts(now=0.2) is ActiveStore.SVCMESH
+def test_requests_pause_until_the_first_poll_returns(kept: CutoverState):
+    subject = ActiveStoreState(kept, now=0.0)
+    assert subject.counts(now=0.1) is ActiveStore.MOVING
+    subject.learn(CutoverState(4, CutoverPhase.SVCMESH), asked_after=kept)
+    assert subject.counts(now=0.2) is ActiveStore.SVCMESH
 
 
-def test_who_let_requests_wait_goes_on_only_when_our_servers_say_so():
-    guest = ActiveStoreState(NOTHING_SAID, now=0.0)
-    guest.learn(MOVING, asked_after=NOTHING_SAID)
-    guest.miss(now=1.0)
-    assert guest.counts(now=1.1) is ActiveStore.MOVING
-    assert guest.counts(now=1.0 + LATER) is ActiveStore.UNKNOWN
-    guest.hear(AGAIN, now=10.0)
-    assert guest.counts(now=10.0) is ActiveStore.UNKNOWN
-    guest.learn(AGAIN, asked_after=AGAIN)
-    assert guest.counts(now=10.1) is ActiveStore.CONSUL
+def test_paused_agent_resumes_only_when_the_servers_confirm():
+    subject = ActiveStoreState(NOTHING_SAID, now=0.0)
+    subject.learn(MOVING, asked_after=NOTHING_SAID)
+    subject.miss(now=1.0)
+    assert subject.counts(now=1.1) is ActiveStore.MOVING
+    assert subject.counts(now=1.0 + LATER) is ActiveStore.UNKNOWN
+    subject.hear(AGAIN, now=10.0)
+    assert subject.counts(now=10.0) is ActiveStore.UNKNOWN
+    subject.learn(AGAIN, asked_after=AGAIN)
+    assert subject.counts(now=10.1) is ActiveStore.CONSUL
 
 
-def test_who_starts_with_a_disk_that_says_moving_knows_nothing_until_it_is_told():
-    guest = ActiveStoreState(MOVING, now=0.0)
-    assert guest.counts(now=LATER) is ActiveStore.UNKNOWN
-    guest.learn(MOVED, asked_after=MOVING)
-    assert guest.counts(now=LATER) is ActiveStore.SVCMESH
+def test_saved_cutover_in_progress_is_unknown_until_confirmed():
+    subject = ActiveStoreState(MOVING, now=0.0)
+    assert subject.counts(now=LATER) is ActiveStore.UNKNOWN
+    subject.learn(MOVED, asked_after=MOVING)
+    assert subject.counts(now=LATER) is ActiveStore.SVCMESH
 
 
 @pytest.mark.parametrize("rumor", [MOVING, MOVED])
-def test_a_members_word_stops_requests_until_our_servers_have_answered(rumor: CutoverState):
-    guest = ActiveStoreState(NOTHING_SAID, now=0.0)
-    guest.learn(NOTHING_SAID, asked_after=NOTHING_SAID)
-    guest.hear(rumor, now=5.0)
-    assert guest.counts(now=5.0) is ActiveStore.MOVING
+def test_conflicting_gossip_pauses_requests_until_the_servers_respond(rumor: CutoverState):
+    subject = ActiveStoreState(NOTHING_SAID, now=0.0)
+    subject.learn(NOTHING_SAID, asked_after=NOTHING_SAID)
+    subject.hear(rumor, now=5.0)
+    assert subject.counts(now=5.0) is ActiveStore.MOVING
     # This poll was sent before the gossip arrived.
-    guest.learn(NOTHING_SAID, asked_after=NOTHING_SAID)
-    assert guest.counts(now=5.0 + LATER) is ActiveStore.UNKNOWN
-    guest.learn(rumor, asked_after=rumor)
-    assert guest.counts(now=20.0) in (ActiveStore.MOVING, ActiveStore.SVCMESH)
+    subject.learn(NOTHING_SAID, asked_after=NOTHING_SAID)
+    assert subject.counts(now=5.0 + LATER) is ActiveStore.UNKNOWN
+    subject.learn(rumor, asked_after=rumor)
+    assert subject.counts(now=20.0) in (ActiveStore.MOVING, ActiveStore.SVCMESH)
 
 
-def test_a_word_of_a_group_that_is_gone_is_refuted_once():
-    guest = ActiveStoreState(NOTHING_SAID, now=0.0)
+def test_gossip_from_an_earlier_cluster_stays_refuted():
+    subject = ActiveStoreState(NOTHING_SAID, now=0.0)
     old = CutoverState(7, CutoverPhase.SVCMESH)
-    guest.hear(old, now=1.0)
-    guest.learn(NOTHING_SAID, asked_after=old)
-    assert guest.counts(now=1.1) is ActiveStore.CONSUL
-    guest.hear(old, now=2.0)
-    assert guest.counts(now=2.0) is ActiveStore.CONSUL
+    subject.hear(old, now=1.0)
+    subject.learn(NOTHING_SAID, asked_after=old)
+    assert subject.counts(now=1.1) is ActiveStore.CONSUL
+    subject.hear(old, now=2.0)
+    assert subject.counts(now=2.0) is ActiveStore.CONSUL
 
 
-def test_what_has_moved_stays_so_although_our_servers_have_lost_their_state():
-    guest = ActiveStoreState(MOVED, now=0.0)
-    guest.learn(NOTHING_SAID, asked_after=MOVED)
-    assert guest.counts(now=0.1) is ActiveStore.SVCMESH
+def test_cutover_persists_when_the_servers_lose_their_state():
+    subject = ActiveStoreState(MOVED, now=0.0)
+    subject.learn(NOTHING_SAID, asked_after=MOVED)
+    assert subject.counts(now=0.1) is ActiveStore.SVCMESH
 
 
-def test_who_was_off_when_the_store_went_back_writes_nothing_before_it_is_told():
-    guest = ActiveStoreState(MOVED, now=0.0)
-    assert guest.counts(now=0.1) is ActiveStore.RETURNING
-    guest.miss(now=0.2)
-    assert guest.counts(now=LEADER_S + 0.1) is ActiveStore.CUT_OFF
-    guest.learn(BACK, asked_after=MOVED)
-    assert guest.counts(now=9.0) is ActiveStore.CONSUL
+def test_agent_that_missed_a_rollback_pauses_until_the_servers_respond():
+    subject = ActiveStoreState(MOVED, now=0.0)
+    assert subject.counts(now=0.1) is ActiveStore.RETURNING
+    subject.miss(now=0.2)
+    assert subject.counts(now=LEADER_S + 0.1) is ActiveStore.CUT_OFF
+    subject.learn(BACK, asked_after=MOVED)
+    assert subject.counts(now=9.0) is ActiveStore.CONSUL
 
 
 @pytest.mark.parametrize("rumor", [RETURNING, BACK])
-def test_a_member_that_knows_of_the_way_back_stops_requests_until_our_servers_answer(
+def test_rollback_gossip_pauses_requests(
     rumor: CutoverState,
 ):
-    guest = ActiveStoreState(MOVED, now=0.0)
-    guest.learn(MOVED, asked_after=MOVED)
-    assert guest.counts(now=0.1) is ActiveStore.SVCMESH
-    guest.miss(now=1.0)
-    assert guest.counts(now=100.0) is ActiveStore.SVCMESH
-    guest.hear(rumor, now=100.0)
-    assert guest.counts(now=100.1) is ActiveStore.RETURNING
+    subject = ActiveStoreState(MOVED, now=0.0)
+    subject.learn(MOVED, asked_after=MOVED)
+    assert subject.counts(now=0.1) is ActiveStore.SVCMESH
+    subject.miss(now=1.0)
+    assert subject.counts(now=100.0) is ActiveStore.SVCMESH
+    subject.hear(rumor, now=100.0)
+    assert subject.counts(now=100.1) is ActiveStore.RETURNING
 
 
-def test_a_persons_word_ends_a_hold_that_our_servers_cannot_end():
-    guest = ActiveStoreState(MOVING, now=0.0)
-    guest.hear(CutoverState(3, CutoverPhase.FORCED), now=50.0)
-    assert guest.counts(now=50.0) is ActiveStore.CONSUL
+def test_forced_state_ends_a_pause_without_the_servers():
+    subject = ActiveStoreState(MOVING, now=0.0)
+    subject.hear(CutoverState(3, CutoverPhase.FORCED), now=50.0)
+    assert subject.counts(now=50.0) is ActiveStore.CONSUL
     # The svcmesh servers are back but have not learned of the forced state.
-    guest.learn(MOVING, asked_after=guest.rumor)
-    assert guest.counts(now=60.0) is ActiveStore.CONSUL
-    guest.learn(AGAIN, asked_after=guest.rumor)
-    guest.hear(CutoverState(3, CutoverPhase.FORCED), now=61.0)
-    assert (guest.word, guest.counts(now=61.0)) == (AGAIN, ActiveStore.CONSUL)
+    subject.learn(MOVING, asked_after=subject.rumor)
+    assert subject.counts(now=60.0) is ActiveStore.CONSUL
+    subject.learn(AGAIN, asked_after=subject.rumor)
+    subject.hear(CutoverState(3, CutoverPhase.FORCED), now=61.0)
+    assert (subject.word, subject.counts(now=61.0)) == (AGAIN, ActiveStore.CONSUL)
 
 
 @pytest.mark.parametrize("kept", [NOTHING_SAID, BACK])
-def test_a_person_can_also_end_what_only_members_have_told(kept: CutoverState):
+def test_cutover_known_only_from_gossip_can_be_forced(kept: CutoverState):
     """The svcmesh servers were lost before they reported the cutover to this agent."""
-    guest = ActiveStoreState(kept, now=0.0)
-    guest.miss(now=0.1)
-    assert not guest.may_be_forced
-    guest.hear(CutoverState(5, CutoverPhase.MOVING), now=1.0)
-    assert (guest.may_be_forced, guest.counts(now=1.0 + LATER)) == (True, ActiveStore.UNKNOWN)
-    guest.hear(CutoverState(7, CutoverPhase.FORCED), now=50.0)
-    assert (guest.word.phase, guest.counts(now=50.0)) == (CutoverPhase.FORCED, ActiveStore.CONSUL)
+    subject = ActiveStoreState(kept, now=0.0)
+    subject.miss(now=0.1)
+    assert not subject.may_be_forced
+    subject.hear(CutoverState(5, CutoverPhase.MOVING), now=1.0)
+    assert (subject.may_be_forced, subject.counts(now=1.0 + LATER)) == (True, ActiveStore.UNKNOWN)
+    subject.hear(CutoverState(7, CutoverPhase.FORCED), now=50.0)
+    assert (subject.word.phase, subject.counts(now=50.0)) == (
+        CutoverPhase.FORCED,
+        ActiveStore.CONSUL,
+    )
 
 
-def test_a_persons_word_is_none_for_who_does_not_wait():
-    guest = ActiveStoreState(MOVED, now=0.0)
-    guest.learn(MOVED, asked_after=MOVED)
-    guest.hear(CutoverState(2, CutoverPhase.FORCED), now=1.0)
-    assert guest.counts(now=1.0) is ActiveStore.SVCMESH
+def test_forced_state_is_ignored_outside_a_cutover():
+    subject = ActiveStoreState(MOVED, now=0.0)
+    subject.learn(MOVED, asked_after=MOVED)
+    subject.hear(CutoverState(2, CutoverPhase.FORCED), now=1.0)
+    assert subject.counts(now=1.0) is ActiveStore.SVCMESH

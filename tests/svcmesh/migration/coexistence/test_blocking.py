@@ -10,7 +10,7 @@ from svcmesh.migration.coexistence.servers import ConsulServers
 from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
 
 
-def test_who_asks_just_as_the_only_other_client_hangs_up_is_answered() -> None:
+def test_query_succeeds_right_after_the_only_other_client_disconnects() -> None:
     async def main() -> None:
         is_asked, is_changed = asyncio.Event(), asyncio.Event()
 
@@ -22,14 +22,14 @@ def test_who_asks_just_as_the_only_other_client_hangs_up_is_answered() -> None:
         async with consul(answer) as one:
             servers = ConsulServers([one.address], Random())
             waiting = ConsulBlockingQueries(servers, Random())
-            question = ConsulRequest("GET", "/v1/catalog/services?index=7", waits_s=60.0)
-            first = asyncio.create_task(waiting.ask(question, 7))
+            request = ConsulRequest("GET", "/v1/catalog/services?index=7", waits_s=60.0)
+            first = asyncio.create_task(waiting.ask(request, 7))
             await is_asked.wait()
             first.cancel()
             with suppress(asyncio.CancelledError):
                 await first
             is_changed.set()
-            response = await waiting.ask(question, 7)
+            response = await waiting.ask(request, 7)
             assert response is not None
             assert response.body == b"news"
             servers.close()

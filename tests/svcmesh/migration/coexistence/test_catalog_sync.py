@@ -42,7 +42,7 @@ def agent(*services: dict[str, Any]) -> Agent:
     )
 
 
-def test_each_is_written_by_its_token_and_none_by_that_of_consuls_server(
+def test_each_service_is_written_with_its_own_or_the_anonymous_token(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(module, "COMPARE_S", 0.01)
@@ -56,18 +56,18 @@ def test_each_is_written_by_its_token_and_none_by_that_of_consuls_server(
     async def main() -> None:
         async with consul(answer) as one:
             servers = ConsulServers([one.address], Random())
-            ours = agent({"name": "web", "token": "t"}, {"name": "db"})
-            work = CatalogSyncer(ours, servers, Settable(), Random())
+            local = agent({"name": "web", "token": "t"}, {"name": "db"})
+            work = CatalogSyncer(local, servers, Settable(), Random())
             running = asyncio.create_task(work.run())
             # Wait for another full comparison, which retries the rejected write.
-            await until(lambda: sum(asked.method == "PUT" for asked in one.asked) > 5)
+            await until(lambda: sum(request.method == "PUT" for request in one.asked) > 5)
             by_token = {
                 (
-                    json.loads(asked.body).get("Service", {}).get("Service"),
-                    asked.headers["x-consul-token"],
+                    json.loads(request.body).get("Service", {}).get("Service"),
+                    request.headers["x-consul-token"],
                 )
-                for asked in one.asked
-                if asked.method == "PUT"
+                for request in one.asked
+                if request.method == "PUT"
             }
             assert by_token == {(None, "anonymous"), ("web", "t"), ("db", "anonymous")}
             assert "Permission denied" in work.failures["service db"]
@@ -79,43 +79,43 @@ def test_each_is_written_by_its_token_and_none_by_that_of_consuls_server(
     asyncio.run(main())
 
 
-def test_a_check_whose_name_is_no_utf_8_stays_in_consuls_catalog(
+def test_check_with_invalid_utf_8_id_stays_in_the_catalog(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Consul replaces invalid bytes. If two IDs then collide, the critical check is kept."""
     monkeypatch.setattr(module, "COMPARE_S", 0.01)
-    failing, well = b"caf\xe8", b"caf\xe9"
-    names = (one.decode("utf-8", "surrogateescape") for one in (failing, well))
+    failing, passing = b"caf\xe8", b"caf\xe9"
+    names = (one.decode("utf-8", "surrogateescape") for one in (failing, passing))
     statuses = dict(zip(names, ("critical", "passing"), strict=True))
-    there: dict[str, Any] = {}
+    catalog: dict[str, Any] = {}
 
     async def answer(asked: Asked) -> Told:
         if asked.method == "GET":
             node = {"Node": NODE, "Services": {}}
             is_health = "/health/" in asked.target
-            return Told(json.dumps([*there.values()] if is_health else node).encode())
+            return Told(json.dumps([*catalog.values()] if is_health else node).encode())
         body = json.loads(asked.body)
         assert asked.target.endswith("/register"), "nothing is deregistered"
-        there.update({one["CheckID"]: one for one in body.get("Checks", ())})
+        catalog.update({one["CheckID"]: one for one in body.get("Checks", ())})
         return Told(b"true")
 
     async def main() -> None:
         async with consul(answer) as one:
-            servers, ours = ConsulServers([one.address], Random()), agent()
+            servers, local = ConsulServers([one.address], Random()), agent()
             definition = SimpleNamespace(service_id="", token="", source=None)
             for name in statuses:
                 state = SimpleNamespace(definition=definition, checked_at=1.0)
-                ours.running.table[name] = state
-            ours.running.check_record = str
+                local.running.table[name] = state
+            local.running.check_record = str
             fields = {"Output": "\udcff", "ServiceID": ""}
             show: Any = lambda name: {"CheckID": name, "Status": statuses[name], **fields}  # noqa: E731 -- short
-            work = CatalogSyncer(structs.replace(ours, check=show), servers, Settable(), Random())
+            work = CatalogSyncer(structs.replace(local, check=show), servers, Settable(), Random())
             running = asyncio.create_task(work.run())
-            await until(lambda: sum("/health/" in asked.target for asked in one.asked) > 3)
-            assert {name: check["Status"] for name, check in there.items()} == {
+            await until(lambda: sum("/health/" in request.target for request in one.asked) > 3)
+            assert {name: check["Status"] for name, check in catalog.items()} == {
                 "caf\ufffd": "critical"
             }
-            assert sum(asked.method == "PUT" for asked in one.asked) == 1
+            assert sum(request.method == "PUT" for request in one.asked) == 1
             running.cancel()
             servers.close()
 
@@ -123,7 +123,7 @@ def test_a_check_whose_name_is_no_utf_8_stays_in_consuls_catalog(
 
 
 @pytest.mark.parametrize("found", ['{"status": "ok"}', "[]", "5", '{"Node": 1, "Services": {}}'])
-def test_somebody_else_at_the_address_of_consul_is_told_by_what_he_says(
+def test_response_from_a_non_consul_server_is_logged(
     found: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def answer(_: Asked) -> Told:

@@ -87,10 +87,10 @@ class Names:
         return decode(response)
 
 
-def test_names_are_consuls_until_the_store_has_moved() -> None:
+def test_lookups_use_consul_until_the_cutover() -> None:
     async def main() -> None:
-        theirs = Consul()
-        async with consul(theirs.answer) as one:
+        catalog = Consul()
+        async with consul(catalog.answer) as one:
             servers = ConsulServers([one.address], Random())
             names = Names(servers, view_with_web())
             # The critical instance is excluded.
@@ -118,15 +118,15 @@ def test_names_are_consuls_until_the_store_has_moved() -> None:
     asyncio.run(main())
 
 
-def test_a_change_in_consul_changes_the_answer() -> None:
+def test_change_in_consul_updates_the_cached_result() -> None:
     async def main() -> None:
-        theirs = Consul()
-        async with consul(theirs.answer) as one:
+        catalog = Consul()
+        async with consul(catalog.answer) as one:
             servers = ConsulServers([one.address], Random())
             names = Names(servers, view_with_web())
             await names.ask("db.service.consul")
             await until(lambda: any("index=5" in asked.target for asked in one.asked))
-            theirs.change([instance("10.1.0.9")])
+            catalog.change([instance("10.1.0.9")])
             await until(lambda: any("index=6" in asked.target for asked in one.asked))
             asked = len(one.asked)
             assert (await names.ask("db.service.consul")).answer == [

@@ -79,7 +79,7 @@ async def connected() -> AsyncIterator[tuple[Server, Http2Connection]]:
     listener.close()
 
 
-async def test_each_question_gets_its_own_answer_whatever_the_order() -> None:
+async def test_out_of_order_responses_reach_their_requests() -> None:
     async with connected() as (server, shared):
         asking = [
             asyncio.create_task(shared.ask(ConsulRequest("GET", path), "consul", patience_s=60.0))
@@ -94,7 +94,7 @@ async def test_each_question_gets_its_own_answer_whatever_the_order() -> None:
         assert (answer.status, answer.headers, answer.body) == (200, {"X-Consul-Index": "7"}, b"[]")
 
 
-async def test_who_waits_no_longer_ends_the_question_and_not_the_others() -> None:
+async def test_cancelling_a_request_resets_only_its_stream() -> None:
     async with connected() as (server, shared):
         asking = [
             asyncio.create_task(shared.ask(ConsulRequest("GET", path), "consul", patience_s=60.0))
@@ -110,7 +110,7 @@ async def test_who_waits_no_longer_ends_the_question_and_not_the_others() -> Non
         assert (await asking[1]).body == b"1"
 
 
-async def test_a_lost_connection_ends_all_questions() -> None:
+async def test_lost_connection_fails_pending_requests() -> None:
     async with connected() as (server, shared):
         asking = asyncio.create_task(
             shared.ask(ConsulRequest("GET", "/a"), "consul", patience_s=60.0)
@@ -131,7 +131,7 @@ def https(tmp_path: Path) -> ssl.SSLContext:
     return context
 
 
-def asking(address: ConsulAddress) -> ConsulServers:
+def client_for(address: ConsulAddress) -> ConsulServers:
     """Return a client that does not verify certificates."""
     plain, shared = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     for context in (plain, shared):
@@ -144,35 +144,35 @@ def asking(address: ConsulAddress) -> ConsulServers:
 WAITING = [ConsulRequest("GET", path, waits_s=60.0) for path in ("/a", "/b")]
 
 
-async def test_by_https_all_questions_that_wait_have_one_connection(https: ssl.SSLContext) -> None:
+async def test_blocking_queries_share_one_connection_over_https(https: ssl.SSLContext) -> None:
     https.set_alpn_protocols(["h2"])
-    made: list[Server] = []
+    accepted: list[Server] = []
 
     def accept() -> Server:
-        made.append(Server())
-        return made[-1]
+        accepted.append(Server())
+        return accepted[-1]
 
     listener = await asyncio.get_running_loop().create_server(accept, "127.0.0.1", 0, ssl=https)
     port = listener.sockets[0].getsockname()[1]
-    servers = asking(ConsulAddress("127.0.0.1", port, has_tls=True))
+    servers = client_for(ConsulAddress("127.0.0.1", port, has_tls=True))
     answers = [asyncio.create_task(servers.ask(one)) for one in WAITING]
-    while not made:  # noqa: ASYNC110 -- there is no event to wait for
+    while not accepted:  # noqa: ASYNC110 -- there is no event to wait for
         await asyncio.sleep(0.001)
-    await made[0].until_asked("/a", "/b")
+    await accepted[0].until_asked("/a", "/b")
     for path in ("/a", "/b"):
-        made[0].answer(path, path.encode())
+        accepted[0].answer(path, path.encode())
     assert [(await one).body for one in answers] == [b"/a", b"/b"]
-    assert len(made) == 1
+    assert len(accepted) == 1
     servers.close()
     listener.close()
 
 
-async def test_a_server_without_http2_is_asked_as_ever(https: ssl.SSLContext) -> None:
+async def test_server_without_http2_falls_back_to_http1(https: ssl.SSLContext) -> None:
     async def answer(asked: Asked) -> Told:
         return Told(asked.target.encode())
 
     async with consul(answer, tls=https) as server:
-        servers = asking(server.address)
+        servers = client_for(server.address)
         answers = [asyncio.create_task(servers.ask(one)) for one in WAITING]
         assert [(await one).body for one in answers] == [b"/a", b"/b"]
         servers.close()

@@ -31,7 +31,7 @@ ROOT = {
     "ModifyIndex": 12,
 }  # fmt: skip
 
-KEPT = b"d9:2d", b"api"
+SAVED_MARKERS = b"d9:2d", b"api"
 """Bytes that identify the root and the intention in the saved file."""
 
 
@@ -74,10 +74,10 @@ class Cluster:
 
 
 @asynccontextmanager
-async def following(folder: Path, *servers: StandIn) -> AsyncIterator[ConsulMesh]:
+async def replicating(folder: Path, *servers: StandIn) -> AsyncIterator[ConsulMesh]:
     disk = DataDir(folder)
-    asked = ConsulServers([one.address for one in servers], Random(), is_needed=lambda: False)
-    reads = ConsulReads("dc1", {"dc1": asked}, Settable(), lambda: "", Random())
+    client = ConsulServers([one.address for one in servers], Random(), is_needed=lambda: False)
+    reads = ConsulReads("dc1", {"dc1": client}, Settable(), lambda: "", Random())
     mesh = ConsulMesh(reads, Settable(), GroupCommitter(disk), "dc1")
     running = asyncio.create_task(mesh.run())
     try:
@@ -86,7 +86,7 @@ async def following(folder: Path, *servers: StandIn) -> AsyncIterator[ConsulMesh
         running.cancel()
         await mesh.close()
         reads.close()
-        asked.close()
+        client.close()
         disk.close()
 
 
@@ -94,9 +94,9 @@ def decision(mesh: ConsulMesh, called: str = "web") -> bool:
     return mesh.table.decide("api", called, default=False).is_allowed
 
 
-async def test_a_changed_intention_counts_at_once(tmp_path: Path) -> None:
+async def test_changed_intention_takes_effect_immediately(tmp_path: Path) -> None:
     cluster = Cluster()
-    async with consul(cluster.answer) as one, following(tmp_path, one) as mesh:
+    async with consul(cluster.answer) as one, replicating(tmp_path, one) as mesh:
         table = await mesh.use("web", "of-web")
         assert table.authority is not None
         assert table.authority.trust_domain == "112f6461.consul"
@@ -106,9 +106,9 @@ async def test_a_changed_intention_counts_at_once(tmp_path: Path) -> None:
         await until(lambda: not decision(mesh))
 
 
-async def test_what_is_for_all_services_is_as_the_latest_answer_says(tmp_path: Path) -> None:
+async def test_wildcard_intentions_come_from_the_latest_response(tmp_path: Path) -> None:
     cluster = Cluster()
-    async with consul(cluster.answer) as one, following(tmp_path, one) as mesh:
+    async with consul(cluster.answer) as one, replicating(tmp_path, one) as mesh:
         await mesh.use("db", "of-db")
         assert decision(mesh, "db")
         # Stop watching `db`, whose last response had the old wildcard intention.
@@ -118,9 +118,9 @@ async def test_what_is_for_all_services_is_as_the_latest_answer_says(tmp_path: P
         assert not decision(mesh, "cache")
 
 
-async def test_one_question_is_about_all_services_with_the_same_token(tmp_path: Path) -> None:
+async def test_services_with_the_same_token_are_fetched_together(tmp_path: Path) -> None:
     cluster = Cluster()
-    async with consul(cluster.answer) as one, following(tmp_path, one) as mesh:
+    async with consul(cluster.answer) as one, replicating(tmp_path, one) as mesh:
         for name in ("web", "db", "cache"):
             await mesh.use(name, "of-all")
         await until(lambda: not mesh._outdated)
@@ -147,7 +147,7 @@ async def test_one_question_is_about_all_services_with_the_same_token(tmp_path: 
         ({"SourceSamenessGroup": "all", "Action": "deny"}, True),
     ],
 )
-def test_a_service_is_not_taken_for_one_of_another_cluster_with_its_name(
+def test_intentions_for_sources_in_other_clusters_are_ignored(
     source: dict[str, str], is_local: bool
 ) -> None:
     one = {"SourceName": "api", "DestinationName": "web", "Action": "allow", **source}
@@ -155,21 +155,23 @@ def test_a_service_is_not_taken_for_one_of_another_cluster_with_its_name(
     assert [intention.source for intention in found] == ["api"] * is_local
 
 
-async def test_who_may_not_know_the_intentions_is_told_none(tmp_path: Path) -> None:
-    async with consul(Cluster().answer) as one, following(tmp_path, one) as mesh:
+async def test_use_fails_if_the_token_cannot_read_intentions(tmp_path: Path) -> None:
+    async with consul(Cluster().answer) as one, replicating(tmp_path, one) as mesh:
         with pytest.raises(SvcmeshError, match="match for web"):
             await mesh.use("web", "of-db")
         assert (await mesh.use("web", "of-web")).authority is not None
 
 
-async def test_all_is_known_after_a_restart_without_servers(
+async def test_replica_survives_a_restart_without_consul(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "SAVE_S", 0.0)
-    async with consul(Cluster().answer) as one, following(tmp_path, one) as mesh:
+    async with consul(Cluster().answer) as one, replicating(tmp_path, one) as mesh:
         await mesh.use("web", "of-web")
         file = tmp_path / FILE
-        await until(lambda: file.exists() and all(one in file.read_bytes() for one in KEPT))
-    async with following(tmp_path) as mesh:
+        await until(
+            lambda: file.exists() and all(one in file.read_bytes() for one in SAVED_MARKERS)
+        )
+    async with replicating(tmp_path) as mesh:
         assert (await mesh.use("web", "of-web")).authority is not None
         assert decision(mesh)

@@ -42,7 +42,7 @@ def signed(asked: dict[str, Any]) -> tuple[str, object]:
 
 @asynccontextmanager
 async def server(answer: Answer, name: str = "s1") -> AsyncIterator[Member]:
-    async def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         assert await reader.readexactly(1) == b"\x00"
         unpacker, found = msgpack.Unpacker(), list[Any]()
         while len(found) < 2:
@@ -51,16 +51,16 @@ async def server(answer: Answer, name: str = "s1") -> AsyncIterator[Member]:
         head, body = found
         assert head == {"ServiceMethod": METHOD, "Seq": 1}
         error, value = answer(body)
-        told = {"Error": error, "Seq": 1, "ServiceMethod": METHOD}
+        header = {"Error": error, "Seq": 1, "ServiceMethod": METHOD}
         # Legacy msgpack encodes strings and bytes alike.
-        packed = msgpack.packb(told) + msgpack.packb(value, use_bin_type=False)
+        packed = msgpack.packb(header) + msgpack.packb(value, use_bin_type=False)
         for at in range(0, len(packed), 100):
             writer.write(packed[at : at + 100])
             await writer.drain()
         await reader.read()
         writer.close()
 
-    listening = await asyncio.start_server(take, "127.0.0.1", 0)
+    listening = await asyncio.start_server(serve, "127.0.0.1", 0)
     port = listening.sockets[0].getsockname()[1]
     try:
         yield member(name, port)
@@ -75,7 +75,7 @@ def member(name: str, port: int) -> Member:
     )  # fmt: skip
 
 
-async def ask(key: str, *servers: Member) -> Leaf:
+async def request_leaf(key: str, *servers: Member) -> Leaf:
     async def use() -> object:
         return SimpleNamespace(authority=AUTHORITY)
 
@@ -91,7 +91,7 @@ async def ask(key: str, *servers: Member) -> Leaf:
     return await authority.sign("web", key, "secret", is_for_root=False)
 
 
-async def test_the_key_stays_here_and_the_certificate_is_good_for_it() -> None:
+async def test_certificate_matches_the_key_which_is_never_sent() -> None:
     key, asked = make_key(), list[dict[str, Any]]()
 
     def answer(body: dict[str, Any]) -> tuple[str, object]:
@@ -99,7 +99,7 @@ async def test_the_key_stays_here_and_the_certificate_is_good_for_it() -> None:
         return signed(body)
 
     async with server(answer) as one:
-        leaf = await ask(key, one)
+        leaf = await request_leaf(key, one)
     certificate = x509.load_pem_x509_certificate(leaf.chain.encode())
     public = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     assert public == public_key(key)
@@ -110,17 +110,17 @@ async def test_the_key_stays_here_and_the_certificate_is_good_for_it() -> None:
 
 
 @pytest.mark.parametrize("text", ["Permission denied", "rpc error making call: ACL not found"])
-async def test_a_token_without_the_right_is_told_from_a_server_that_cannot(text: str) -> None:
+async def test_acl_errors_are_reported_as_denials(text: str) -> None:
     async with server(lambda _: (text, {})) as one:
         with pytest.raises(RpcError) as caught:
-            await ask(make_key(), one)
+            await request_leaf(make_key(), one)
     assert caught.value.code == "refused"
 
 
-async def test_the_next_server_is_asked_when_one_does_not_sign() -> None:
+async def test_signing_fails_over_to_the_next_server() -> None:
     gone = member("gone", 1)
     async with server(signed) as one, server(lambda _: ("No cluster leader", {}), "busy") as busy:
         for _ in range(3):
-            assert (await ask(make_key(), gone, busy, one)).chain
+            assert (await request_leaf(make_key(), gone, busy, one)).chain
         with pytest.raises(SvcmeshError, match=r"busy: No cluster leader|gone: "):
-            await ask(make_key(), gone, busy)
+            await request_leaf(make_key(), gone, busy)

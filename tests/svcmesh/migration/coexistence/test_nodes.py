@@ -43,7 +43,7 @@ def states(checks: list[CheckRecord] | None) -> dict[str, str]:
     return {one.id: one.status for one in checks or ()}
 
 
-async def test_a_node_is_followed_for_as_long_as_somebody_watches_it() -> None:
+async def test_watched_node_is_kept_up_to_date() -> None:
     changed = asyncio.Event()
 
     async def answer(asked: Asked) -> Told:
@@ -58,9 +58,9 @@ async def test_a_node_is_followed_for_as_long_as_somebody_watches_it() -> None:
 
     async with consul(answer) as server:
         servers = ConsulServers([server.address], Random())
-        counting = ActiveStoreTracker()
-        reads = ConsulReads("dc1", {"dc1": servers}, counting, lambda: "", Random())
-        nodes = GuestNodes(Unused(), "dc1", reads, counting, running("follower"))
+        active_store = ActiveStoreTracker()
+        reads = ConsulReads("dc1", {"dc1": servers}, active_store, lambda: "", Random())
+        nodes = GuestNodes(Unused(), "dc1", reads, active_store, running("follower"))
         heard = asyncio.Event()
         nodes.watch("DB", heard.set)
         with pytest.raises(NotKnownYetError):
@@ -81,15 +81,15 @@ async def test_a_node_is_followed_for_as_long_as_somebody_watches_it() -> None:
         servers.close()
 
 
-async def test_a_node_that_consul_does_not_know_is_none() -> None:
+async def test_unknown_node_has_no_checks() -> None:
     async def answer(_: Asked) -> Told:
         return Told(status=404)
 
     async with consul(answer) as server:
         servers = ConsulServers([server.address], Random())
-        counting = ActiveStoreTracker()
-        reads = ConsulReads("dc1", {"dc1": servers}, counting, lambda: "", Random())
-        nodes = GuestNodes(Unused(), "dc1", reads, counting, running(""))
+        active_store = ActiveStoreTracker()
+        reads = ConsulReads("dc1", {"dc1": servers}, active_store, lambda: "", Random())
+        nodes = GuestNodes(Unused(), "dc1", reads, active_store, running(""))
         heard = asyncio.Event()
         nodes.watch("db", heard.set)
         await heard.wait()

@@ -11,21 +11,21 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from tests.svcmesh.api.test_permissions import Tokens
 
 
-def test_nobody_is_shown_less_while_they_are_judged_anew() -> None:
+def test_default_authorizer_is_unset_while_tokens_are_resolved_again() -> None:
     async def main() -> None:
         tokens = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
-        judge, told = (
+        resolver, seen = (
             AclResolver(tokens, Tokens({"anonymous": ""}), node_name="n1"),
             list[Authorizer | None](),
         )
-        judge.listen(lambda: told.append(judge.by_default))
-        await judge.look()
-        known = judge.by_default
+        resolver.listen(lambda: seen.append(resolver.by_default))
+        await resolver.look()
+        known = resolver.by_default
         assert known is not None
-        judge.forget_own()
+        resolver.forget_own()
         # DNS then waits instead of returning an empty result.
-        assert judge.by_default is None
-        await judge.look()
-        assert told == [known, None, known]
+        assert resolver.by_default is None
+        await resolver.look()
+        assert seen == [known, None, known]
 
     asyncio.run(main())

@@ -48,47 +48,47 @@ class Lan:
             on_change()
 
 
-def test_it_is_a_server_like_any_other_once_nothing_of_consuls_is_left(
+def test_server_role_and_wan_pool_resume_once_consul_servers_are_gone(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(module, "LOOK_S", 0.001)
+    monkeypatch.setattr(module, "DEBOUNCE_S", 0.001)
 
     async def main() -> None:
-        lan, counting, said = Lan(), Settable(), list[str]()
+        lan, active_store, events = Lan(), Settable(), list[str]()
 
         async def be_in_wan(is_in: bool) -> None:
-            said.append("WAN" if is_in else "no WAN")
+            events.append("WAN" if is_in else "no WAN")
 
         pool = GuestPool(
             lan,
-            counting,
-            on_found=lambda: said.append("found"),
-            on_lost=lambda host: said.append(f"lost {host}"),
+            active_store,
+            on_found=lambda: events.append("found"),
+            on_lost=lambda host: events.append(f"lost {host}"),
             on_alone=lambda: None,
         )
         pool.start(be_in_wan)
-        await until(lambda: said == ["found"])
+        await until(lambda: events == ["found"])
         lan.change(c1=server(MemberStatus.FAILED))
-        await until(lambda: said[1:] == ["lost 10.0.0.1"])
-        counting.become(ActiveStore.SVCMESH)
+        await until(lambda: events[1:] == ["lost 10.0.0.1"])
+        active_store.become(ActiveStore.SVCMESH)
         assert lan.is_guest  # a failed Consul server may come back
         lan.change()
-        await until(lambda: not lan.is_guest and said[2:] == ["WAN"])
-        counting.become(ActiveStore.CONSUL)
+        await until(lambda: not lan.is_guest and events[2:] == ["WAN"])
+        active_store.become(ActiveStore.CONSUL)
         assert lan.is_guest  # immediately, because Consul servers are about to start
-        await until(lambda: said[3:] == ["no WAN"])
+        await until(lambda: events[3:] == ["no WAN"])
         await pool.close()
 
     asyncio.run(main())
 
 
-def test_who_has_only_agents_of_consuls_around_waits_for_no_other(
+def test_only_alive_svcmesh_agent_is_reported_as_alone(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(module, "LOOK_S", 0.001)
+    monkeypatch.setattr(module, "DEBOUNCE_S", 0.001)
 
     async def main() -> None:
-        lan, counting, said = Lan(), Settable(), list[str]()
+        lan, active_store, events = Lan(), Settable(), list[str]()
         own, lost = (replace(server(one), tags={"svcmesh": "1"}) for one in (ALIVE, FAILED))
         lan.ours = [own, own]
 
@@ -97,16 +97,16 @@ def test_who_has_only_agents_of_consuls_around_waits_for_no_other(
 
         pool = GuestPool(
             lan,
-            counting,
-            on_found=lambda: said.append("found"),
+            active_store,
+            on_found=lambda: events.append("found"),
             on_lost=lambda _: None,
-            on_alone=lambda: said.append("alone"),
+            on_alone=lambda: events.append("alone"),
         )
         pool.start(be_in_wan)
-        await until(lambda: said == ["found"])
+        await until(lambda: events == ["found"])
         lan.ours = [own, lost]
         lan.change(c1=server())
-        await until(lambda: said == ["found", "alone"])
+        await until(lambda: events == ["found", "alone"])
         await pool.close()
 
     asyncio.run(main())

@@ -18,7 +18,7 @@ from svcmesh.net.http.messages import ApiError, Request, Response, awaited
 from svcmesh.net.http.routing import split_target
 from tests.svcmesh.migration.coexistence.consul import Asked, StandIn, Told, consul
 
-HERE = Response(b"from here")
+LOCAL = Response(b"from here")
 
 
 class Settable(ActiveStoreTracker):
@@ -54,13 +54,13 @@ class Agent:
 
     def _answer(self, request: Request) -> Response | Awaitable[Response]:
         self.here.append(request.target)
-        return self._never() if "index=" in request.target else HERE
+        return self._never() if "index=" in request.target else LOCAL
 
     async def _never(self) -> Response:
         """Block forever, like a blocking query whose result never changes."""
         self.blocks.set()
         await asyncio.Event().wait()
-        return HERE
+        return LOCAL
 
     async def ask(
         self, method: str, target: str, body: bytes = b"", *, token: str = ""
@@ -112,9 +112,9 @@ def run(
         ("/v1/whatever", False),
     ],
 )
-def test_consul_answers_what_is_not_about_this_agent(target: str, is_here: bool) -> None:
+def test_only_agent_endpoints_are_served_locally(target: str, is_here: bool) -> None:
     async def test(agent: Agent, _: StandIn) -> None:
-        assert ((await agent.ask("GET", target)) is HERE) is is_here
+        assert ((await agent.ask("GET", target)) is LOCAL) is is_here
 
     run(test)
 
@@ -123,9 +123,7 @@ def test_consul_answers_what_is_not_about_this_agent(target: str, is_here: bool)
     ("given", "default", "sent"),
     [("t", "d", "t"), ("", "d", "d"), ("", "", "anonymous")],
 )
-def test_consul_never_takes_its_own_token_for_the_clients(
-    given: str, default: str, sent: str
-) -> None:
+def test_forwarded_request_always_has_a_token(given: str, default: str, sent: str) -> None:
     async def test(agent: Agent, one: StandIn) -> None:
         await agent.ask("GET", "/v1/kv/a?raw&token=&x=1;token=y", token=given)
         assert one.asked[0].headers["x-consul-token"] == sent
@@ -134,7 +132,7 @@ def test_consul_never_takes_its_own_token_for_the_clients(
     run(test, default_token=default)
 
 
-def test_this_agent_is_named_where_consul_would_name_itself() -> None:
+def test_local_node_name_is_filled_in_for_near_and_sessions() -> None:
     async def test(agent: Agent, one: StandIn) -> None:
         await agent.ask("GET", "/v1/catalog/nodes?near=_agent&pretty")
         await agent.ask("GET", "/v1/query/web/execute")
@@ -153,17 +151,17 @@ def test_this_agent_is_named_where_consul_would_name_itself() -> None:
     run(test)
 
 
-def test_a_guest_that_another_one_takes_for_consul_says_so() -> None:
+def test_request_forwarded_by_another_svcmesh_agent_gets_421() -> None:
     async def test(agent: Agent, _: StandIn) -> None:
         request = Request("GET", "/v1/kv/a", {"x-svcmesh-guest": "1"}, body=b"")
         with pytest.raises(ApiError) as error:
-            agent.passing.take(request, "/v1/kv/a", {}, "", lambda _: HERE)
+            agent.passing.take(request, "/v1/kv/a", {}, "", lambda _: LOCAL)
         assert error.value.http_status == 421
 
     run(test)
 
 
-def test_equal_blocking_queries_are_asked_once() -> None:
+def test_identical_blocking_queries_share_one_request() -> None:
     async def main() -> None:
         begun, changed = asyncio.Event(), asyncio.Event()
 
@@ -188,8 +186,8 @@ def test_equal_blocking_queries_are_asked_once() -> None:
     asyncio.run(main())
 
 
-def test_what_has_no_place_to_wait_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_module, "WAITING_MAX", 0)
+def test_blocking_query_beyond_the_limit_is_polled(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server_module, "BLOCKING_MAX", 0)
     monkeypatch.setattr(waiting_module, "POLL_S", 0.001)
 
     async def answer(asked: Asked) -> Told:
@@ -209,7 +207,7 @@ def test_what_has_no_place_to_wait_is_asked_again(monkeypatch: pytest.MonkeyPatc
     run(test, counted)
 
 
-def test_while_the_store_moves_writes_and_keys_wait_and_discovery_goes_on() -> None:
+def test_cutover_pauses_writes_and_kv_reads_but_not_discovery() -> None:
     async def test(agent: Agent, one: StandIn) -> None:
         agent.counting.become(ActiveStore.MOVING)
         held = [
@@ -220,13 +218,13 @@ def test_while_the_store_moves_writes_and_keys_wait_and_discovery_goes_on() -> N
         assert [each.target for each in one.asked] == ["/v1/health/service/web?stale"]
         assert not any(each.done() for each in held)
         agent.counting.become(ActiveStore.SVCMESH)
-        assert [await each for each in held] == [HERE, HERE]
+        assert [await each for each in held] == [LOCAL, LOCAL]
         assert len(one.asked) == 1
 
     run(test)
 
 
-def test_held_requests_go_to_consul_if_its_store_counts_again() -> None:
+def test_paused_requests_go_to_consul_if_the_cutover_is_aborted() -> None:
     async def test(agent: Agent, one: StandIn) -> None:
         agent.counting.become(ActiveStore.MOVING)
         held = asyncio.create_task(agent.ask("PUT", "/v1/kv/a", b"1"))
@@ -238,7 +236,7 @@ def test_held_requests_go_to_consul_if_its_store_counts_again() -> None:
     run(test)
 
 
-def test_queries_that_wait_at_consul_are_answered_here_when_the_store_has_moved() -> None:
+def test_forwarded_blocking_query_is_served_locally_after_the_cutover() -> None:
     async def main() -> None:
         begun = asyncio.Event()
 
@@ -252,21 +250,21 @@ def test_queries_that_wait_at_consul_are_answered_here_when_the_store_has_moved(
             waiting = asyncio.create_task(agent.ask("GET", "/v1/kv/a?index=3&wait=60s"))
             await begun.wait()
             agent.counting.become(ActiveStore.SVCMESH)
-            assert await waiting is HERE
+            assert await waiting is LOCAL
             # Consul's index is dropped, because it would make the local query block.
             assert agent.here == ["/v1/kv/a?wait=60s"]
 
     asyncio.run(main())
 
 
-def test_on_the_way_back_discovery_goes_on_here_and_the_rest_goes_to_consul_in_the_end() -> None:
+def test_rollback_serves_discovery_locally_then_forwards_to_consul() -> None:
     async def test(agent: Agent, one: StandIn) -> None:
         agent.counting.become(ActiveStore.SVCMESH)
         blocked = asyncio.create_task(agent.ask("GET", "/v1/health/service/web?index=7"))
         await agent.blocks.wait()
         agent.counting.become(ActiveStore.RETURNING)
         held = asyncio.create_task(agent.ask("PUT", "/v1/kv/a", b"1"))
-        assert await agent.ask("GET", "/v1/catalog/nodes") is HERE
+        assert await agent.ask("GET", "/v1/catalog/nodes") is LOCAL
         assert (held.done(), blocked.done(), one.asked) == (False, False, [])
         agent.counting.become(ActiveStore.CONSUL)
         assert [(await each).body for each in (held, blocked)] == [b"from Consul"] * 2
@@ -276,7 +274,7 @@ def test_on_the_way_back_discovery_goes_on_here_and_the_rest_goes_to_consul_in_t
     run(test)
 
 
-def test_who_does_not_know_which_store_counts_answers_no_request_for_keys() -> None:
+def test_kv_requests_fail_while_the_active_store_is_unknown() -> None:
     async def test(agent: Agent, one: StandIn) -> None:
         agent.counting.become(ActiveStore.UNKNOWN)
         for method in ("GET", "PUT"):
@@ -288,15 +286,15 @@ def test_who_does_not_know_which_store_counts_answers_no_request_for_keys() -> N
     run(test)
 
 
-def test_another_data_center_is_asked_once_ours_is_svcmeshs() -> None:
+def test_remote_consul_datacenter_is_queried_directly_after_the_cutover() -> None:
     async def main() -> None:
-        async with consul(fine) as ours, consul(fine) as other:
-            agent = Agent({"dc1": ours, "dc2": other})
+        async with consul(fine) as local, consul(fine) as other:
+            agent = Agent({"dc1": local, "dc2": other})
             agent.counting.become(ActiveStore.SVCMESH)
             assert (await agent.ask("GET", "/v1/kv/a?dc=DC2")).body == b"from Consul"
-            assert await agent.ask("GET", "/v1/kv/a?dc=dc3") is HERE
-            assert await agent.ask("GET", "/v1/kv/a") is HERE
-            assert (len(ours.asked), len(other.asked)) == (0, 1)
+            assert await agent.ask("GET", "/v1/kv/a?dc=dc3") is LOCAL
+            assert await agent.ask("GET", "/v1/kv/a") is LOCAL
+            assert (len(local.asked), len(other.asked)) == (0, 1)
             for servers in agent.servers.values():
                 servers.close()
 

@@ -38,10 +38,10 @@ async def answer(asked: Asked) -> Told:
             return Told(b"Query not found", 404)
 
 
-def test_its_servers_are_asked_for_instances_and_for_their_own_queries() -> None:
+def test_failover_reads_instances_and_executes_queries_in_consul() -> None:
     async def main() -> None:
-        async with consul(answer) as there:
-            servers = ConsulServers([there.address], Random())
+        async with consul(answer) as remote:
+            servers = ConsulServers([remote.address], Random())
             reads = ConsulReads(
                 "dc1", {"dc2": servers}, Settable(ActiveStore.SVCMESH), str, Random()
             )

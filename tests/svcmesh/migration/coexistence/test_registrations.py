@@ -78,7 +78,7 @@ def synchronize(catalog: Catalog, wanted: Own, known: Registrations | None = Non
     return writes
 
 
-def test_a_service_comes_with_its_checks_and_by_its_token() -> None:
+def test_service_is_registered_with_its_checks_and_token() -> None:
     catalog = Catalog()
     wanted = own(
         {"web": Entry(service("web"), "t1"), "db": Entry(service("db"), "t2")},
@@ -90,7 +90,7 @@ def test_a_service_comes_with_its_checks_and_by_its_token() -> None:
     assert [one["CheckID"] for one in web.body["Checks"]] == ["c"]
 
 
-def test_only_what_has_changed_is_written() -> None:
+def test_only_changed_entries_are_written() -> None:
     catalog = Catalog()
     services = {"web": Entry(service("web"), "t"), "db": Entry(service("db"), "t")}
     checks = {"c": Entry(check("c", "web"), "t")}
@@ -105,7 +105,7 @@ def test_only_what_has_changed_is_written() -> None:
     assert changed.body["NodeMeta"] == {"rack": "a"}
 
 
-def test_what_nobody_has_registered_here_goes_but_not_what_consuls_leader_says() -> None:
+def test_unknown_entries_are_deregistered_except_serf_health() -> None:
     catalog = Catalog()
     services = {"web": Entry(service("web"), "t")}
     synchronize(
@@ -119,14 +119,14 @@ def test_what_nobody_has_registered_here_goes_but_not_what_consuls_leader_says()
     assert [*catalog.checks] == ["serfHealth"]
 
 
-def test_all_comes_back_when_the_catalog_has_lost_it() -> None:
+def test_everything_is_registered_again_if_the_catalog_loses_the_node() -> None:
     catalog, wanted = Catalog(), own({"web": Entry(service("web"), "t")})
     synchronize(catalog, wanted)
     catalog.node = None
     assert len(synchronize(catalog, wanted)) == 2
 
 
-def test_a_check_that_has_not_run_yet_leaves_what_the_catalog_says_of_it() -> None:
+def test_check_that_has_not_run_keeps_its_catalog_status() -> None:
     catalog, services = Catalog(), {"web": Entry(service("web"), "t")}
     synchronize(catalog, own(services, {"c": Entry(check("c", "web"), "t")}))
     fresh = Entry(check("c", "web", "critical"), "t", is_known=False)
@@ -136,7 +136,7 @@ def test_a_check_that_has_not_run_yet_leaves_what_the_catalog_says_of_it() -> No
     assert len(synchronize(catalog, own(services, {"c": fresh}))) == 1
 
 
-def test_tags_that_may_be_overridden_in_the_catalog_are_left_as_they_are_there() -> None:
+def test_catalog_tags_are_kept_with_enable_tag_override() -> None:
     catalog = Catalog()
     free = service("web", Tags=("a",), EnableTagOverride=True)
     synchronize(catalog, own({"web": Entry(free, "t")}))
@@ -147,7 +147,7 @@ def test_tags_that_may_be_overridden_in_the_catalog_are_left_as_they_are_there()
     assert catalog.node["Services"]["web"]["Tags"] == ["theirs"]
 
 
-def test_what_a_proxy_does_is_compared_by_what_it_says() -> None:
+def test_empty_proxy_fields_are_ignored_in_the_comparison() -> None:
     upstream = {"DestinationName": "db", "LocalBindPort": 9191}
     proxy = {"DestinationServiceName": "web", "Upstreams": [upstream], "Config": {"x": False}}
     wanted = own({"web-proxy": Entry(service("web-proxy", Kind="connect-proxy", Proxy=proxy), "t")})
@@ -162,7 +162,7 @@ def test_what_a_proxy_does_is_compared_by_what_it_says() -> None:
     assert synchronize(catalog, wanted) == []
 
 
-def test_a_check_whose_service_has_no_name_is_none() -> None:
+def test_check_with_non_string_service_id_is_rejected() -> None:
     with pytest.raises(TypeError):
         Registrations("n1", "dc1").take(
             {"Node": NODE, "Services": {}}, [check("c") | {"ServiceID": ["web"]}]

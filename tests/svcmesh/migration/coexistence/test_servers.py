@@ -32,28 +32,28 @@ async def refuse(_: Asked) -> Told:
     return Told(b"too many", 429)
 
 
-async def say_ours(_: Asked) -> Told:
+async def misdirected(_: Asked) -> Told:
     return Told(b"This is a svcmesh agent, not a Consul server", 421)
 
 
-def asking(*stand_ins: StandIn) -> ConsulServers:
+def client_for(*fakes: StandIn) -> ConsulServers:
     class InOrder(Random):
         def shuffle(self, x: object) -> None:
             pass
 
-    return ConsulServers([one.address for one in stand_ins], InOrder())
+    return ConsulServers([one.address for one in fakes], InOrder())
 
 
-def test_an_answer_has_status_headers_and_body_of_consuls() -> None:
+def test_response_has_consuls_status_headers_and_body() -> None:
     async def answer(_: Asked) -> Told:
         return Told(b"\xff\x00", 404, {"X-Consul-Index": "7", "X-Consul-Knownleader": "true"})
 
     async def main() -> None:
         async with consul(answer) as one:
-            servers = asking(one)
-            question = ConsulRequest("GET", "/v1/kv/a%2Fb?raw", {"X-Consul-Token": "t"})
+            servers = client_for(one)
+            request = ConsulRequest("GET", "/v1/kv/a%2Fb?raw", {"X-Consul-Token": "t"})
             for _ in range(2):
-                found = await servers.ask(question)
+                found = await servers.ask(request)
                 assert (found.status, found.body) == (404, b"\xff\x00")
                 assert found.headers == {"X-Consul-Index": "7", "X-Consul-Knownleader": "true"}
             assert one.asked[0].target == "/v1/kv/a%2Fb?raw"
@@ -63,11 +63,11 @@ def test_an_answer_has_status_headers_and_body_of_consuls() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("first", [hang_up, refuse, say_ours])
-def test_a_read_goes_to_the_next_server(first: Callable[[Asked], Awaitable[Told]]) -> None:
+@pytest.mark.parametrize("first", [hang_up, refuse, misdirected])
+def test_read_fails_over_to_the_next_server(first: Callable[[Asked], Awaitable[Told]]) -> None:
     async def main() -> None:
         async with consul(first) as bad, consul(fine) as good:
-            servers = asking(bad, good)
+            servers = client_for(bad, good)
             assert (await servers.ask(READ)).body == b"true"
             assert (len(bad.asked), len(good.asked)) == (1, 1)
             servers.close()
@@ -75,10 +75,10 @@ def test_a_read_goes_to_the_next_server(first: Callable[[Asked], Awaitable[Told]
     asyncio.run(main())
 
 
-def test_a_write_that_may_have_been_done_is_not_sent_again() -> None:
+def test_write_with_unknown_outcome_is_not_retried() -> None:
     async def main() -> None:
         async with consul(hang_up) as bad, consul(fine) as good:
-            servers = asking(bad, good)
+            servers = client_for(bad, good)
             with pytest.raises(ConsulSilentError, match="has an unknown outcome"):
                 await servers.ask(WRITE)
             assert good.asked == []
@@ -87,7 +87,7 @@ def test_a_write_that_may_have_been_done_is_not_sent_again() -> None:
     asyncio.run(main())
 
 
-def test_a_write_that_cannot_have_been_done_goes_to_the_next_server() -> None:
+def test_write_that_was_not_applied_fails_over() -> None:
     async def main() -> None:
         async with consul(refuse) as full, consul(fine) as good:
             servers = ConsulServers([await nobody(), full.address, good.address], Random(1))
@@ -98,10 +98,10 @@ def test_a_write_that_cannot_have_been_done_goes_to_the_next_server() -> None:
     asyncio.run(main())
 
 
-def test_who_has_failed_is_asked_last_for_a_while() -> None:
+def test_failed_server_is_tried_last() -> None:
     async def main() -> None:
         async with consul(hang_up) as bad, consul(fine) as good:
-            servers = asking(bad, good)
+            servers = client_for(bad, good)
             await servers.ask(READ)
             for _ in range(3):
                 assert (await servers.ask(WRITE)).body == b"true"
@@ -111,10 +111,10 @@ def test_who_has_failed_is_asked_last_for_a_while() -> None:
     asyncio.run(main())
 
 
-def test_nobody_can_be_reached_when_all_have_come_over() -> None:
+def test_request_fails_if_all_servers_are_migrated() -> None:
     async def main() -> None:
-        async with consul(say_ours) as one:
-            servers = asking(one)
+        async with consul(misdirected) as one:
+            servers = client_for(one)
             with pytest.raises(ConsulUnreachableError, match="now run svcmesh"):
                 await servers.ask(WRITE)
             servers.close()
@@ -122,49 +122,49 @@ def test_nobody_can_be_reached_when_all_have_come_over() -> None:
     asyncio.run(main())
 
 
-def test_nobody_can_be_reached() -> None:
+def test_request_fails_if_no_server_is_reachable() -> None:
     async def main() -> None:
         servers = ConsulServers([await nobody()], Random())
-        for question in (READ, WRITE):
+        for request in (READ, WRITE):
             with pytest.raises(ConsulUnreachableError):
-                await servers.ask(question)
+                await servers.ask(request)
 
     asyncio.run(main())
 
 
-def test_servers_that_take_no_more_are_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_is_retried_after_429(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "HOLD_S", 30.0)
     answers = [refuse, refuse, fine]
 
     async def main() -> None:
-        async with consul(lambda asked: answers.pop(0)(asked)) as one:
-            servers = asking(one)
+        async with consul(lambda request: answers.pop(0)(request)) as one:
+            servers = client_for(one)
             assert (await servers.ask(WRITE)).body == b"true"
             servers.close()
 
     asyncio.run(main())
 
 
-def test_a_query_that_waits_hears_when_its_connection_is_lost(
+def test_blocking_query_enables_tcp_keepalive(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    kept = list[object]()
-    monkeypatch.setattr("svcmesh.migration.coexistence.server.keep_alive", kept.append)
+    sockets = list[object]()
+    monkeypatch.setattr("svcmesh.migration.coexistence.server.keep_alive", sockets.append)
 
     async def main() -> None:
         async with consul(fine) as one:
-            servers = asking(one)
+            servers = client_for(one)
             await servers.ask(ConsulRequest("GET", "/?index=1", waits_s=60))
-            assert len(kept) == 1
+            assert len(sockets) == 1
             servers.close()
 
     asyncio.run(main())
 
 
-def test_many_questions_at_once_take_few_connections() -> None:
+def test_concurrent_requests_reuse_few_connections() -> None:
     async def main() -> None:
         async with consul(fine) as one:
-            servers = asking(one)
+            servers = client_for(one)
             await asyncio.gather(*(servers.ask(READ) for _ in range(40)))
             assert len(one.asked) == 40
             assert one.connections < 10
@@ -173,7 +173,7 @@ def test_many_questions_at_once_take_few_connections() -> None:
     asyncio.run(main())
 
 
-def test_a_slow_server_has_the_next_one_asked_as_well(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_read_is_also_sent_to_the_next_server(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "SLOW_S", 0.01)
 
     async def never(_: Asked) -> Told:
@@ -182,7 +182,7 @@ def test_a_slow_server_has_the_next_one_asked_as_well(monkeypatch: pytest.Monkey
 
     async def main() -> None:
         async with consul(never) as slow, consul(fine) as good:
-            servers = asking(slow, good)
+            servers = client_for(slow, good)
             assert (await servers.ask(READ)).body == b"true"
             assert len(slow.asked) == 1
             servers.close()
@@ -190,7 +190,7 @@ def test_a_slow_server_has_the_next_one_asked_as_well(monkeypatch: pytest.Monkey
     asyncio.run(main())
 
 
-def test_a_host_that_failed_is_not_waited_for() -> None:
+def test_dropping_a_host_fails_its_blocking_query() -> None:
     async def main() -> None:
         begun = asyncio.Event()
 
@@ -200,7 +200,7 @@ def test_a_host_that_failed_is_not_waited_for() -> None:
             raise AssertionError
 
         async with consul(never) as dead:
-            servers = asking(dead)
+            servers = client_for(dead)
             waiting = asyncio.create_task(
                 servers.ask(ConsulRequest("GET", "/?index=1", waits_s=60))
             )
@@ -213,7 +213,7 @@ def test_a_host_that_failed_is_not_waited_for() -> None:
 
 
 @pytest.mark.parametrize("leader", [b'"10.0.0.2:8300"', b'""'])
-def test_a_server_that_is_cut_off_does_not_speak_for_the_others(leader: bytes) -> None:
+def test_leader_check_ignores_partitioned_servers(leader: bytes) -> None:
     async def none(_: Asked) -> Told:
         return Told(b'""')
 
@@ -222,7 +222,7 @@ def test_a_server_that_is_cut_off_does_not_speak_for_the_others(leader: bytes) -
 
     async def main() -> None:
         async with consul(none) as cut_off, consul(hang_up) as ended, consul(other) as last:
-            servers = asking(cut_off, ended, last)
+            servers = client_for(cut_off, ended, last)
             assert await servers.know_leader() is (leader != b'""')
             servers.close()
 

@@ -53,16 +53,16 @@ def run(
     ttl: str = "30s",
 ) -> None:
     async def main() -> None:
-        access, counting = ConsulAccess(), Settable()
+        access, active_store = ConsulAccess(), Settable()
         async with consul(access.answer) as one:
             servers = ConsulServers([one.address], Random())
             hcl = f'acl {{ down_policy = "{down_policy}", token_ttl = "{ttl}" }}'
             own = MagicMock()
             own.find = AsyncMock(return_value=ResolvedToken("own", EVERYTHING))
             config = load_config({"dev": True, "hcl": [hcl]}, []).acl
-            tokens = ConsulTokens(own, servers, counting, config, lambda _: ["n1", "n2"])
+            tokens = ConsulTokens(own, servers, active_store, config, lambda _: ["n1", "n2"])
             try:
-                await test(tokens, access, one, counting)
+                await test(tokens, access, one, active_store)
             finally:
                 await tokens.close()
                 servers.close()
@@ -74,10 +74,10 @@ def reads(rights: Authorizer, name: str) -> Awaitable[bool]:
     return decided(lambda: rights.allows(Resource.NODE, AccessLevel.READ, name))
 
 
-async def rights_of(tokens: ConsulTokens) -> Authorizer:
-    bearer = await tokens.find("good")
-    assert bearer is not None
-    return bearer.rights
+async def authorizer_of(tokens: ConsulTokens) -> Authorizer:
+    resolved = await tokens.find("good")
+    assert resolved is not None
+    return resolved.rights
 
 
 @pytest.fixture(autouse=True)
@@ -85,12 +85,12 @@ def _no_retries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(servers_module, "HOLD_S", 0.0)
 
 
-def test_consul_is_asked_once_what_a_token_may_do() -> None:
+def test_token_and_decisions_are_cached() -> None:
     async def test(tokens: ConsulTokens, _: ConsulAccess, one: StandIn, __: Settable) -> None:
         assert tokens.known("good") is None
-        rights = await rights_of(tokens)
-        assert [await reads(rights, name) for name in ("n1", "n2", "n1")] == [True, False, True]
-        assert [asked.target for asked in one.asked] == [
+        authorizer = await authorizer_of(tokens)
+        assert [await reads(authorizer, name) for name in ("n1", "n2", "n1")] == [True, False, True]
+        assert [request.target for request in one.asked] == [
             "/v1/acl/token/self",
             "/v1/internal/acl/authorize",
         ]
@@ -99,50 +99,48 @@ def test_consul_is_asked_once_what_a_token_may_do() -> None:
     run(test)
 
 
-def test_a_token_that_nobody_made_is_nobodys() -> None:
+def test_unknown_token_resolves_to_none() -> None:
     async def test(tokens: ConsulTokens, _: ConsulAccess, __: StandIn, ___: Settable) -> None:
         assert await tokens.find("bad") is None
 
     run(test)
 
 
-def test_who_does_not_wait_is_told_no_until_consul_has_said_yes() -> None:
+def test_non_waiting_caller_is_denied_until_consul_allows() -> None:
     async def test(tokens: ConsulTokens, _: ConsulAccess, __: StandIn, ___: Settable) -> None:
-        before = await rights_of(tokens)
+        before = await authorizer_of(tokens)
         assert not before.allows(Resource.NODE, AccessLevel.READ, "n1")
         async with asyncio.timeout(30):
-            while (rights := await rights_of(tokens)) is before:  # noqa: ASYNC110 -- polled
+            while (authorizer := await authorizer_of(tokens)) is before:  # noqa: ASYNC110 -- polled
                 await asyncio.sleep(0.001)
-        assert rights.allows(Resource.NODE, AccessLevel.READ, "n1")
+        assert authorizer.allows(Resource.NODE, AccessLevel.READ, "n1")
 
     run(test)
 
 
-def test_what_is_told_no_at_once_is_asked_together() -> None:
+def test_background_decisions_are_fetched_in_one_request() -> None:
     async def test(tokens: ConsulTokens, _: ConsulAccess, one: StandIn, __: Settable) -> None:
-        before = await rights_of(tokens)
+        before = await authorizer_of(tokens)
         assert not any(
             before.allows(Resource.NODE, AccessLevel.READ, name) for name in ("n2", "n1")
         )
         async with asyncio.timeout(30):
-            while (rights := await rights_of(tokens)) is before:  # noqa: ASYNC110 -- polled
+            while (authorizer := await authorizer_of(tokens)) is before:  # noqa: ASYNC110 -- polled
                 await asyncio.sleep(0.001)
-        assert rights.allows(Resource.NODE, AccessLevel.READ, "n1")
+        assert authorizer.allows(Resource.NODE, AccessLevel.READ, "n1")
         await tokens.close()
-        assert [asked.method for asked in one.asked] == ["GET", "POST"]
+        assert [request.method for request in one.asked] == ["GET", "POST"]
 
     run(test)
 
 
 @pytest.mark.parametrize(("down_policy", "is_known"), [("extend-cache", True), ("deny", False)])
-def test_while_consul_has_no_leader_the_down_policy_counts(
-    down_policy: str, is_known: bool
-) -> None:
+def test_down_policy_applies_while_consul_has_no_leader(down_policy: str, is_known: bool) -> None:
     async def test(tokens: ConsulTokens, access: ConsulAccess, _: StandIn, __: Settable) -> None:
-        assert await reads(await rights_of(tokens), "n1")
+        assert await reads(await authorizer_of(tokens), "n1")
         access.is_up = False
         if is_known:
-            assert await reads(await rights_of(tokens), "n1")
+            assert await reads(await authorizer_of(tokens), "n1")
         else:
             with pytest.raises(AclUnavailableError):
                 await tokens.find("good")
@@ -153,7 +151,7 @@ def test_while_consul_has_no_leader_the_down_policy_counts(
 
 
 @pytest.mark.parametrize("is_up", [True, False])
-def test_a_token_that_has_ended_is_nobodys_whatever_was_known_of_it(
+def test_expired_token_is_not_served_from_the_cache(
     monkeypatch: pytest.MonkeyPatch, is_up: bool
 ) -> None:
     async def test(tokens: ConsulTokens, access: ConsulAccess, _: StandIn, __: Settable) -> None:
@@ -167,9 +165,11 @@ def test_a_token_that_has_ended_is_nobodys_whatever_was_known_of_it(
     run(test, ttl="30s" if is_up else "0s")
 
 
-def test_once_the_store_has_moved_our_own_servers_know() -> None:
-    async def test(tokens: ConsulTokens, _: ConsulAccess, one: StandIn, counting: Settable) -> None:
-        counting.become(ActiveStore.SVCMESH)
+def test_tokens_are_resolved_by_svcmesh_after_the_cutover() -> None:
+    async def test(
+        tokens: ConsulTokens, _: ConsulAccess, one: StandIn, active_store: Settable
+    ) -> None:
+        active_store.become(ActiveStore.SVCMESH)
         assert await tokens.find("good") == ResolvedToken("own", EVERYTHING)
         assert one.asked == []
 

@@ -46,35 +46,33 @@ class Reads:
         return Response(json.dumps(found).encode(), {"X-Consul-Index": "7"})
 
 
-async def test_a_sidecar_is_told_what_consul_knows_until_its_store_moves_and_when_it_is_back() -> (
-    None
-):
+async def test_endpoints_come_from_consul_before_cutover_and_after_rollback() -> None:
     reads = Reads()
     subject = following(external=ConsulXdsCatalog(reads))
-    news: asyncio.Queue[bytes] = asyncio.Queue()
-    subject.follow("web", lambda it: news.put_nowait(it.packed), "secret")
-    theirs = assignment("web", locality("dc1"), [endpoint("10.0.0.9", 21000, 1)])
+    updates: asyncio.Queue[bytes] = asyncio.Queue()
+    subject.follow("web", lambda it: updates.put_nowait(it.packed), "secret")
+    from_consul = assignment("web", locality("dc1"), [endpoint("10.0.0.9", 21000, 1)])
     try:
         async with asyncio.timeout(30):
-            assert await news.get() == theirs
+            assert await updates.get() == from_consul
             assert reads.asked[0] == ("/v1/health/service/web", "secret")
             reads.move(counts=False)
-            assert await news.get() == assignment("web", locality("DC1"), [WEB])
+            assert await updates.get() == assignment("web", locality("DC1"), [WEB])
             reads.move(counts=True)
-            assert await news.get() == theirs
+            assert await updates.get() == from_consul
     finally:
         await subject.close()
 
 
-async def test_a_sidecar_is_told_what_a_prepared_query_of_consuls_finds() -> None:
+async def test_endpoints_come_from_a_consul_prepared_query() -> None:
     reads = Reads()
     subject = following(external=ConsulXdsCatalog(reads))
-    news: asyncio.Queue[bytes] = asyncio.Queue()
-    subject.follow("any.query", lambda it: news.put_nowait(it.packed), "secret")
+    updates: asyncio.Queue[bytes] = asyncio.Queue()
+    subject.follow("any.query", lambda it: updates.put_nowait(it.packed), "secret")
     try:
         async with asyncio.timeout(30):
             found = [endpoint("10.0.0.9", 21000, 1)]
-            assert await news.get() == assignment("any.query", locality("dc2"), found)
+            assert await updates.get() == assignment("any.query", locality("dc2"), found)
     finally:
         await subject.close()
     assert reads.asked == [("/v1/query/any/execute", "secret")]

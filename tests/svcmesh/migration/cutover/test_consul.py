@@ -10,7 +10,7 @@ from svcmesh.net.rpc import OutgoingTlsPolicy
 from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul, nobody
 
 LEADS, NONE = Told(b'"10.0.0.1:8300"'), Told(b'""')
-SILENT, OURS = Told(status=0), Told(status=421)
+SILENT, MIGRATED = Told(status=0), Told(status=421)
 
 
 @pytest.mark.parametrize(
@@ -18,12 +18,12 @@ SILENT, OURS = Told(status=0), Told(status=421)
     [
         ([NONE, LEADS], True),
         ([SILENT, LEADS], True),
-        ([NONE, OURS], False),
+        ([NONE, MIGRATED], False),
         ([SILENT, NONE], None),
         ([Told(b"", 500)], None),
     ],
 )
-async def test_a_leader_is_seen_whatever_the_token_may_do(
+async def test_leader_is_detected_without_acl_permissions(
     servers: list[Told], expected: bool | None
 ) -> None:
     """`None` means that the result cannot be determined. Stopped servers are ignored."""
@@ -62,7 +62,7 @@ EVERYTHING = " ".join(
         (EVERYTHING + 'session "n1" { policy = "deny" }', None, "session"),
     ],
 )
-async def test_a_token_that_does_not_see_everything_is_refused(
+async def test_token_that_cannot_read_everything_is_rejected(
     rules: str, datacenters: list[str] | None, hidden: str
 ) -> None:
     """Consul would filter keys out of its listings, as if they had been deleted."""
@@ -88,7 +88,7 @@ async def test_a_token_that_does_not_see_everything_is_refused(
                 await cluster.look()
 
 
-async def test_without_access_control_any_token_sees_everything() -> None:
+async def test_any_token_is_accepted_if_acls_are_disabled() -> None:
     async def answer(asked: Asked) -> Told:
         if asked.target.startswith("/v1/acl/"):
             return Told(b"ACL support disabled", 401)

@@ -25,9 +25,7 @@ def failing(error: Exception) -> Iterator[object]:
         (ValueError("our mistake"), "internal svcmesh error: see the log of db-1"),
     ],
 )
-async def test_who_moves_the_store_hears_which_server_fails_and_why(
-    error: Exception, message: str
-) -> None:
+async def test_failure_report_names_the_server_and_cause(error: Exception, message: str) -> None:
     consul = SimpleNamespace(servers=failing(error))
     config = SimpleNamespace(node_name="db-1", datacenter="dc1", consul=consul)
     server = SimpleNamespace(consensus=SimpleNamespace(is_leader=True))
@@ -35,8 +33,8 @@ async def test_who_moves_the_store_hears_which_server_fails_and_why(
     agent = CutoverContext(
         lambda: cast("Any", config), cast("Any", server), *[unused] * 3, list, *[unused] * 4
     )
-    mover = CutoverCoordinator(agent)
-    report = mover.begin(CutoverRequest(token="operator"))
+    coordinator = CutoverCoordinator(agent)
+    report = coordinator.begin(CutoverRequest(token="operator"))
     await report.wait_for_news(0)
     assert message in report.failure
-    await mover.close()
+    await coordinator.close()

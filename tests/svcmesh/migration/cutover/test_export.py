@@ -25,26 +25,26 @@ def rows(keys: dict[str, tuple[bytes, int]]) -> list[Row]:
 
 
 @given(KEYS, KEYS, st.sets(st.text("ab", max_size=3)))
-def test_what_came_ahead_and_what_has_changed_are_all_keys_once(
+def test_pre_export_plus_changes_contain_each_key_once(
     before: dict[str, tuple[bytes, int]],
     written: dict[str, tuple[bytes, int]],
     deleted: set[str],
 ) -> None:
     now = before | {key: (value, 9) for key, (value, _) in written.items()}
     now = {key: one for key, one in now.items() if key not in deleted}
-    ahead, gone = KeysAhead(), list[Span]()
-    there = b"".join(ahead.pack(rows(before)))
-    changed = b"".join(ahead.pack_changed(rows(now), gone))
+    pre_export, gone = KeysAhead(), list[Span]()
+    staged = b"".join(pre_export.pack(rows(before)))
+    changed = b"".join(pre_export.pack_changed(rows(now), gone))
     for start, end in sorted(gone, reverse=True):
-        there = there[:start] + there[end:]
-    header, *found = read_untrusted(BytesIO(writing.header(1) + changed + there))
+        staged = staged[:start] + staged[end:]
+    header, *found = read_untrusted(BytesIO(writing.header(1) + changed + staged))
     assert header.value == {b"LastIndex": 1}
     assert sorted((one.value[b"Key"].decode(), one.value[b"Value"] or b"") for one in found) == [
         (key, value) for key, (value, _) in sorted(now.items())
     ]
 
 
-async def test_a_token_that_does_not_see_everything_is_refused() -> None:
+async def test_token_that_cannot_read_everything_is_rejected() -> None:
     """The API would filter sessions out of its listings, and the rollback would lose them."""
     store = StoreState()
     records = (

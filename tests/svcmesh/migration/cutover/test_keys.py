@@ -63,7 +63,7 @@ async def changes(store: Store, copied: dict[str, int], since: int) -> Changes:
 NAMES = [f"config/team-{n % 8}/setting-{n}" for n in range(3000)] + ["config", "config/", "ä b?"]
 
 
-async def test_only_what_has_changed_is_found_and_few_others_are_read():
+async def test_changes_are_found_without_reading_most_values():
     store = Store(NAMES)
     copied, since = dict(store.keys), store.index
     store.put("config/team-3/setting-3")
@@ -78,13 +78,13 @@ async def test_only_what_has_changed_is_found_and_few_others_are_read():
     assert store.read < 1000
 
 
-async def test_nothing_is_read_where_nothing_has_changed():
+async def test_no_values_are_read_if_nothing_changed():
     store = Store(NAMES)
     found = await changes(store, dict(store.keys), store.index)
     assert (found.written, found.gone, store.read) == ([], [], 0)
 
 
-async def test_names_that_are_no_utf_8_are_told_apart_though_consul_shows_them_alike():
+async def test_invalid_utf_8_names_that_look_alike_are_distinguished():
     alike = ["caf\udce8", "caf\udce9", "caf\ufffd", "\udcff\udcfe/x"]
     store = Store([*NAMES, *alike])
     copied, since = dict(store.keys), store.index
@@ -99,7 +99,7 @@ async def test_names_that_are_no_utf_8_are_told_apart_though_consul_shows_them_a
     assert sorted(found.gone) == ["caf\udce8", "\udcff\udcfe/x"]
 
 
-async def test_an_empty_store_has_lost_all_that_was_copied():
+async def test_empty_store_reports_all_copied_keys_as_deleted():
     store = Store(["a"])
     store.delete("a")
     assert (await changes(store, {"a": 1}, 1)).gone == ["a"]

@@ -48,14 +48,14 @@ def by_id(record: Record) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize("has_acls", [True, False])
-async def test_access_control_comes_along_whole_and_little_is_read_twice(has_acls: bool) -> None:
+async def test_all_acl_records_are_copied_and_unchanged_ones_not_reread(has_acls: bool) -> None:
     with (SAMPLES / "access.snap").open("rb") as file, read_archive_untrusted(file) as archive:
         known = records_to_keep(archive)
         saved, found = (StateBuilder(BytesIO(), ()) for _ in range(2))
         collect_untrusted(read_untrusted(archive.file()), saved)
     consul = Consul(has_acls=has_acls)
-    asked: Any = consul
-    records = await read_others(asked, known, datacenter="dc1", at="s1")
+    reads: Any = consul
+    records = await read_others(reads, known, datacenter="dc1", at="s1")
     collect_untrusted(records, found)
     assert sorted(found.access, key=by_id) == sorted(saved.access, key=by_id)
     assert found.bootstrap_index == saved.bootstrap_index

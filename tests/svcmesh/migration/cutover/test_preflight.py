@@ -12,7 +12,7 @@ from svcmesh.migration.cutover.preflight import (
     unknown,
 )
 
-GUEST = {"role": "node", "svcmesh": "1", "counts": "0:"}
+COEXISTENCE_TAGS = {"role": "node", "svcmesh": "1", "counts": "0:"}
 
 
 def member(name: str, status: MemberStatus = MemberStatus.ALIVE, **tags: str) -> Member:
@@ -20,16 +20,16 @@ def member(name: str, status: MemberStatus = MemberStatus.ALIVE, **tags: str) ->
 
 
 POOL = [
-    member("h1", **GUEST),
-    member("h2", MemberStatus.FAILED, **GUEST),
-    member("h3", MemberStatus.LEFT, **GUEST),
+    member("h1", **COEXISTENCE_TAGS),
+    member("h2", MemberStatus.FAILED, **COEXISTENCE_TAGS),
+    member("h3", MemberStatus.LEFT, **COEXISTENCE_TAGS),
     member("h4", role="node"),
     member("h5", role="node", svcmesh="1"),
     member("s1", role="consul"),
 ]
 
 
-def test_each_host_that_is_not_ready_is_named_with_what_to_do() -> None:
+def test_each_unready_host_is_reported_with_a_remedy() -> None:
     assert list(missing_hosts(POOL, ())) == [
         "h2 is down: start svcmesh there, or pass -without=h2 if the host is off",
         "h4 is still running Consul: run `svcmesh migrate host` there",
@@ -38,12 +38,12 @@ def test_each_host_that_is_not_ready_is_named_with_what_to_do() -> None:
     assert list(missing_hosts(POOL, ("h2", "h4", "h5"))) == []
 
 
-def test_all_who_might_pass_writes_on_have_to_let_them_wait() -> None:
+def test_all_alive_or_failed_svcmesh_agents_must_pause() -> None:
     assert guests_of(POOL, ()) == ["h1", "h2", "h5"]
     assert guests_of(POOL, ("h2",)) == ["h1", "h5"]
 
 
-def test_consuls_servers_need_somebody_who_ends_them() -> None:
+def test_consul_servers_need_an_address_and_a_waiting_command() -> None:
     assert consul_servers(POOL) == ["s1"]
     assert list(missing_servers(["s1"], ["s1"], ["s1"])) == []
     (nowhere, idle) = missing_servers(["s1"], [], [])
@@ -51,25 +51,25 @@ def test_consuls_servers_need_somebody_who_ends_them() -> None:
     assert "`svcmesh migrate host`" in idle
 
 
-def test_without_servers_that_can_take_the_store_it_is_said_what_they_lack() -> None:
-    first = member("h1", **GUEST, svcmesh_server="1", id="1", expect="3", store="1")
+def test_missing_svcmesh_servers_are_reported() -> None:
+    first = member("h1", **COEXISTENCE_TAGS, svcmesh_server="1", id="1", expect="3", store="1")
     assert "set server and bootstrap_expect" in (missing_store(POOL) or "")
     assert "takes 3 servers" in (missing_store([*POOL, first]) or "")
-    of_a_group = member("h2", **GUEST, svcmesh_server="1", id="2", store="1:group")
+    of_a_group = member("h2", **COEXISTENCE_TAGS, svcmesh_server="1", id="2", store="1:group")
     assert missing_store([first, of_a_group]) is None
 
 
-def test_before_the_way_back_each_host_is_named_that_is_not_ready() -> None:
-    down, stranger, consul, idle = missing_to_return(POOL, (), ["s2", "s3"], ["s3"])
+def test_each_host_that_blocks_a_rollback_is_reported() -> None:
+    down, unconfigured, consul, idle = missing_to_return(POOL, (), ["s2", "s3"], ["s3"])
     assert down.startswith("h2 is down: start svcmesh there, or pass -without=h2")
-    assert stranger.startswith("h5 is no longer in coexistence mode: put the consul block back")
+    assert unconfigured.startswith("h5 is no longer in coexistence mode: put the consul block back")
     assert consul.startswith("A Consul server is running on s1")
     assert "`svcmesh migrate host -back`" in idle
     assert idle.endswith("-without=s2")
     assert [*missing_to_return(POOL[:1], (), ["s3"], ["s3"])] == []
 
 
-def test_a_host_that_nobody_knows_is_no_reason_to_go_without_it() -> None:
+def test_unknown_name_in_without_is_reported() -> None:
     assert [*unknown(["h1", "h9"], ["h1"])] == [
         "h9 is not a cluster member: check the -without flag"
     ]

@@ -17,50 +17,50 @@ from tests.virtual import run
 OFFER = RollbackState(5, 3, 90, 3, tuple(Voter(node, f"id-{node}", node) for node in ("s1", "s2")))
 
 
-def composed(content: bytes) -> ExportedState:
+def exported(content: bytes) -> ExportedState:
     file = tempfile.TemporaryFile()  # noqa: SIM115 -- closed by the transfer
     file.write(content)
     file.flush()
     return ExportedState(file, len(content), 90)
 
 
-async def at_once(call: Any) -> Any:
+async def run_inline(call: Any) -> Any:
     """Replace `in_thread`, because threads do not run in simulated time."""
     return call()
 
 
-def test_all_hosts_have_the_same_state_before_it_may_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reading, "in_thread", at_once)
-    taken: dict[str, bytes] = {}
+def test_delivery_completes_once_all_hosts_have_the_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reading, "in_thread", run_inline)
+    received: dict[str, bytes] = {}
 
     async def host(node: str, to: RollbackTransfer) -> None:
         offer = await to.ask(node, 0)
         while not offer.edition:
             offer = await to.ask(node, 0)
         assert [one.node for one in offer.voters] == ["s1", "s2"]
-        taken[node] = await to.read(offer.edition, 0)
-        assert await to.read(offer.edition, len(taken[node])) == b""
+        received[node] = await to.read(offer.edition, 0)
+        assert await to.read(offer.edition, len(received[node])) == b""
         await to.ask(node, offer.edition)
 
     async def test() -> None:
         to = RollbackTransfer()
         hosts = [asyncio.create_task(host(node, to)) for node in ("s1", "s2")]
         await to.wait_for(["s1", "s2"])
-        await to.bring(composed(b"all"), OFFER, ["s1", "s2"])
-        assert taken == {"s1": b"all", "s2": b"all"}
+        await to.bring(exported(b"all"), OFFER, ["s1", "s2"])
+        assert received == {"s1": b"all", "s2": b"all"}
         await asyncio.gather(*hosts)
         to.close()
 
     run(test())
 
 
-def test_a_host_that_waits_no_more_is_named() -> None:
+def test_host_that_stopped_waiting_is_reported() -> None:
     async def test() -> None:
         to = RollbackTransfer()
         await to.ask("s1", 0)
         assert to.waiting == {"s1"}
         with pytest.raises(SvcmeshError, match="is no longer waiting on s1"):
-            await to.bring(composed(b""), OFFER, ["s1"])
+            await to.bring(exported(b""), OFFER, ["s1"])
         with pytest.raises(SvcmeshError, match="no longer offered"):
             await to.read(4, 0)
         to.close()
@@ -68,14 +68,14 @@ def test_a_host_that_waits_no_more_is_named() -> None:
     run(test())
 
 
-def test_a_host_may_take_long_to_write_but_not_begin_anew() -> None:
+def test_slow_host_is_tolerated_but_restarted_host_fails() -> None:
     """The final state is usable only on hosts that still have the KV pre-export."""
 
     async def test() -> None:
         to, has = RollbackTransfer(), dict.fromkeys(["s1", "s2"], 0)
         for node in has:
             await to.ask(node, 0)
-        bringing = asyncio.ensure_future(to.bring(composed(b"keys"), RollbackState(7000, 4), has))
+        bringing = asyncio.ensure_future(to.bring(exported(b"keys"), RollbackState(7000, 4), has))
         for node in has:
             has[node] = (await to.ask(node, 0)).edition
         await asyncio.sleep(60.0)
@@ -85,7 +85,7 @@ def test_a_host_may_take_long_to_write_but_not_begin_anew() -> None:
         await bringing
 
         offer = structs.replace(OFFER, after=7000)
-        rest = asyncio.ensure_future(to.bring(composed(b"x"), offer, has))
+        rest = asyncio.ensure_future(to.bring(exported(b"x"), offer, has))
         assert await to.ask("s1", 7000) == offer
         await to.ask("s2", 0)
         with pytest.raises(SvcmeshError, match="is no longer waiting on s2"):
@@ -95,10 +95,10 @@ def test_a_host_may_take_long_to_write_but_not_begin_anew() -> None:
     run(test())
 
 
-def test_an_attempt_that_ends_leaves_nothing_to_take() -> None:
+def test_close_withdraws_the_offered_state() -> None:
     async def test() -> None:
         to = RollbackTransfer()
-        one = composed(b"x")
+        one = exported(b"x")
         await to.ask("s1", 0)
         bringing = to.bring(one, OFFER, ["s1"])
         with pytest.raises(TimeoutError):

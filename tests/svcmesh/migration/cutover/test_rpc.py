@@ -12,11 +12,11 @@ from svcmesh.store.forwarding.forwarder import Forwarder
 
 
 @pytest.mark.parametrize("missing", ["svcmesh has no server", None])
-async def test_who_orders_the_move_hears_what_svcmeshs_servers_lack(missing: str | None) -> None:
+async def test_error_explains_why_there_is_no_leader(missing: str | None) -> None:
     async def why() -> str | None:
         return missing
 
-    nobody = Forwarder(RpcPool(), list, None, Random(1))
-    calls = CutoverRpc(nobody, None, lambda: False, why)
+    forwarder = Forwarder(RpcPool(), list, None, Random(1))
+    calls = CutoverRpc(forwarder, None, lambda: False, why)
     with pytest.raises(SvcmeshError, match=missing or "No cluster leader"):
         await calls.begin(CutoverRequest(token="operator"))

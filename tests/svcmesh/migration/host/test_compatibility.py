@@ -41,14 +41,16 @@ def kept(tmp_path: Path) -> ConsulState:
     return read_consul_dir(write_consul_dir(tmp_path / "consul", checks=()))
 
 
-def test_nothing_is_lost_when_registrations_and_files_have_everything(
+def test_nothing_is_lost_if_saved_state_and_config_cover_everything(
     tmp_path: Path, kept: ConsulState
 ) -> None:
     config = configured(tmp_path, OWN_API)
     assert [*losses(config, running(checks={"serfHealth-like": {"ServiceID": "gone"}}), kept)] == []
 
 
-def test_what_consul_has_from_files_has_to_be_in_ours(tmp_path: Path, kept: ConsulState) -> None:
+def test_definitions_missing_from_the_svcmesh_config_are_reported(
+    tmp_path: Path, kept: ConsulState
+) -> None:
     checks = {"of-node": {"ServiceID": ""}, "of-api": {"ServiceID": "api"}}
     found = [*losses(configured(tmp_path), running(checks=checks), kept)]
     assert [one.split(":")[0] for one in found] == ['service "api"', 'check "of-node"']
@@ -64,10 +66,10 @@ def test_what_consul_has_from_files_has_to_be_in_ours(tmp_path: Path, kept: Cons
         ({}, 8502, None),
     ],
 )
-def test_what_a_sidecar_would_miss_is_named(
+def test_unmet_sidecar_requirements_are_reported(
     tmp_path: Path, upstream: dict[str, str], grpc: int, said: str | None
 ) -> None:
-    folder = write_consul_dir(tmp_path / "consul", services=(SIDECAR,), checks=())
+    directory = write_consul_dir(tmp_path / "consul", services=(SIDECAR,), checks=())
     called = {"DestinationType": "service", "DestinationName": "db", **upstream}
     proxy = {"DestinationServiceName": "side", "Upstreams": [called]}
     services = {"side-sidecar-proxy": SIDECAR["Service"] | {"Proxy": proxy}}
@@ -75,12 +77,12 @@ def test_what_a_sidecar_would_miss_is_named(
     chains = {"db": {"Nodes": plain}, "cache": {"Nodes": {"router:cache": {}, **plain}}}
     config = configured(tmp_path, f"ports {{ grpc = {grpc} }}")
     consul = RunningConsul(running(GRPCPort=8502).itself, services, {}, chains)
-    found = [*losses(config, consul, read_consul_dir(folder))]
+    found = [*losses(config, consul, read_consul_dir(directory))]
     assert len(found) == (said is not None)
     assert said is None or found[0].startswith(said)
 
 
-def test_sidecars_of_services_in_files_come_with_these(tmp_path: Path) -> None:
+def test_sidecar_of_a_configured_service_is_not_reported(tmp_path: Path) -> None:
     kept = read_consul_dir(write_consul_dir(tmp_path / "consul", services=(), checks=()))
     config = configured(
         tmp_path,
@@ -99,14 +101,16 @@ def test_sidecars_of_services_in_files_come_with_these(tmp_path: Path) -> None:
         ({"DNSDomain": "example.org."}, 'the Consul agent serves "example.org."'),
     ],
 )
-def test_settings_by_which_others_would_not_find_this_node_are_named(
+def test_changed_addresses_and_domain_are_reported(
     tmp_path: Path, kept: ConsulState, debug: dict[str, object], said: str
 ) -> None:
     (found,) = losses(configured(tmp_path, OWN_API), running(**debug), kept)
     assert said in found
 
 
-def test_what_programs_on_this_host_ask_has_to_stay(tmp_path: Path, kept: ConsulState) -> None:
+def test_lost_client_addresses_and_recursors_are_reported(
+    tmp_path: Path, kept: ConsulState
+) -> None:
     had = running(ClientAddrs=["127.0.0.1", "172.17.0.1"], DNSRecursors=["10.0.0.53"])
     found = [*losses(configured(tmp_path, OWN_API), had, kept)]
     assert found == [
@@ -117,7 +121,7 @@ def test_what_programs_on_this_host_ask_has_to_stay(tmp_path: Path, kept: Consul
     assert [*losses(configured(tmp_path, *same), had, kept)] == []
 
 
-def test_another_id_would_make_another_node(tmp_path: Path, kept: ConsulState) -> None:
+def test_different_node_id_is_reported(tmp_path: Path, kept: ConsulState) -> None:
     own_id = 'node_id = "11111111-2222-3333-4444-555555555555"'
     (found,) = losses(configured(tmp_path, OWN_API, own_id), running(), kept)
     assert found.startswith("node_id is")
@@ -125,14 +129,14 @@ def test_another_id_would_make_another_node(tmp_path: Path, kept: ConsulState) -
     assert [*losses(same, running(), kept)] == []
 
 
-def test_missing_metadata_of_the_node_is_named(tmp_path: Path, kept: ConsulState) -> None:
+def test_missing_node_metadata_is_reported(tmp_path: Path, kept: ConsulState) -> None:
     consul = running()
     consul.itself["Meta"]["zone"] = "b"
     (found,) = losses(configured(tmp_path, OWN_API), consul, kept)
     assert found == 'node_meta.zone is missing: the Consul agent has "b"'
 
 
-def test_checks_that_run_commands_need_the_setting_for_it(tmp_path: Path) -> None:
+def test_script_checks_require_enable_script_checks(tmp_path: Path) -> None:
     script = check("script", ScriptArgs=["/bin/true"], Interval=10**9)
     state = read_consul_dir(write_consul_dir(tmp_path / "consul", checks=(script,)))
     (found,) = losses(configured(tmp_path, OWN_API), running(), state)

@@ -35,24 +35,24 @@ def test_services_and_checks_are_read_as_they_were_registered(tmp_path: Path) ->
     assert (of_node.id, of_node.service_id) == ("_node_maintenance", "")
 
 
-def test_a_sidecar_comes_with_its_port_and_goes_with_its_service(tmp_path: Path) -> None:
+def test_sidecar_keeps_its_port_and_parent_service(tmp_path: Path) -> None:
     (sidecar,) = read_consul_dir(write_consul_dir(tmp_path, services=(SIDECAR,))).services
     assert isinstance(sidecar.record, MeshServiceRecord)
     assert (sidecar.record.stands_for, sidecar.record.port) == ("side", 21000)
     assert sidecar.is_sidecar
 
 
-def test_the_last_word_of_a_ttl_check_comes_with_its_end(tmp_path: Path) -> None:
-    (said,) = read_consul_dir(write_consul_dir(tmp_path, expires_utc=77)).last_states
-    assert said == LastState("service:worker-7", HealthStatus.PASSING, "fine", 77.0)
+def test_ttl_check_keeps_its_last_state_and_expiration(tmp_path: Path) -> None:
+    (state,) = read_consul_dir(write_consul_dir(tmp_path, expires_utc=77)).last_states
+    assert state == LastState("service:worker-7", HealthStatus.PASSING, "fine", 77.0)
 
 
-def test_what_svcmesh_does_not_have_is_refused_by_name(tmp_path: Path) -> None:
+def test_unsupported_services_and_checks_are_reported_by_id(tmp_path: Path) -> None:
     tenant = WORKER | {"Service": WORKER["Service"] | {"ID": "t", "Namespace": "team"}}
     unknown = check("h2", H2PING="127.0.0.1:1", Interval=1_000_000_000)
     gateway = WORKER | {"Service": WORKER["Service"] | {"ID": "g", "Kind": "mesh-gateway"}}
-    folder = write_consul_dir(tmp_path, services=(gateway, tenant), checks=(unknown,))
-    of_gateway, of_tenant, h2 = read_consul_dir(folder).refusals
+    directory = write_consul_dir(tmp_path, services=(gateway, tenant), checks=(unknown,))
+    of_gateway, of_tenant, h2 = read_consul_dir(directory).refusals
     assert 'service "g"' in of_gateway
     assert "gateways are not built" in of_gateway
     assert "namespace" in of_tenant
@@ -60,9 +60,7 @@ def test_what_svcmesh_does_not_have_is_refused_by_name(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("left", ["", "[]", '{"Service": {"ID": "a'])
-def test_what_a_crash_has_left_of_a_file_is_passed_over_as_by_consul(
-    tmp_path: Path, left: str
-) -> None:
+def test_corrupt_files_are_skipped(tmp_path: Path, left: str) -> None:
     write_consul_dir(tmp_path)
     (tmp_path / "checks/state/1bd6").write_text(left)
     (tmp_path / "services/0001").write_text(left)
@@ -71,13 +69,13 @@ def test_what_a_crash_has_left_of_a_file_is_passed_over_as_by_consul(
     assert [one.id for one in state.services] == ["worker-7"]
 
 
-def test_a_node_id_that_is_none_is_named(tmp_path: Path) -> None:
+def test_invalid_node_id_is_rejected(tmp_path: Path) -> None:
     write_consul_dir(tmp_path)
     (tmp_path / "node-id").write_text("[]")
     with pytest.raises(StorageError, match="node-id"):
         read_consul_dir(tmp_path)
 
 
-def test_an_empty_folder_is_no_consul_agent_s(tmp_path: Path) -> None:
+def test_empty_directory_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(StorageError, match="not a Consul data directory"):
         read_consul_dir(tmp_path)

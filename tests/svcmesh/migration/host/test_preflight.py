@@ -24,11 +24,11 @@ def subjects(text: str) -> list[str]:
         (f"{SERVER} {OPEN}", ["acl"]),
     ],
 )
-def test_what_has_to_be_done_first(text: str, about: list[str]) -> None:
+def test_advice_covers_http_address_and_acls_on_servers(text: str, about: list[str]) -> None:
     assert subjects(text) == about
 
 
-def test_what_would_not_do_for_our_agent() -> None:
+def test_settings_that_must_change_are_reported() -> None:
     master = 'acl { enabled = true tokens { master = "a" } }'
     config = load_config({"hcl": [f"{SERVER} {master} bootstrap_expect = 3"]}, [])
     found = [one.split(":")[0] for one in differences(config)]
@@ -36,7 +36,7 @@ def test_what_would_not_do_for_our_agent() -> None:
     assert [*differences(load_config({"hcl": [f"{BASE} {ACCESS}"]}, []))] == []
 
 
-def test_what_consuls_agent_has_from_its_command_line() -> None:
+def test_command_line_settings_are_converted_to_hcl() -> None:
     """Recorded from Debian's Consul 1.8.7, started with -client, -dns-port and -server."""
     debug = {
         "DataDir": "/var/lib/consul", "NodeName": "db-1", "BindAddr": "10.0.0.1", "DNSPort": 53,

@@ -21,41 +21,41 @@ def changes(consul: ConsulState, kept: KeptState) -> list[ReplayRequest]:
     return [*changes_since(consul, kept, now_utc=1000.0)]
 
 
-def test_nothing_is_told_when_nothing_has_changed(consul: ConsulState) -> None:
+def test_no_requests_if_nothing_changed(consul: ConsulState) -> None:
     assert changes(consul, KeptState(consul.services, consul.checks)) == []
 
 
-def test_a_service_that_was_removed_takes_its_checks_along(consul: ConsulState) -> None:
+def test_removed_service_needs_no_separate_check_deregistration(consul: ConsulState) -> None:
     node = [one for one in consul.checks if not one.service_id]
     assert changes(consul, KeptState((), node)) == [ReplayRequest("service/deregister/worker-7")]
 
 
-def test_a_new_service_comes_with_its_checks_and_their_states(consul: ConsulState) -> None:
+def test_new_service_is_registered_with_its_checks_and_states(consul: ConsulState) -> None:
     (worker,) = consul.services
     new = replace(worker, record=replace(worker.record, id="a/b", name="late"))
     web = next(one for one in consul.checks if one.id == "web")
     web = replace(web, id="web-2", service_id="a/b")
-    said = LastState("web-2", HealthStatus.PASSING, "", 0.0, "boot")
-    kept = KeptState((worker, new), (*consul.checks, web), (said,))
-    (told,) = changes(consul, kept)
-    assert told.path == "service/register"
-    assert told.body is not None
-    assert (told.body["ID"], told.body["Name"]) == ("a/b", "late")
-    (check,) = told.body["Checks"]
+    state = LastState("web-2", HealthStatus.PASSING, "", 0.0, "boot")
+    kept = KeptState((worker, new), (*consul.checks, web), (state,))
+    (request,) = changes(consul, kept)
+    assert request.path == "service/register"
+    assert request.body is not None
+    assert (request.body["ID"], request.body["Name"]) == ("a/b", "late")
+    (check,) = request.body["Checks"]
     assert (check["CheckID"], check["Status"], check["Interval"]) == ("web-2", "passing", "2s")
 
 
 def test_a_new_service_and_its_sidecar_are_one_registration(consul: ConsulState) -> None:
-    asked = {"Name": "web", "Port": 80, "Connect": {"SidecarService": {}}}
-    web = parse_service_definition(asked, where="", strict=True)
+    body = {"Name": "web", "Port": 80, "Connect": {"SidecarService": {}}}
+    web = parse_service_definition(body, where="", strict=True)
     sidecar = sidecar_of(web, port=21000)
     assert sidecar is not None
     kept = KeptState((*consul.services, sidecar, web), (*consul.checks, *sidecar.checks))
-    (told,) = changes(consul, kept)
-    assert told.body is not None
-    assert told.body["ID"] == "web"
-    beside = told.body["Connect"]["SidecarService"]
-    assert (beside["Port"], len(beside["Checks"]), "ID" in beside) == (21000, 2, False)
+    (request,) = changes(consul, kept)
+    assert request.body is not None
+    assert request.body["ID"] == "web"
+    nested = request.body["Connect"]["SidecarService"]
+    assert (nested["Port"], len(nested["Checks"]), "ID" in nested) == (21000, 2, False)
     # The sidecar is removed together with its service.
     before = replace(consul, services=(*consul.services, sidecar, web))
     assert changes(before, KeptState(consul.services, consul.checks)) == [
@@ -76,7 +76,7 @@ def test_a_changed_check_is_registered_again_and_a_removed_one_is_removed(
     assert ttl.id == "service:worker-7"
 
 
-def test_maintenance_that_has_begun_or_ended_is_said_as_such(consul: ConsulState) -> None:
+def test_maintenance_changes_use_the_maintenance_endpoints(consul: ConsulState) -> None:
     ttl, web, of_service, _ = consul.checks
     begun = changes(ConsulState("", consul.services), KeptState(consul.services, (of_service,)))
     assert begun == [
@@ -88,26 +88,26 @@ def test_maintenance_that_has_begun_or_ended_is_said_as_such(consul: ConsulState
     ]
 
 
-def test_what_was_well_need_not_run_first_to_be_so_again(consul: ConsulState) -> None:
-    ill, well = (
+def test_passing_check_is_registered_with_its_status(consul: ConsulState) -> None:
+    critical, passing = (
         KeptState(consul.services, consul.checks, (LastState("web", status, "", 0.0, "boot"),))
         for status in (HealthStatus.CRITICAL, HealthStatus.PASSING)
     )
-    assert changes(consul, ill) == []
-    (told,) = changes(consul, well)
-    assert (told.path, told.is_needed) == ("check/register", False)
-    assert told.body is not None
-    assert (told.body["ID"], told.body["Status"]) == ("web", "passing")
+    assert changes(consul, critical) == []
+    (request,) = changes(consul, passing)
+    assert (request.path, request.is_needed) == ("check/register", False)
+    assert request.body is not None
+    assert (request.body["ID"], request.body["Status"]) == ("web", "passing")
 
 
-def test_the_last_word_of_a_ttl_check_is_passed_on_while_it_holds(consul: ConsulState) -> None:
-    said = [
+def test_unexpired_ttl_states_are_replayed(consul: ConsulState) -> None:
+    states = [
         LastState("service:worker-7", HealthStatus.WARNING, "slow", 1001.0),
         LastState("of-a-file", HealthStatus.PASSING, "", 1001.0),
         LastState("too-late", HealthStatus.PASSING, "", 999.0),
     ]
-    told = changes(consul, KeptState(consul.services, consul.checks, said))
-    assert [(one.path, one.body) for one in told] == [
+    requests = changes(consul, KeptState(consul.services, consul.checks, states))
+    assert [(one.path, one.body) for one in requests] == [
         ("check/update/service%3Aworker-7", {"Status": "warning", "Output": "slow"}),
         ("check/update/of-a-file", {"Status": "passing", "Output": ""}),
     ]

@@ -44,23 +44,23 @@ def port_of(held: socket.socket) -> int:
     return port
 
 
-async def test_what_was_registered_until_the_last_moment_comes_along(
+async def test_last_moment_registrations_are_migrated(
     tmp_path: Path, gossip_port: socket.socket
 ) -> None:
-    folder = write_consul_dir(tmp_path / "consul")
+    directory = write_consul_dir(tmp_path / "consul")
     config = configured(tmp_path, port_of(gossip_port))
     data_dir = opened(config)
-    successor = StandbyAgent(config, data_dir)
-    waiting = asyncio.create_task(successor.wait())
+    standby = StandbyAgent(config, data_dir)
+    waiting = asyncio.create_task(standby.wait())
     await asyncio.sleep(0.05)
     assert not waiting.done()
-    write_consul_dir(folder, services=(OTHER,), checks=())
-    (folder / "checks/0000").unlink()
+    write_consul_dir(directory, services=(OTHER,), checks=())
+    (directory / "checks/0000").unlink()
     Handover(tmp_path / "own").say_go(Go(time.time()))
     gossip_port.close()
     await waiting
     assert takes_over(config)
-    successor.take()
+    standby.take()
     assert not takes_over(config)
     data_dir.close()
     kept = load_kept(opened(config))
@@ -69,81 +69,83 @@ async def test_what_was_registered_until_the_last_moment_comes_along(
     own = tmp_path / "own"
     assert (own / "node-id").read_text() == NODE_ID
     assert TOKEN in (own / "acl-tokens.json").read_text()
-    assert (own / "serf/local.keyring").read_bytes() == (folder / "serf/local.keyring").read_bytes()
+    assert (own / "serf/local.keyring").read_bytes() == (
+        directory / "serf/local.keyring"
+    ).read_bytes()
 
 
-async def test_checks_begin_with_what_they_said_in_consul(
+async def test_checks_start_with_their_last_consul_results(
     tmp_path: Path, gossip_port: socket.socket
 ) -> None:
     write_consul_dir(tmp_path / "consul")
     config = configured(tmp_path, port_of(gossip_port))
-    successor = StandbyAgent(config, data_dir := opened(config))
-    said = {"web": CheckSaid(HealthStatus.PASSING, "200 OK")}
-    Handover(tmp_path / "own").say_go(Go(time.time(), said))
-    successor.take()
+    standby = StandbyAgent(config, data_dir := opened(config))
+    results = {"web": CheckSaid(HealthStatus.PASSING, "200 OK")}
+    Handover(tmp_path / "own").say_go(Go(time.time(), results))
+    standby.take()
     states = {one.check_id: one for one in load_kept(data_dir).last_states}
     assert (states["web"].status, states["web"].output) == (HealthStatus.PASSING, "200 OK")
     assert states["web"].boot, "the boot ID keeps it valid without an expiration time"
     assert states["service:worker-7"].expires_utc == 4_000_000_000
 
 
-async def test_an_agent_of_consuls_that_is_only_restarted_gets_its_ports_back(
+async def test_free_ports_are_not_taken_without_the_signal(
     tmp_path: Path, gossip_port: socket.socket
 ) -> None:
     write_consul_dir(tmp_path / "consul")
     config = configured(tmp_path, port_of(gossip_port))
-    successor = StandbyAgent(config, opened(config))
+    standby = StandbyAgent(config, opened(config))
     gossip_port.close()
-    waiting = asyncio.create_task(successor.wait())
+    waiting = asyncio.create_task(standby.wait())
     await asyncio.sleep(0.05)
     assert not waiting.done()
     Handover(tmp_path / "own").say_go(Go(time.time()))
     await waiting
 
 
-async def test_files_that_are_for_consuls_user_only_are_copied_for_us(
+async def test_unreadable_consul_files_are_copied_by_the_command(
     tmp_path: Path, gossip_port: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    folder = write_consul_dir(tmp_path / "consul")
+    directory = write_consul_dir(tmp_path / "consul")
     config = configured(tmp_path, port_of(gossip_port))
 
     def refused(path: Path, _: object) -> bytes:
-        if folder in path.parents:
+        if directory in path.parents:
             raise PermissionError(13, "Permission denied")
         return path.read_bytes()
 
     monkeypatch.setattr("svcmesh.migration.host.consul_dir.read_limited", refused)
     data_dir, handover = opened(config), Handover(tmp_path / "own")
-    successor = StandbyAgent(config, data_dir)
-    waiting = asyncio.create_task(successor.wait())
+    standby = StandbyAgent(config, data_dir)
+    waiting = asyncio.create_task(standby.wait())
     await asyncio.sleep(0)
     assert handover.waiting is not None
     handover.say_go(Go(time.time()))
     gossip_port.close()
     while not handover.wants_copy:  # noqa: ASYNC110 -- polls like the command
         await asyncio.sleep(0.001)
-    files = {path.relative_to(folder) for path in folder.rglob("*") if path.is_file()}
-    handover.put_copy({str(name): (folder / name).read_bytes() for name in files})
+    files = {path.relative_to(directory) for path in directory.rglob("*") if path.is_file()}
+    handover.put_copy({str(name): (directory / name).read_bytes() for name in files})
     await waiting
-    successor.take()
+    standby.take()
     assert [one.id for one in load_kept(data_dir).services] == ["worker-7"]
     assert not handover.copy.exists()
 
 
-def test_who_cannot_have_a_port_says_so_while_consul_runs(tmp_path: Path) -> None:
+def test_unbindable_port_is_reported_at_startup(tmp_path: Path) -> None:
     write_consul_dir(tmp_path / "consul")
     config = configured(tmp_path, 8301, **{"serf-lan-bind": "192.0.2.1"})
     with pytest.raises(PortError, match=r"192\.0\.2\.1:8301: Cannot assign"):
         StandbyAgent(config, opened(config))
 
 
-def test_a_folder_that_is_not_there_is_told_while_consul_runs(tmp_path: Path) -> None:
+def test_missing_consul_directory_is_reported_at_startup(tmp_path: Path) -> None:
     config = configured(tmp_path, 8301)
     with pytest.raises(StorageError, match="not a Consul data directory"):
         StandbyAgent(config, opened(config))
 
 
-def test_a_host_that_has_gone_back_begins_anew(tmp_path: Path) -> None:
+def test_rolled_back_host_is_migrated_from_scratch(tmp_path: Path) -> None:
     write_consul_dir(tmp_path / "consul", checks=CHECKS[:1])
     config = configured(tmp_path, 8301)
     StandbyAgent(config, data_dir := opened(config)).take()

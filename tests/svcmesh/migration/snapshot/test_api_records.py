@@ -23,13 +23,13 @@ def collected(records: list[RawRecord], agents: set[str] | None = None) -> State
 
 
 @pytest.mark.parametrize(("name", "missing"), [("access", 2), ("catalog", 0)])
-def test_answers_of_the_api_are_read_as_the_records_of_a_snapshot(name: str, missing: int) -> None:
+def test_api_responses_convert_like_snapshot_records(name: str, missing: int) -> None:
     answers = json.loads((SAMPLES / "answers.json").read_text())[name]
-    asked = [record_of(int(kind), one) for kind, listed in answers.items() for one in listed]
+    from_api = [record_of(int(kind), one) for kind, listed in answers.items() for one in listed]
     with (SAMPLES / f"{name}.snap").open("rb") as file, read_archive_untrusted(file) as archive:
         kinds = {int(kind) for kind in answers}
         saved = [one for one in read_untrusted(archive.file()) if one.type in kinds]
-    found, expected = collected(asked), collected(saved)
+    found, expected = collected(from_api), collected(saved)
     assert all(one in expected.access for one in found.access)
     # One legacy token has a generated policy and no accessor ID, so the API cannot return it.
     assert len(expected.access) - len(found.access) == missing
@@ -55,13 +55,13 @@ NODE = {
 
 
 @pytest.mark.parametrize(("agents", "ids"), [({"s1"}, []), ({"s2"}, ["", "pg", "pg"]), (None, [])])
-def test_what_runs_beside_an_agent_of_consuls_comes_along_while_the_store_moves(
+def test_nodes_with_a_consul_agent_are_converted_only_in_a_cutover(
     agents: set[str] | None, ids: list[str]
 ) -> None:
     found = collected(list(records_of_node(NODE, "dc1")), agents)
     assert sorted(key.id for key in found.external) == ids
 
 
-def test_a_session_is_known_by_what_the_api_leaves_out() -> None:
+def test_session_fields_that_the_api_omits_get_defaults() -> None:
     plain = {"ID": "s", "Node": "n", "CreateIndex": 1, "ModifyIndex": 1}
     assert collected([record_of(RecordType.SESSION, plain)]).sessions[0][5:8] == [0, "release", ""]

@@ -64,7 +64,7 @@ def sample(name: str) -> SnapshotArchive:
         return read_archive_untrusted(file)
 
 
-def made(*records: tuple[int, dict[str, Any]], end: bytes = b"") -> SnapshotArchive:
+def build_snapshot(*records: tuple[int, dict[str, Any]], end: bytes = b"") -> SnapshotArchive:
     """Build a snapshot from `records`, as a later Consul version might write it."""
     state = msgpack.packb({"LastIndex": 9}, use_bin_type=False)
     for kind, value in records:
@@ -101,7 +101,7 @@ def test_keys_keep_their_values_flags_locks_and_indexes() -> None:
 
 def test_keys_that_differ_in_bytes_that_are_no_utf_8_stay_apart() -> None:
     names = (b"caf\xe8", b"caf\xe9", "caf\ufffd".encode())
-    given = made(*[(2, {**KEY, "Key": name, **INDEXES}) for name in names])
+    given = build_snapshot(*[(2, {**KEY, "Key": name, **INDEXES}) for name in names])
     with given, convert_untrusted(given) as converted:
         restoring = ["id", b"".join(converted.state())]
         assert [one.level for one in new_in(CommandKind.RESTORE_PART, restoring)] == [RAW_NAMES]
@@ -111,7 +111,7 @@ def test_keys_that_differ_in_bytes_that_are_no_utf_8_stay_apart() -> None:
         assert store.keys.get(name) is not None
 
 
-def test_nodes_come_along_unless_they_have_an_agent() -> None:
+def test_only_nodes_without_an_agent_are_converted() -> None:
     with sample("catalog") as given, convert_untrusted(given) as converted:
         external = converted.external_records() or {}
     kinds = [type(body) for body in external.values()]
@@ -120,14 +120,14 @@ def test_nodes_come_along_unless_they_have_an_agent() -> None:
     assert "consul-a" not in {key.node for key in external}
 
 
-def test_tokens_let_in_whom_they_let_in_before() -> None:
+def test_tokens_keep_their_permissions() -> None:
     part = restored(sample("access")).part(AclComponent)
     part.judge_as("dc1", AccessLevel.DENY)
 
     def may(secret: str, key: str) -> bool:
-        rights = part.rights_of(secret, wall_ms=0)
-        assert rights is not None
-        return rights.allows(Resource.KEY, AccessLevel.READ, key)
+        authorizer = part.rights_of(secret, wall_ms=0)
+        assert authorizer is not None
+        return authorizer.allows(Resource.KEY, AccessLevel.READ, key)
 
     reads_keys, old = "cccccccc-0000-4000-8000-000000000001", "dddddddd-0000-4000-8000-000000000001"
     found = [
@@ -138,13 +138,13 @@ def test_tokens_let_in_whom_they_let_in_before() -> None:
     assert [one.name for one in part.all(AuthMethod)] == ["from-ci"]
 
 
-def test_autopilot_is_set_as_it_was() -> None:
+def test_autopilot_settings_are_preserved() -> None:
     settings = restored(sample("keys")).part(AutopilotComponent).settings
     assert settings["last_contact_threshold"] == "200ms"
     assert settings["server_stabilization_time"] == "10s"
 
 
-def test_what_has_no_place_is_counted_by_kind() -> None:
+def test_inspection_lists_omitted_record_types() -> None:
     with sample("mesh") as given:
         counts, left_out, notes = count_untrusted(given)
     assert ("Keys", 1) in [(name, count) for name, count, _ in counts]
@@ -152,7 +152,7 @@ def test_what_has_no_place_is_counted_by_kind() -> None:
     assert notes == []
 
 
-def test_the_mesh_goes_on_with_the_same_authority() -> None:
+def test_mesh_keeps_its_ca_intentions_and_config_entries() -> None:
     table = restored(sample("mesh")).part(MeshComponent).table
     authority = table.authority
     assert authority is not None
@@ -193,30 +193,32 @@ def test_the_mesh_goes_on_with_the_same_authority() -> None:
         ]}), "service-intentions/'db'", "mesh"),
     ],
 )  # fmt: skip
-def test_what_has_no_counterpart_is_refused_by_name_or_left_out(
+def test_unsupported_record_is_reported_or_skipped(
     kind: int, value: dict[str, Any], named: str, skipped: str
 ) -> None:
     kept = (2, {**KEY, **INDEXES, "Key": "kept"})
     with pytest.raises(ArchiveError, match=rf"{named}.*-skip={skipped}\)"):
-        restored(made(kept, (kind, value)))
-    store = restored(made(kept, (kind, value)), [skipped])
+        restored(build_snapshot(kept, (kind, value)))
+    store = restored(build_snapshot(kept, (kind, value)), [skipped])
     assert [entry.key for entry in store.keys.below("")] == ["kept"]
     assert not store.part(MeshComponent).table.intentions()
 
 
-def test_logins_of_a_method_that_is_not_built_go_with_it() -> None:
+def test_skipping_an_auth_method_drops_its_tokens_and_rules() -> None:
     method = {"Name": "k8s", "Type": "kubernetes", "Config": None, **INDEXES}
     rule = {"ID": "r", "AuthMethod": "k8s", "BindType": "role", "BindName": "x", "Selector": "",
             "Description": "", **INDEXES}  # fmt: skip
     records = (17, {**TOKEN, "AuthMethod": "k8s"}), (25, rule), (27, method)
-    part = restored(made(*records), ["auth-methods"]).part(AclComponent)
+    part = restored(build_snapshot(*records), ["auth-methods"]).part(AclComponent)
     assert part.token("s1", wall_ms=0) is None
     assert part.all(BindingRule) == []
 
 
-def test_a_template_that_stands_for_an_identity_becomes_one() -> None:
+def test_service_template_becomes_a_service_identity() -> None:
     template = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "api"}}
-    part = restored(made((17, {**TOKEN, "TemplatedPolicies": [template]}))).part(AclComponent)
+    part = restored(build_snapshot((17, {**TOKEN, "TemplatedPolicies": [template]}))).part(
+        AclComponent
+    )
     token = part.get(Token, TOKEN["AccessorID"])
     assert token is not None
     assert token.services == (ServiceIdentity("api"),)
@@ -267,13 +269,13 @@ def test_other_templates_become_policies(
     }
     role = {"ID": "r", "Name": "r", "Description": "", "Policies": None, "ServiceIdentities": None}
     given = {**role, **INDEXES, "TemplatedPolicies": [template]}
-    part = restored(made((23, given), (17, {**TOKEN, "TemplatedPolicies": [template]}))).part(
-        AclComponent
-    )
+    part = restored(
+        build_snapshot((23, given), (17, {**TOKEN, "TemplatedPolicies": [template]}))
+    ).part(AclComponent)
     part.judge_as("dc1", AccessLevel.DENY)
-    rights = part.rights_of("s1", wall_ms=0)
-    assert rights is not None
-    assert (rights.allows(*may), rights.allows(*may_not)) == (True, False)
+    authorizer = part.rights_of("s1", wall_ms=0)
+    assert authorizer is not None
+    assert (authorizer.allows(*may), authorizer.allows(*may_not)) == (True, False)
     assert len([one for one in part.all(Policy) if one.name.startswith("builtin-some-")]) == 1
 
 
@@ -285,11 +287,11 @@ def test_other_templates_become_policies(
         b"\x16\xa1\xa9",
     ],
 )  # fmt: skip
-def test_a_damaged_state_is_refused(end: bytes) -> None:
+def test_corrupt_snapshot_is_rejected(end: bytes) -> None:
     with pytest.raises(ArchiveError, match="consul-state"):
-        restored(made((2, {**KEY, **INDEXES}), end=end))
+        restored(build_snapshot((2, {**KEY, **INDEXES}), end=end))
 
 
-def test_a_kind_that_cannot_be_skipped_is_refused() -> None:
+def test_unknown_skip_category_is_rejected() -> None:
     with pytest.raises(ArchiveError, match="cannot skip 'token'"):
-        restored(made(), ["token"])
+        restored(build_snapshot(), ["token"])

@@ -46,7 +46,7 @@ def records(config: dict[str, Any], rule: dict[str, Any]) -> list[RawRecord]:
     ]
 
 
-def taken(
+def converted(
     config: dict[str, Any] | None = None, rule: dict[str, Any] | None = None, *skipped: str
 ) -> StateBuilder:
     into = StateBuilder(BytesIO(), skipped)
@@ -59,8 +59,8 @@ def method_of(into: StateBuilder) -> AuthMethod:
     return found
 
 
-def test_who_has_an_id_token_logs_in_with_the_same_rules() -> None:
-    into = taken()
+def test_id_token_logs_in_with_the_same_mappings() -> None:
+    into = converted()
     method, now = method_of(into), time.time()
     assert method.kind == "jwt"
     assert "secret" not in str(method.config)
@@ -84,11 +84,11 @@ def test_who_has_an_id_token_logs_in_with_the_same_rules() -> None:
         ({}, "ES256"),
     ],
 )
-def test_nobody_else_does(changed: dict[str, Any], algorithm: str) -> None:
+def test_invalid_id_token_is_rejected(changed: dict[str, Any], algorithm: str) -> None:
     claims = {"iss": ISSUER, "aud": CLIENT, "iat": 900, "exp": 2000, **changed}
     claims = {name: value for name, value in claims.items() if value is not None}
     key = KEY if algorithm == "RS256" else OTHER_KEY
-    config = read_config(method_of(taken()).config)
+    config = read_config(method_of(converted()).config)
     with pytest.raises(LoginError):
         identify(jwt.encode(claims, key, algorithm), config, [key.public_key()], now_utc=1000)
 
@@ -104,12 +104,12 @@ def test_nobody_else_does(changed: dict[str, Any], algorithm: str) -> None:
         ({"JWTSupportedAlgs": ["none"]}, "none"),
     ],
 )
-def test_what_would_let_in_others_is_refused_with_its_tokens(
+def test_config_that_would_widen_access_is_rejected_with_its_tokens(
     config: dict[str, Any], named: str
 ) -> None:
     with pytest.raises(ArchiveError, match=rf"'corp' with 1 login tokens: .*{named}"):
-        taken(config)
-    assert not [one for one in taken(config, {}, AUTH_METHODS).access if isinstance(one, Token)]
+        converted(config)
+    assert not [one for one in converted(config, {}, AUTH_METHODS).access if isinstance(one, Token)]
 
 
 @pytest.mark.parametrize(
@@ -133,33 +133,35 @@ def test_what_would_let_in_others_is_refused_with_its_tokens(
         ({"BindName": "Team-${value.team}", "BindType": "role"}, False),
     ],
 )
-def test_a_claim_that_only_userinfo_has_gives_nobody_more(
+def test_binding_rule_that_matches_a_missing_claim_is_rejected(
     rule: dict[str, str], is_taken: bool
 ) -> None:
     """Consul fetched claims from `userinfo`, which an ID token may lack."""
     if is_taken:
-        assert [one.id for one in taken({}, rule).access if isinstance(one, BindingRule)] == ["r1"]
+        assert [one.id for one in converted({}, rule).access if isinstance(one, BindingRule)] == [
+            "r1"
+        ]
         return
     with pytest.raises(ArchiveError, match="of binding rule r1 can also match when a claim is"):
-        taken({}, rule)
+        converted({}, rule)
 
 
-def test_a_binding_rule_names_its_method_in_any_letter_case() -> None:
+def test_binding_rule_matches_its_method_case_insensitively() -> None:
     """Consul stores the name as it was given."""
     (rule,) = (
-        one for one in taken({}, {"AuthMethod": "Corp"}).access if isinstance(one, BindingRule)
+        one for one in converted({}, {"AuthMethod": "Corp"}).access if isinstance(one, BindingRule)
     )
     assert rule.auth_method == "corp"
     with pytest.raises(ArchiveError, match="of binding rule r1 can also match"):
-        taken({}, {"AuthMethod": "Corp", "Selector": 'value.team != "guests"'})
+        converted({}, {"AuthMethod": "Corp", "Selector": 'value.team != "guests"'})
 
 
-def test_consul_has_the_login_by_browser_back_unless_the_method_was_changed() -> None:
+def test_rollback_restores_the_oidc_method_unless_it_changed() -> None:
     original, *_ = given = records({}, {})
     left = RollbackRecords.unpack(RollbackRecords(3, (), records_to_leave(given)).pack())
-    ours = {"Name": "corp", "Type": "jwt", "Config": {}, **INDEXES}
-    same = record_of(RecordType.AUTH_METHOD, ours)
-    changed = record_of(RecordType.AUTH_METHOD, {**ours, "ModifyIndex": 9})
+    converted_method = {"Name": "corp", "Type": "jwt", "Config": {}, **INDEXES}
+    same = record_of(RecordType.AUTH_METHOD, converted_method)
+    changed = record_of(RecordType.AUTH_METHOD, {**converted_method, "ModifyIndex": 9})
     same_again, changed_again = left.originals([same, changed])
     assert same_again.value == original.value
     assert changed_again is changed

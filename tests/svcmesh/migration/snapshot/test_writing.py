@@ -44,13 +44,13 @@ def name_of(value: dict[bytes, Any]) -> Any:
         ("catalog", 3),
     ],
 )
-def test_what_the_api_says_of_a_thing_becomes_what_a_snapshot_has(name: str, kind: int) -> None:
+def test_api_objects_encode_like_consul_snapshot_records(name: str, kind: int) -> None:
     answers = json.loads((SAMPLES / "answers.json").read_text())[name][str(kind)]
-    theirs = recorded(name, kind)
-    ours = read_back(*(writing.record_of_answer(record_of(kind, one)) for one in answers))
-    assert {one.type for one in ours} == {kind}
-    for one in ours:
-        original = theirs[name_of(one.value)]
+    originals = recorded(name, kind)
+    encoded = read_back(*(writing.record_of_answer(record_of(kind, one)) for one in answers))
+    assert {one.type for one in encoded} == {kind}
+    for one in encoded:
+        original = originals[name_of(one.value)]
         shared = {field: one.value[field] for field in original if field in one.value}
         expected = {field: original[field] for field in shared}
         for field in shared.keys() & {b"CreateTime", b"ExpirationTime"}:
@@ -63,7 +63,7 @@ def test_what_the_api_says_of_a_thing_becomes_what_a_snapshot_has(name: str, kin
         assert not any(original[field] for field in missing)
 
 
-def test_durations_of_checks_are_numbers_there() -> None:
+def test_check_durations_are_encoded_as_nanoseconds() -> None:
     definition = {"HTTP": "http://x/", "Interval": "30s", "Timeout": ""}
     check = {"CheckID": "c", "Status": "passing", "Definition": definition}
     node = {"Node": "n", "Address": "a", "Checks": [check]}
