@@ -114,8 +114,8 @@ def missing_to_return(
     unconfigured = [member.name for member in migrated if COUNTS_TAG not in member.tags]
     if unconfigured:
         yield (
-            f"{_listed(unconfigured)} no longer in coexistence mode: put the consul block back into "
-            "the configuration there, and restart svcmesh"
+            f"{_listed(unconfigured)} no longer in coexistence mode: put the consul block back "
+            "into the configuration there, and restart svcmesh"
         )
     if running := [member.name for member in present if is_consul_server(member.tags)]:
         yield f"A Consul server is running on {', '.join(running)} with outdated state: stop it"

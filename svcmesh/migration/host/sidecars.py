@@ -19,8 +19,8 @@ def to_start_anew(services: Iterable[JsonObject]) -> Iterator[str]:
             parent_id = proxy.get("DestinationServiceID")
             flag = f"-sidecar-for={parent_id}" if parent_id else f"-proxy-id={service['ID']}"
             yield (
-                f"{service['ID']}: an Envoy before release 1.36 has to be replaced within 7 hours, by "
-                f"`svcmesh connect envoy {flag}`"
+                f"{service['ID']}: an Envoy before release 1.36 has to be replaced within 7 hours, "
+                f"by `svcmesh connect envoy {flag}`"
             )
 
 
