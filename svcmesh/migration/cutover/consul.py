@@ -22,7 +22,9 @@ from svcmesh.net.rpc import OutgoingTlsPolicy
 
 FILTERED_RESOURCES: Final = (Resource.KEY, Resource.NODE, Resource.SERVICE, Resource.SESSION)
 """Resource types for which Consul silently omits list entries that the token cannot read."""
-PERMISSION_HINT: Final = "the store cutover requires a management token in CONSUL_HTTP_TOKEN or -token"
+PERMISSION_HINT: Final = (
+    "the store cutover requires a management token in CONSUL_HTTP_TOKEN or -token"
+)
 
 SNAPSHOT_TIMEOUT_S: Final = 600.0
 """Consul can take a minute to create a snapshot of a large store."""

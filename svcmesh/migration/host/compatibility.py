@@ -108,9 +108,9 @@ def _settings(config: AgentConfig, agent_self: JsonObject) -> Iterator[str]:
     for key, value in (agent_self.get("Meta") or {}).items():
         if key != SEGMENT:
             pairs.append((f"node_meta.{key}", config.node_meta.get(key), value))
-    for name, ours, consul_value in pairs:
-        if consul_value is not None and ours != consul_value:
-            given = "is missing" if ours is None else f'is "{ours}"'
+    for name, configured, consul_value in pairs:
+        if consul_value is not None and configured != consul_value:
+            given = "is missing" if configured is None else f'is "{configured}"'
             yield f'{name} {given}: the Consul agent has "{consul_value}"'
     domains = {suffix.strip(".").lower() for suffix in (config.domain, config.alt_domain)}
     domain = str(debug.get("DNSDomain") or "").strip(".").lower()
