@@ -57,9 +57,9 @@ def _critical_instances(view: CatalogView) -> set[ServiceRow]:
 def last_backup_utc(view: CatalogView, sight: ResultFilter) -> float | None:
     """Return the time of the latest snapshot that a snapshot agent reports, or None."""
     found = [
-        datetime.strptime(one[1], "%Y-%m-%dT%H%M%S").replace(tzinfo=UTC).timestamp()
+        datetime.strptime(match[1], "%Y-%m-%dT%H%M%S").replace(tzinfo=UTC).timestamp()
         for row in filter(sight.instances, view.service_rows(BACKUPS))
         for check in row.checks
-        for one in _FILE.finditer(check.record.output)
+        for match in _FILE.finditer(check.record.output)
     ]
     return max(found, default=None)

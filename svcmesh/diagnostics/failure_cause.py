@@ -46,12 +46,12 @@ def verdict_of(steps: Sequence[StateChange], sight: ResultFilter) -> FailureCaus
     if not steps:
         return FailureCause("reason not recorded: too many members failed")
     text = sentence(steps[-1], partial(node_called, sight=sight))
-    if sum(one.step is Step.RETURNED for one in steps) >= RECOVERIES_MIN:
+    if sum(change.step is Step.RETURNED for change in steps) >= RECOVERIES_MIN:
         return FailureCause(
             text,
             RESTART_LOOP_ADVICE if Reason.REFUSED in _last_reasons(steps) else PACKET_LOSS_ADVICE,
         )
-    reasons = {one.reason for one in steps if one.step is not Step.RETURNED}
+    reasons = {change.reason for change in steps if change.step is not Step.RETURNED}
     # A refused connection is more informative than a timeout, so it takes precedence.
     found = next((reason for reason in _ADVICE if reason in reasons), None)
     return FailureCause(text) if found is None else FailureCause(text, _ADVICE[found])

@@ -160,7 +160,7 @@ def _redact(problem: Problem, sight: ResultFilter) -> Problem:
 
     if problem.subject is Subject.DATACENTER:
         return problem
-    causes = tuple(replace(one, node=visible_name(one.node)) for one in problem.causes)
+    causes = tuple(replace(cause, node=visible_name(cause.node)) for cause in problem.causes)
     return replace(problem, name=visible_name(problem.name), causes=causes)
 
 
@@ -195,11 +195,11 @@ class Findings:
         """
         facts = await self._latest(age_s_max)
         catalog = self._explainer.problems(self._verdict, sight, now_utc=facts.at_utc)
-        found = [as_backups(one) for one in await catalog.find()]
+        found = [as_backups(problem) for problem in await catalog.find()]
         found += [
-            one if in_need else _redact(one, sight)
-            for one in problems_of(facts, sight, catalog.failures)
-            if is_visible(one, sight, facts.node, in_need=in_need)
+            problem if in_need else _redact(problem, sight)
+            for problem in problems_of(facts, sight, catalog.failures)
+            if is_visible(problem, sight, facts.node, in_need=in_need)
         ]
         found = await in_turns(arranging(found))
         if in_need:

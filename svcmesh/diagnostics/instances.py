@@ -126,7 +126,9 @@ class Explainer:
         visible = filter(sight.instances, rows)
         # A node can be removed while other instances are being explained.
         found = await collect(self._instance(row) for row in visible if row.node.is_shown)
-        return sorted(found, key=lambda one: (one.is_answered, one.node, one.service_id))
+        return sorted(
+            found, key=lambda instance: (instance.is_answered, instance.node, instance.service_id)
+        )
 
     def _instance(self, row: ServiceRow) -> ExplainedInstance:
         node, record = row.node, row.record

@@ -40,7 +40,7 @@ def arranging(problems: Iterable[Problem]) -> Generator[None, None, list[Problem
     known += _blamed_healthy_services(known)
     yield
     # If a subject has several problems, its effects are nested under the worst.
-    by_ref = {one.ref: one for one in reversed(known)}
+    by_ref = {problem.ref: problem for problem in reversed(known)}
     yield
     under = _causes(by_ref)
     yield
@@ -56,16 +56,16 @@ def arranging(problems: Iterable[Problem]) -> Generator[None, None, list[Problem
     def group(one: Problem) -> Iterator[Problem]:
         yield one
         if by_ref[one.ref] is one:
-            inner = [list(group(each)) for each in effects[one.ref]]
-            for each in _group_repeats(inner):
-                yield from (replace(each[0], under=one.ref), *each[1:])
+            inner = [list(group(effect)) for effect in effects[one.ref]]
+            for nested in _group_repeats(inner):
+                yield from (replace(nested[0], under=one.ref), *nested[1:])
 
     yield
     groups = [list(group(one)) for (one,) in groups]
     yield
     groups.sort(key=_group_order)
     yield
-    return [one for each in _group_repeats(groups) for one in each]
+    return [problem for ordered in _group_repeats(groups) for problem in ordered]
 
 
 def _group_repeats(groups: Iterable[list[Problem]]) -> Iterator[list[Problem]]:
@@ -90,7 +90,7 @@ def story_of(problems: Sequence[Problem], ref: Ref) -> list[Problem]:
     chain: list[Problem] = []
     at: Ref | None = ref
     while at is not None:
-        found = next((one for one in problems if one.ref == at), None)
+        found = next((problem for problem in problems if problem.ref == at), None)
         if found is None:
             break
         chain.insert(0, found)
@@ -100,7 +100,7 @@ def story_of(problems: Sequence[Problem], ref: Ref) -> list[Problem]:
 
 def _group_order(group: Sequence[Problem]) -> tuple[object, ...]:
     severity = min(_SEVERITIES[problem.severity] for problem in group)
-    affected = sum(one.severity in _UNAVAILABLE for one in group[1:])
+    affected = sum(problem.severity in _UNAVAILABLE for problem in group[1:])
     return severity, -affected, *_order(group[0])
 
 
@@ -117,9 +117,9 @@ def _causes(problems: Mapping[Ref, Problem]) -> dict[Ref, Ref]:
     """Map each subject to the subject that caused its problem. The result has no cycles."""
     hosts = {
         Ref(Subject.SERVICE, name.lower()): ref
-        for ref, one in problems.items()
-        if one.subject is Subject.NODE and one.severity is not Severity.WARNING
-        for name in one.services
+        for ref, problem in problems.items()
+        if problem.subject is Subject.NODE and problem.severity is not Severity.WARNING
+        for name in problem.services
     }
     under: dict[Ref, Ref] = {}
     # If problems blame each other, the one that started first is the cause.
@@ -147,20 +147,22 @@ def _blamed_healthy_services(problems: Sequence[Problem]) -> Iterator[Problem]:
     listed = {problem.ref for problem in problems}
     listed |= {
         Ref(Subject.SERVICE, name.lower())
-        for one in problems
-        if one.subject is Subject.NODE
-        for name in one.services
+        for problem in problems
+        if problem.subject is Subject.NODE
+        for name in problem.services
     }
     dependents = defaultdict[Ref, list[Problem]](list)
-    for one in problems:
-        if one.severity in _UNAVAILABLE and not listed.intersection(one.blames):
-            for ref in filter(lambda ref: _is_mentioned_as_address(ref.name, one), one.blames[:1]):
-                dependents[ref].append(one)
+    for problem in problems:
+        if problem.severity in _UNAVAILABLE and not listed.intersection(problem.blames):
+            for ref in filter(
+                lambda ref: _is_mentioned_as_address(ref.name, problem), problem.blames[:1]
+            ):
+                dependents[ref].append(problem)
     for ref, others in dependents.items():
         if len(others) < _DEPENDENTS_MIN:
             continue
-        spelled = {name for one in others for cause in one.causes for name in cause.names}
-        known = [one.since_utc for one in others if one.since_utc is not None]
+        spelled = {name for problem in others for cause in problem.causes for name in cause.names}
+        known = [problem.since_utc for problem in others if problem.since_utc is not None]
         yield Problem(
             Severity.DEGRADED,
             Subject.SERVICE,
@@ -189,9 +191,16 @@ def headline(problems: Sequence[Problem]) -> str:
     first = problems[0]
     if first.severity is Severity.MAINTENANCE:
         return _in_maintenance(problems)
-    same = [first, *takewhile(lambda one: one.repeats and one.under is None, problems[1:])]
+    same = [
+        first,
+        *takewhile(lambda problem: problem.repeats and problem.under is None, problems[1:]),
+    ]
     text = _describe_first(problems, same)
-    outages = (one for one in problems if one.severity is Severity.OUTAGE and one.under is None)
+    outages = (
+        problem
+        for problem in problems
+        if problem.severity is Severity.OUTAGE and problem.under is None
+    )
     if others := [*islice(outages, len(same) if first.severity is Severity.OUTAGE else 0, None)]:
         text += f"; {_names(others)} {'is' if len(others) == 1 else 'are'} down too"
     return text
@@ -209,7 +218,7 @@ def _describe_first(problems: Sequence[Problem], same: Sequence[Problem]) -> str
     if len(same) > 1 and first.severity is Severity.OUTAGE:
         return f"{_names(same)} are down: {first.causes[0].text}"
     text = _describe(first)
-    down = [one for one in group[1:] if one.severity is Severity.OUTAGE]
+    down = [problem for problem in group[1:] if problem.severity is Severity.OUTAGE]
     if len(group) == 1 or first.text.startswith(_IS_BLAMED):
         return text
     if first.severity is Severity.FLAPPING:
@@ -219,7 +228,7 @@ def _describe_first(problems: Sequence[Problem], same: Sequence[Problem]) -> str
     if first.subject is Subject.SERVICE:
         return f"{text}, taking down {_names(down)}"
     root, *others = down
-    if others and all(one.under == root.ref for one in others):
+    if others and all(problem.under == root.ref for problem in others):
         return f"{text}: {root.name} is down, taking down {_names(others)}"
     return f"{text}, taking down {_names(down)}"
 

@@ -28,7 +28,7 @@ def dns_problems(facts: DnsFacts, name: str) -> Iterator[Problem]:
             "DNS forwarding loop: a recursor sends queries back to this agent",
             "Set `recursors` to upstream DNS servers and run `svcmesh reload`, or configure the "
             "recursor to forward only the agent's domains to the agent.",
-            since_utc=max(one.since_utc or 0.0 for one in looping),
+            since_utc=max(cause.since_utc or 0.0 for cause in looping),
             causes=tuple(looping),
         )
     if not dead:
@@ -39,6 +39,6 @@ def dns_problems(facts: DnsFacts, name: str) -> Iterator[Problem]:
         if all_failed
         else "a recursor does not answer, so queries go to the other recursors",
         "Fix those DNS servers, or change `recursors` and run `svcmesh reload`.",
-        since_utc=max(one.since_utc or 0.0 for one in dead),
+        since_utc=max(cause.since_utc or 0.0 for cause in dead),
         causes=tuple(dead),
     )

@@ -50,8 +50,8 @@ def pool_problems(facts: PoolFacts, name: str, sight: ResultFilter) -> Iterator[
     """Yield the isolation, join and name conflict problems known to the agent on node `name`."""
     agent = ProblemSource(Subject.AGENT, name)
     failures = tuple(
-        Cause(f"joining {one.what} fails: {one.why}", since_utc=one.since_utc)
-        for one in facts.joins
+        Cause(f"joining {join.what} fails: {join.why}", since_utc=join.since_utc)
+        for join in facts.joins
     )
     if facts.is_alone:
         yield agent.degraded(

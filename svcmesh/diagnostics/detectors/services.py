@@ -152,7 +152,9 @@ class CatalogProblems:
             if problem.severity is not Severity.MAINTENANCE
         }
         warnings = yield from self._warnings()
-        return found + [one for one in warnings if (one.subject, one.name) not in worse]
+        return found + [
+            problem for problem in warnings if (problem.subject, problem.name) not in worse
+        ]
 
     def failures(self, names: Iterable[str]) -> list[Cause]:
         """Return the known causes of these nodes' failures. Call `find` first."""
@@ -300,17 +302,17 @@ class CatalogProblems:
         for number, (check, row) in enumerate(checks, 1):
             if number % STEP == 0:
                 yield
-            one = self._cause(check, row)
+            cause = self._cause(check, row)
             # Do not merge the causes of failed nodes, so that each node is listed by name.
-            node = one.node if one.text.startswith(SILENT) else ""
-            groups.setdefault((node, alike(one.text)), []).append((one, check.node))
-            if one.since_utc is not None:
-                known.append(one.since_utc)
+            node = cause.node if cause.text.startswith(SILENT) else ""
+            groups.setdefault((node, alike(cause.text)), []).append((cause, check.node))
+            if cause.since_utc is not None:
+                known.append(cause.since_utc)
         first = [
-            (min(group, key=lambda one: one[0].since_utc or 0.0), len(group))
+            (min(group, key=lambda pair: pair[0].since_utc or 0.0), len(group))
             for group in groups.values()
         ]
-        first.sort(key=lambda one: (-one[1], -(one[0][0].since_utc or 0.0)))
+        first.sort(key=lambda entry: (-entry[1], -(entry[0][0].since_utc or 0.0)))
         causes = tuple(
             replace(cause, count=count, names=self._names_in(cause, node))
             for (cause, node), count in first[:CAUSES_MAX]

@@ -65,7 +65,7 @@ def store_problems(
     if not facts.servers:
         return
     # The store's messages contain server names and are not redacted for each caller.
-    sees_all_servers = all(sight.node(one.name) for one in facts.servers)
+    sees_all_servers = all(sight.node(server.name) for server in facts.servers)
     if not facts.has_leader:
         problem = _leaderless(facts, sight, failures, may_hear=sees_all_servers)
         if not facts.is_missed:
@@ -119,7 +119,7 @@ def _leaderless(
             diagnosis.advice,
             causes=seen,
         )
-    failed = [one.name for one in facts.servers if one.presence is ServerLiveness.FAILED]
+    failed = [server.name for server in facts.servers if server.presence is ServerLiveness.FAILED]
     causes = failures(failed)
     known = [cause.since_utc for cause in causes if cause.since_utc is not None]
     waits_for = unfounded(facts.servers) if may_hear else None

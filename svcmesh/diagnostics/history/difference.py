@@ -136,4 +136,4 @@ class _Outages:
             downtime.out_s = max(downtime.out_s, out_s)
             downtime.instances += 1
             downtime.is_out = downtime.is_out or instance in still
-        return sorted(found.values(), key=lambda one: (-one.out_s, one.name))
+        return sorted(found.values(), key=lambda downtime: (-downtime.out_s, downtime.name))
