@@ -1,1 +1,1 @@
-"""Raft as a machine without I/O: `machine.py`, with what it is told and returns beside it."""
+"""Sans-I/O Raft implementation. The entry point is the `Raft` class in `machine.py`."""

@@ -1,17 +1,17 @@
-"""What a group of servers is: its identity, the level that all its members can read, who is heard.
+"""Raft cluster metadata (cluster ID and version), and the check that isolates clusters.
 
-Two groups' logs have other entries at the same places, so nothing that is safe within one holds
-between them. A charter is an entry of the log and a part of every snapshot; from the first on,
-every message has a heading that names the group.
+Two clusters have different entries at the same log index and term, so Raft's safety guarantees do
+not hold between them. The metadata is stored in a log entry and in every snapshot. Once a cluster
+has an ID, every Raft message carries it in a `ClusterHeader`.
 
-| the receiver's log says | it hears |
+| receiver's log | accepts messages from |
 | --- | --- |
-| a group, from level 1 on | that group |
-| no group yet, or one of level 0 | who names none, or one of level 0: a name is being given |
-| nothing at all | the same, and a leader that invites it |
+| cluster version 1 or later | the same cluster only |
+| no cluster ID, or version 0 | the same cluster, and senders without an ID or at version 0 |
+| empty | senders without an ID or at version 0, and a leader that invites it |
 
-A group gets its name at level 0. Level 1 follows when the name is on every member's disk: from then
-on whoever does not know it comes from elsewhere, or has lost what it knew.
+A cluster gets its ID at version 0, and moves to version 1 once every member has the ID on disk.
+After that, a server without the ID either belongs to another cluster or has lost its data.
 """
 
 from typing import Annotated, Final, NamedTuple, NewType
@@ -27,36 +27,38 @@ GroupId = NewType("GroupId", Annotated[str, Meta(max_length=64)])
 Level = Annotated[int, Meta(ge=0, le=2**31 - 1)]
 
 FORMER_MAX: Final = 8
-"""Of a group's predecessors the latest are kept."""
+"""Maximum number of predecessor cluster IDs to retain. The oldest are dropped."""
 
 NO_GROUP: Final = GroupId("")
 
 
 class ClusterMeta(Struct, frozen=True):
-    """Identity and level of a group."""
+    """The ID and version of a Raft cluster."""
 
     group: GroupId = NO_GROUP
-    """Drawn when it was founded; `NO_GROUP` in one from before groups had names."""
+    """The cluster ID, generated at bootstrap. Empty if the cluster predates cluster IDs."""
     level: int = 0
-    """What may be in the log, in snapshots and in messages: every member can read it."""
+    """The cluster version, which limits entries, snapshots and messages to formats that every
+    member can read.
+    """
     former: tuple[GroupId, ...] = ()
-    """The groups that this one succeeds, the latest last: their majorities were lost for good."""
+    """IDs of the clusters that this one replaced through outage recovery, oldest first."""
 
     def succeeded_by(self, group: GroupId, *, level: int) -> "ClusterMeta":
-        """The charter of a group that goes on from what is left of this one."""
+        """Return the metadata of a cluster that replaces this one after outage recovery."""
         former = (*self.former, self.group) if self.group else self.former
         return ClusterMeta(group, level, former[-FORMER_MAX:])
 
     def encode(self) -> bytes:
-        """As the data of an entry."""
+        """Serialize the metadata as the data of a log entry."""
         return bytes(msgpack.packb([self.group, self.level, self.former]))
 
     @classmethod
     def decode_untrusted(cls, data: bytes) -> "ClusterMeta":
-        """Read the data of an entry.
+        """Decode cluster metadata from the data of a log entry.
 
         Raises:
-            DecodeError: It is none.
+            DecodeError: The data is malformed.
         """
         try:
             return cls(*_read_charter(data))
@@ -72,30 +74,38 @@ NAMELESS: Final = ClusterMeta()
 
 
 class ClusterHeader(NamedTuple):
-    """What a message says of its sender's group. One without a heading is of a nameless group."""
+    """The sender's cluster ID and version, attached to each Raft message.
+
+    A message without a header comes from a cluster that has no ID.
+    """
 
     group: Annotated[GroupId, Meta(min_length=1)]
     level: Level
     invites: bool
-    """The receiver is a learner, and that is committed: an empty log may be filled."""
+    """True if the receiver is a learner in a committed membership, so it may accept entries into an
+    empty log.
+    """
 
     def pack(self) -> list[object]:
-        """As what msgpack carries."""
+        """Return the header as a list for msgpack encoding."""
         return [self.group, self.level, self.invites]
 
     @classmethod
     def unpack_untrusted(cls, packed: object) -> "ClusterHeader":
-        """Read a heading.
+        """Validate and convert a msgpack-decoded cluster header.
 
         Raises:
-            DecodeError: It is none.
+            DecodeError: The header is malformed.
         """
         heading: ClusterHeader = read_untrusted(packed, cls, "raft-heading")
         return heading
 
 
 def is_heard(own: ClusterMeta, heading: ClusterHeader | None) -> bool:
-    """Whether a message is taken by a server whose log ends with `own`; see the table above."""
+    """Return True if a server with the metadata `own` accepts a message with this header.
+
+    The module docstring lists the rules.
+    """
     if own.level:
         return heading is not None and heading.group == own.group
     return heading is None or not heading.level or heading.group == own.group

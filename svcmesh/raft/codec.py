@@ -1,4 +1,4 @@
-"""Messages as what msgpack carries, and back. Reading gives a message or raises `DecodeError`."""
+"""Conversion between Raft messages and msgpack-compatible lists."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Membership, Term
 
 
 class _PackedAppend(Struct, frozen=True, array_like=True, tag=2):
-    """An `AppendRequest` on its way: where entries stand follows from `prev_index`."""
+    """Wire form of `AppendRequest`. Entry indexes are omitted and derived from `prev_index`."""
 
     term: Term
     prev_index: LogIndex
@@ -21,13 +21,13 @@ class _PackedAppend(Struct, frozen=True, array_like=True, tag=2):
 
 
 class _Packed(Struct, frozen=True, array_like=True):
-    """A message alone: msgspec remembers how to read a class, but not how to read a union."""
+    """Wrapper for one message, because msgspec caches type info for classes but not unions."""
 
     message: PlainMessage | _PackedAppend
 
 
 def pack_message(message: Message) -> list[Any]:
-    """As a list of numbers, booleans, bytes and lists."""
+    """Convert a Raft message to a list of integers, booleans, bytes and lists."""
     if isinstance(message, AppendRequest):
         rows = [(entry.term, entry.kind, entry.data) for entry in message.entries]
         return [2, message.term, message.prev_index, message.prev_term, rows, message.commit]
@@ -36,10 +36,10 @@ def pack_message(message: Message) -> list[Any]:
 
 
 def unpack_message_untrusted(packed: object) -> Message:
-    """Read a message.
+    """Validate and convert a msgpack-decoded Raft message.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: The message is malformed.
     """
     form: _Packed = read_untrusted([packed], _Packed, "raft-message")
     message = form.message

@@ -1,4 +1,4 @@
-"""Timing and bounds of one Raft server."""
+"""Timeouts and size limits of a Raft server."""
 
 from msgspec import Struct
 
@@ -6,22 +6,25 @@ from svcmesh.errors import ConfigError
 
 
 class RaftConfig(Struct, frozen=True, kw_only=True):
-    """Durations in seconds, sizes in bytes. Timing must be the same on all servers."""
+    """Raft timeouts and size limits. The timeouts must be the same on all servers."""
 
     election_timeout_s: float = 0.8
-    """A follower that hears nothing this long, and up to as much again, stands for election. For
-    this long after it heard a leader it gives nobody else its vote."""
+    """A follower starts an election after a random 1 to 2 times this long without leader contact.
+
+    It also ignores vote requests for this long after hearing from a leader.
+    """
     heartbeat_s: float = 0.1
-    """Between a leader's signs of life; a small part of `election_timeout_s`."""
+    """Interval between the leader's heartbeats. At most a third of `election_timeout_s`."""
     lease_s: float = 0.55
-    """A leader answers `default` reads alone for this long after a majority has heard it. It stays
-    below `election_timeout_s` by what clocks of two servers may run apart in that time: they
-    must agree on the length of `election_timeout_s` within 30 percent."""
+    """How long the leader serves `default` reads locally after sending a heartbeat that a quorum
+    acknowledged. The margin below `election_timeout_s` allows for clock drift: server clocks must
+    agree on the length of `election_timeout_s` within 30 percent.
+    """
     append_bytes_max: int = 512 * 1024
-    """Data of the entries of one message; one entry is sent whatever its size."""
+    """Maximum entry data per append request. A single larger entry is still sent."""
     append_entries_max: int = 2048
     inflight_max: int = 32
-    """Appends to one follower that are not answered yet."""
+    """Maximum number of unacknowledged append requests per follower."""
 
     def __post_init__(self) -> None:
         for name in self.__struct_fields__:

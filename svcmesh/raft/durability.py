@@ -1,4 +1,4 @@
-"""What waits for the disk: votes and acknowledgements are given when they would survive a crash."""
+"""Tracks pending disk writes, so that votes and acknowledgments are sent only once durable."""
 
 from collections import deque
 from collections.abc import Callable
@@ -11,15 +11,18 @@ from svcmesh.raft.types import LogIndex, SaveToken
 class _Pending(Struct):
     token: SaveToken
     last_index: LogIndex | None
-    """Of the entries in this save; lowered when later ones replace them. None: it has none."""
+    """Index of the last entry in this save, or None if it has no entries.
+
+    Lowered if a later save overwrites those entries.
+    """
     actions: list[Callable[[float], None]]
-    """Called with the time by then."""
+    """Callbacks to run when the save completes. Each receives the current time."""
 
 
 class Durability:
-    """Saves under way, in the order of their tokens, and what is to be done after each.
+    """The queue of saves in progress, in token order, and the callbacks that wait for each.
 
-    Invariant: `saved_index` is the last entry of the present log that is on disk, with all before.
+    Invariant: all entries of the current log up to `saved_index` are on disk.
     """
 
     def __init__(self, saved_index: LogIndex) -> None:
@@ -28,7 +31,10 @@ class Durability:
         self._pending: deque[_Pending] = deque()
 
     def begin(self, *, first_index: LogIndex | None, last_index: LogIndex | None) -> SaveToken:
-        """Note a save; entries of it replace those at and behind `first_index`."""
+        """Register a save and return its token.
+
+        The save's entries replace any existing entries at or after `first_index`.
+        """
         if first_index is not None:
             before = LogIndex(first_index - 1)
             self.saved_index = min(self.saved_index, before)
@@ -40,14 +46,14 @@ class Durability:
         return self._last_token
 
     def when_saved(self, action: Callable[[float], None], *, now: float) -> None:
-        """Do something when everything handed over so far is on disk; at once if it is."""
+        """Run `action` once all pending saves are on disk, or immediately if there are none."""
         if self._pending:
             self._pending[-1].actions.append(action)
         else:
             action(now)
 
     def complete(self, token: SaveToken, *, now: float) -> None:
-        """Everything up to `token` is on disk."""
+        """Mark all saves up to `token` as durable and run their callbacks."""
         while self._pending and self._pending[0].token <= token:
             pending = self._pending.popleft()
             if pending.last_index is not None:
@@ -56,7 +62,7 @@ class Durability:
                 action(now)
 
     def reset(self, saved_index: LogIndex) -> None:
-        """A snapshot has taken the log's place; entries under way no longer count."""
+        """Reset `saved_index` after a snapshot replaced the log, ignoring pending entries."""
         self.saved_index = saved_index
         for pending in self._pending:
             pending.last_index = None

@@ -1,4 +1,4 @@
-"""What the machine asks of its shell, and what it tells it."""
+"""Outputs of the Raft core: I/O requests and events for the driver to handle."""
 
 from enum import StrEnum
 
@@ -21,66 +21,67 @@ from svcmesh.raft.types import (
 
 class Role(StrEnum):
     FOLLOWER = "follower"
-    """Also a server that does not vote, or is no member."""
+    """Includes non-voters and servers that are not in the membership."""
     PRE_CANDIDATE = "pre-candidate"
     CANDIDATE = "candidate"
     LEADER = "leader"
 
 
 class Save(Struct, frozen=True):
-    """Write to disk, in the order of the tokens; then call `handle_saved` with the last of them.
+    """Request to persist the hard state and log entries.
 
-    An entry takes the place of the one with its index, and of all behind it.
+    The driver writes saves in token order, then calls `handle_saved` with the last token written.
+    An entry replaces the existing entry at its index and all later entries.
     """
 
     token: SaveToken
     hard_state: HardState
-    """As it is now, changed or not."""
+    """The current term and vote, included even if unchanged."""
     entries: tuple[LogEntry, ...]
 
 
 class Send(Struct, frozen=True):
-    """Send a message; it may be lost, doubled, late or out of order."""
+    """Request to send a message. It may be lost, duplicated, delayed or reordered."""
 
     to: ServerId
     message: Message
     heading: ClusterHeader | None = None
-    """To go with it; None: as releases send it that know of no headings."""
+    """None sends the message in the format of versions that predate cluster headers."""
 
 
 class SendSnapshot(Struct, frozen=True):
-    """Bring the latest snapshot to a follower that is too far behind; then `handle_snapshot_sent`.
+    """Request to send the latest snapshot to a follower that cannot catch up from the log.
 
-    It is received by `handle_snapshot` there.
+    The follower's driver passes the snapshot to `handle_snapshot`. The leader's driver reports the
+    outcome with `handle_snapshot_sent`.
     """
 
     to: ServerId
     term: Term
     heading: ClusterHeader | None = None
-    """To go with it."""
 
 
 class Committed(Struct, frozen=True):
-    """Apply the entries of the log up to `through`, in order."""
+    """Entries up to and including `through` are committed and should be applied in order."""
 
     through: LogIndex
 
 
 class ReadReady(Struct, frozen=True):
-    """What has been applied up to `index` may be read; it was committed when the read began."""
+    """The read can be served once the state machine has applied the log up to `index`."""
 
     id: ReadId
     index: LogIndex
 
 
 class ReadFailed(Struct, frozen=True):
-    """The leadership that a read relied on is over."""
+    """The read could not be confirmed because the leader changed or stepped down."""
 
     id: ReadId
 
 
 class RoleChanged(Struct, frozen=True):
-    """Our role, term, or whom we take for the leader."""
+    """This server's role or its known leader has changed."""
 
     role: Role
     term: Term
@@ -88,22 +89,23 @@ class RoleChanged(Struct, frozen=True):
 
 
 class MembersChanged(Struct, frozen=True):
-    """This membership is in force, committed or not."""
+    """A new membership is in effect. It may not be committed yet."""
 
     members: Membership
 
 
 class StrangerHeard(Struct, frozen=True):
-    """A message was not taken: it is of another group, or of one that does not say which it is."""
+    """A message was dropped because its cluster ID is different or missing."""
 
     sender: ServerId
     heading: ClusterHeader | None
 
 
 class SnapshotInstalled(Struct, frozen=True):
-    """The log is now what follows a snapshot that came from the leader: restore the state from it.
+    """A snapshot from the leader replaced the log, so the state machine must be restored.
 
-    The shell has it on disk already; the log on disk may be emptied after the `Save` that follows.
+    The driver already has the snapshot on disk. It may discard the on-disk log after the `Save`
+    that follows this event.
     """
 
     meta: SnapshotMeta

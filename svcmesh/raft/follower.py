@@ -1,7 +1,7 @@
-"""The follower's side of one term: judging the leader's entries, and how far they are committed.
+"""Follower state for one Raft term: log consistency checks and the commit index.
 
-A new object for each term; nothing is reset. It decides, and the machine does. Whether a message is
-of this term's leader is known before it comes here.
+`machine.py` verifies that a message comes from the current leader before passing it here, and
+carries out the resulting decision.
 """
 
 from collections.abc import Sequence
@@ -14,17 +14,20 @@ from svcmesh.raft.types import LogEntry, LogIndex, ReadId, Term
 
 
 class Refused(Struct, frozen=True):
-    """The leader's log and ours differ before these entries: what to answer at once."""
+    """Result of an append request that failed the log consistency check.
+
+    The reply can be sent immediately.
+    """
 
     reply: AppendReply
 
 
 class Accepted(Struct, frozen=True):
-    """What of the entries is to be appended, and what to answer when all of it is on disk."""
+    """Result of an accepted append request: entries to append, and the reply to send once saved."""
 
     news: Sequence[LogEntry]
     matched: LogIndex | None
-    """Our log is the leader's up to here, then; None: nothing new is known."""
+    """Index up to which the log matches the leader's after appending. None for a stale request."""
     reply: AppendReply
 
 
@@ -34,13 +37,14 @@ class FollowerState:
     def __init__(self, term: Term, log: RaftLog) -> None:
         self._term, self._log = term, log
         self._matched = self._leader_commit = LogIndex(0)
-        """Up to where our log is the leader's, and is committed as it told us."""
+        """The last index known to match the leader's log, and the leader's commit index."""
 
     def judge(self, append: AppendRequest) -> Accepted | Refused:
-        """What becomes of an append: nothing at or below the commit index is ever replaced."""
+        """Decide whether to accept an append request. Committed entries are never replaced."""
         log = self._log
         if append.prev_index < log.commit:
-            # Old, or from before a snapshot; what is committed is the same for everybody.
+            # The request is stale or predates a snapshot. Committed entries are the same on all
+            # servers.
             return Accepted((), None, AppendReply(self._term, True, log.commit))
         if log.term(append.prev_index) != append.prev_term:
             hint_index, hint_term = log.hint(append.prev_index, append.prev_term)
@@ -50,38 +54,38 @@ class FollowerState:
         return Accepted(news, last_index, AppendReply(self._term, True, last_index))
 
     def note_matched(self, index: LogIndex) -> None:
-        """Our log is the leader's up to `index` now."""
+        """Record that the local log matches the leader's up to `index`."""
         self._matched = max(self._matched, index)
 
     def committable(self, told: LogIndex) -> LogIndex:
-        """What is committed for certain when the leader says that its log is up to `told`."""
+        """Record the leader's commit index and return the index that is safe to commit locally."""
         self._leader_commit = max(self._leader_commit, told)
         return min(self._leader_commit, self._matched)
 
 
 class AskedReads:
-    """Reads that a server has asked its leader for, until they are answered."""
+    """Read index requests that a follower has sent to the leader and that await a reply."""
 
     def __init__(self, *, now: float) -> None:
         self._open: dict[ReadId, ReadRequest] = {}
         self._sent_at = now
-        """When the last of them was."""
+        """When a request was last sent or resent."""
 
     def add(self, ask: ReadRequest, *, now: float) -> None:
-        """One is sent now."""
+        """Record a read request that is being sent to the leader."""
         self._open[ask.id], self._sent_at = ask, now
 
     def take(self, id_: ReadId) -> bool:
-        """One is answered; False when it is not waited for."""
+        """Remove a pending read. Return False if it was not pending."""
         return self._open.pop(id_, None) is not None
 
     def take_all(self) -> list[ReadId]:
-        """Nobody will answer any more; those that were open."""
+        """Remove all pending reads and return their IDs."""
         asked, self._open = self._open, {}
         return list(asked)
 
     def due_again(self, *, now: float, every_s: float) -> list[ReadRequest]:
-        """Those to be sent once more: the request, or its answer, may be lost."""
+        """Return the requests to resend, at most once per `every_s`, in case any were lost."""
         if not self._open or now < self._sent_at + every_s:
             return []
         self._sent_at = now

@@ -1,6 +1,7 @@
-"""One term of leadership: replication, commit, reads, the lease, and handing over.
+"""Leader state for one Raft term: replication, commit, reads, lease and leadership transfer.
 
-A new object for each term; nothing is reset. It decides and asks the machine to send.
+`machine.py` creates a new `LeaderState` for each term and provides the callbacks that send
+messages.
 """
 
 from collections import deque
@@ -23,12 +24,15 @@ from svcmesh.raft.progress import Flow, Progress
 from svcmesh.raft.types import LogIndex, ReadId, ServerId, Term
 
 ConfirmedRead = tuple[ServerId, ReadId, LogIndex]
-"""Who asked, under which id, and what has to be applied before it may be read."""
+"""The requesting server, the read ID, and the index that must be applied before reading."""
 
 Number = TypeVar("Number", int, float)
 
 ROUNDS_MAX = 256
-"""Heartbeat rounds whose instant is remembered; older answers renew no lease."""
+"""Number of heartbeat rounds whose send time is retained.
+
+Replies to older rounds do not renew the lease.
+"""
 
 
 class _Read(Struct):
@@ -39,10 +43,10 @@ class _Read(Struct):
 
 
 class LeaderState:
-    """The leader's side of one term.
+    """The leader's state for one term.
 
-    `send` and `ask_snapshot` carry out what is decided here. `now` is monotonic seconds.
-    Invariant: there is a `Progress` for exactly the other servers of the membership in force.
+    Messages and snapshots are sent through the constructor's callbacks. `now` is monotonic seconds.
+    Invariant: there is a `Progress` for exactly the other servers in the current membership.
     """
 
     def __init__(
@@ -61,7 +65,10 @@ class LeaderState:
         self._config, self._id, self._term, self._log = config, own_id, term, log
         self._send, self._ask_snapshot = send, ask_snapshot
         self.first_own_index = LogIndex(log.last_index + 1)
-        """All that was acknowledged before this term is in the log below it."""
+        """Index of this term's first entry.
+
+        All entries acknowledged in earlier terms precede it.
+        """
         self._progress: dict[ServerId, Progress] = {}
         self._round = 0
         self._round_sent_at: dict[int, float] = {}
@@ -71,51 +78,54 @@ class LeaderState:
         self._has_asked_to_take_over = self._has_no_lease = False
         self.follow_members(now=now)
 
-    # -- what the machine asks ----------------------------------------------------------------
+    # -- queries ------------------------------------------------------------------------------
 
     @property
     def next_deadline_at(self) -> float:
-        """When `handle_timer` is due."""
+        """The monotonic time at which `handle_timer` should next be called."""
         return self.heartbeat_at
 
     @property
     def has_committed(self) -> bool:
-        """Whether an entry of this term is committed: before, we do not know what is."""
+        """Whether an entry of this term is committed. Until then, `commit` may be stale."""
         return self._log.commit >= self.first_own_index
 
     def lease_ends_at(self, now: float) -> float:
-        """Until when no other leader can have been elected, as far as a majority has answered.
+        """Return the time until which no other leader can be elected, based on heartbeat replies.
 
-        Rests on the clocks: see `RaftConfig.lease_s`. Once a server was asked to take over there is
-        no lease for the rest of the term: that election does not wait, and may come late.
+        This relies on bounded clock drift (see `RaftConfig.lease_s`). After `TimeoutNow` has been
+        sent, there is no lease for the rest of the term, because that message bypasses the election
+        timeout and may arrive late.
         """
         if self._has_no_lease:
             return self._began_at
         return self._majority(lambda p: p.acked_sent_at, own=now) + self._config.lease_s
 
     def has_lost_quorum(self, now: float) -> bool:
-        """Whether a majority has been silent for an election timeout (thesis, 6.2)."""
+        """Return True if no quorum has responded within an election timeout (thesis, 6.2)."""
         heard_at = self._majority(lambda p: p.heard_at, own=now)
         return now - heard_at > self._config.election_timeout_s
 
     def match_of(self, server: ServerId) -> LogIndex | None:
-        """How far a server's log is known to be ours; None for one that is no member."""
+        """Return a follower's match index, or None if `server` is not another member."""
         progress = self._progress.get(server)
         return None if progress is None else progress.match
 
     def have_all(self, index: LogIndex) -> bool:
-        """Whether every other member has our log up to `index` on its disk."""
+        """Return True if every other member has persisted the log up to `index`."""
         return all(progress.match >= index for progress in self._progress.values())
 
     def heard_at(self, server: ServerId) -> float | None:
-        """When a server last answered."""
+        """Return when a follower last responded, or None if `server` is not another member."""
         progress = self._progress.get(server)
         return None if progress is None else progress.heard_at
 
     def committable(self, saved_index: LogIndex) -> LogIndex:
-        """The highest index on a majority's disks, if it is of this term; else `commit`.
+        """Return the index that the leader can commit, given its own durable `saved_index`.
 
-        Entries of earlier terms are never committed by counting (thesis, 3.6.2).
+        This is the highest index that a quorum has persisted, if that entry is from the current
+        term. Otherwise it is the current commit index, because entries from earlier terms are never
+        committed by counting replicas (thesis, 3.6.2).
         """
         if self._log.commit == self._log.last_index:
             return self._log.commit
@@ -127,7 +137,7 @@ class LeaderState:
     # -- inputs -------------------------------------------------------------------------------
 
     def follow_members(self, *, now: float) -> None:
-        """Take the log's membership for ours."""
+        """Update the tracked followers to match the log's current membership."""
         others = [s for s in self._log.members.servers if s != self._id]
         next_index = LogIndex(self._log.last_index + 1)
         self._progress = {
@@ -137,14 +147,14 @@ class LeaderState:
             self.transferring_to = None
 
     def handle_timer(self, *, now: float) -> None:
-        """Give signs of life when they are due."""
+        """Send heartbeats if they are due, and abort a leadership transfer that has timed out."""
         if self.transferring_to is not None and now >= self._transfer_ends_at:
             self.transferring_to = None
         if now >= self.heartbeat_at:
             self.send_heartbeats(now=now)
 
     def send_heartbeats(self, *, now: float) -> int:
-        """Start a round of heartbeats; its number."""
+        """Send a heartbeat to every follower and return the round number."""
         self.heartbeat_at = now + self._config.heartbeat_s
         self._round += 1
         self._round_sent_at[self._round] = now
@@ -155,12 +165,12 @@ class LeaderState:
         return self._round
 
     def replicate(self) -> None:
-        """Send everybody what it has not."""
+        """Send each follower the entries that it is missing, subject to flow control."""
         for server in self._progress:
             self._replicate_to(server)
 
     def handle_append_reply(self, sender: ServerId, reply: AppendReply, *, now: float) -> None:
-        """Learn how far a follower's log goes, and send on."""
+        """Update a follower's progress from its reply and continue replication."""
         progress = self._progress.get(sender)
         if progress is None:
             return
@@ -178,7 +188,7 @@ class LeaderState:
     def handle_heartbeat_reply(
         self, sender: ServerId, reply: HeartbeatReply, *, now: float
     ) -> list[ConfirmedRead]:
-        """Renew the lease; the reads that a majority has now confirmed."""
+        """Renew the lease and return the reads that a quorum has now confirmed."""
         progress = self._progress.get(sender)
         if progress is None or reply.round > self._round:
             return []
@@ -193,7 +203,7 @@ class LeaderState:
         return list(self._confirmed_reads())
 
     def handle_snapshot_sent(self, to: ServerId, index: LogIndex, *, is_ok: bool) -> None:
-        """A snapshot has arrived there, or failed to."""
+        """Record the outcome of a snapshot transfer, and resume replication if it succeeded."""
         progress = self._progress.get(to)
         if progress is not None:
             progress.note_snapshot_sent(index, is_ok=is_ok)
@@ -203,9 +213,10 @@ class LeaderState:
     def read(
         self, asker: ServerId, id_: ReadId, *, by_lease: bool, now: float
     ) -> list[ConfirmedRead]:
-        """Begin a read, ours or a follower's; the reads that are confirmed now.
+        """Start a read for the leader or a follower, and return the reads that are now confirmed.
 
-        It is when a majority answers heartbeats sent from now on, or at once by the lease.
+        With `by_lease`, a valid lease confirms the read immediately. Otherwise the read is
+        confirmed when a quorum acknowledges a heartbeat sent from now on.
         """
         if by_lease and self.has_committed and now < self.lease_ends_at(now):
             return [(asker, id_, self._log.commit)]
@@ -213,17 +224,20 @@ class LeaderState:
         return list(self._confirmed_reads())
 
     def handle_commit(self) -> list[ConfirmedRead]:
-        """The commit index has risen: reads that waited for this term's first may be confirmed."""
+        """Advance a leadership transfer and return the reads confirmed after a commit."""
         if self.transferring_to is not None:
             self._ask_to_take_over()
         return list(self._confirmed_reads()) if self._reads else []
 
     def open_reads(self) -> list[ReadId]:
-        """Our own reads without an answer."""
+        """Return the IDs of the leader's own unconfirmed reads."""
         return [read.id for read in self._reads if read.asker == self._id]
 
     def transfer(self, to: ServerId, *, now: float) -> bool:
-        """Hand leadership over; False when `to` cannot take it. Proposals pause meanwhile."""
+        """Start a leadership transfer. Return False if `to` is not another voter.
+
+        Proposals are rejected during the transfer.
+        """
         if to not in self._progress or to not in self._log.members.voters:
             return False
         self.transferring_to, self._has_asked_to_take_over = to, False
@@ -232,10 +246,10 @@ class LeaderState:
         self._ask_to_take_over()
         return True
 
-    # -- inside -------------------------------------------------------------------------------
+    # -- internals ----------------------------------------------------------------------------
 
     def _majority(self, of: Callable[[Progress], Number], *, own: Number) -> Number:
-        """The highest value that a majority of the voters has reached."""
+        """Return the highest value that a quorum of the voters has reached."""
         values = [
             own if server == self._id else of(self._progress[server])
             for server in self._log.members.voters
@@ -244,7 +258,10 @@ class LeaderState:
         return values[-self._log.members.quorum]
 
     def _replicate_to(self, server: ServerId, *, looks_for_gaps: bool = False) -> None:
-        """Send what may be sent; `looks_for_gaps`: also ask whether what was sent has arrived."""
+        """Send `server` as many append requests as flow control allows, or a snapshot.
+
+        With `should_probe`, send an empty append even if all entries were sent, to detect loss.
+        """
         progress = self._progress[server]
         config, log = self._config, self._log
         while progress.may_send(config.inflight_max):
@@ -269,12 +286,15 @@ class LeaderState:
             self._send(server, request)
 
     def _is_nameless(self, progress: Progress) -> bool:
-        """Whether entries would leave an empty log without the group's name, if they stopped."""
+        """Return True if a follower with an empty log needs a snapshot to learn the cluster ID.
+
+        If it were sent entries instead, replication could stop before the entry with the ID.
+        """
         log = self._log
         return bool(progress.next == 1 and log.charter.level and not log.is_named_from_the_start)
 
     def _last_common(self, reply: AppendReply) -> LogIndex:
-        """The last place where our log and one that ends as the reply says may be the same."""
+        """Return the highest index at which the follower's log may match, based on its hint."""
         index = min(reply.hint_index, self._log.last_index)
         while index >= self._log.first_index:
             term = self._log.term(index)
@@ -289,7 +309,8 @@ class LeaderState:
         confirmed = self._majority(lambda p: p.acked_round, own=self._round)
         while self._reads and self._reads[0].round <= confirmed:
             read = self._reads.popleft()
-            # One that began before this term's first commit could miss what that commits.
+            # A read that started before this term's first commit must also see the entries that it
+            # commits.
             yield read.asker, read.id, max(read.index, self.first_own_index)
 
     def _ask_to_take_over(self) -> None:
@@ -297,7 +318,7 @@ class LeaderState:
         if to is None or self._has_asked_to_take_over:
             return
         last_index = self._log.last_index
-        # What is committed is answered; of the rest nobody would learn what became of it.
+        # Wait until all entries are committed, so that no proposal is left with an unknown outcome.
         if self._progress[to].match == last_index == self._log.commit:
             self._has_asked_to_take_over = self._has_no_lease = True
             self._send(to, TimeoutNow(self._term))

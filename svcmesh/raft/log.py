@@ -1,4 +1,4 @@
-"""The log in memory: entries behind the latest snapshot, memberships and charters among them."""
+"""The in-memory Raft log, including the membership and cluster metadata that it defines."""
 
 from collections.abc import Iterable, Sequence
 from typing import Generic, TypeVar
@@ -10,44 +10,47 @@ T = TypeVar("T")
 
 
 class InForce(Generic[T]):
-    """What entries of one kind put in force: the latest counts, committed or not."""
+    """Successive values of a configuration stored in the log, such as the membership.
+
+    The latest value is in effect, whether or not it is committed.
+    """
 
     def __init__(self, index: LogIndex, value: T) -> None:
-        """`value` is a snapshot's, in force from `index` on."""
+        """Start with `value`, taken from the snapshot at `index`."""
         self._found: list[tuple[LogIndex, T]] = [(index, value)]
         self.value = value
-        """The latest."""
+        """The latest value."""
 
     @property
     def index(self) -> LogIndex:
-        """Of the entry that the latest is from."""
+        """The log index at which the latest value took effect."""
         return self._found[-1][0]
 
     def at(self, index: LogIndex) -> T:
-        """What was in force at an index that is not before the snapshot."""
+        """Return the value in effect at `index`, which must not precede the snapshot."""
         return next(value for since, value in reversed(self._found) if since <= index)
 
     def add(self, index: LogIndex, value: T) -> None:
-        """An entry was appended."""
+        """Record the value of a newly appended entry."""
         self._found.append((index, value))
         self.value = value
 
     def cut(self, first: LogIndex) -> None:
-        """The entries from `first` on have gone."""
+        """Discard the values of entries at or after index `first`."""
         while len(self._found) > 1 and self._found[-1][0] >= first:
             self._found.pop()
             self.value = self._found[-1][1]
 
     def compact(self, index: LogIndex) -> None:
-        """There is a snapshot up to `index`."""
+        """Discard the history before a new snapshot at `index`."""
         covered = [each for each in self._found if each[0] <= index]
         self._found = [(index, covered[-1][1]), *self._found[len(covered) :]]
 
 
 def of_log(snapshot: SnapshotMeta, entries: Iterable[LogEntry]) -> list[LogEntry]:
-    """What of the entries on a disk counts beside the snapshot there: all, or nothing.
+    """Return all stored `entries` if they are consistent with `snapshot`, otherwise none.
 
-    The snapshot may have come from a leader whose log ours was not, or not yet.
+    A snapshot received from a leader may conflict with the local log or extend past its end.
     """
     kept = list(entries)
     if kept and kept[0].index <= snapshot.index:
@@ -58,43 +61,41 @@ def of_log(snapshot: SnapshotMeta, entries: Iterable[LogEntry]) -> list[LogEntry
 
 
 class RaftLog:
-    """Entries `first_index` to `last_index` without a gap.
+    """The contiguous in-memory log entries from `first_index` to `last_index`.
 
-    Invariant: `first_index - 1 <= commit <= last_index`, and what is committed is never replaced.
+    Invariant: `first_index - 1 <= commit <= last_index`, and committed entries are never replaced.
     """
 
     def __init__(self, snapshot: SnapshotMeta, entries: Iterable[LogEntry]) -> None:
-        """Take up what was on disk.
+        """Initialize the log from persisted state.
 
         Args:
-            snapshot: Of the latest snapshot; index 0 with the founding members when there is none.
-            entries: What follows, in order; entries that the snapshot covers are fine.
+            snapshot: Metadata of the latest snapshot, or index 0 with the bootstrap members.
+            entries: The stored entries in order. They may overlap the snapshot.
         """
         self.snapshot = snapshot
         self.commit = snapshot.index
         self._base_index, self._base_term = snapshot.index, snapshot.term
-        """Of the entry before the first that is held."""
+        """Index and term of the entry just before `first_index`."""
         self._entries: list[LogEntry] = []
         self._take_in_force(snapshot)
         kept = of_log(snapshot, entries)
         if kept and kept[0].index <= snapshot.index:
-            # Entries that are kept for followers that lag.
+            # These trailing entries are retained for lagging followers.
             self._base_index, self._base_term = LogIndex(kept[0].index - 1), Term(0)
         self.append(kept)
 
     @property
     def first_index(self) -> LogIndex:
-        """Of the first entry that is held, or would be."""
+        """The index of the first retained entry, or `last_index + 1` if there is none."""
         return LogIndex(self._base_index + 1)
 
     @property
     def last_index(self) -> LogIndex:
-        """Of the last entry."""
         return LogIndex(self._base_index + len(self._entries))
 
     @property
     def last_term(self) -> Term:
-        """Of the last entry."""
         return self._entries[-1].term if self._entries else self._base_term
 
     @property
@@ -104,27 +105,27 @@ class RaftLog:
 
     @property
     def members_index(self) -> LogIndex:
-        """Of the entry that `members` is from."""
+        """The log index at which the current membership took effect."""
         return self._members.index
 
     @property
     def charter(self) -> ClusterMeta:
-        """The latest charter, committed or not."""
+        """The latest cluster metadata, committed or not."""
         return self._charters.value
 
     @property
     def charter_index(self) -> LogIndex:
-        """Of the entry that `charter` is from."""
+        """The log index at which the current cluster metadata took effect."""
         return self._charters.index
 
     @property
     def is_blank(self) -> bool:
-        """Whether there is nothing: no entry, and no group that was founded or joined."""
+        """Whether the log has no entries and no membership, as before bootstrap or join."""
         return not self.last_index and not self.members.servers
 
     @property
     def is_named_from_the_start(self) -> bool:
-        """Whether nobody who is given the first entries can be left without the group's name."""
+        """Whether entry 1 is still retained and contains the cluster metadata."""
         return bool(
             self._entries
             and self._entries[0].index == 1
@@ -132,13 +133,16 @@ class RaftLog:
         )
 
     def meta_at(self, index: LogIndex) -> SnapshotMeta:
-        """What a snapshot up to `index` stands for; that is held, and not before the latest."""
+        """Return the metadata for a snapshot at `index`.
+
+        `index` must be in the log and must not precede the latest snapshot.
+        """
         term = self.term(index)
         assert term is not None
         return SnapshotMeta(index, term, self._members.at(index), self._charters.at(index))
 
     def term(self, index: LogIndex) -> Term | None:
-        """The term of an entry; None when it is not held."""
+        """Return the term of the entry at `index`, or None if it is compacted or past the end."""
         if index == self.snapshot.index:
             return self.snapshot.term
         if index == self._base_index and self._base_term:
@@ -147,7 +151,10 @@ class RaftLog:
         return self._entries[position].term if 0 <= position < len(self._entries) else None
 
     def slice(self, first: LogIndex, *, bytes_max: int, entries_max: int) -> tuple[LogEntry, ...]:
-        """Entries from `first` on, which is held; at least one if there is one."""
+        """Return entries from the retained index `first` onward, within the given limits.
+
+        The first entry is returned even if it exceeds `bytes_max`.
+        """
         position = first - self._base_index - 1
         found = self._entries[position : position + entries_max]
         size = 0
@@ -158,20 +165,20 @@ class RaftLog:
         return tuple(found)
 
     def between(self, after: LogIndex, through: LogIndex) -> Sequence[LogEntry]:
-        """The entries above `after` up to `through`, all of which are held."""
+        """Return the entries in the range (`after`, `through`], which must all be retained."""
         assert after >= self._base_index
         return self._entries[after - self._base_index : through - self._base_index]
 
     def accepts(self, last_index: LogIndex, last_term: Term) -> bool:
-        """Whether a log that ends so is at least as up to date as ours (thesis, 3.6.1)."""
+        """Return True if a candidate's log is at least as up to date as this one (thesis, 3.6.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def append(self, entries: Sequence[LogEntry]) -> None:
-        """Add entries; those at and behind the first one's index go."""
+        """Append `entries`, first truncating any existing entries at or after their first index."""
         if not entries:
             return
         first = entries[0].index
-        assert self._base_index < first <= self.last_index + 1, "a gap, or a forgotten place"
+        assert self._base_index < first <= self.last_index + 1, "index is compacted or leaves a gap"
         assert first > self.commit or not self._entries, "committed entries are never replaced"
         if first <= self.last_index:
             del self._entries[first - self._base_index - 1 :]
@@ -187,17 +194,17 @@ class RaftLog:
                 self._charters.add(entry.index, ClusterMeta.decode_untrusted(entry.data))
 
     def conflict(self, entries: Sequence[LogEntry]) -> int:
-        """The position of the first entry that we do not have; `len(entries)` if we have all."""
+        """Return the position of the first of `entries` not in the log, or `len(entries)`."""
         for position, entry in enumerate(entries):
             if self.term(entry.index) != entry.term:
                 return position
         return len(entries)
 
     def hint(self, prev_index: LogIndex, prev_term: Term) -> tuple[LogIndex, Term]:
-        """Where a leader should try next that has `prev_term` at `prev_index` where we have not.
+        """Return the index and term that the leader should try next after a rejected append.
 
-        The last place whose term is not above `prev_term`, so a whole term of ours is passed over
-        at once (thesis, 3.5).
+        This is the last entry at or before `prev_index` whose term is at most `prev_term`, so that
+        whole conflicting terms are skipped in one round trip (thesis, 3.5).
         """
         index = min(prev_index, self.last_index)
         while index > self._base_index:
@@ -208,7 +215,7 @@ class RaftLog:
         return index, self.term(index) or Term(0)
 
     def compact(self, snapshot: SnapshotMeta, *, trailing: int) -> None:
-        """Note a newer snapshot of ours, and drop what it covers but for the last entries."""
+        """Record a new local snapshot and drop the entries it covers, except the last `trailing`."""
         assert self.snapshot.index <= snapshot.index <= self.commit
         keep_from = max(self.first_index, LogIndex(snapshot.index - trailing + 1))
         base_term = self.term(LogIndex(keep_from - 1))
@@ -220,7 +227,7 @@ class RaftLog:
             self._base_index, self._base_term = LogIndex(keep_from - 1), base_term
 
     def reset(self, snapshot: SnapshotMeta) -> None:
-        """Take a snapshot of the leader's for the log; everything held goes."""
+        """Replace the entire log with a snapshot received from the leader."""
         assert snapshot.index > self.commit
         self.snapshot, self.commit = snapshot, snapshot.index
         self._base_index, self._base_term = snapshot.index, snapshot.term

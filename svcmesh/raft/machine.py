@@ -1,18 +1,18 @@
-"""A Raft server as a machine without I/O (Ongaro, "Consensus: Bridging Theory and Practice", 2014).
+"""The sans-I/O Raft core (Ongaro, "Consensus: Bridging Theory and Practice", 2014).
 
-Elections with pre-vote and check-quorum, replication, reads by quorum and by lease, leadership
-transfer, membership changes of one voter at a time. The leader's side of a term is `leader.py`'s,
-the follower's is judged in `follower.py`, votes are counted in `candidate.py`; here are roles, what
-each message leads to, and what waits for the disk.
+Implements elections with pre-vote and check-quorum, log replication, read index and lease reads,
+leadership transfer, and single-server membership changes. Role-specific state is in `leader.py`,
+`follower.py` and `candidate.py`. This module handles role transitions, message dispatch and
+persistence. Comments in this package cite the dissertation as "thesis".
 
 | role | becomes | when |
 | --- | --- | --- |
-| follower | pre-candidate | it votes, and has not heard a leader for an election timeout |
-| pre-candidate | candidate | a majority would vote for it |
-| follower | candidate | the leader asks it to take over |
-| candidate | leader | a majority has voted for it |
-| any | follower | it hears of a higher term, or of the leader of its own |
-| leader | follower | a majority is silent, or it was removed and that is committed |
+| follower | pre-candidate | it is a voter and has had no leader contact for an election timeout |
+| pre-candidate | candidate | a quorum grants its pre-vote |
+| follower | candidate | the leader sends `TimeoutNow` |
+| candidate | leader | a quorum grants its vote |
+| any | follower | it sees a higher term, or a leader of its current term |
+| leader | follower | it loses contact with a quorum, or its removal is committed |
 """
 
 from collections.abc import Iterable, Sequence
@@ -69,28 +69,28 @@ from svcmesh.raft.types import (
 
 
 class NotLeader(Struct, frozen=True):
-    """Only a leader can do that."""
+    """Result of a leader-only operation on a server that is not the leader."""
 
     leader: ServerId | None
-    """Who may be; None when nobody is known."""
+    """The last known leader, or None if unknown."""
 
 
 class Busy(Struct, frozen=True):
-    """The leader cannot do that now; why."""
+    """Result of an operation that the leader cannot perform now, with the reason."""
 
     why: str
 
 
 READ_ID_BITS = 62
-"""Of the first id: so many that no two runs' reads have the same."""
+"""Size of the random first read ID, large enough that IDs do not repeat across restarts."""
 
 
 class Raft:
-    """One server.
+    """The Raft state machine of one server. It performs no I/O.
 
-    Every input takes `now` (monotonic seconds, never falling) and returns effects in order. What
-    must survive a crash is asked for by `Save`; what depends on it comes after `handle_saved`.
-    Nothing that a server sends makes an input raise.
+    Inputs take `now` (monotonic seconds) and return effects for the driver to handle in order.
+    State that must survive a crash is emitted as `Save`, and effects that depend on it are held
+    until `handle_saved`. No message from a peer causes an exception.
     """
 
     def __init__(
@@ -104,16 +104,14 @@ class Raft:
         now: float,
         rng: Random,
     ) -> None:
-        """Take up what was on disk.
+        """Start as a follower from persisted state.
 
         Args:
-            config: Timing and bounds.
-            own_id: Our id, in the membership or not.
-            hard_state: Term and vote of earlier runs.
-            snapshot: Of the latest snapshot, or index 0 and the founding members.
-            entries: The log, all of it on disk.
-            now: Monotonic seconds.
-            rng: Chooses election timeouts, and where the ids of this run's reads begin.
+            own_id: This server's ID, which need not be in the membership.
+            hard_state: The persisted term and vote.
+            snapshot: Metadata of the latest snapshot, or index 0 with the bootstrap members.
+            entries: The log entries, all of which must be on disk.
+            rng: Chooses election timeouts and the first read ID.
         """
         self.role = Role.FOLLOWER
         self.leader: ServerId | None = None
@@ -121,75 +119,73 @@ class Raft:
         self._term, self._voted_for = hard_state.term, hard_state.voted_for
         self.log = RaftLog(snapshot, entries)
         self._invitation: ClusterHeader | None = None
-        """With an empty log: that of the leader whose group we are joining."""
+        """The header of the leader that invited this server to join while its log was empty."""
         self._durability = Durability(self.log.last_index)
         self._effects: list[Effect] = []
         self._candidacy: CandidateState | None = None
-        """As a candidate, also a pre-candidate."""
+        """Set while this server is a candidate or pre-candidate."""
         self._leadership: LeaderState | None = None
-        """As the leader."""
+        """Set while this server is the leader."""
         self._following = FollowerState(self._term, self.log)
-        # An answer to a read of an earlier run must match none of this one's.
+        # Start at a random ID, so that replies to reads from before a restart match no new read.
         self._read_id = ReadId(rng.getrandbits(READ_ID_BITS))
         self._asked = AskedReads(now=now)
-        """As a follower."""
-        # Before a restart we may have heard a leader, whose lease counts on our silence.
+        # Before the restart, this server may have acknowledged a leader whose lease relies on it
+        # not voting for an election timeout.
         self._heard_at = now if self._term else now - config.election_timeout_s
         self._election_at = self._next_election_at(now)
 
-    # -- what is known --------------------------------------------------------------------------
+    # -- state ----------------------------------------------------------------------------------
 
     @property
     def own_id(self) -> ServerId:
-        """This server's id."""
         return self._id
 
     @property
     def term(self) -> Term:
-        """The latest term that we have heard of."""
+        """The latest term that this server has seen."""
         return self._term
 
     @property
     def config(self) -> RaftConfig:
-        """Its timing and bounds."""
         return self._config
 
     @property
     def hard_state(self) -> HardState:
-        """What must be on disk besides the log."""
+        """The current term and vote, which must be persisted along with the log."""
         return HardState(self._term, self._voted_for)
 
     @property
     def members(self) -> Membership:
-        """In force, committed or not."""
+        """The current membership, which may not be committed yet."""
         return self.log.members
 
     @property
     def charter(self) -> ClusterMeta:
-        """Of our group, committed or not."""
+        """The current cluster ID and version, which may not be committed yet."""
         return self.log.charter
 
     @property
     def next_deadline_at(self) -> float:
-        """When `handle_timer` is due."""
+        """The monotonic time at which `handle_timer` should next be called."""
         leadership = self._leadership
         return self._election_at if leadership is None else leadership.next_deadline_at
 
     @property
     def saved_index(self) -> LogIndex:
-        """The end of the log that is on our disk."""
+        """The index of the last log entry that is on the local disk."""
         return self._durability.saved_index
 
     @property
     def leader_heard_at(self) -> float:
-        """When we last heard a leader."""
+        """The monotonic time of the last contact from a leader."""
         return self._heard_at
 
     def has_lease(self, applied: LogIndex, *, now: float) -> bool:
-        """Whether we are the only leader for certain, and what is applied may be read.
+        """Return True if this server holds the leader lease and can serve reads locally.
 
-        It may not before all that earlier leaders have acknowledged is applied: a server that
-        starts, or lags, is elected with entries that its state machine has yet to see.
+        `applied` must have reached this term's first entry, because a restarted or lagging server
+        can be elected before its state machine has applied all acknowledged writes.
         """
         leadership = self._leadership
         return (
@@ -199,19 +195,25 @@ class Raft:
         )
 
     def match_of(self, server: ServerId) -> LogIndex | None:
-        """As the leader: how far a server's log is ours."""
+        """Return the last index that `server` is known to have persisted, or None if unknown.
+
+        Only the leader tracks other servers.
+        """
         if server == self._id:
             return self.saved_index
         return None if self._leadership is None else self._leadership.match_of(server)
 
     def heard_at(self, server: ServerId) -> float | None:
-        """As the leader: when a server last answered."""
+        """Return when a follower last responded, or None if this server is not its leader."""
         return None if self._leadership is None else self._leadership.heard_at(server)
 
     # -- inputs ---------------------------------------------------------------------------------
 
     def handle_timer(self, *, now: float) -> list[Effect]:
-        """Do what is due. An early call does nothing."""
+        """Run the election, heartbeat and quorum timers that are due.
+
+        Early calls have no effect.
+        """
         leadership = self._leadership
         if leadership is not None:
             if leadership.has_lost_quorum(now):
@@ -225,7 +227,7 @@ class Raft:
         return self._take_effects()
 
     def stand_aside(self, *, now: float) -> list[Effect]:
-        """Lead no more and know no leader, as after a start; the next election is a while off."""
+        """Become a follower with no known leader, and restart the election timer."""
         self._follow(self._term, None, now=now)
         return self._take_effects()
 
@@ -237,13 +239,13 @@ class Raft:
         *,
         now: float,
     ) -> list[Effect]:
-        """Take a message from another server, if it is of our group."""
+        """Process a message from another server, unless it belongs to a different cluster."""
         if self._hears(sender, heading) and self._admits(message, now=now):
             self._dispatch(sender, message, now=now)
         return self._take_effects()
 
     def handle_saved(self, token: SaveToken, *, now: float) -> list[Effect]:
-        """Everything asked for up to this `Save` is on disk."""
+        """Record that all saves up to `token` are on disk, and release dependent effects."""
         self._durability.complete(token, now=now)
         self._commit_as_leader(now=now)
         return self._take_effects()
@@ -251,9 +253,10 @@ class Raft:
     def propose(
         self, commands: Sequence[bytes], *, now: float
     ) -> tuple[LogIndex | NotLeader | Busy, list[Effect]]:
-        """Append commands to the log; the index of the first.
+        """Append commands to the leader's log. Return the first command's index and the effects.
 
-        Each is committed when `Committed` reaches its index with our term still in that place.
+        A command is committed if the entry at its index still has the current term when `Committed`
+        reaches it.
         """
         refusal = self._refusal()
         if refusal is not None:
@@ -271,15 +274,15 @@ class Raft:
     def change_members(
         self, members: Membership, *, now: float
     ) -> tuple[LogIndex | NotLeader | Busy, list[Effect]]:
-        """Put a membership in force that differs by one voter at most (thesis, 4.1)."""
+        """Propose a membership that adds or removes at most one voter (thesis, 4.1)."""
         refusal = self._refusal()
         if refusal is not None:
             return refusal, []
         assert self._leadership is not None
         if not members.voters or members.voters_changed(self.log.members) > 1:
-            return Busy("one voter at a time, and never none"), []
+            return Busy("only one voter can change at a time, and one must remain"), []
         if self.log.members_index > self.log.commit or not self._leadership.has_committed:
-            return Busy("an earlier change of members is not committed yet"), []
+            return Busy("the previous membership change is not committed yet"), []
         index = LogIndex(self.log.last_index + 1)
         entry = LogEntry(index, self._term, EntryKind.MEMBERS, members.encode())
         self._append_own([entry], now=now)
@@ -288,21 +291,21 @@ class Raft:
     def amend(
         self, charter: ClusterMeta, *, now: float
     ) -> tuple[LogIndex | NotLeader | Busy, list[Effect]]:
-        """Give the group a name, or raise its level.
+        """Propose new cluster metadata, to assign the cluster ID or raise the cluster version.
 
-        The charter before has to be on every member's disk: whoever is behind it would not know
-        any more that it belongs to us.
+        Every member must have persisted the previous metadata. Otherwise a lagging member could
+        fail to recognize its own cluster.
         """
         refusal = self._refusal()
         if refusal is not None:
             return refusal, []
         leadership, log = self._leadership, self.log
         assert leadership is not None
-        assert charter.level >= log.charter.level, "a level is never lowered"
+        assert charter.level >= log.charter.level, "cluster version cannot decrease"
         if log.charter_index > log.commit or not leadership.has_committed:
-            return Busy("the charter before is not committed yet"), []
+            return Busy("the previous cluster metadata is not committed yet"), []
         if not leadership.have_all(log.charter_index):
-            return Busy("not every member has the charter before"), []
+            return Busy("not every member has the previous cluster metadata"), []
         index = LogIndex(log.last_index + 1)
         entry = LogEntry(index, self._term, EntryKind.CHARTER, charter.encode())
         self._append_own([entry], now=now)
@@ -311,9 +314,10 @@ class Raft:
     def read(
         self, *, now: float, by_lease: bool = False
     ) -> tuple[ReadId | NotLeader, list[Effect]]:
-        """Begin a read that sees everything acknowledged before it: `ReadReady` follows.
+        """Start a linearizable read. Its outcome is reported as `ReadReady` or `ReadFailed`.
 
-        A follower asks its leader. With `by_lease` the leader's lease is enough.
+        A follower requests the read index from the leader. With `by_lease`, the leader may rely on
+        its lease instead of a heartbeat round.
         """
         self._read_id = ReadId(self._read_id + 1)
         if self._leadership is not None:
@@ -329,7 +333,7 @@ class Raft:
         return self._read_id, self._take_effects()
 
     def transfer(self, to: ServerId, *, now: float) -> tuple[bool | NotLeader, list[Effect]]:
-        """Hand leadership over; False when `to` is no other voter."""
+        """Start a leadership transfer. The result is False if `to` is not another voter."""
         if self._leadership is None:
             return NotLeader(self.leader), []
         return self._leadership.transfer(to, now=now), self._take_effects()
@@ -337,7 +341,7 @@ class Raft:
     def handle_snapshot_sent(
         self, to: ServerId, index: LogIndex, *, is_ok: bool, now: float
     ) -> list[Effect]:
-        """The snapshot up to `index` has arrived at `to` and was taken, or not."""
+        """Record whether the snapshot up to `index` was delivered to and accepted by `to`."""
         if self._leadership is not None:
             self._leadership.handle_snapshot_sent(to, index, is_ok=is_ok)
         return self._take_effects()
@@ -345,22 +349,23 @@ class Raft:
     def takes_snapshot(
         self, sender: ServerId, heading: ClusterHeader | None
     ) -> tuple[bool, list[Effect]]:
-        """Whether one from there is of our group: another must not even get to our disk."""
+        """Check that a snapshot's sender is in this cluster, before the snapshot is written."""
         return self._hears(sender, heading), self._take_effects()
 
     def handle_snapshot(
         self, sender: ServerId, term: Term, snapshot: SnapshotMeta, *, now: float
     ) -> list[Effect]:
-        """A whole snapshot has come from the leader of `term` and is on our disk.
+        """Process a complete snapshot from the leader of `term` that is already on disk.
 
-        `takes_snapshot` was asked before. `SnapshotInstalled` tells that it is to be used.
+        Call `accepts_snapshot` first. The effects include `SnapshotInstalled` if the state machine
+        must be restored from the snapshot.
         """
         if term < self._term or not self._hear_leader(sender, term, now=now):
             return []
         log = self.log
         if snapshot.index > log.commit:
             if log.term(snapshot.index) == snapshot.term:
-                # We have all of it as entries.
+                # The local log already contains everything in the snapshot.
                 self._commit(snapshot.index)
             else:
                 log.reset(snapshot)
@@ -372,22 +377,25 @@ class Raft:
         return self._take_effects()
 
     def compact(self, index: LogIndex, *, trailing: int) -> SnapshotMeta:
-        """Note that a snapshot up to `index`, which is applied, is on disk; forget what it covers.
+        """Compact the log after a snapshot at the applied `index` has been persisted.
 
-        The last `trailing` entries stay for followers that lag a little.
+        The last `trailing` entries are retained for slightly lagging followers.
         """
         snapshot = self.log.meta_at(index)
         self.log.compact(snapshot, trailing=trailing)
         return snapshot
 
     def snapshot_meta(self, index: LogIndex) -> SnapshotMeta:
-        """What a snapshot up to `index`, which is applied and held, stands for."""
+        """Return the metadata for a snapshot at `index`, which must be applied and in the log."""
         return self.log.meta_at(index)
 
     # -- messages -------------------------------------------------------------------------------
 
     def _hears(self, sender: ServerId, heading: ClusterHeader | None) -> bool:
-        """Whether a message is of our group. One that invites an empty log makes it ours."""
+        """Return True if a message with this cluster header should be processed.
+
+        A server with an empty log adopts the cluster of the first leader that invites it.
+        """
         log, invitation = self.log, self._invitation
         if not log.is_blank:
             if is_heard(log.charter, heading):
@@ -398,12 +406,12 @@ class Raft:
             return heading is not None and heading.group == invitation.group
         if heading is not None and heading.invites:
             self._invitation = heading
-        # Who had a vote and lost its log must not give it before it is a learner again: what it
-        # had acknowledged may be nowhere else than with those who do not ask for its vote.
+        # A voter that lost its log must rejoin as a learner before it votes again. Otherwise it
+        # could elect a leader that lacks entries it had acknowledged.
         return heading is None or heading.invites or not heading.level
 
     def _heading(self, to: ServerId) -> ClusterHeader | None:
-        """What goes with a message of ours."""
+        """Return the cluster header for a message to `to`, or None if there is no cluster ID."""
         log = self.log
         charter = log.charter
         if not charter.group:
@@ -416,11 +424,12 @@ class Raft:
         return ClusterHeader(charter.group, charter.level, invites)
 
     def _admits(self, message: Message, *, now: float) -> bool:
-        """Whether a message is to be handled; a higher term is entered first."""
+        """Return True if the message should be handled, first adopting its term if required."""
         is_vote = isinstance(message, VoteRequest)
         if isinstance(message, VoteRequest) and not message.is_transfer:
-            # A server that hears its leader takes no part in replacing it (thesis, 6.2, 9.6): the
-            # lease rests on that, and nobody returning from a partition deposes anybody.
+            # Ignore vote requests while in contact with a leader (thesis, 6.2, 9.6). The lease
+            # depends on this, and it keeps a server that rejoins after a partition from deposing
+            # the leader.
             hears = self._leadership is not None or (
                 now < self._heard_at + self._config.election_timeout_s
             )
@@ -505,7 +514,7 @@ class Raft:
 
     def _handle_heartbeat(self, sender: ServerId, beat: Heartbeat, *, now: float) -> None:
         if beat.term < self._term:
-            # The reply's term makes it step down.
+            # The higher term in the reply makes the stale leader step down.
             self._send(sender, HeartbeatReply(self._term, beat.round))
             return
         if not self._hear_leader(sender, beat.term, now=now):
@@ -513,7 +522,7 @@ class Raft:
         if beat.commit <= self.log.last_index:
             self._commit(beat.commit)
         else:
-            # We have had that on our disk, and it was put back to an earlier state.
+            # This server once persisted that index, so its disk was restored to an earlier state.
             hint = self.log.hint(beat.commit, beat.term)
             self._send(sender, AppendReply(self._term, False, beat.commit, *hint))
         self._send(sender, HeartbeatReply(self._term, beat.round))
@@ -538,7 +547,7 @@ class Raft:
     # -- roles ----------------------------------------------------------------------------------
 
     def _hear_leader(self, sender: ServerId, term: Term, *, now: float) -> bool:
-        """`sender` leads `term`, which is ours or later; False when that cannot be."""
+        """Follow `sender` as leader of `term`. Return False if this server leads that term."""
         if term == self._term and self._leadership is not None:
             return False
         self._heard_at = now
@@ -656,7 +665,7 @@ class Raft:
         if self._leadership is None:
             return NotLeader(self.leader)
         if self._leadership.transferring_to is not None:
-            return Busy("leadership is being handed over")
+            return Busy("a leadership transfer is in progress")
         return None
 
     # -- effects --------------------------------------------------------------------------------
@@ -675,7 +684,7 @@ class Raft:
         self._effects.append(SendSnapshot(to, self._term, self._heading(to)))
 
     def _send_when_saved(self, to: ServerId, message: Message, *, now: float) -> None:
-        """Send when all that was saved so far is on disk, if this term is still ours by then."""
+        """Send `message` once all pending saves are on disk, unless the term has changed by then."""
         term = self._term
 
         def send(_: float) -> None:

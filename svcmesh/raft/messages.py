@@ -1,7 +1,7 @@
-"""What servers say to each other (Raft thesis, figure 3.1 and chapters 3, 4, 6, 9).
+"""Raft messages between servers (Raft thesis, figure 3.1 and chapters 3, 4, 6, 9).
 
-Who sent a message is known from the connection it came by, and not part of it. On its way
-(`codec.py`) it is a list: the tag, then the fields. Later releases may append some.
+The sender is identified by the connection, not by the message. On the wire (`codec.py`), a message
+is a list of its tag and fields. Later versions may append fields.
 """
 
 from msgspec import Struct
@@ -13,20 +13,20 @@ NO_TERM = Term(0)
 
 
 class VoteRequest(Struct, frozen=True, array_like=True, tag=0):
-    """Asks for a vote, or with `is_pre` whether it would be given (thesis, 9.6)."""
+    """Raft's RequestVote, or a pre-vote request if `is_pre` is set (thesis, 9.6)."""
 
     term: Term
-    """The term to be elected for; with `is_pre` the sender has not entered it."""
+    """The term of the election. In a pre-vote, the sender has not entered it yet."""
     last_index: LogIndex
     last_term: Term
     is_pre: bool
     is_transfer: bool = False
-    """The leader has asked for this election, so hearing it is no reason to refuse."""
+    """True during a leadership transfer, when voters respond despite recent leader contact."""
 
 
 class VoteReply(Struct, frozen=True, array_like=True, tag=1):
     term: Term
-    """Of the request when granted, else the sender's own."""
+    """The request's term if the vote is granted, otherwise the voter's current term."""
     is_granted: bool
     is_pre: bool
 
@@ -43,10 +43,12 @@ class AppendReply(Struct, frozen=True, array_like=True, tag=3):
     term: Term
     is_ok: bool
     index: LogIndex
-    """When ok: the sender's log is the leader's up to here, on disk. Else the refused
-    `prev_index`; 0 when the request was of an old term."""
+    """On success, the last index that the follower has persisted and that matches the leader's log.
+
+    On rejection, the rejected `prev_index`, or 0 if the request's term was stale.
+    """
     hint_index: LogIndex = NO_INDEX
-    """When refused: the place to try next."""
+    """On rejection, the `prev_index` that the leader should try next."""
     hint_term: Term = NO_TERM
     """The sender's term at `hint_index`."""
 
@@ -54,9 +56,9 @@ class AppendReply(Struct, frozen=True, array_like=True, tag=3):
 class Heartbeat(Struct, frozen=True, array_like=True, tag=4):
     term: Term
     commit: LogIndex
-    """At most what the receiver is known to have."""
+    """The leader's commit index, capped at the receiver's match index."""
     round: Number
-    """Rises with every round of heartbeats of one leader; the reply has it too."""
+    """Increases with each heartbeat round in a term. The reply echoes it."""
 
 
 class HeartbeatReply(Struct, frozen=True, array_like=True, tag=5):
@@ -65,26 +67,26 @@ class HeartbeatReply(Struct, frozen=True, array_like=True, tag=5):
 
 
 class TimeoutNow(Struct, frozen=True, array_like=True, tag=6):
-    """The leader asks the receiver to take over at once (thesis, 3.10)."""
+    """Tells the target of a leadership transfer to start an election now (thesis, 3.10)."""
 
     term: Term
 
 
 class ReadRequest(Struct, frozen=True, array_like=True, tag=7):
-    """A follower asks how far it must have applied the log to read what is fresh (thesis, 6.4)."""
+    """A follower's request for the index to apply before a linearizable read (thesis, 6.4)."""
 
     term: Term
     id: ReadId
-    """The sender's, never used before, not by an earlier run either: answers may be late."""
+    """Unique per sender, even across restarts, because replies may be delayed."""
     by_lease: bool
-    """The leader's lease will do; else a majority has to confirm that it leads still."""
+    """If True, the leader may rely on its lease. Otherwise a quorum must confirm its leadership."""
 
 
 class ReadReply(Struct, frozen=True, array_like=True, tag=8):
     term: Term
     id: ReadId
     index: LogIndex
-    """Committed when the request was taken; 0: refused, the sender does not lead."""
+    """The read index, or 0 if the sender is not the leader of the request's term."""
 
 
 PlainMessage = (
@@ -97,6 +99,6 @@ PlainMessage = (
     | ReadRequest
     | ReadReply
 )
-"""Those that travel as they are."""
+"""Messages whose wire form is the same as their in-memory form."""
 
 Message = AppendRequest | PlainMessage

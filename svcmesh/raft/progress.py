@@ -1,10 +1,10 @@
-"""What a leader knows of one other server: how far its log goes, and how to send it more.
+"""The leader's replication progress and flow control for one follower, as in etcd.
 
-| state | sends | left when |
+| state | sends | ends when |
 | --- | --- | --- |
-| PROBE | one append, then waits for an answer | one is accepted, or a snapshot is needed |
-| REPLICATE | one behind the other, `inflight_max` of them | one is refused |
-| SNAPSHOT | nothing | the snapshot has arrived, or failed to |
+| PROBE | one append, then waits for a reply | an append is accepted, or a snapshot is needed |
+| REPLICATE | up to `inflight_max` pipelined appends | an append is rejected |
+| SNAPSHOT | no appends | the snapshot transfer succeeds or fails |
 """
 
 from enum import Enum
@@ -14,7 +14,7 @@ from svcmesh.raft.types import LogIndex
 
 
 class Flow(Enum):
-    """How entries are sent."""
+    """The flow control state for replication to one follower."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -22,30 +22,30 @@ class Flow(Enum):
 
 
 class Progress:
-    """One server as its leader sees it. Invariant: `match < next`."""
+    """The leader's replication state for one follower. Invariant: `match < next`."""
 
     def __init__(self, *, next_index: LogIndex, now: float) -> None:
         self.match = LogIndex(0)
-        """Its log is ours up to here, on its disk."""
+        """The highest index that the follower is known to have persisted."""
         self.next = next_index
-        """The first entry to send."""
+        """The index of the next entry to send."""
         self.flow = Flow.PROBE
         self.heard_at = now
-        """When it last answered anything in this term; the leadership's start at first."""
+        """When the follower last replied in this term. Initially, when tracking started."""
         self.acked_sent_at = -inf
-        """When the latest heartbeat that it has answered was sent."""
+        """The send time of the latest heartbeat that the follower acknowledged."""
         self.acked_round = 0
         self._is_waiting = False
         self._inflight = 0
 
     def may_send(self, inflight_max: int) -> bool:
-        """Whether an append may go out now."""
+        """Return True if flow control allows another append request now."""
         if self.flow is Flow.PROBE:
             return not self._is_waiting
         return self.flow is Flow.REPLICATE and self._inflight < inflight_max
 
     def note_sent(self, last_index: LogIndex, *, has_entries: bool) -> None:
-        """An append up to `last_index` has gone out."""
+        """Record that an append request ending at `last_index` was sent."""
         if self.flow is Flow.PROBE:
             self._is_waiting = True
         elif has_entries:
@@ -53,7 +53,7 @@ class Progress:
             self.next = LogIndex(last_index + 1)
 
     def note_accepted(self, index: LogIndex) -> bool:
-        """It has our log up to `index`; True when that is more than was known."""
+        """Record that the follower has the log up to `index`. Return True if `match` advanced."""
         self._inflight = max(0, self._inflight - 1)
         is_news = index > self.match
         self.match = max(self.match, index)
@@ -63,12 +63,12 @@ class Progress:
         return is_news
 
     def note_refused(self, prev_index: LogIndex, next_index: LogIndex) -> bool:
-        """It has not our entry at `prev_index`; False when the answer is out of date."""
+        """Go back to probing after a rejected append. Return False if the rejection is stale."""
         if self.flow is Flow.SNAPSHOT:
             return False
         if prev_index <= self.match:
-            # It has lost what it had, as a virtual machine that was restored. If the answer is only
-            # out of date, the next one says how far it really is.
+            # The follower lost acknowledged entries, for example because its VM was restored. If
+            # the reply is merely stale, the next reply corrects `match`.
             self.match = LogIndex(0)
         elif self.flow is Flow.PROBE and prev_index != self.next - 1:
             return False
@@ -77,16 +77,16 @@ class Progress:
         return True
 
     def note_heartbeat(self) -> None:
-        """It answers: what it has not answered may be lost, so one more append may go."""
+        """Allow one more append after a heartbeat reply, in case an earlier append was lost."""
         self._is_waiting = False
         self._inflight = max(0, self._inflight - 1)
 
     def note_snapshot_sending(self) -> None:
-        """A snapshot is on its way."""
+        """Pause appends while a snapshot is being sent."""
         self._enter(Flow.SNAPSHOT)
 
     def note_snapshot_sent(self, index: LogIndex, *, is_ok: bool) -> None:
-        """The snapshot has arrived, or not; go on behind it, or try again."""
+        """Resume probing after a snapshot transfer, starting after `index` if it succeeded."""
         if self.flow is not Flow.SNAPSHOT:
             return
         if is_ok:

@@ -1,4 +1,4 @@
-"""Raft's vocabulary: terms, log indexes, entries, membership, what is kept on disk."""
+"""Basic Raft types: terms, log indexes, entries, membership and persistent state."""
 
 from enum import IntEnum
 from typing import Annotated, Final, NamedTuple, NewType
@@ -14,10 +14,10 @@ Number = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
 Term = NewType("Term", Number)
 LogIndex = NewType("LogIndex", Number)
-"""Position in the log, from 1; 0 is before the first entry."""
+"""A position in the log, starting at 1. Index 0 precedes the first entry."""
 
 ServerId = NewType("ServerId", str)
-"""A server's node id. Where it is reached is the member table's business."""
+"""A server's node ID. Its address is looked up in the gossip member table."""
 
 ReadId = NewType("ReadId", Number)
 SaveToken = NewType("SaveToken", int)
@@ -26,42 +26,42 @@ SERVERS_MAX = 64
 
 
 class EntryKind(IntEnum):
-    """What an entry is for."""
+    """The type of a Raft log entry."""
 
     COMMAND = 0
-    """For the state machine."""
+    """A command for the state machine."""
     NOOP = 1
-    """A new leader's first: it commits what earlier terms have left (thesis, 3.6.2, 6.4)."""
+    """A new leader's first entry, which commits entries from earlier terms (thesis, 3.6.2, 6.4)."""
     MEMBERS = 2
-    """A `Membership`, in force as soon as it is in the log (thesis, 4.1)."""
+    """A `Membership`, which takes effect as soon as it is appended (thesis, 4.1)."""
     CHARTER = 3
-    """A `ClusterMeta`. Releases before it cannot read such an entry: they stop there, in no other
-    state than the rest."""
+    """A `ClusterMeta`.
+
+    Versions that predate this type stop at such an entry instead of diverging.
+    """
 
 
 class LogEntry(NamedTuple):
-    """One entry of the log."""
-
-    index: LogIndex  # type: ignore[assignment]  # a tuple's own `index` is of no use here
+    index: LogIndex  # type: ignore[assignment]  # shadows the unused `tuple.index`
     term: Term
     kind: EntryKind
     data: bytes
 
 
 class Membership(Struct, frozen=True):
-    """Who votes, and who only follows. Both sorted, without repetition, disjoint."""
+    """A Raft cluster's voters and learners (non-voters), as sorted, disjoint sets of IDs."""
 
     voters: tuple[ServerId, ...]
     learners: tuple[ServerId, ...] = ()
 
     @classmethod
     def of(cls, voters: "set[ServerId]", learners: "set[ServerId] | None" = None) -> "Membership":
-        """Build one from sets; who votes is no learner."""
+        """Build a membership from sets. A server in both sets becomes a voter."""
         return cls(tuple(sorted(voters)), tuple(sorted((learners or set()) - voters)))
 
     @property
     def servers(self) -> tuple[ServerId, ...]:
-        """All of them."""
+        """All voters and learners."""
         return self.voters + self.learners
 
     @property
@@ -70,26 +70,26 @@ class Membership(Struct, frozen=True):
         return len(self.voters) // 2 + 1
 
     def voters_changed(self, other: "Membership") -> int:
-        """How many servers vote in one of the two only."""
+        """Return the number of servers that are voters in exactly one of the two memberships."""
         return len(set(self.voters) ^ set(other.voters))
 
     def encode(self) -> bytes:
-        """As the data of an entry."""
+        """Serialize the membership as the data of a log entry."""
         return bytes(msgpack.packb([self.voters, self.learners]))
 
     @classmethod
     def decode_untrusted(cls, data: bytes) -> "Membership":
-        """Read the data of an entry.
+        """Decode a membership from the data of a log entry.
 
         Raises:
-            DecodeError: It is none.
+            DecodeError: The data is malformed, has no voters, or has too many servers.
         """
         try:
             voters, learners = _read_membership(data)
         except ValueError as error:
             raise DecodeError("raft-membership", str(error)) from error
         if not voters or len(voters) + len(learners) > SERVERS_MAX:
-            raise DecodeError("raft-membership", "1 to 64 servers, at least one voter")
+            raise DecodeError("raft-membership", "expected 1 to 64 servers and at least one voter")
         return cls.of(set(voters), set(learners))
 
 
@@ -98,14 +98,14 @@ _read_membership: Final = Decoder(tuple[_ServerIds, _ServerIds]).decode
 
 
 class HardState(Struct, frozen=True):
-    """What a server must remember across restarts besides its log."""
+    """The current term and vote, which a Raft server persists along with its log."""
 
     term: Term = Term(0)
     voted_for: ServerId | None = None
 
 
 class SnapshotMeta(Struct, frozen=True):
-    """What a snapshot stands for: all entries up to `index`, and what the group was then."""
+    """A snapshot's last index and term, and the cluster configuration at that index."""
 
     index: LogIndex
     term: Term
