@@ -170,7 +170,7 @@ class RaftLog:
         return self._entries[after - self._base_index : through - self._base_index]
 
     def accepts(self, last_index: LogIndex, last_term: Term) -> bool:
-        """Return True if a candidate's log is at least as up to date as this one (thesis, 3.6.1)."""
+        """Return True if a candidate's log is at least as current as this one (thesis, 3.6.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def append(self, entries: Sequence[LogEntry]) -> None:
@@ -215,7 +215,7 @@ class RaftLog:
         return index, self.term(index) or Term(0)
 
     def compact(self, snapshot: SnapshotMeta, *, trailing: int) -> None:
-        """Record a new local snapshot and drop the entries it covers, except the last `trailing`."""
+        """Record a local snapshot and drop the entries it covers, except the last `trailing`."""
         assert self.snapshot.index <= snapshot.index <= self.commit
         keep_from = max(self.first_index, LogIndex(snapshot.index - trailing + 1))
         base_term = self.term(LogIndex(keep_from - 1))

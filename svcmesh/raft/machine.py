@@ -107,10 +107,12 @@ class Raft:
         """Start as a follower from persisted state.
 
         Args:
+            config: Timeouts and size limits.
             own_id: This server's ID, which need not be in the membership.
             hard_state: The persisted term and vote.
             snapshot: Metadata of the latest snapshot, or index 0 with the bootstrap members.
             entries: The log entries, all of which must be on disk.
+            now: Monotonic seconds.
             rng: Chooses election timeouts and the first read ID.
         """
         self.role = Role.FOLLOWER
@@ -684,7 +686,7 @@ class Raft:
         self._effects.append(SendSnapshot(to, self._term, self._heading(to)))
 
     def _send_when_saved(self, to: ServerId, message: Message, *, now: float) -> None:
-        """Send `message` once all pending saves are on disk, unless the term has changed by then."""
+        """Send `message` once all pending saves are on disk, unless the term has changed."""
         term = self._term
 
         def send(_: float) -> None:

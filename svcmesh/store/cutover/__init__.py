@@ -1,6 +1,7 @@
-"""How the store of a group of ours takes the place of Consul's, and the other way round.
+"""The protocol for the store cutover from Consul to svcmesh, and for its rollback.
 
-`cutover_state.py` is what is said of whose store counts, and `pause_tracker.py` how guests hear it and say that
-they let requests wait. `attempt.py` decides what is next in the seconds in which nobody's counts.
-What is asked of Consul then is `svcmesh/migration/cutover/`.
+`cutover_state.py` represents which store is authoritative. `pause_tracker.py` distributes that
+state to agents in coexistence mode and collects their confirmations that requests are paused.
+`attempt.py` decides each step while neither store is authoritative. The interaction with Consul is
+in `svcmesh/migration/cutover/`.
 """

@@ -1,14 +1,14 @@
-"""One attempt to have a store take the place of another, from where requests begin to wait.
+"""Sans-I/O state machine for one store cutover or rollback attempt.
 
-| our log says | what is next |
+| state in the Raft log | next steps |
 | --- | --- |
-| the old one counts | `HOLD`: say that nobody's does |
-| nobody's does | `WAIT` until all guests let requests wait, `CLOSE` the old store, `READ` its last changes, `SWITCH` |
-| the next edition | `DONE` |
+| the old store is authoritative | `HOLD`: record that requests must pause |
+| paused | `WAIT` for all agents, `CLOSE` the old store, `READ` its last changes, `SWITCH` |
+| any later version | `DONE` |
 
-Whatever fails or takes too long leads to `GIVE_UP`: the old one counts again. What came of a step
-is seen in the log and nowhere else, so a proposal whose outcome is unknown does no harm. No I/O.
-"""  # noqa: E501 -- a table
+Any failure or timeout leads to `GIVE_UP`, which makes the old store authoritative again. Outcomes
+are read only from the Raft log, so a proposal with an unknown outcome is harmless.
+"""
 
 from collections.abc import Iterable, Mapping
 from enum import Enum, auto
@@ -19,14 +19,14 @@ from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.state.cutover_component import CutoverPhase
 
 HELD_S: Final = 2.0
-"""Within this time all guests must have said that they let requests wait."""
+"""Time within which all agents in coexistence mode must confirm that requests are paused."""
 PROGRESS_S: Final = 10.0
-"""So long any later step may take, if nothing is known that takes longer."""
+"""Default timeout for each of the other steps."""
 NAMED_MAX: Final = 5
 
 
 class Step(Enum):
-    """What whoever runs the attempt does next."""
+    """The next action for the driver of a cutover attempt."""
 
     HOLD = auto()
     WAIT = auto()
@@ -38,32 +38,29 @@ class Step(Enum):
 
 
 class Way(NamedTuple):
-    """From which store to which."""
+    """The phases and messages for one direction of a store switch: cutover or rollback."""
 
     held: CutoverPhase
-    """Said while all wait."""
+    """The phase while requests are paused."""
     new: CutoverPhase
-    """Said in the end ..."""
+    """The phase after a successful attempt."""
     old: CutoverPhase
-    """... or, if it is given up."""
+    """The phase after an aborted attempt."""
     words: Mapping[Step, str]
-    """What takes too long, for messages."""
+    """A description of each step, for timeout messages."""
     stays: str
-    """What is said when it is given up."""
+    """The message that says which store remains authoritative after an abort."""
 
     @property
     def lost(self) -> str:
-        """What is said when another server has become the leader."""
-        return (
-            "another server has become the leader of svcmesh's, and gives it up. "
-            f"{self.stays}: try again"
-        )
+        """The error message for an attempt that was aborted by a leader change."""
+        return f"the svcmesh leader changed, which aborts the attempt. {self.stays}: try again"
 
 
 _ASKING: Final = {
-    Step.HOLD: "asking our servers for their consent",
-    Step.WAIT: "waiting for guests",
-    Step.GIVE_UP: "giving up",
+    Step.HOLD: "committing the pause on the svcmesh servers",
+    Step.WAIT: "waiting for agents to pause requests",
+    Step.GIVE_UP: "aborting the attempt",
 }
 THERE: Final = Way(
     CutoverPhase.MOVING,
@@ -71,13 +68,13 @@ THERE: Final = Way(
     CutoverPhase.CONSUL,
     {
         **_ASKING,
-        Step.CLOSE: "ending Consul's servers",
+        Step.CLOSE: "stopping the Consul servers",
         Step.READ: "reading Consul's last changes",
-        Step.SWITCH: "taking over",
+        Step.SWITCH: "switching to the svcmesh store",
     },
-    "Consul's store counts, as before",
+    "Consul's store remains authoritative",
 )
-"""From Consul's store to ours."""
+"""The cutover from Consul's store to the svcmesh store."""
 BACK: Final = Way(
     CutoverPhase.RETURNING,
     CutoverPhase.RETURNED,
@@ -85,16 +82,19 @@ BACK: Final = Way(
     {
         **_ASKING,
         Step.CLOSE: "closing svcmesh's store",
-        Step.READ: "bringing everything to the hosts of Consul's servers",
-        Step.SWITCH: "handing over",
+        Step.READ: "transferring the data to the Consul server hosts",
+        Step.SWITCH: "switching to Consul's store",
     },
-    "svcmesh's store counts, as before",
+    "svcmesh's store remains authoritative",
 )
-"""From ours to Consul's."""
+"""The rollback from the svcmesh store to Consul's store."""
 
 
 class Attempt:
-    """Run by the leader of ours. Another leader knows nothing of it, and gives it up."""
+    """One store cutover or rollback attempt, run by the svcmesh leader.
+
+    This state is not replicated, so a new leader aborts the attempt.
+    """
 
     def __init__(
         self,
@@ -105,14 +105,14 @@ class Attempt:
         way: Way = THERE,
         patience_s: float = PROGRESS_S,
     ) -> None:
-        """Begin.
+        """Start an attempt.
 
         Args:
-            guests: They have to let requests wait.
-            seen: What the log says before.
+            agents: The agents in coexistence mode, all of which must pause requests.
+            seen: The cutover state in the Raft log before the attempt.
             now: Monotonic seconds.
-            way: From which store to which.
-            patience_s: How long a step may take.
+            way: Whether this is a cutover or a rollback.
+            patience_s: The timeout for each step.
         """
         self.patience_s = patience_s
         self._guests, self._seen, self.way = frozenset(guests), seen, way
@@ -120,23 +120,23 @@ class Attempt:
         self._progress_at = now
         self._is_holding = self._is_closed = self._is_read = False
         self.failure = ""
-        """Why it was given up."""
+        """The reason why the attempt was aborted, or empty."""
 
     @property
     def is_held(self) -> bool:
-        """Whether all that are known let requests wait."""
+        """Whether all known agents have paused requests."""
         return not self._guests - self._held
 
     @property
     def edition(self) -> int:
-        """Of the word that requests are to wait."""
+        """The version of the cutover state that tells agents to pause for this attempt."""
         return self._seen.edition + 1
 
     def next_step(self, said: CutoverState, *, now: float) -> Step:
-        """What is next; `said`: what the log says now."""
+        """Return the next step, given the current cutover state in the Raft log."""
         if said.edition > self.edition:
             if said.phase is not self.way.new:
-                self.fail("another server has become the leader, and gave it up")
+                self.fail("another server became the leader and aborted the attempt")
             return Step.DONE
         if said.edition == self.edition and not self._is_holding:
             self._is_holding = True
@@ -151,9 +151,9 @@ class Attempt:
         if step is Step.WAIT and late_s > HELD_S:
             missing = first_of(sorted(self._guests - self._held), NAMED_MAX)
             self.fail(
-                f"{missing} did not let requests wait within "
-                f"{HELD_S:g} s: see whether svcmesh runs there and reaches its servers. A full "
-                "disk or an expired certificate can cause this: run `svcmesh doctor` there"
+                f"{missing} did not pause requests within {HELD_S:g} s: check that svcmesh is "
+                "running there and can reach the servers. A full disk or an expired certificate "
+                "can cause this: run `svcmesh doctor` there"
             )
         elif late_s > self.patience_s:
             self.fail_late(step)
@@ -170,9 +170,9 @@ class Attempt:
         return Step.SWITCH if self._is_read else Step.READ
 
     def expect(self, guests: Iterable[str], *, now: float) -> None:
-        """These are there now: who has come since has to let requests wait too.
+        """Require newly joined agents to pause too, unless the old store is already closed.
 
-        Nothing that they pass on can be acknowledged once the old store is closed.
+        Once the old store is closed, no write that an agent forwards to it can be acknowledged.
         """
         if not self._is_closed and not self._guests.issuperset(guests):
             self._guests |= frozenset(guests)
@@ -180,28 +180,28 @@ class Attempt:
             self._note_progress(now)
 
     def note_held(self, guest: str, edition: int, *, now: float) -> None:
-        """A guest lets requests wait as that edition says, and has none under way any more."""
+        """Record that an agent has paused for version `edition` and has no requests in flight."""
         if edition == self.edition and guest in self._guests and guest not in self._held:
             self._held.add(guest)
             if self._held == self._guests:
                 self._note_progress(now)
 
     def note_closed(self, *, now: float) -> None:
-        """The old store takes no write any more."""
+        """Record that the old store no longer accepts writes."""
         self._is_closed = True
         self._note_progress(now)
 
     def note_read(self, *, now: float) -> None:
-        """All that the old store has is where the new one needs it."""
+        """Record that all data from the old store has been transferred."""
         self._is_read = True
         self._note_progress(now)
 
     def fail(self, why: str) -> None:
-        """Give it up, for the first reason that there is."""
+        """Abort the attempt. Only the first reason is retained."""
         self.failure = self.failure or why
 
     def fail_late(self, step: Step) -> None:
-        """Give it up, as a step takes too long."""
+        """Abort the attempt because `step` timed out."""
         self.fail(f"{self.way.words[step]} took more than {self.patience_s:.0f} s")
 
     def _note_progress(self, now: float) -> None:

@@ -1,4 +1,4 @@
-"""Whose store counts, as one tells it to the other: a phase, and which in the row of them it is."""
+"""The versioned cutover phase, which says whether Consul or svcmesh is authoritative."""
 
 from collections.abc import Mapping
 from typing import Final, NamedTuple
@@ -6,28 +6,28 @@ from typing import Final, NamedTuple
 from svcmesh.store.state.cutover_component import CutoverPhase
 
 COUNTS_TAG: Final = "counts"
-"""Of a guest, in gossip: the last word that it knows."""
+"""The gossip tag in which an agent in coexistence mode advertises its latest cutover state."""
 COUNTS_FILE: Final = "counts"
-"""In `data_dir`, the last word that an agent knows."""
+"""The file in `data_dir` in which an agent persists its latest cutover state."""
 EDITION_DIGITS: Final = 9
 
 
 class CutoverState(NamedTuple):
-    """A later one has a higher edition."""
+    """A store cutover phase and its version. A higher `edition` supersedes a lower one."""
 
     edition: int = 0
     phase: CutoverPhase = CutoverPhase.UNSAID
 
     def pack(self) -> str:
-        """Write it, for a tag or a file."""
+        """Format the state as `EDITION:PHASE` for a gossip tag or file."""
         return f"{self.edition}:{self.phase}"
 
     @classmethod
     def unpack(cls, text: str) -> "CutoverState":
-        """Read it.
+        """Parse a cutover state from `EDITION:PHASE`.
 
         Raises:
-            ValueError: It is none.
+            ValueError: The text is malformed.
         """
         edition, _, phase = text.partition(":")
         if not (edition.isascii() and edition.isdecimal() and len(edition) <= EDITION_DIGITS):
@@ -36,7 +36,7 @@ class CutoverState(NamedTuple):
 
     @classmethod
     def of(cls, tags: Mapping[str, str]) -> "CutoverState":
-        """What a member says, who may be anybody: nothing, if it is none."""
+        """Return the state in a member's gossip tags, or the default if missing or invalid."""
         try:
             return cls.unpack(tags.get(COUNTS_TAG, ""))
         except ValueError:
@@ -45,4 +45,4 @@ class CutoverState(NamedTuple):
 
 NOTHING_SAID: Final = CutoverState()
 JUST_STARTED: Final = CutoverState(0, CutoverPhase.MOVING)
-"""Nobody ever says it: to who claims to know it, whatever our log says is news."""
+"""A sentinel that is never in the log, so a request that passes it gets an immediate response."""

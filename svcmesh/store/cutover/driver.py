@@ -1,4 +1,4 @@
-"""Carries out an attempt: asks `attempt.py` what is next, and does it."""
+"""Runs a store cutover attempt by executing the steps that `attempt.py` chooses."""
 
 import asyncio
 from typing import Final, Protocol
@@ -10,62 +10,66 @@ from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state.cutover_component import CutoverPhase
 
 LOOK_S: Final = 0.02
-"""Between two looks while there is nothing to do."""
+"""Polling interval while waiting for agents to pause."""
 RETRY_S: Final = 0.1
-"""After a proposal has failed."""
+"""Delay after a failed step, and the interval between checks for abandoned attempts."""
 
 
 class Log(Protocol):
-    """That of our servers, as their leader sees it."""
+    """The leader's access to the cutover state in the svcmesh Raft log."""
 
     def said(self) -> CutoverState:
-        """Whose store counts, by the log.
+        """Return the current cutover state.
 
         Raises:
-            NoLeaderError: We do not lead, or do not know any more that we do.
+            NoLeaderError: This server is not the leader or cannot confirm that it still is.
         """
 
     async def say(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
-        """Have another phase follow a word.
+        """Propose `phase` as the next cutover phase, provided that the state is still `seen`.
 
         Raises:
-            SvcmeshError: It was refused, or nobody knows what came of it: see `said`.
+            SvcmeshError: The change was rejected or its outcome is unknown. Read the state again.
         """
 
 
 class Stores(Protocol):
-    """The old one, and the one that takes its place."""
+    """The operations of a cutover or rollback on the old store and its replacement."""
 
     async def close(self) -> None:
-        """Return when the old one takes no writes any more.
+        """Make the old store stop accepting writes, and wait until it has.
 
         Raises:
-            SvcmeshError: It still does.
+            SvcmeshError: The old store may still accept writes.
         """
 
     async def read_last(self) -> None:
-        """Bring the new store what has changed since it was read.
+        """Transfer the changes that the old store received since it was last read.
 
         Raises:
-            SvcmeshError: Not all of it could be read.
+            SvcmeshError: Some changes could not be read.
         """
 
     async def take_over(self, *, seen: CutoverState) -> None:
-        """Have the new store count, with all that was read of the old one; raises as `Log.say`."""
+        """Make the new store authoritative, with the data read from the old store.
+
+        Raises:
+            SvcmeshError: The change was rejected or its outcome is unknown.
+        """
 
 
 async def carry_out(attempt: Attempt, log: Log, stores: Stores) -> bool:
-    """Go on until it has succeeded, or the old store counts again; which.
+    """Run a cutover attempt. Return True if it succeeded, or False if it was aborted.
 
     Raises:
-        NoLeaderError: We lead no more; who does gives it up.
+        NoLeaderError: This server lost leadership. The next leader aborts the attempt.
     """
     time = asyncio.get_running_loop().time
     while True:
         said = log.said()
         step = attempt.next_step(said, now=time())
         try:
-            # Who waits for ever would keep all requests waiting.
+            # A step that hangs would leave all requests paused.
             async with asyncio.timeout(attempt.patience_s):
                 match step:
                     case Step.DONE:
@@ -94,9 +98,9 @@ async def carry_out(attempt: Attempt, log: Log, stores: Stores) -> bool:
 
 
 async def give_up_others(log: Log, own: "asyncio.Event") -> None:
-    """As the leader, end what another one has begun; `own` is set while an attempt of ours runs.
+    """Abort cutover attempts left by previous leaders whenever this server is the leader.
 
-    Runs until cancelled, on every server.
+    This runs on every server until cancelled. `own` is set while a local attempt is running.
     """
     old = {way.held: way.old for way in (THERE, BACK)}
     while True:
@@ -105,5 +109,5 @@ async def give_up_others(log: Log, own: "asyncio.Event") -> None:
             if said.phase in old and not own.is_set():
                 await log.say(old[said.phase], seen=said)
         except SvcmeshError:
-            pass  # another leads, or will look again
+            pass  # not the leader, or the next iteration retries
         await asyncio.sleep(RETRY_S)

@@ -1,6 +1,6 @@
-"""Guests hear from the leader whose store counts, and tell it when they let requests wait.
+"""The long-poll RPC between agents in coexistence mode and the leader during a cutover.
 
-One call does both, and is answered when there is news.
+One call reports whether the agent has paused requests, and returns when the cutover state changes.
 """
 
 from collections.abc import Callable
@@ -22,29 +22,30 @@ if TYPE_CHECKING:
 
 METHOD: Final = "counts.attend"
 WAIT_S: Final = 10.0
-"""So long a call without news may take."""
+"""Maximum time that a call blocks if the cutover state does not change."""
 TIMEOUT_S: Final = WAIT_S + 3.0
 
 
 class PauseTracker:
-    """Asks on every agent; as the leader, has what guests have said."""
+    """Polls the cutover state on any agent, and receives pause confirmations on the leader."""
 
     def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
-        """`server` is what a server has of the store."""
+        """Create the tracker. `server` is None on a client agent."""
         self._forwarder, self._server = forwarder, server
         self.on_held: Callable[[str, int], None] = lambda _guest, _edition: None
-        """Told which guest lets requests wait, and as of which edition."""
+        """Called with an agent's name and the state version for which it has paused requests."""
 
     async def ask(
         self, guest: str, known: CutoverState, *, is_held: bool, hops: int = 0
     ) -> CutoverState:
-        """The word of our log, as soon as it is another than `known`; after a while in any case.
+        """Return the leader's cutover state, blocking up to `WAIT_S` while it equals `known`.
 
-        `is_held`: requests wait at the guest as `known` says, and none is under way at Consul.
+        `is_held` reports that the agent has paused as `known` requires and has no requests in
+        flight to Consul. An agent that has yet to pause gets an immediate response.
 
         Raises:
-            NoLeaderError: Nobody can say.
-            SvcmeshError: A server answered with something else.
+            NoLeaderError: No leader is reachable.
+            SvcmeshError: The server's response is invalid.
         """
         server = self._server
         if server is not None and server.consensus.is_leader:
@@ -55,7 +56,7 @@ class PauseTracker:
         try:
             return CutoverState.unpack(str(told))
         except ValueError as error:
-            raise SvcmeshError(f"a server answered with something else: {error}") from error
+            raise SvcmeshError(f"a server returned an invalid cutover state: {error}") from error
 
     async def _answer(
         self, server: "StoreServer", guest: str, known: CutoverState, *, is_held: bool
@@ -66,25 +67,27 @@ class PauseTracker:
             await self._obey(server, counting)
         if is_held:
             self.on_held(guest, known.edition)
-        # Who has still to let requests wait asks again when they do.
+        # An agent that has yet to pause must not block, so that it can call again once it has.
         if is_held or known.phase not in HELD:
             await wait_for_news(server, COUNTS, lambda: _said(counting) != known, WAIT_S)
         return _said(counting)
 
     @staticmethod
     async def _obey(server: "StoreServer", counting: CutoverComponent) -> None:
-        """A person has said that Consul's store counts, while nobody could have it in our log.
+        """Record in the Raft log that an operator forced a rollback to Consul's store.
+
+        The rollback could not be logged when it happened, so an agent reports it afterward.
 
         Raises:
-            NoLeaderError, OutcomeUnknownError: Whoever leads is asked again.
+            NoLeaderError, OutcomeUnknownError: The agent retries with the current leader.
         """
         if CutoverPhase.FORCED in NEXT[counting.phase]:
             body = [counting.edition, CutoverPhase.FORCED.value]
-            # Refused: somebody else has just done it.
+            # A rejection means that a concurrent call has already recorded it.
             await server.commands.propose(CommandKind.COUNTS_SET, body)
 
     async def handle(self, body: Body, _: float) -> object:
-        """`counts.attend`: [guest, word, whether requests wait, hops]; answers a word."""
+        """Handle `counts.attend`: [agent, known state, is paused, hops]. Return the new state."""
         guest, text, is_held, hops = read_call_untrusted(body, tuple[str, str, bool, int], METHOD)
         try:
             known = CutoverState.unpack(text)

@@ -1,23 +1,21 @@
-"""Raft's log and snapshots on disk. Blocking: one thread of the shell writes here.
+"""On-disk storage for the Raft log and snapshot. All calls block.
 
-`log` is a header and frames, each written by itself and on the disk before the next one is begun:
+The `log` file is a header followed by frames. Each frame is durable before the next is started:
 
-    u32 length | u32 crc32 of the payload | u32 crc32 of the eight bytes before | payload
+    u32 length | u32 crc32 of the payload | u32 crc32 of the previous eight bytes | payload
 
-The payload is msgpack: [term, voted_for, [[index, term, kind, data], ...]]. An entry takes the
-place of the one with its index and of all behind it. Behind the last frame may be zeros, which the
-next ones are written over: to make a file longer takes a disk more than twice as long, since the
-file system has to write that down as well.
+The payload is msgpack: [term, voted_for, [[index, term, kind, data], ...]]. An entry replaces the
+entry at its index and all later entries. The file is preallocated with zeros, because a write that
+extends a file also updates file system metadata and takes more than twice as long.
 
-A frame that a crash left unfinished at the end was promised to nobody and is cut off. A damaged
-frame with whole ones behind it is not our doing: the log is refused, because what is missing may
-have been acknowledged.
+A torn frame at the end was never acknowledged and is truncated. A damaged frame followed by valid
+frames cannot result from a crash, so the log is rejected: acknowledged writes may be missing.
 
-What somebody deletes while the server runs is written again from what that has in memory: see
-`RaftDisk.is_gone`.
+Files deleted while the server runs are rewritten from memory (see `RaftDisk.is_gone`).
 
-`snapshot` is a sealed one (`snapshot_format.py`). `leaving` is there while both are moved into the folder
-that it names, because they count no more: a crash or a refusal may come at any moment.
+`snapshot_format.py` describes the `snapshot` file. A `leaving` marker file exists while the log and
+snapshot are being moved to the backup directory that it names, so that the move can be completed
+after a crash or disk error.
 """
 
 import os
@@ -54,14 +52,14 @@ FRAME_BYTES_MAX: Final = 256 * 1024 * 1024
 CHUNK_BYTES: Final = 256 * 1024
 FRAME_ENTRIES: Final = 1024
 FRAME_BYTES: Final = 1024 * 1024
-"""More entries are several frames: to pack one holds up every other thread."""
+"""Larger batches are split into frames, because encoding a frame blocks all other threads."""
 ENTRY_BYTES: Final = 16
-"""Of an entry besides its data, about."""
+"""Approximate size of an entry, excluding its data."""
 ROOM_BYTES: Final = 256 * 1024
-"""The log's file becomes longer by so much at a time."""
+"""The log file grows in increments of this size."""
 
 LOOK_S: Final = 0.1
-"""Between two looks whether the files are still there, as long as there is something to write."""
+"""Minimum interval between checks, made during writes, that the files still exist."""
 
 _FRAME: Final = struct.Struct(">III")
 
@@ -71,25 +69,25 @@ class CorruptLogError(StorageError):
 
     def __init__(self, path: Path, what: str) -> None:
         super().__init__(
-            f"{path}: {what}. Acknowledged writes may be missing, so this server does not start "
-            f"with it. If the other servers are well (svcmesh operator raft list-peers on one of "
-            f"them), stop this one, move {path.parent} away, and start it again: it fetches "
-            "everything from them. If they are not, keep it, and restore a snapshot."
+            f"{path}: {what}. Acknowledged writes may be missing, so this server will not start. "
+            "If the other servers are healthy (run svcmesh operator raft list-peers on one of "
+            f"them), stop this server, move {path.parent} away, and start it again to replicate "
+            "all data from them. Otherwise, keep the directory and restore a snapshot."
         )
 
 
 class LoadedState(Struct, frozen=True):
-    """What a server begins with."""
+    """The Raft state loaded from disk at startup."""
 
     hard_state: HardState
     snapshot: SnapshotMeta | None
-    """None: there is none, and the log begins at 1."""
+    """None if there is no snapshot, in which case the log starts at index 1."""
     entries: tuple[LogEntry, ...]
     warnings: tuple[str, ...]
 
 
 class RaftDisk:
-    """The files of one server, in a folder of their own."""
+    """A server's Raft log and snapshot files, in a dedicated directory."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -100,24 +98,30 @@ class RaftDisk:
         self._snapshot_index = LogIndex(0)
         self._fd: int | None = None
         self.is_gone = False
-        """Whether somebody has deleted a file: a snapshot and then `rewrite` bring all back."""
+        """Whether the log or snapshot file was deleted.
+
+        A new snapshot and `rewrite` restore both.
+        """
         self._has_snapshot = False
         self._look_at = 0.0
         self.log_bytes = 0
-        """The size of the log, without the room behind it."""
+        """The size of the log, excluding preallocated space."""
         self._file_bytes = 0
-        """The size of the file, with the room behind the log."""
+        """The size of the log file, including preallocated space."""
         self._is_outdated = False
-        """Whether the log counts no more, beside a later snapshot: the next save replaces it."""
+        """Whether a newer snapshot supersedes the log file.
+
+        If so, the next save replaces the file.
+        """
 
     # -- starting -------------------------------------------------------------------------------
 
     def load(self) -> LoadedState:
-        """Read everything; call it once, first.
+        """Load the hard state, snapshot metadata and log. Call this once, before other methods.
 
         Raises:
-            CorruptLogError: Damage that a crash does not explain.
-            StorageError: The disk refuses.
+            CorruptLogError: The files have damage that a crash cannot explain.
+            StorageError: The files cannot be read or created.
         """
         try:
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -127,12 +131,14 @@ class RaftDisk:
             hard_state, entries, sound_bytes = self._parse(content)
             warnings = []
             if aside is not None:
-                warnings.append(f"this server starts over; what it had is in {aside}")
+                warnings.append(f"Raft state was reset; the previous data is in {aside}")
             torn_bytes = len(content[sound_bytes:].rstrip(b"\0"))
             if torn_bytes:
-                warnings.append(f"{self._log}: {torn_bytes} unfinished bytes cut off")
+                warnings.append(f"{self._log}: truncated {torn_bytes} bytes of an incomplete write")
             if sound_bytes == 0 and snapshot is not None:
-                raise CorruptLogError(self._log, "it is missing, or empty, beside a snapshot")
+                raise CorruptLogError(
+                    self._log, "the log is missing or empty, but a snapshot exists"
+                )
             if sound_bytes == 0 and aside is None and self._has_files():
                 warnings.append(
                     f"{self._log} is missing or empty: this server has lost its Raft log "
@@ -151,8 +157,8 @@ class RaftDisk:
         if entries and entries[0].index > first_index:
             raise CorruptLogError(self._log, f"entries from {first_index} on are missing")
         if snapshot is not None and entries and not of_log(snapshot, entries):
-            # A crash came between a snapshot of the leader's and the log that begins behind it. Not
-            # now: an agent starts on a full disk, too.
+            # The server crashed after storing a leader's snapshot but before rewriting the log.
+            # Defer the rewrite, so that the agent can start even on a full disk.
             self._is_outdated, entries = True, []
         return LoadedState(hard_state, snapshot, tuple(entries), tuple(warnings))
 
@@ -161,16 +167,17 @@ class RaftDisk:
         return any(path.is_file() and path.suffix != ".tmp" for path in self._folder.iterdir())
 
     def close(self) -> None:
-        """Give the file back."""
         fd, self._fd = self._fd, None
         if fd is not None:
             os.close(fd)
 
     def set_aside(self, name: str) -> None:
-        """Have log and snapshot count no more: `rewrite`, or else `load`, moves them into a folder.
+        """Mark the log and snapshot for moving to the subdirectory `name`.
+
+        The next `rewrite` or `load` moves them.
 
         Raises:
-            StorageError: The disk refused; nothing has changed.
+            StorageError: The marker could not be written. The state is unchanged.
         """
         try:
             (self._folder / name).mkdir(mode=0o700, exist_ok=True)
@@ -179,7 +186,7 @@ class RaftDisk:
             raise StorageError(f"cannot write {self._leaving}: {error.strerror}") from error
 
     def _move_aside(self) -> Path | None:
-        """Move what counts no more, and say where it is; after a failure or a crash, the rest."""
+        """Start or complete a move requested by `set_aside`. Return the destination, or None."""
         if not self._leaving.exists():
             return None
         with self._snapshot_lock:
@@ -190,7 +197,7 @@ class RaftDisk:
                     path.replace(aside / path.name)
             fsync_folder(aside)
             fsync_folder(self._folder)
-            # A new log that is there before this has gone would be moved, too.
+            # Remove the marker before creating a new log, which would otherwise be moved too.
             self._leaving.unlink()
             fsync_folder(self._folder)
             self._snapshot_index, self._has_snapshot = LogIndex(0), False
@@ -199,11 +206,10 @@ class RaftDisk:
     # -- the log --------------------------------------------------------------------------------
 
     def append(self, hard_state: HardState, entries: Sequence[LogEntry]) -> None:
-        """Write a save, and wait until it would survive a crash.
+        """Durably append the hard state and entries to the log.
 
         Raises:
-            StorageError: The disk refused. A part may be there: only the same save may be written
-                next.
+            StorageError: The write failed and may be partial. The next write must retry it.
         """
         if self._is_outdated:
             self.rewrite(hard_state, entries)
@@ -223,12 +229,13 @@ class RaftDisk:
             raise StorageError(f"cannot write {self._log}: {error.strerror}") from error
 
     def rewrite(self, hard_state: HardState, entries: Sequence[LogEntry]) -> None:
-        """Put a log of these entries in the old one's place.
+        """Atomically replace the log file with one that contains `entries`.
 
-        Those that a snapshot covers are for followers that lag: without room they are left out.
+        If the disk is full, entries that the snapshot covers are omitted, because they only serve
+        lagging followers.
 
         Raises:
-            StorageError: The disk refused; the old log is there still.
+            StorageError: The write failed. The old log file is intact.
         """
         try:
             self.close()
@@ -252,8 +259,8 @@ class RaftDisk:
         self.is_gone = self._is_outdated = False
 
     def _open(self, size_bytes: int, *, is_cut: bool) -> None:
-        # With O_DSYNC a write returns when it would survive a crash: that is one call, and so one
-        # wait for the interpreter, where an fsync behind it makes two.
+        # O_DSYNC makes each write durable in one system call. A separate fsync would make the
+        # thread wait for the GIL a second time.
         self._fd = os.open(self._log, os.O_WRONLY | os.O_CLOEXEC | os.O_DSYNC)
         if is_cut:
             os.ftruncate(self._fd, size_bytes)
@@ -261,12 +268,12 @@ class RaftDisk:
         self.log_bytes, self._file_bytes = size_bytes, os.fstat(self._fd).st_size
 
     def _parse(self, content: bytes) -> tuple[HardState, list[LogEntry], int]:
-        """What the log says, and how many bytes of it are sound; 0 when there is no log yet."""
+        """Return the log's hard state, entries and valid length, which is 0 for no log."""
         hard_state, entries = HardState(), list[LogEntry]()
         if not content.startswith(LOG_HEADER):
             if LOG_HEADER.startswith(content):
                 return hard_state, entries, 0
-            raise CorruptLogError(self._log, "this is no log")
+            raise CorruptLogError(self._log, "not a svcmesh Raft log")
         at, end = len(LOG_HEADER), len(content.rstrip(b"\0"))
         while at < end:
             payload = _payload_at(content, at)
@@ -286,12 +293,12 @@ class RaftDisk:
     # -- snapshots ------------------------------------------------------------------------------
 
     def write_snapshot(self, meta: SnapshotMeta, state: Iterable[bytes]) -> None:
-        """Put a snapshot in the older one's place; one that is older itself changes nothing.
+        """Atomically replace the stored snapshot, unless the stored one is newer.
 
-        May be called on another thread than the rest.
+        This may be called from a different thread than the other methods.
 
         Raises:
-            StorageError: The disk refused; the older one is there still.
+            StorageError: The write failed. The previous snapshot is intact.
         """
         beside = self._folder / "snapshot.tmp"
         try:
@@ -307,11 +314,11 @@ class RaftDisk:
             raise StorageError(f"cannot write {self._snapshot}: {error.strerror}") from error
 
     def open_snapshot(self) -> SnapshotFile:
-        """The latest snapshot, to be read and closed.
+        """Open the latest snapshot. The caller must close it.
 
         Raises:
-            CorruptLogError: It is none; damage further on shows when the state is read.
-            StorageError: There is none, or the disk refuses.
+            CorruptLogError: The header is invalid. Other damage is detected when reading the state.
+            StorageError: The snapshot does not exist or cannot be read.
         """
         try:
             file = self._snapshot.open("rb")
@@ -324,7 +331,7 @@ class RaftDisk:
             raise self.corrupt_snapshot(error) from error
 
     def corrupt_snapshot(self, error: DecodeError) -> StorageError:
-        """What to say when reading the snapshot has failed."""
+        """Return the error to raise when the stored snapshot cannot be decoded."""
         return CorruptLogError(self._snapshot, str(error))
 
     def _load_meta(self) -> SnapshotMeta | None:
@@ -335,7 +342,7 @@ class RaftDisk:
 
 
 class MemoryDisk:
-    """The same without a disk, for `-dev`: nothing survives, nothing fails."""
+    """In-memory replacement for `RaftDisk`, used with `-dev`. Nothing is persisted."""
 
     is_gone = False
 
@@ -344,61 +351,61 @@ class MemoryDisk:
         self._content: bytes | None = None
 
     def load(self) -> LoadedState:
-        """There is never anything."""
+        """Return an empty state."""
         return LoadedState(HardState(), None, (), ())
 
     def close(self) -> None:
-        """Forget."""
+        """Discard the snapshot."""
         self._content = None
 
     def append(self, hard_state: HardState, entries: Sequence[LogEntry]) -> None:
-        """Count."""
+        """Add the entries' approximate size to `log_bytes` without storing them."""
         self.log_bytes += sum(ENTRY_BYTES + len(entry.data) for entry in entries)
 
     def set_aside(self, name: str) -> None:
-        """Forget."""
+        """Discard the snapshot and reset the log size."""
         self._content, self.log_bytes = None, 0
 
     def rewrite(self, hard_state: HardState, entries: Sequence[LogEntry]) -> None:
-        """Count anew."""
+        """Reset `log_bytes` to the approximate size of `entries`."""
         self.log_bytes = 0
         self.append(hard_state, entries)
 
     def write_snapshot(self, meta: SnapshotMeta, state: Iterable[bytes]) -> None:
-        """Keep it in memory."""
+        """Store the snapshot in memory."""
         self._content = b"".join(sealed(meta, state))
 
     def open_snapshot(self) -> SnapshotFile:
-        """The latest one.
+        """Open the latest snapshot.
 
         Raises:
-            StorageError: There is none.
+            StorageError: No snapshot has been written.
         """
         if self._content is None:
             raise StorageError("there is no snapshot")
         return sealed_in_memory(self._content)
 
     def corrupt_snapshot(self, error: DecodeError) -> StorageError:
-        """What to say when reading the snapshot has failed."""
+        """Return the error to raise when the stored snapshot cannot be decoded."""
         return StorageError(str(error))
 
 
 def replace_entries(entries: list[LogEntry], news: Sequence[LogEntry]) -> None:
-    """Put `news` in the place of those with their indexes, and of all behind them."""
+    """Append `new_entries` to `entries`, first truncating at the index of the first new entry."""
     if entries and news:
         del entries[max(0, news[0].index - entries[0].index) :]
     entries += news
 
 
 def frame_of(hard_state: HardState, entries: Sequence[LogEntry]) -> bytes:
-    """Entries as they stand in the log."""
+    """Encode the hard state and entries as one checksummed log frame."""
     payload = msgspec.msgpack.encode([hard_state.term, hard_state.voted_for, entries])
     start = struct.pack(">II", len(payload), crc32(payload))
     return bytes(start + struct.pack(">I", crc32(start)) + payload)
 
 
 def _frames_of(hard_state: HardState, entries: Sequence[LogEntry]) -> Iterator[bytes]:
-    """Entries in frames of a bounded size, and at least one frame."""
+    """Encode entries as one or more log frames of bounded size."""
     first, size_bytes = 0, 0
     for position, entry in enumerate(entries):
         size_bytes += len(entry.data)
@@ -410,7 +417,7 @@ def _frames_of(hard_state: HardState, entries: Sequence[LogEntry]) -> Iterator[b
 
 
 def _payload_at(content: bytes, at: int) -> bytes | None:
-    """The payload of the frame that begins at `at`; None when there is no whole one."""
+    """Return the payload of the frame at offset `at`, or None if it is torn or corrupt."""
     if at + _FRAME.size > len(content):
         return None
     length, checksum, header_checksum = _FRAME.unpack_from(content, at)
@@ -423,7 +430,7 @@ def _payload_at(content: bytes, at: int) -> bytes | None:
 def _has_frame_behind(content: bytes, start: int) -> bool:
     for at in range(start, len(content) - _FRAME.size):
         length, _, header_checksum = _FRAME.unpack_from(content, at)
-        # Most places fail here, cheaply.
+        # These cheap checks rule out most offsets.
         if (
             at + _FRAME.size + length <= len(content)
             and header_checksum == crc32(content[at : at + 8])
@@ -441,13 +448,13 @@ def _decode_payload(payload: bytes, path: Path) -> tuple[HardState, list[LogEntr
             for index, entry_term, kind, data in entries
         ]
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        # The checksum holds, so this was written by another program, or a newer one.
+        # The checksum is valid, so a newer version or another program wrote this frame.
         raise CorruptLogError(path, f"a frame that this version cannot read ({error})") from error
     return HardState(Term(term), ServerId(voted_for) if voted_for else None), decoded
 
 
 def _write_file(path: Path, parts: Iterable[bytes]) -> int:
-    """Write a file, and give its size; nothing of it is left unless all is written."""
+    """Write and fsync a file and return its size. On failure, delete the partial file."""
     size_bytes = 0
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:
@@ -456,7 +463,7 @@ def _write_file(path: Path, parts: Iterable[bytes]) -> int:
             size_bytes += len(part)
         os.fsync(fd)
     except BaseException:
-        # Others need the room.
+        # Free the disk space for other writes.
         path.unlink(missing_ok=True)
         raise
     finally:
@@ -465,7 +472,7 @@ def _write_file(path: Path, parts: Iterable[bytes]) -> int:
 
 
 def _write_at(fd: int, data: bytes, at: int) -> None:
-    # One call as a rule: after each the thread may have to wait for the interpreter.
+    # This usually takes one call. After each call, the thread may have to wait for the GIL.
     left = memoryview(data)
     while left:
         count = os.pwrite(fd, left, at)

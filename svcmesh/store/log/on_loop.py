@@ -1,4 +1,4 @@
-"""What other threads have the loop do for them, until it is told to stop."""
+"""Lets worker threads run functions on the event loop and wait for the result."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -8,54 +8,54 @@ from typing import Final, TypeVar
 from svcmesh.errors import StorageError
 
 LOOP_S_MAX: Final = 60.0
-"""A thread waits for the loop no longer than this: it may have ended."""
+"""Maximum time that a thread waits for the event loop, which may have stopped."""
 
 T = TypeVar("T")
 
 
 class OnLoop:
-    """Calls of other threads that run on the loop on which this was made."""
+    """Runs calls from worker threads on the event loop on which this object was created."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._is_closed = False
 
     def close(self) -> None:
-        """Refuse from now on, also those who wait already."""
+        """Fail all future calls, including those that are already queued."""
         self._is_closed = True
 
     def call(self, make: Callable[[], T]) -> T:
-        """Have the loop do something, from another thread.
+        """Run a function on the event loop and return its result. Call from a worker thread.
 
         Raises:
-            StorageError: This server stops.
+            StorageError: The server is shutting down, or the event loop did not respond in time.
         """
         made: Future[T] = Future()
 
         def run() -> None:
             if self._is_closed:
-                made.set_exception(StorageError("this server stops"))
+                made.set_exception(StorageError("this server is shutting down"))
                 return
             try:
                 made.set_result(make())
-            # Whoever asked is told, on its own thread.
+            # The exception is re-raised in the calling thread.
             except Exception as error:
                 made.set_exception(error)
 
         try:
             self._loop.call_soon_threadsafe(run)
         except RuntimeError as error:
-            raise StorageError("this server stops") from error
+            raise StorageError("this server is shutting down") from error
         try:
             return made.result(LOOP_S_MAX)
         except TimeoutError as error:
-            raise StorageError("this server stops") from error
+            raise StorageError("this server is shutting down") from error
 
     def parts(self, parts: Iterator[T]) -> Iterator[T]:
-        """Take on another thread what only the loop may make, part by part.
+        """Iterate over `parts` from a worker thread, producing each item on the event loop.
 
         Raises:
-            StorageError: This server stops meanwhile.
+            StorageError: The server is shutting down.
         """
         while (part := self.call(lambda: next(parts, None))) is not None:
             yield part

@@ -1,6 +1,6 @@
-"""Takes a snapshot of the leader's: its parts, the whole, and how that gets on disk.
+"""Receives a snapshot from the Raft leader in chunks, verifies it and writes it to disk.
 
-What it changes is `server/consensus.py`'s.
+`server/consensus.py` installs the snapshot.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ SNAPSHOT_BYTES_MAX: Final = 4 * 1024 * 1024 * 1024
 
 
 class Incoming(Struct):
-    """A snapshot that is being received, in a file without a name; whoever has it closes it."""
+    """A snapshot being received into an anonymous temporary file, which the owner must close."""
 
     sender: ServerId
     term: Term
@@ -33,19 +33,19 @@ class Incoming(Struct):
     size_bytes: int = 0
 
     async def load(self, load: Callable[[Iterable[bytes]], Any]) -> tuple[SnapshotFile, Any]:
-        """The whole snapshot, and what a state machine's `load` makes of it, on a thread.
+        """Decode the snapshot with `load` in a worker thread. Return the file and the result.
 
         Raises:
-            DecodeError: It is none, or damaged.
+            DecodeError: The snapshot is malformed or corrupt.
         """
         snapshot = SnapshotFile(self.file)
         return snapshot, await in_thread(lambda: load(snapshot.state()))
 
 
 class SnapshotInbox:
-    """Puts a snapshot of the leader's together; the latest that was begun, and no other.
+    """Assembles snapshot chunks from the leader. A new transfer discards the previous one.
 
-    Blocking, and for one thread at a time.
+    Methods block and are not thread-safe.
     """
 
     def __init__(self) -> None:
@@ -54,11 +54,11 @@ class SnapshotInbox:
     def take(
         self, sender: ServerId, term: Term, offset: int, part: bytes, *, is_last: bool
     ) -> Incoming | bool:
-        """Take a part; whether it fits what came before. After the last one, the whole."""
+        """Store a chunk and return whether it was accepted, or the snapshot after the last one."""
         try:
             if offset == 0:
                 self.drop()
-                # Without a name: whatever happens, nothing is left behind.
+                # An anonymous file leaves nothing behind after a crash.
                 self._incoming = Incoming(sender, term, nameless_file())
             incoming = self._incoming
             if (
@@ -71,7 +71,7 @@ class SnapshotInbox:
             if is_last:
                 incoming.file.flush()
         except OSError as error:
-            logger.error("a snapshot from %.60r cannot be kept: %s", sender, error.strerror)
+            logger.error("failed to store the snapshot from %.60r: %s", sender, error.strerror)
             self.drop()
             return False
         incoming.size_bytes += len(part)
@@ -81,25 +81,25 @@ class SnapshotInbox:
         return incoming
 
     def drop(self) -> None:
-        """Forget what has come so far."""
+        """Discard the partially received snapshot."""
         incoming, self._incoming = self._incoming, None
         if incoming is not None:
-            # For what is not written yet there may be no room.
+            # Closing flushes buffered data, which fails if the disk is full.
             with suppress(OSError):
                 incoming.file.close()
 
 
 class Received(Struct, frozen=True):
-    """A snapshot that is on disk."""
+    """A snapshot from the leader that has been verified and written to disk."""
 
     meta: SnapshotMeta
     size_bytes: int
     state: Any
-    """What the state machine has loaded from it."""
+    """The result of the state machine's `load`."""
 
 
 class SnapshotReceiver:
-    """Takes what the leader sends, part by part, until `close`."""
+    """Receives snapshot chunks from the leader and persists each complete snapshot."""
 
     def __init__(
         self,
@@ -107,7 +107,7 @@ class SnapshotReceiver:
         writer: RaftWriter,
         load: Callable[[Iterable[bytes]], Any],
     ) -> None:
-        """`load` is the state machine's."""
+        """Create the receiver. `load` is the state machine's snapshot decoder."""
         self._disk, self._writer, self._load = disk, writer, load
         self._inbox, self._lock = SnapshotInbox(), asyncio.Lock()
 
@@ -121,7 +121,10 @@ class SnapshotReceiver:
         is_last: bool,
         is_news: Callable[[SnapshotMeta], bool],
     ) -> Received | bool:
-        """Take a part; whether it was taken. After the last one: the whole, if that `is_news`."""
+        """Receive a chunk and return whether it was accepted.
+
+        After the last chunk, persist and return the snapshot instead if `is_newer` accepts it.
+        """
         async with self._lock:
             take = partial(self._inbox.take, sender, term, offset, part, is_last=is_last)
             incoming = await in_thread(take)
@@ -131,7 +134,7 @@ class SnapshotReceiver:
             return await self._keep(incoming, is_news)
 
     def close(self) -> None:
-        """Forget what has come so far."""
+        """Discard any partially received snapshot, unless a chunk is being written."""
         if not self._lock.locked():
             self._inbox.drop()
 
@@ -141,7 +144,7 @@ class SnapshotReceiver:
         try:
             snapshot, state = await incoming.load(self._load)
         except DecodeError as error:
-            logger.warning("a snapshot from %.60r was refused: %s", incoming.sender, error)
+            logger.warning("rejected an invalid snapshot from %.60r: %s", incoming.sender, error)
             return False
         if not is_news(snapshot.meta):
             return True
@@ -150,6 +153,6 @@ class SnapshotReceiver:
                 lambda: self._disk.write_snapshot(snapshot.meta, snapshot.state())
             )
         except StorageError as error:
-            logger.error("%s: the leader is to send its snapshot again", error)
+            logger.error("%s: the leader will have to resend its snapshot", error)
             return False
         return Received(snapshot.meta, snapshot.size_bytes, state)

@@ -1,6 +1,6 @@
-"""A sealed snapshot: a header, meta data, the state, and a SHA-256 of all before.
+"""The Raft snapshot file format: header, metadata, state, and a SHA-256 of all three.
 
-Written and read in pieces, so its size is no matter. Blocking.
+Snapshots are streamed in chunks, so memory use does not depend on their size. All calls block.
 """
 
 import hashlib
@@ -25,28 +25,28 @@ _LENGTH: Final = struct.Struct(">I")
 
 
 class SnapshotFile:
-    """A sealed snapshot in a file, from which it is read; closes it in the end."""
+    """Reader for a Raft snapshot file. As a context manager, it closes the file on exit."""
 
     def __init__(self, file: BinaryIO) -> None:
-        """Read the meta data; what is there besides is not looked at yet.
+        """Read the header and metadata. The checksum is verified later, by `state`.
 
         Raises:
-            DecodeError: It is none.
+            DecodeError: The header or metadata is invalid.
         """
         self._file = file
         self.size_bytes = file.seek(0, os.SEEK_END)
-        """Of the whole file."""
+        """The size of the entire file."""
         file.seek(0)
         header = file.read(len(HEADER) + _LENGTH.size)
         if not header.startswith(HEADER) or len(header) < len(HEADER) + _LENGTH.size:
-            raise DecodeError("raft-snapshot", "this is no snapshot")
+            raise DecodeError("raft-snapshot", "not a svcmesh Raft snapshot")
         (length,) = _LENGTH.unpack_from(header, len(HEADER))
         if length > META_BYTES_MAX:
-            raise DecodeError("raft-snapshot", "the meta data is too large")
+            raise DecodeError("raft-snapshot", "the metadata is too large")
         packed = file.read(length)
         self._start = len(header) + length
         if self._start + _DIGEST_BYTES > self.size_bytes:
-            raise DecodeError("raft-snapshot", "it is cut short")
+            raise DecodeError("raft-snapshot", "the snapshot is truncated")
         try:
             index, term, members, *charter = msgpack.unpackb(packed)
             self.meta = SnapshotMeta(
@@ -66,10 +66,10 @@ class SnapshotFile:
         self._file.close()
 
     def state(self) -> Iterator[bytes]:
-        """The state in pieces; only after the last one it is known to be whole.
+        """Yield the state in chunks. The checksum is verified only after the last chunk.
 
         Raises:
-            DecodeError: It is damaged.
+            DecodeError: The checksum does not match.
         """
         digest = self._digest.copy()
         at, end = self._start, self.size_bytes - _DIGEST_BYTES
@@ -84,16 +84,17 @@ class SnapshotFile:
             raise DecodeError("raft-snapshot", "the checksum is wrong")
 
     def read(self, at: int, count: int) -> bytes:
-        """Bytes of the file as it is."""
+        """Return up to `count` raw bytes of the file, starting at offset `at`."""
         self._file.seek(at)
         return self._file.read(count)
 
 
 def sealed(meta: SnapshotMeta, state: Iterable[bytes]) -> Iterator[bytes]:
-    """Give a snapshot as it stands in a file, in pieces."""
+    """Yield the contents of a snapshot file in chunks, ending with the checksum."""
     about = [meta.index, meta.term, meta.members.encode()]
     if meta.charter != NAMELESS:
-        # Releases that know of no charter do not read such a snapshot: nor can they follow the log.
+        # Versions without cluster metadata cannot read this snapshot, but cannot read the log
+        # either.
         about.append(meta.charter.encode())
     packed = msgpack.packb(about)
     digest = hashlib.sha256()
@@ -107,16 +108,16 @@ def sealed(meta: SnapshotMeta, state: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def sealed_in_memory(content: bytes) -> SnapshotFile:
-    """Open a snapshot that is no file.
+    """Open a snapshot that is held in memory.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: The header or metadata is invalid.
     """
     return SnapshotFile(io.BytesIO(content))
 
 
 def nameless_file() -> BinaryIO:
-    """A temporary file; whoever has it closes it."""
+    """Return an anonymous temporary file. The caller must close it."""
     from tempfile import TemporaryFile  # most servers never need it
 
     return TemporaryFile()

@@ -1,7 +1,7 @@
-"""Raft's snapshots in the shell: when one is made and how, and how a follower gets it.
+"""Creates Raft snapshots, compacts the log, and sends snapshots to followers.
 
-The state is taken in parts on the loop and written on another thread, so nothing waits for it. How
-the follower takes it is `receiving.py`'s.
+The state is serialized in chunks on the event loop and written by a worker thread, so requests are
+not blocked. `receiving.py` is the follower's side.
 """
 
 import asyncio
@@ -25,60 +25,60 @@ from svcmesh.store.results import NoLeaderError
 logger = logging.getLogger("raft")
 
 SNAPSHOT_ENTRIES: Final = 16_384
-"""Entries applied since the last snapshot before there is a new one ..."""
+"""Entries applied since the last snapshot that trigger a new one, if the log is large enough."""
 SNAPSHOT_LOG_BYTES: Final = 4 * 1024 * 1024
-"""... if the log has grown to this, and to half the size of the snapshot."""
+"""For `SNAPSHOT_ENTRIES` to apply, the log must exceed this size and half the snapshot's."""
 TRAILING_ENTRIES: Final = 4096
 TRAILING_BYTES: Final = 16 * 1024 * 1024
-"""Entries kept for followers that lag a little, and their bytes."""
+"""Limits on the entries retained after a snapshot for slightly lagging followers."""
 LOG_BYTES_MAX: Final = 64 * 1024 * 1024
-"""A log of this size, and half the snapshot's, is too long however few entries it has."""
+"""A log larger than this and than half the snapshot triggers a snapshot at any entry count."""
 RESTORING_BYTES_MAX: Final = 4 * LOG_BYTES_MAX
-"""The same while another state is being restored, which is in the log."""
+"""During a restore, which passes through the log, snapshots wait until the log is this large."""
 
 REFUSED_REST_S: Final = 30
-"""After the disk has refused a snapshot."""
+"""Delay before retrying after a snapshot could not be written."""
 
 
 class SnapshotParts(Protocol):
-    """How parts of a snapshot reach another server."""
+    """Transport for sending snapshot chunks to another server."""
 
     async def send_snapshot_part(
         self, ask: SendSnapshot, offset: int, part: bytes, *, is_last: bool
     ) -> bool:
-        """Bring a part of a snapshot to whom it was asked for; False when that failed."""
+        """Send one snapshot chunk to a follower. Return True if it was accepted."""
 
 
 class SnapshotOwner(Protocol):
-    """The server whose snapshots these are."""
+    """The interface to the Raft driver that `SnapshotMaker` needs."""
 
     raft: Raft
 
     @property
     def applied(self) -> LogIndex:
-        """The last entry in the state machine."""
+        """The index of the last entry applied to the state machine."""
 
     async def whole(self) -> None:
-        """Return when `freeze` has no entry to finish first, which may take long.
+        """Wait until no entry is partially applied, so that `freeze` does not block.
 
         Raises:
-            NoLeaderError: It has stopped.
+            NoLeaderError: The server has stopped.
         """
 
     def freeze(self) -> tuple[SnapshotMeta, Iterator[bytes]]:
-        """What is applied: which state that is, and its parts, which are taken on the loop."""
+        """Return snapshot metadata and chunks of the applied state. Iterate on the event loop."""
 
     @property
     def is_restoring(self) -> bool:
-        """Whether another state is on its way that will take the place of this one."""
+        """Whether a snapshot restore that will replace the current state is in progress."""
 
     @property
     def takes_part(self) -> bool:
-        """Whether it runs, and its disk can be written."""
+        """Whether the server is running and its disk is writable."""
 
 
 class SnapshotMaker:
-    """Makes a server's snapshots, and sends the latest. Its methods belong to the loop."""
+    """Creates and sends a server's Raft snapshots. Call its methods on the event loop."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class SnapshotMaker:
         on_loop: OnLoop,
     ) -> None:
         self.size_bytes = 0
-        """Of the latest one, if this run has seen it."""
+        """The size of the latest snapshot, or 0 if none was created or received since startup."""
         self._replica, self._disk, self._writer = replica, disk, writer
         self._on_loop, self._loop = on_loop, asyncio.get_running_loop()
         self._is_making = False
@@ -96,7 +96,7 @@ class SnapshotMaker:
 
     @property
     def is_due(self) -> bool:
-        """Whether the log is long enough for a new one."""
+        """Whether a snapshot is needed because the log is large or a Raft file was deleted."""
         raft, log_bytes = self._replica.raft, self._disk.log_bytes
         applied_since = self._replica.applied - raft.log.snapshot.index
         worth_bytes = self.size_bytes // 2
@@ -107,38 +107,38 @@ class SnapshotMaker:
         is_long = log_bytes > max(LOG_BYTES_MAX, worth_bytes) or (
             applied_since >= SNAPSHOT_ENTRIES and log_bytes > max(SNAPSHOT_LOG_BYTES, worth_bytes)
         )
-        # There would be both states in one that is made while another is restored, and a moment
-        # later only one counts.
+        # A snapshot taken during a restore would contain both states and soon be obsolete.
         return is_long and (log_bytes > RESTORING_BYTES_MAX or not self._replica.is_restoring)
 
     def begin_if_due(self) -> bool:
-        """Whether the caller is to run `make` now, as a task."""
+        """Return True if a snapshot is due, in which case the caller must run `make` as a task."""
         if self._is_making or not self.is_due or self._loop.time() < self._rests_until:
             return False
         self._is_making = True
         return True
 
     async def make(self) -> None:
-        """Make one, and another for as long as what was applied meanwhile makes it due.
+        """Create snapshots until none is due.
 
-        The next entry would see to that too, but it may be long in coming.
+        Entries applied during one snapshot can make another due. Waiting for the next entry to
+        trigger it could take indefinitely.
         """
         try:
             while self._replica.takes_part and self.is_due:
                 await self._make_one()
         except StorageError as error:
-            # The log goes on growing; the next one may succeed.
-            logger.error("no snapshot: %s; the next try is in %d seconds", error, REFUSED_REST_S)
+            # The log keeps growing until a later attempt succeeds.
+            logger.error("Raft snapshot failed: %s; retrying in %d seconds", error, REFUSED_REST_S)
             self._rests_until = self._loop.time() + REFUSED_REST_S
         except NoLeaderError:
-            logger.debug("no snapshot: this server has stopped")
+            logger.debug("Raft snapshot cancelled: this server has stopped")
         finally:
             self._is_making = False
 
     async def _make_one(self) -> None:
         replica = self._replica
         if self._disk.is_gone:
-            logger.error("files of this server below raft/ were deleted: all is written anew")
+            logger.error("files under raft/ were deleted: rewriting the Raft snapshot and log")
         await replica.whole()
         raft = replica.raft
         meta, parts = replica.freeze()
@@ -146,7 +146,7 @@ class SnapshotMaker:
         def parts_while_ours() -> Iterator[bytes]:
             for part in parts:
                 if replica.raft is not raft:
-                    raise StorageError("this server has begun anew meanwhile")
+                    raise StorageError("the Raft state was replaced during the snapshot")
                 yield part
 
         state = self._on_loop.parts(parts_while_ours())
@@ -155,14 +155,14 @@ class SnapshotMaker:
         await self._writer.run(
             lambda: self._disk.write_snapshot(meta, _counted(state, sizes)), in_order=False
         )
-        # A later one may have come from the leader meanwhile.
+        # A newer snapshot may have arrived from the leader in the meantime.
         is_late = replica.raft is not raft or meta.index <= raft.log.snapshot.index
         if is_late or not replica.takes_part:
             return
         raft.compact(meta.index, trailing=trailing_entries(raft.log, meta.index))
         self.size_bytes = sum(sizes)
         self.rewrite_log()
-        # Only then its size says whether the next one is due.
+        # Wait for the rewrite, because `is_due` depends on the new log size.
         await self._writer.run(_nothing)
         logger.info(
             "snapshot: index=%d bytes=%d seconds=%.2f",
@@ -170,14 +170,14 @@ class SnapshotMaker:
         )  # fmt: skip
 
     def rewrite_log(self) -> None:
-        """Have the log on disk begin where the one in memory does."""
+        """Queue a rewrite of the log file to match the in-memory log."""
         raft = self._replica.raft
         log = raft.log
         entries = tuple(log.between(LogIndex(log.first_index - 1), log.last_index))
         self._writer.rewrite(raft.hard_state, entries)
 
     async def send(self, ask: SendSnapshot, transport: SnapshotParts) -> tuple[LogIndex, bool]:
-        """Bring the latest one to a follower: which it was, and whether all of it was taken."""
+        """Send the latest snapshot to a follower. Return its index and whether that succeeded."""
         index = LogIndex(0)
         try:
             with await in_thread(self._open) as snapshot:
@@ -188,14 +188,15 @@ class SnapshotMaker:
                     if not await transport.send_snapshot_part(ask, offset, part, is_last=is_last):
                         return index, False
         except (StorageError, OSError) as error:
-            logger.error("no snapshot for %s: %s", ask.to, error)
+            logger.error("failed to read the snapshot to send to %s: %s", ask.to, error)
             return index, False
         return index, True
 
     def _open(self) -> SnapshotFile:
-        """The latest snapshot; on a thread. One is made if there is none with the group's name.
+        """Open the snapshot to send. This runs in a worker thread.
 
-        Whoever is asked for one has nothing of the log then.
+        If no stored snapshot has the current cluster ID, create a temporary one, so that a follower
+        with an empty log learns the ID.
         """
         replica = self._replica
         log = replica.raft.log
@@ -210,7 +211,7 @@ class SnapshotMaker:
 
 
 def trailing_entries(log: RaftLog, index: LogIndex) -> int:
-    """How many entries up to `index` are kept for followers that lag."""
+    """Return how many entries up to `index` to retain for lagging followers."""
     size = 0
     first = max(log.first_index, LogIndex(index - TRAILING_ENTRIES + 1))
     entries = log.between(LogIndex(first - 1), index)
@@ -222,7 +223,7 @@ def trailing_entries(log: RaftLog, index: LogIndex) -> int:
 
 
 def _nothing() -> None:
-    """A job by which all before it is known to be done."""
+    """Do nothing. Awaiting this job waits for all earlier writer jobs."""
 
 
 def _counted(parts: Iterable[bytes], sizes: list[int]) -> Iterable[bytes]:

@@ -1,12 +1,12 @@
-"""Raft's disk: a thread writes the saves of one turn of the loop, and more, with one wait.
+"""Writes the Raft log in a dedicated thread, batching concurrent saves into one write.
 
-The loop never touches the disk, which may take as long as it likes. But to hear from a thread while
-the loop works costs a write more than the wait for a good disk: two changes of threads and a fight
-for the interpreter's lock. So the loop sleeps for as long as a good disk takes, and goes on when
-that is over; all such waits in vain are a hundredth of its time at most.
+The event loop never accesses the disk itself. However, waking a busy loop from another thread costs
+two context switches and GIL contention, which is slower than a write to a fast disk. The loop
+therefore blocks for up to `WAIT_S` for each write. Waits that time out are limited to 1% of its
+time.
 
-A disk that refuses (it is full, say) is asked again until it takes what it was given. Nothing is
-lost meanwhile, and nothing is promised. One that hangs for long counts as refusing.
+Failed writes, for example to a full disk, are retried until they succeed. Nothing is lost or
+acknowledged in the meantime. A stalled disk is treated as a failure.
 """
 
 import asyncio
@@ -29,31 +29,32 @@ from svcmesh.store.log.disk import MemoryDisk, RaftDisk, replace_entries
 logger = logging.getLogger("raft")
 
 WAIT_S: Final = 0.002
-"""The loop sleeps no longer for one save."""
+"""Maximum time that the event loop blocks waiting for one save."""
 VAIN_SHARE: Final = 0.01
-"""Of its time, that the loop may sleep without hearing from the disk."""
+"""Maximum fraction of its time that the event loop spends in waits that time out."""
 RETRY_S: Final = 0.5
-"""Between two tries of a disk that refuses."""
+"""Interval between retries of a failed write."""
 STALLED_S: Final = 10.0
-"""A disk that has not done anything for so long counts as one that refuses."""
+"""A disk that completes no job for this long is treated as failing."""
 CLOSE_S: Final = 10.0
-"""A disk that hangs is waited for no longer at the end."""
+"""Maximum time to wait for the writer thread at shutdown."""
 
 
 def sleep_again_at(began_at: float, ended_at: float) -> float:
-    """When the loop may sleep again that has done so in vain: that is paid for by time awake."""
+    """Return when the event loop may block on the disk again after a wait that timed out."""
     return ended_at + (ended_at - began_at) / VAIN_SHARE
 
 
 class _ClosingError(Exception):
-    """The disk refuses, and nobody waits for it any more."""
+    """A write is still failing at shutdown, so the thread stops retrying."""
 
 
 class RaftWriter:
-    """Writes in the order in which it is asked, until `close`.
+    """Performs Raft disk writes in order on a background thread.
 
-    `on_saved` is called on the loop, with the token of the last save that is on disk. `on_refused`
-    is called when the disk refuses, once, and `on_accepted` when it has taken what it had refused.
+    Callbacks run on the event loop. `on_saved` receives the token of the last durable save.
+    `on_failure` is called once when writes start failing, and `on_recovery` when they succeed
+    again.
     """
 
     def __init__(
@@ -68,30 +69,34 @@ class RaftWriter:
         self._on_saved = on_saved
         self._on_refused, self._on_accepted = on_refused, on_accepted
         self._sleep_at = 0.0
-        """The loop may sleep from then on."""
+        """The earliest time at which the event loop may block on a write again."""
         self._turn: list[Save] = []
-        """Asked for in this turn of the loop."""
+        """The saves requested in the current event loop iteration."""
         self._handed = 0
-        """Jobs that the thread has, and has not reported yet."""
+        """The number of jobs submitted to the thread and not yet reported as done."""
         self._beside = 0
-        """Jobs that other threads are at: a write may wait for all that they write."""
+        """The number of jobs on other threads. Their I/O can delay a log write."""
         self._jobs: SimpleQueue[list[Save] | Callable[[], None] | None] = SimpleQueue()
         self._reports = _Reports(self._loop)
         self._reported = 0
-        """Jobs that were reported."""
+        """The total number of completed jobs."""
         self._lengthy = 0
-        """Jobs of the thread's that may take any time: whole snapshots."""
+        """The number of queued jobs, such as snapshot writes, that are exempt from stall detection.
+        """
         self._watch: asyncio.TimerHandle | None = None
-        """Looks whether there is progress, while the thread has jobs."""
+        """The stall detection timer, armed while the thread has jobs."""
         self.took_s = 0.0
-        """How long the disk took for the last save that was reported."""
+        """The duration of the most recently reported log write."""
         self._is_refused = False
         self._is_closing = threading.Event()
         self._thread = threading.Thread(target=self._work, name="raft-writer", daemon=True)
         self._thread.start()
 
     def save(self, save: Save, *, at_once: bool = False) -> None:
-        """Write it, then tell `on_saved`: `at_once`, or with what else comes in this turn."""
+        """Queue a save, and call `on_saved` when it is durable.
+
+        Unless `at_once` is set, it is batched with other saves from this event loop iteration.
+        """
         self._turn.append(save)
         if at_once:
             self._end_turn()
@@ -99,14 +104,14 @@ class RaftWriter:
             self._loop.call_soon(self._end_turn)
 
     def rewrite(self, hard_state: HardState, entries: Sequence[LogEntry]) -> None:
-        """Write the log anew, after what was asked for before."""
+        """Queue a replacement of the log file, after all previously queued writes."""
         self._hand(partial(self._insist, partial(self._disk.rewrite, hard_state, entries)))
 
     async def run(self, job: Callable[[], None], *, in_order: bool = True) -> None:
-        """Do something to the disk, after what was asked for before or beside it.
+        """Run a disk job after the queued writes, or concurrently if `in_order` is False.
 
         Raises:
-            StorageError: It refused.
+            StorageError: The job failed with a disk error.
         """
         if not in_order:
             self._beside += 1
@@ -120,7 +125,7 @@ class RaftWriter:
         def run() -> None:
             try:
                 job()
-            # Whoever asked is told, whatever it is.
+            # The exception is re-raised in the awaiting task.
             except Exception as error:
                 self._reports.add(settle, done, error)
             else:
@@ -134,7 +139,7 @@ class RaftWriter:
             self._lengthy -= 1
 
     async def close(self) -> bool:
-        """Finish what was asked for, unless the disk refuses, and end; False when that hangs."""
+        """Finish queued writes unless they fail, and stop the thread. Return False if it hangs."""
         self._is_closing.set()
         self._hand(None)
         await in_thread(partial(self._thread.join, CLOSE_S))
@@ -149,7 +154,7 @@ class RaftWriter:
         if not saves:
             return
         if isinstance(self._disk, MemoryDisk) and not self._handed:
-            # Done before the thread would hear of it.
+            # An in-memory append is faster than handing it to the thread.
             self._disk.append(*_merged(saves))
             self._on_saved(saves[-1].token)
             return
@@ -176,7 +181,9 @@ class RaftWriter:
         if not self._handed:
             return
         if self._reported == reported and not self._lengthy:
-            self._handle_refused(StorageError(f"the disk has done nothing for {STALLED_S:g} s"))
+            self._handle_refused(
+                StorageError(f"no Raft log write has completed for {STALLED_S:g} s")
+            )
         self._watch = self._loop.call_later(STALLED_S, self._look, self._reported)
 
     def _handle_refused(self, error: StorageError) -> None:
@@ -201,7 +208,7 @@ class RaftWriter:
     def _work(self) -> None:
         saves, turns = list[Save](), 0
         while True:
-            # What has come during the last write goes into the next one.
+            # Saves that arrived during the last write are batched into the next one.
             job = self._jobs.get() if not saves or not self._jobs.empty() else _FLUSH
             if isinstance(job, list):
                 saves += job
@@ -223,7 +230,7 @@ class RaftWriter:
                 return
 
     def _insist(self, write: Callable[[], None]) -> None:
-        """Write, and again until the disk takes it."""
+        """Retry `write` until it succeeds or the writer is closed."""
         while True:
             try:
                 write()
@@ -236,41 +243,41 @@ class RaftWriter:
 
 
 class _Reports:
-    """What the thread tells the loop, which is called, or sleeps until there is something.
+    """Queue of callbacks from the writer thread to the event loop.
 
-    `add` is the thread's, the rest the loop's.
+    The thread calls `add`. The loop either blocks in `sleep` or is woken asynchronously.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._reports = deque[Callable[[], None]]()
         self._lock = threading.Lock()
-        """For what follows."""
+        """Guards `_is_expected` and `_arrived`."""
         self._is_expected = False
         self._arrived = threading.Lock()
-        """Released when something has come that is expected."""
+        """Released when a report arrives while the event loop is blocked in `sleep`."""
         self._arrived.acquire()
 
     def add(self, report: Callable[..., None], *values: object) -> None:
-        """Have the loop call `report`, after all that was added before."""
+        """Schedule `report` on the event loop, after all earlier reports."""
         with self._lock:
             self._reports.append(partial(report, *values))
-            # Asked after it is there: the loop may take the ones before it at any moment.
+            # Check after appending, because the loop may drain earlier reports at any time.
             is_first = len(self._reports) == 1
             if self._is_expected:
                 self._is_expected = False
                 self._arrived.release()
                 return
         if not is_first:
-            return  # the loop has been called
+            return  # a drain is already scheduled
         try:
             self._loop.call_soon_threadsafe(self._take)
         except RuntimeError:
-            # The loop has been closed: nobody is left to tell.
-            logger.debug("the event loop has ended before the disk")
+            # The event loop is closed, so the report cannot be delivered.
+            logger.debug("the event loop closed before a Raft disk write finished")
 
     def sleep(self, time_s: float) -> bool:
-        """Wait for a report and take it; False when none has come."""
+        """Block for up to `time_s` and run any reports. Return False if none arrived."""
         with self._lock:
             waits = self._is_expected = not self._reports
         if waits and not self._arrived.acquire(timeout=time_s):
@@ -278,7 +285,7 @@ class _Reports:
                 if self._is_expected:
                     self._is_expected = False
                     return False
-            # It has come just now.
+            # A report arrived just after the timeout.
             self._arrived.acquire()
         self._take()
         return True
@@ -289,12 +296,12 @@ class _Reports:
                 self._reports.popleft()()
         finally:
             if self._reports:
-                # One has failed; the others are to be heard all the same.
+                # A report raised an exception. The remaining reports must still run.
                 self._loop.call_soon(self._take)
 
 
 def _merged(saves: Sequence[Save]) -> tuple[HardState, Sequence[LogEntry]]:
-    """What one save would say in place of several."""
+    """Merge consecutive saves into the hard state and entries of one equivalent save."""
     if len(saves) == 1:
         return saves[0].hard_state, saves[0].entries
     entries: list[LogEntry] = []
@@ -304,7 +311,7 @@ def _merged(saves: Sequence[Save]) -> tuple[HardState, Sequence[LogEntry]]:
 
 
 def _flush() -> None:
-    """Nothing but the end of a batch."""
+    """Do nothing. This sentinel job marks the end of a batch."""
 
 
 _FLUSH: Final = _flush

@@ -1,1 +1,1 @@
-"""The running server: Raft with its timer and messages, its group, and the end of sessions."""
+"""Server side of the state store: the Raft driver, cluster membership and leader tasks."""

@@ -1,8 +1,8 @@
-"""Applies what is committed to the state machine, a slice of the loop's time after the other.
+"""Applies committed Raft entries to the state machine in short time slices.
 
-A long row of entries, or one command that leaves much to do, must not keep gossip and DNS waiting.
-A command that is long itself is applied in steps. The state is not to be seen between two of them:
-readers wait until it `is_whole`, and who cannot wait calls `finish`.
+Time slicing keeps a long run of entries, or one expensive command, from delaying gossip and DNS. An
+expensive command is applied incrementally, and the state must not be read between its steps.
+Readers wait until `is_whole` is true, or call `finish` if they cannot wait.
 """
 
 import asyncio
@@ -15,53 +15,53 @@ from svcmesh.raft.machine import Raft
 from svcmesh.raft.types import EntryKind, LogEntry, LogIndex
 
 APPLY_S_MAX: Final = 0.004
-"""So long entries are applied before the loop gets its turn ..."""
+"""Maximum time spent applying entries before yielding to the event loop."""
 APPLY_ENTRIES: Final = 1024
-"""... and so many."""
+"""Maximum number of entries applied before yielding to the event loop."""
 
 
 class StateMachine(Protocol):
-    """What the log is applied to. `begin` is a function of the state and its arguments alone."""
+    """The replicated state machine. `begin` must be deterministic."""
 
     def begin(self, index: int, command: bytes) -> Any:  # noqa: ANN401 -- the result
-        """Change the state; the result goes to whoever proposed it, or a generator of steps to it.
+        """Apply a command and return its result, or a generator that applies it in steps.
 
-        It does not raise.
+        The generator's return value is the result. This method must not raise.
         """
 
     @property
     def is_tidy(self) -> bool:
-        """Whether the last command has left nothing to do."""
+        """Whether the last command has no deferred cleanup left."""
 
     def tidy(self, is_over: Callable[[], bool]) -> None:
-        """Do what the last command has left to do, until `is_over`; reads notice nothing of it."""
+        """Run deferred cleanup until `is_over` returns True. Reads are not affected."""
 
     @property
     def is_restoring(self) -> bool:
-        """Whether another state is on its way that will take the place of this one."""
+        """Whether a snapshot restore that will replace the current state is in progress."""
 
     def freeze(self) -> Iterator[bytes]:
-        """The present state in parts; commands may be applied between two of them."""
+        """Return a point-in-time snapshot in chunks. Commands may be applied between chunks."""
 
     def load(self, state: Iterable[bytes]) -> Any:  # noqa: ANN401 -- for `restore` only
-        """Read a frozen state, on any thread; nothing changes.
+        """Decode a snapshot for `restore` without changing the state. Safe on any thread.
 
         Raises:
-            DecodeError: It is none.
+            DecodeError: The snapshot is malformed.
         """
 
     def restore(self, loaded: Any) -> None:  # noqa: ANN401 -- from `load`
-        """Take a state that was read for the present one."""
+        """Replace the current state with the result of `load`."""
 
 
 class LogOwner(Protocol):
-    """Who has the log. It may take another one."""
+    """The holder of the current `Raft` instance, which bootstrap and recovery replace."""
 
     raft: Raft
 
 
 class Applier:
-    """Where the state machine stands in the log, and who waits for it to get further."""
+    """Applies committed entries, tracks the applied index, and wakes waiting readers."""
 
     def __init__(
         self,
@@ -72,21 +72,21 @@ class Applier:
         on_applied: Callable[[LogEntry, object], None],
         on_slice: Callable[[], None],
     ) -> None:
-        """`on_slice` is called after each slice."""
+        """Start at index `applied`. `on_slice` is called after each time slice."""
         self.applied = applied
-        """The last entry in the state machine."""
+        """The index of the last fully applied entry."""
         self._machine, self._owner = machine, owner
         self._on_applied, self._on_slice = on_applied, on_slice
         self._loop = asyncio.get_running_loop()
         self._waiting: list[tuple[LogIndex, asyncio.Future[None]]] = []
         self._is_going_on = self._is_put_off = self._has_ended = False
         self._steps: Generator[None, None, object] | None = None
-        """What is left of the entry after `applied`, if that was begun."""
+        """The remaining steps of the entry after `applied`, if it is partially applied."""
         self._readers: list[asyncio.Future[None]] = []
-        """Who waits until the state `is_whole`."""
+        """Futures to resolve when no entry is partially applied."""
 
     def go_on(self, *, is_urgent: bool) -> None:
-        """Apply what is committed: at once, or when `resume` is called."""
+        """Apply committed entries now if `is_urgent`, otherwise after `resume` is called."""
         if self._is_going_on:
             return
         if is_urgent:
@@ -95,28 +95,28 @@ class Applier:
             self._is_going_on = self._is_put_off = True
 
     def resume(self) -> None:
-        """Go on with what was put off, behind a save and the answer that follows it."""
+        """Schedule deferred entries to be applied after the pending save and its reply."""
         if self._is_put_off:
             self._is_put_off = False
             self._loop.call_soon(self._loop.call_soon, self._apply_slice)
 
     @property
     def is_whole(self) -> bool:
-        """Whether the state is that after `applied`, with nothing of the next entry."""
+        """Whether the state is safe to read because no entry is partially applied."""
         return self._steps is None
 
     def wait_until_whole(self, reader: "asyncio.Future[None]") -> None:
-        """Set the result of `reader` as soon as the state `is_whole`."""
+        """Resolve `reader` as soon as no entry is partially applied."""
         self._readers.append(reader)
 
     def finish(self) -> None:
-        """Bring an entry that was begun to its end, however long that takes."""
+        """Finish any partially applied entry, blocking the event loop as long as necessary."""
         if self._steps is not None:
             (entry,) = self._owner.raft.log.between(self.applied, LogIndex(self.applied + 1))
             self._apply(entry, lambda: False)
 
     def restored(self, applied: LogIndex) -> None:
-        """The state machine was given another state."""
+        """Reset the applied index after the state machine was restored from a snapshot."""
         self.applied, self._steps = applied, None
         self._wake()
 
@@ -128,7 +128,7 @@ class Applier:
             self._waiting.append((index, waiting))
 
     def close(self) -> list["asyncio.Future[None]"]:
-        """Apply nothing from now on; who still waits."""
+        """Stop applying entries and return the futures that are still waiting."""
         self._has_ended = True
         waiting, self._waiting = self._waiting, []
         readers, self._readers = self._readers, []
@@ -152,7 +152,8 @@ class Applier:
                 if not machine.is_tidy:
                     break
             self._apply(entry, is_over)
-            # After every one: a transaction may be 64 writes. Behind a long one come its readers.
+            # Check the time after every entry, because a transaction can contain 64 writes. After
+            # an incremental entry, stop so that waiting readers can run.
             if not (was_whole and self._steps is None) or self._loop.time() > ends_at:
                 break
         else:
@@ -166,11 +167,11 @@ class Applier:
         self._on_slice()
 
     def _apply(self, entry: LogEntry, is_over: Callable[[], bool]) -> None:
-        """Apply an entry, or go on with it, until `is_over`."""
+        """Start or continue applying an entry, until it is done or `is_over` returns True."""
         result: object = None
         if entry.kind == EntryKind.COMMAND:
             result = self._steps or self._machine.begin(entry.index, entry.data)
-            # Should it fail, against its promise, what is left of it must not pass for its end.
+            # Clear this first. If the generator raises, resuming it later would look like success.
             self._steps = None
             if isinstance(result, GeneratorType):
                 steps = result

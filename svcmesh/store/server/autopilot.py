@@ -1,4 +1,4 @@
-"""The settings of autopilot: as the store has them, and what a new group of servers begins with."""
+"""Autopilot settings: their stored form, and writing the initial values to a new cluster."""
 
 import asyncio
 import logging
@@ -14,13 +14,13 @@ from svcmesh.store.state import AUTOPILOT_UNSET, AutopilotComponent, CommandKind
 logger = logging.getLogger("raft")
 
 LOOK_S: Final = 1.0
-"""Between two looks whether we lead, and nobody has written settings."""
+"""Interval between leadership checks while the store has no autopilot settings."""
 
 Packed = dict[str, Any]
 
 
 def pack_settings(settings: AutopilotSettings) -> Packed:
-    """As the store has them."""
+    """Convert autopilot settings to the form kept in the state store."""
     return {
         "cleanup_dead_servers": settings.cleanup_dead_servers,
         "last_contact_threshold": format_duration(settings.last_contact_threshold_s),
@@ -31,7 +31,7 @@ def pack_settings(settings: AutopilotSettings) -> Packed:
 
 
 def unpack_settings(packed: Mapping[str, Any]) -> AutopilotSettings:
-    """As the rules of the group take them."""
+    """Convert autopilot settings from the form kept in the state store."""
     return AutopilotSettings(
         cleanup_dead_servers=packed["cleanup_dead_servers"],
         max_trailing_logs=packed["max_trailing_logs"],
@@ -42,7 +42,7 @@ def unpack_settings(packed: Mapping[str, Any]) -> AutopilotSettings:
 
 
 class InitialAutopilot:
-    """Has the leader write its own configuration's settings into a store that has none."""
+    """Leader task that writes the configured autopilot settings if the store has none."""
 
     def __init__(
         self,
@@ -55,12 +55,12 @@ class InitialAutopilot:
         self._settings = settings
 
     async def run(self) -> None:
-        """Wait until settings are written, by us or by another; then end."""
+        """Run until the store has autopilot settings, written by this server or another."""
         if self._settings == AutopilotSettings():
-            # A store without any has these.
+            # A store without settings already uses the defaults.
             return
         while self._store.part(AutopilotComponent).index == AUTOPILOT_UNSET:
-            # With a lease all that earlier leaders have written is applied here.
+            # Holding the lease implies that all writes of earlier leaders are applied.
             if self._consensus.has_lease:
                 await self._write()
             else:
@@ -71,5 +71,5 @@ class InitialAutopilot:
         try:
             await self._propose(CommandKind.AUTOPILOT_SET, body)
         except SvcmeshError as error:
-            logger.warning("the settings of autopilot were not written: %s", error)
+            logger.warning("failed to write the initial autopilot settings: %s", error)
             await asyncio.sleep(LOOK_S)

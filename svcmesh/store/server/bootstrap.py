@@ -1,4 +1,4 @@
-"""What a server has on its disk when it founds a group, or goes on with what is left of one."""
+"""Initial Raft state for bootstrapping a cluster or recovering from a loss of quorum."""
 
 from msgspec.structs import replace
 
@@ -21,9 +21,9 @@ FIRST_TERM = Term(1)
 def founding_log(
     own_id: ServerId, charter: ClusterMeta
 ) -> tuple[HardState, SnapshotMeta, list[LogEntry]]:
-    """The beginning of a group of one.
+    """Return the initial Raft state of a new single-server cluster.
 
-    Its name is the first entry: whoever is given the log has it from the start.
+    The cluster ID is in the first entry, so every server that replicates the log learns it first.
     """
     meta = SnapshotMeta(LogIndex(0), Term(0), Membership((own_id,)))
     if not charter.group:
@@ -35,10 +35,10 @@ def founding_log(
 def successor(
     raft: Raft, applied: LogIndex, group: GroupId, *, level: int
 ) -> tuple[HardState, SnapshotMeta, list[LogEntry]]:
-    """A group of one that succeeds a group whose majority is lost for good.
+    """Return the Raft state of a single-server cluster that replaces one that lost quorum.
 
-    It begins with the state as it is, and has all that is in the log of this server, committed or
-    not: an operator decided that nobody else will ever say which.
+    The new cluster starts from the applied state and keeps all later commands in the local log,
+    committed or not, because no other server remains to say which were committed.
     """
     log = raft.log
     meta = replace(
@@ -47,7 +47,7 @@ def successor(
         charter=log.charter.succeeded_by(group, level=max(level, log.charter.level)),
     )
     entries = [
-        # Who was a member then is no more.
+        # Drop old membership and metadata changes, which do not apply to the new cluster.
         entry if entry.kind == EntryKind.COMMAND else entry._replace(kind=EntryKind.NOOP, data=b"")
         for entry in log.between(applied, log.last_index)
     ]

@@ -1,6 +1,6 @@
-"""The servers' group, looked after: founded, grown, and rid of the dead (`reconciler.py`).
+"""Runs Raft cluster bootstrap, autopilot and recovery on a server.
 
-What its servers ask each other is in `server.py`.
+`reconciler.py` decides the membership changes. The RPC handlers are in `server.py`.
 """
 
 import asyncio
@@ -35,22 +35,22 @@ from svcmesh.store.state.cluster_version import LATEST
 logger = logging.getLogger("raft")
 
 LOOK_S: Final = 0.25
-"""Between two looks at who is there ..."""
+"""Interval between reconciliation rounds while there is no leader or changes are under way."""
 SETTLED_LOOK_S: Final = 0.5
-"""... and when somebody leads and nothing is to be done: it is most of what an idle server does."""
+"""Interval between reconciliation rounds in a stable cluster. These dominate idle CPU use."""
 REFUSED_REST_S: Final = 5.0
-"""After the disk has refused to found a group."""
+"""Delay before retrying after a disk error during bootstrap or recovery."""
 LEADERLESS_S: Final = 10.0
-"""After so long without a leader that is a problem ..."""
+"""Time without a leader after which a problem is reported."""
 ELECTION_S: Final = 2.0
-"""... and after so long it is looked what has become of the others, ..."""
+"""Time without a leader after which the other servers are probed to find the cause."""
 LOOK_AROUND_S: Final = 5.0
-"""... again and again."""
-NO_PART: Final = "this server takes no part in the store until its disk can be written"
+"""Minimum interval between diagnostic probes of other servers."""
+NO_PART: Final = "this server is suspended from the Raft cluster until its disk is writable"
 
 
 class RaftCluster:
-    """Looks after the group on one server, from `run` on."""
+    """Manages Raft cluster membership and diagnoses cluster problems on one server."""
 
     def __init__(
         self,
@@ -65,21 +65,21 @@ class RaftCluster:
         hears_most: Callable[[], bool] = lambda: False,
         folder: Path | None = None,
     ) -> None:
-        """Take charge.
+        """Load the recovery files. Call `run` to start reconciling.
 
         Args:
-            consensus: Ours.
-            store: The state, with the settings.
-            pool: For calls to other servers.
-            servers: Gives all server agents that gossip knows, ourselves included.
-            expects: How many servers found a group; 0: we wait to be taken in.
-            has_searched: Whether whoever we were told to join has answered, or was given up.
-            announce: Lets gossip say of which group we are.
-            hears_most: Whether other agents are heard that would know of silent servers.
-            folder: Where the log is, and what is kept beside it; None: in memory.
+            consensus: This server's Raft driver.
+            store: The state store, which holds the autopilot settings.
+            pool: RPC connections to other servers.
+            servers: Returns all servers known through gossip, including this one.
+            expects: The `bootstrap_expect` value. With 0, wait to be added by a leader.
+            has_searched: Returns True once the initial join has succeeded or been abandoned.
+            announce: Publishes this server's cluster ID as a gossip tag.
+            hears_most: Returns True if enough agents are reachable to trust gossip's failures.
+            directory: The Raft data directory, or None if the state is in memory.
 
         Raises:
-            StorageError: An operator has put a file there that cannot be read.
+            StorageError: `peers.json` exists but is unreadable or invalid.
         """
         self.consensus, self.store = consensus, store
         self._pool, self._servers = pool, servers
@@ -88,10 +88,12 @@ class RaftCluster:
             consensus, pool, servers, hears_most=hears_most, folder=folder
         )
         self._outlook: NoLeaderDiagnosis | None = None
-        """What has become of our group, while it has no leader here."""
+        """The latest diagnosis of why there is no leader. None while there is one."""
         self._looked_around_at = self._asked_before_at = -inf
         self._led_before: set[str] = set()
-        """Servers of groups that ours has succeeded, and that have a leader all the same."""
+        """IDs of servers whose cluster was replaced by this one in a recovery but still has a
+        leader.
+        """
         self.recovery = Recovery(
             consensus,
             pool,
@@ -104,32 +106,31 @@ class RaftCluster:
         self._caretaker = MembershipReconciler(consensus.id, expects=expects, draw_group=draw_group)
         self._watch, self._newest = MismatchMonitor(), NewestLeads(consensus, pool)
         self._led_at = self._loop.time()
-        """When there was a leader last."""
+        """When this server last knew of a leader."""
 
     @property
     def id(self) -> ServerId:
-        """Ours."""
         return self.consensus.id
 
     @property
     def raft(self) -> Raft:
-        """To look at."""
+        """The Raft core, for read-only use."""
         return self.consensus.raft
 
     @property
     def is_leader(self) -> bool:
-        """Whether we take ourselves for the leader."""
+        """Whether this server considers itself the leader."""
         return self.consensus.is_leader
 
     def change_members(self, members: Membership) -> str | None:
-        """Put another membership in force; why not, or None."""
+        """Propose a new membership. Return the reason if it is rejected, otherwise None."""
         return self.consensus.change_members(members)
 
     async def take_votes(self, servers: Collection[ServerId]) -> None:
-        """Return when none of these has a vote, because they go soon.
+        """Demote `servers` ahead of their removal, and wait until none of them is a voter.
 
         Raises:
-            NoLeaderError: We do not lead.
+            NoLeaderError: This server is not the leader.
         """
         self._caretaker.take_votes(servers, now=self._loop.time())
         while True:
@@ -140,26 +141,26 @@ class RaftCluster:
             await asyncio.sleep(LOOK_S)
 
     def stable_s(self, server: ServerId) -> float:
-        """How long a server has been alive without a break, as we saw it."""
+        """Return how many seconds this server has continuously seen `server` alive in gossip."""
         return self._caretaker.stable_s(server, now=self._loop.time())
 
     def contact_s(self, server: ServerId) -> float:
-        """As the leader: since a server last answered; infinite when it never has."""
+        """Return the seconds since a follower last replied to this leader, or infinity."""
         heard_at = self.consensus.raft.heard_at(server)
         return inf if heard_at is None else max(0.0, self._loop.time() - heard_at)
 
     @property
     def settings(self) -> AutopilotSettings:
-        """The operator's, as the store has them."""
+        """The current autopilot settings from the state store."""
         return unpack_settings(self.store.part(AutopilotComponent).settings)
 
     async def run(self) -> None:
-        """Do what is to be done, until cancelled."""
+        """Reconcile the cluster membership periodically until cancelled."""
         while True:
             try:
                 has_changed = await self.look()
             except StorageError as error:
-                logger.error("no group of servers can be founded: %s", error)
+                logger.error("failed to bootstrap or recover the Raft cluster: %s", error)
                 await asyncio.sleep(REFUSED_REST_S)
                 continue
             is_settled = self.consensus.leader is not None and not has_changed
@@ -167,7 +168,7 @@ class RaftCluster:
 
     @property
     def problems(self) -> list[str]:
-        """What is wrong with the group, in sentences that say what to do."""
+        """Messages that describe current Raft cluster problems and how to fix them."""
         if self.apart or not self.consensus.has_state:
             return self.apart
         found = self._outlook if self._leaderless_s > LEADERLESS_S else None
@@ -175,10 +176,10 @@ class RaftCluster:
 
     @property
     def apart(self) -> list[str]:
-        """Why this server, or another one, is in no group or in another than ours."""
+        """Messages on why this or another server is not taking part in the Raft cluster."""
         if not self.consensus.takes_part:
             return [NO_PART]
-        # Who is kept out has no leader either, and is not to go on alone.
+        # An excluded server also has no leader, but must not be advised to run outage recovery.
         if self._watch.problems or self.consensus.has_state:
             return self._watch.problems
         waits_for = unfounded(self._servers())
@@ -186,18 +187,18 @@ class RaftCluster:
 
     @property
     def _leaderless_s(self) -> float:
-        """How long nobody has led, as far as this server hears."""
+        """Seconds since this server last knew of a leader."""
         return self._loop.time() - self._led_at
 
     @property
     def is_leaderless(self) -> bool:
-        """Whether nobody has led for longer than an election takes, though there is a group."""
+        """Whether this server has Raft state but has had no leader for longer than `ELECTION_S`."""
         consensus = self.consensus
         is_without = consensus.has_state and consensus.leader is None
         return is_without and self._leaderless_s > ELECTION_S
 
     async def look_around(self) -> NoLeaderDiagnosis:
-        """See what has become of our group, which has no leader here."""
+        """Probe the other servers and return a diagnosis of why there is no leader."""
         self._looked_around_at = self._loop.time()
         found = await self._lookout.look()
         self._outlook = None if self.consensus.leader is not None else found
@@ -205,12 +206,12 @@ class RaftCluster:
 
     @property
     def why_alone(self) -> str:
-        """Why this server does not reach others of its group that are alive; empty: it does."""
+        """Why this server cannot reach peers that may be alive, or empty if not diagnosed."""
         return "" if self._outlook is None else self._outlook.cause
 
     @property
     def is_apart(self) -> bool:
-        """Whether this server has a store and no leader, because it is kept out of its group."""
+        """Whether this server has Raft state but no leader, and a cluster mismatch is detected."""
         return (
             self.consensus.has_state
             and self.consensus.leader is None
@@ -218,9 +219,9 @@ class RaftCluster:
         )
 
     async def look(self) -> bool:
-        """Take one step, if one is due; whether it was."""
+        """Run one reconciliation round. Return True if a change was attempted."""
         if not self.consensus.takes_part:
-            self._led_at = self._loop.time()  # as far as we know
+            self._led_at = self._loop.time()  # a suspended server cannot tell
             return False
         servers, caretaker = self._servers(), self._caretaker
         caretaker.see(servers, now=self._loop.time())
@@ -235,7 +236,7 @@ class RaftCluster:
         step = caretaker.next_step(
             self.raft, self.settings, has_searched=self._has_searched(), now=self._loop.time()
         )
-        # What is refused is due again at the next look.
+        # A rejected change is retried in the next round.
         with suppress(NoLeaderError):
             match step:
                 case Bootstrap(charter):
@@ -249,7 +250,7 @@ class RaftCluster:
         return True
 
     async def _look_for_trouble(self, own: StoreTag, servers: Sequence[KnownServer]) -> None:
-        """See what is wrong with the group, and say it in the log when it lasts."""
+        """Update the cluster diagnosis and log persistent problems."""
         if self.consensus.leader is not None:
             self._led_at, self._outlook = self._loop.time(), None
         elif self.is_leaderless and self._loop.time() - self._looked_around_at > LOOK_AROUND_S:
@@ -263,7 +264,7 @@ class RaftCluster:
                 self._watch.say(problem, now=self._loop.time())
 
     async def _ask_predecessors(self, own: StoreTag, servers: Iterable[KnownServer]) -> None:
-        """See which servers of groups that ours has succeeded have a leader all the same."""
+        """Check whether servers of clusters that this one replaced still have a leader."""
         asked = [
             one
             for one in servers
@@ -290,39 +291,41 @@ class RaftCluster:
         self._caretaker.note(ServerId(server.id), standing, now=self._loop.time())
 
     def _tell(self) -> StoreTag:
-        """Let gossip say of which group we are."""
+        """Publish this server's cluster ID in gossip if it changed, and return the tag."""
         charter = self.raft.charter
         group = charter.group or (STATE_WITHOUT_GROUP if self.consensus.has_state else "")
         said = StoreTag(LATEST, group, charter.former)
         if said != self._announced:
             if charter.group and (self._announced is None or self._announced.group != group):
-                logger.info("this server is of the group %s", group)
+                logger.info("this server belongs to Raft cluster %s", group)
             self._announced = said
             self._announce(said)
         return said
 
 
-# While servers are upgraded one after the other, one of the newest release leads.
-#
-# What only a leader does, as ending sessions, is done by the newest rules from the first upgraded
-# server on, and not once so and once so.
+# During a rolling upgrade, leadership moves to a server that runs the newest version. Leader-only
+# work, such as session invalidation, then follows the newest rules from the first upgraded server
+# on, instead of alternating between old and new rules.
 
 OPERATE: Final = "raft.operate"
 STEADY_S: Final = 10.0
-"""So long the same server has led, and between two questions."""
+"""How long a leader must be stable before a transfer request, and the delay between requests."""
 ASK_TIMEOUT_S: Final = 2.0
 
 
 class NewestLeads:
-    """One server's part in it: it asks an older leader to hand over to it."""
+    """Requests a leadership transfer to this server if the leader runs an older version."""
 
     def __init__(self, consensus: Consensus, pool: RpcPool, *, reads: int = LATEST) -> None:
-        """`reads` is the level that this release can read."""
+        """Create the task. `reads` is the highest cluster version that this server supports."""
         self._consensus, self._pool, self._reads = consensus, pool, reads
         self._leader, self._since = "", 0.0
 
     async def look(self, servers: Sequence[KnownServer], *, now: float) -> None:
-        """Ask, if it is up to us; `servers` are all that gossip knows."""
+        """Request a transfer if the leader is older and this is the lowest-ID upgraded voter.
+
+        `servers` are all servers known through gossip.
+        """
         leader = self._consensus.leader or ""
         if leader != self._leader:
             self._leader, self._since = leader, now
@@ -344,6 +347,6 @@ class NewestLeads:
         body = ["transfer", [self._consensus.id], 1]
         try:
             await self._pool.call(older.address, OPERATE, body, timeout_s=ASK_TIMEOUT_S)
-            logger.info("%s has an older release, and hands leadership over to us", older.name)
+            logger.info("older-version leader %s is transferring leadership here", older.name)
         except RPC_FAILURES as error:
-            logger.debug("%s does not hand leadership over: %s", older.name, error)
+            logger.debug("leadership transfer request to %s failed: %s", older.name, error)

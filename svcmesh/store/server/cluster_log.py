@@ -1,4 +1,4 @@
-"""What becomes of the group of servers, in the agent's log: who leads, who votes, by name."""
+"""Logs Raft leader and membership changes, identifying servers by node name."""
 
 import logging
 from collections.abc import Callable, Iterable
@@ -12,58 +12,60 @@ from svcmesh.raft.types import Membership, ServerId
 logger = logging.getLogger("raft")
 
 STRANGER_S: Final = 60.0
-"""A server whose messages are not taken is named once in this time."""
+"""Minimum interval between warnings about the same server from a different cluster."""
 
 
 class ClusterLogger:
-    """Writes a line for every change of leader or members, and for who is not heard."""
+    """Logs leader changes, membership changes, and messages dropped for a cluster ID mismatch."""
 
     def __init__(
         self, own_id: ServerId, members: Membership, name_of: Callable[[ServerId], str]
     ) -> None:
-        """`members` are those in force now; `name_of` may give the id of a server without one."""
+        """Start from the current `members`. `name_of` may return the ID if the name is unknown."""
         self._id, self._members, self._name_of = own_id, members, name_of
         self._leader: ServerId | None = None
         self._strangers = RepeatSuppressor(STRANGER_S)
 
     def note_role(self, change: RoleChanged) -> None:
-        """Somebody leads, or nobody does any more."""
+        """Log the new leader, or the loss of the leader, if it changed."""
         if change.leader == self._leader:
             return
         self._leader = change.leader
         if change.leader is None:
-            logger.warning("nobody leads, keys and locks wait for a leader: term=%d", change.term)
+            logger.warning(
+                "no cluster leader, KV and lock requests must wait: term=%d", change.term
+            )
         elif change.leader == self._id:
-            logger.info("this server leads: term=%d", change.term)
+            logger.info("this server is now the leader: term=%d", change.term)
         else:
-            logger.info("%s leads: term=%d", self._name_of(change.leader), change.term)
+            logger.info("%s is now the leader: term=%d", self._name_of(change.leader), change.term)
 
     def note_stranger(self, heard: StrangerHeard, own: ClusterMeta, *, now: float) -> None:
-        """Somebody who is not of our group has sent us something that was not taken."""
+        """Log a rate-limited warning that a message from a different cluster was dropped."""
         if not self._strangers.is_due(heard.sender, now=now):
             return
         logger.warning(
-            "messages of %.60s are not taken: it is of another group of servers: ours=%s its=%s",
+            "dropping messages from %.60s: it is in a different Raft cluster: local=%s remote=%s",
             self._name_of(heard.sender),
-            own.group or "(no name)",
-            heard.heading.group if heard.heading else "(no name)",
+            own.group or "(no ID)",
+            heard.heading.group if heard.heading else "(no ID)",
         )
 
     def who_serves_without_us(self) -> str:
-        """Who has keys, sessions and locks when this server takes no part."""
+        """Describe whether the other voters can form a quorum while this server is suspended."""
         others = len([server for server in self._members.voters if server != self._id])
         quorum = self._members.quorum
         if others < quorum:
-            return "nobody has keys, sessions and locks until then: a majority needs it"
-        return f"{quorum} of the {others} others have to serve keys, sessions and locks until then"
+            return "keys, sessions and locks are unavailable until then: quorum needs this server"
+        return f"keys, sessions and locks need {quorum} of the {others} other voters until then"
 
     def note_members(self, members: Membership) -> None:
-        """Another membership is in force."""
+        """Log the servers that a new membership adds, promotes, demotes or removes."""
         before, self._members = self._members, members
         changes = [
-            (_new(members.learners, before.learners), "follows, and votes when it has caught up"),
-            (_new(members.voters, before.voters), "votes"),
-            (_new(before.servers, members.servers), "is no member any more"),
+            (_new(members.learners, before.learners), "is a non-voter until it catches up"),
+            (_new(members.voters, before.voters), "is now a voter"),
+            (_new(before.servers, members.servers), "was removed from the Raft cluster"),
         ]
         said = [
             f"{self._name_of(server)} {what}" for servers, what in changes for server in servers

@@ -1,14 +1,15 @@
-"""Whether a server is of our group or may become one of it: judged here, for whoever goes by it.
+"""Decides whether another server belongs to, or can join, the local Raft cluster.
 
-The leader keeps others out (`reconciler.py`), clients and servers say so (`mismatch_monitor.py`).
+The leader uses the result to exclude servers (`reconciler.py`), and agents use it to report
+problems (`mismatch_monitor.py`).
 
-| what the other has | what we have | |
+| other server's state | local state | result |
 | --- | --- | --- |
-| nothing, or state of our group | | it may come, if its release can read what our log has |
-| state from before groups had names | the same | it may come: nobody can tell |
-| the same | a name, on every disk | `NAMELESS` |
-| state of a group with a name | none | `WE_ARE_NAMELESS` |
-| the same | another name | `PREDECESSOR`, `SUCCESSOR` or `STRANGER` |
+| none, or the same cluster ID | any | can join if it supports the cluster version |
+| predates cluster IDs | predates cluster IDs | can join, because no mismatch is detectable |
+| predates cluster IDs | cluster version 1 or later | `NAMELESS` |
+| has a cluster ID | no cluster ID | `WE_ARE_NAMELESS` |
+| has a cluster ID | a different ID | `PREDECESSOR`, `SUCCESSOR` or `STRANGER` |
 """
 
 from enum import Enum, auto
@@ -18,29 +19,29 @@ from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta, GroupId
 
 
 class ClusterMismatch(Enum):
-    """Why a server is not in our group, and cannot come as it is."""
+    """The reason why another server cannot be in the same Raft cluster as this one."""
 
     OLDER_RELEASE = auto()
-    """It cannot read what the group's log has."""
+    """The other server does not support the current cluster version."""
     NAMELESS = auto()
-    """Its state is from before the group had a name."""
+    """The other server's state predates the cluster ID."""
     WE_ARE_NAMELESS = auto()
-    """Ours is."""
+    """The local state predates the cluster ID."""
     PREDECESSOR = auto()
-    """Its state is of a group that ours has succeeded."""
+    """The other server's cluster was replaced by the local one in an outage recovery."""
     SUCCESSOR = auto()
-    """Its group has succeeded ours."""
+    """The other server's cluster replaced the local one in an outage recovery."""
     STRANGER = auto()
-    """Its group has nothing to do with ours."""
+    """The other server belongs to an unrelated cluster."""
 
 
 def kinship(own: ClusterMeta, state: ClusterMeta | None, reads: int) -> ClusterMismatch | None:
-    """Why a server is apart from our group; None: it is not, or need not be.
+    """Return why another server cannot be in the local Raft cluster, or None if it can.
 
     Args:
-        own: Our group's. We have state.
-        state: Of which group its state is; None: it has none.
-        reads: The level that its release can read.
+        own: The local cluster metadata. The local server must have Raft state.
+        state: The other server's cluster metadata, or None if it has no Raft state.
+        reads: The highest cluster version that the other server supports.
     """
     found = None if state is None else _between(own, state)
     return found or (ClusterMismatch.OLDER_RELEASE if reads < own.level else None)
@@ -59,7 +60,7 @@ def _between(own: ClusterMeta, other: ClusterMeta) -> ClusterMismatch | None:
 
 
 def state_told(tag: StoreTag) -> ClusterMeta | None:
-    """What a server has, by what it says of itself in gossip."""
+    """Return the cluster metadata in a server's gossip tag, or None if it reports no state."""
     if not tag.group:
         return None
     if tag.group == STATE_WITHOUT_GROUP:

@@ -1,4 +1,4 @@
-"""Commands of this server: encoded with the time, and proposed to the group while it leads."""
+"""Timestamps and encodes state store commands, and proposes them to Raft on the leader."""
 
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -24,18 +24,20 @@ MEASURED: Final = {
     CommandKind.SESSION_CREATE: "session.apply",
     CommandKind.SESSION_DESTROY: "session.apply",
 }
-"""Commands whose time is a metric, by Consul's name."""
+"""The Consul metric name under which each command's latency is reported."""
 
 AHEAD_MS_MAX: Final = 24 * 3600 * 1000
-"""A time that is further ahead was never right, and is not gone on from: it would be seen for years
-where it says when something was changed."""
+"""A previous timestamp further ahead of the clock than this is treated as wrong and ignored.
+
+Otherwise it would distort modification times for years.
+"""
 
 
 class Commands:
-    """Has commands applied as the leader; nothing is ever passed on.
+    """Proposes state store commands on the leader. Commands are never forwarded.
 
-    Invariant: the time that is written into commands does not go back when the clock is set, nor
-    stand still.
+    Invariant: command timestamps keep advancing even if the wall clock is set back, by up to
+    `AHEAD_MS_MAX`.
     """
 
     def __init__(
@@ -45,29 +47,29 @@ class Commands:
         servers: Callable[[], Iterable[KnownServer]],
         novelties: Sequence[VersionedFeature] = NOVELTIES,
     ) -> None:
-        """`servers` are those of the data center: who cannot read a command is named."""
+        """Create the proposer. `servers` is used to name servers too old for a command."""
         self._consensus, self._state = consensus, state
         self._servers, self._novelties = servers, novelties
         self._latest = max((one.level for one in novelties), default=0)
-        """With this level a group can read everything."""
+        """The cluster version at which all features are available."""
         self._said_ms, self._said_at = 0.0, 0.0
-        """The time of the last command, and when that was by a clock that nobody sets."""
+        """The last command's timestamp, and the monotonic time at which it was assigned."""
         self.accessor: Callable[[], str] = str
-        """Gives that of the token which the present write is for; empty: it is for none."""
+        """Returns the accessor ID of the current request's token, or an empty string."""
 
     async def propose(self, kind: CommandKind, body: Sequence[object]) -> CommandAnswer:
-        """Have a command applied.
+        """Replicate and apply a command, and return its result.
 
         Raises:
-            NoLeaderError: We do not lead. Nothing was done.
-            OutcomeUnknownError: It may have happened or not.
+            NoLeaderError: This server is not the leader. The command was not applied.
+            OutcomeUnknownError: The command may or may not have been applied.
         """
         answer = await awaited(partial(self.begin, kind, body))
         assert isinstance(answer, list)
         return answer
 
     def begin(self, kind: CommandKind, body: Sequence[object], done: Done) -> None:
-        """The same without a task: `done` gets the answer, or what `propose` raises."""
+        """Like `propose`, but pass the result or exception to `done` instead of using a task."""
         level = self._consensus.raft.log.charter.level
         new = new_in(kind, body, self._novelties) if level < self._latest else ()
         if new and self._consensus.is_leader:
@@ -84,10 +86,10 @@ class Commands:
         self._consensus.begin(command, done, MEASURED.get(kind, ""))
 
     def _wall_ms(self) -> int:
-        """The wall clock's time.
+        """Return the timestamp for the next command, in Unix milliseconds.
 
-        If it was set back, or is behind that of an earlier leader, time goes on from there at half
-        the pace until the clock has caught up: else no lock delay would end before that.
+        If the wall clock was set back or lags a previous leader's, timestamps advance at half speed
+        until it catches up. If they stood still, no lock delay would expire in the meantime.
         """
         now, wall_ms = time.monotonic(), 1000 * time.time()
         gone_on_ms = self._said_ms + 500 * (now - self._said_at)

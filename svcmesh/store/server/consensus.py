@@ -1,8 +1,8 @@
-"""The asyncio shell around Raft: timer, disk, messages, and the state machine behind it.
+"""The asyncio driver that connects the Raft core to timers, disk, network and state machine.
 
-It takes no protocol decision. Who waits for a proposal is `proposals.py`'s, the state machine is
-`applying.py`'s, the disk is `log/writer.py`'s. Snapshots are made by `log/snapshots.py`; those of
-the leader's come by `log/receiving.py`. Who is reached where is the transport's business.
+It makes no protocol decisions. `proposals.py` tracks pending proposals, `applying.py` applies
+entries, and `log/writer.py` writes to disk. `log/snapshots.py` creates snapshots and
+`log/receiving.py` receives them from the leader. The transport resolves server addresses.
 """
 
 import asyncio
@@ -67,25 +67,25 @@ SNAPSHOT_CHUNK_TIMEOUT_S: Final = 10.0
 
 
 NOTHING: Final = SnapshotMeta(LogIndex(0), Term(0), Membership(()))
-"""Where the log of a server begins that has no group yet."""
+"""The starting point of the log on a server that has not joined a cluster."""
 
 
 class Transport(SnapshotParts, Protocol):
-    """How servers are reached."""
+    """Delivers Raft messages and snapshot chunks to other servers."""
 
     def send(self, to: ServerId, message: Message, heading: ClusterHeader | None) -> None:
-        """Send, or lose, a message with its heading."""
+        """Send a Raft message with its cluster header. Delivery is not guaranteed."""
 
 
 class Readiness(Protocol):
-    """What has to be done before the leader's state may be read, besides applying the log."""
+    """Work that the leader must finish, besides applying the log, before it serves reads."""
 
     @property
     def is_settled(self) -> bool:
-        """Whether there is nothing to do."""
+        """Whether no work is pending."""
 
     async def settle(self) -> None:
-        """Do it."""
+        """Finish the pending work."""
 
 
 class _AlwaysReady:
@@ -96,11 +96,11 @@ class _AlwaysReady:
 
 
 class Consensus:
-    """One server's Raft, running.
+    """Runs Raft for one server on the event loop.
 
-    Every method belongs to the loop. `name_of` gives the name of a server for the log. `on_role` is
-    told of changes of role, term and leader. While the disk refuses this server takes no part, as
-    if it were suspended; what was to be written is, before it goes on.
+    All methods must be called on the event loop. `name_of` maps server IDs to names for logging,
+    and `on_role` is called when the role or leader changes. While disk writes fail, the server is
+    suspended from Raft. It resumes once the failed writes have succeeded.
     """
 
     def __init__(
@@ -115,10 +115,10 @@ class Consensus:
         on_role: Callable[[RoleChanged], None] = lambda _: None,
         sample: Sample = lambda _name, _ms: None,
     ) -> None:
-        """Load what is on disk; blocking.
+        """Load the snapshot and log from disk (blocking) and start the election timer.
 
         Raises:
-            StorageError: The log or snapshot is damaged, or the disk refuses.
+            StorageError: The log or snapshot is corrupt or cannot be accessed.
         """
         self.id = own_id
         self._machine, self._disk, self._transport = machine, disk, transport
@@ -164,12 +164,12 @@ class Consensus:
             on_accepted=self._handle_accepted,
         )
         self.on_loop = OnLoop()
-        """For other threads."""
+        """Lets worker threads run calls on the event loop."""
         self._snapshots = SnapshotMaker(self, disk, self._writer, self.on_loop)
         self._restorations = 0
         self._receiver = SnapshotReceiver(disk, self._writer, machine.load)
         self._are_many = False
-        """Whether the last proposal had company."""
+        """Whether the last batch contained more than one proposal."""
         self._readiness: Readiness = _AlwaysReady()
         self._rounds = {
             by_lease: ReadRounds(
@@ -187,27 +187,27 @@ class Consensus:
         """
         self._catch_up_read: asyncio.Future[None] | None = None
         self._received: Any = None
-        """What the machine has loaded from a snapshot of the leader's."""
+        """The state decoded from a leader's snapshot, held until it is installed."""
         self._tasks = BackgroundTasks()
         self._has_ended = False
         self._refused_at: float | None = None
-        """When the disk refused; None: it takes what it is given."""
+        """When disk writes started failing, or None while they succeed."""
         self._is_beginning_anew = False
-        """Nothing that comes counts: the log is being replaced."""
+        """While true, incoming messages and timers are ignored."""
         self._arm()
 
     def require(self, readiness: Readiness) -> None:
-        """From now on followers' reads wait for that, as our own do."""
+        """Make followers' read index requests wait for `readiness`, as the leader's reads do."""
         self._readiness = readiness
 
-    # -- life -----------------------------------------------------------------------------------
+    # -- lifecycle ------------------------------------------------------------------------------
 
     async def found(self, charter: ClusterMeta = NAMELESS) -> None:
-        """Begin a new group of one, ourselves. Only for a server that has no state.
+        """Bootstrap a single-server cluster. This server must not have any Raft state.
 
         Raises:
-            NoLeaderError: We take no part.
-            StorageError: The disk refused; nothing has changed.
+            NoLeaderError: This server is stopped or suspended.
+            StorageError: A disk write failed. The state is unchanged.
         """
         self._require_part()
         assert not self.has_state
@@ -215,18 +215,20 @@ class Consensus:
         self._is_beginning_anew = True
         try:
             await self._writer.run(lambda: self._disk.write_snapshot(meta, self._machine.freeze()))
-            logger.info("founding a group of servers: group=%s", charter.group or "(no name yet)")
+            logger.info(
+                "bootstrapping a new Raft cluster: cluster_id=%s", charter.group or "(no ID yet)"
+            )
             self._begin_anew(hard_state, meta, entries)
         finally:
             self._is_beginning_anew = False
 
     async def succeed(self, group: GroupId) -> None:
-        """Go on alone with all that is here, as a group that succeeds ours.
+        """Recover from a loss of quorum by starting a single-server cluster from local data.
 
-        For an operator whose other servers are lost for good: what they alone had is lost too.
+        Entries that only the other servers had are lost.
 
         Raises:
-            StorageError: The disk refused; nothing has changed.
+            StorageError: A disk write failed. The state is unchanged.
         """
         self._is_beginning_anew = True
         try:
@@ -235,24 +237,24 @@ class Consensus:
             state = self.on_loop.parts(self._machine.freeze())
             await self._writer.run(lambda: self._disk.write_snapshot(meta, state))
             logger.warning(
-                "this server goes on alone, with what it has: group=%s succeeds=%s last_index=%d",
-                group, ",".join(meta.charter.former) or "(no name)", self.raft.log.last_index,
+                "recovering as a single-server cluster: cluster_id=%s replaces=%s last_index=%d",
+                group, ",".join(meta.charter.former) or "(no ID)", self.raft.log.last_index,
             )  # fmt: skip
             self._begin_anew(hard_state, meta, entries)
         finally:
             self._is_beginning_anew = False
 
     async def start_over(self) -> None:
-        """Set aside what is here, and be a server that has no group yet.
+        """Move the Raft data to a backup directory and continue as a server without state.
 
         Raises:
-            StorageError: The disk refused; nothing has changed.
+            StorageError: A disk write failed. The state is unchanged.
         """
         self._is_beginning_anew = True
         try:
             where = f"replaced-{self.raft.charter.group or 'unnamed'}-{self.raft.log.last_index}"
             await self._writer.run(lambda: self._disk.set_aside(where))
-            logger.warning("this server starts over; what it had is in raft/%s", where)
+            logger.warning("Raft state was reset; the previous data is in raft/%s", where)
             self.has_caught_up, self._catch_up_read = False, None
             self._machine.restore(self._machine.load(self._empty_state))
             self._applier.restored(LogIndex(0))
@@ -263,7 +265,7 @@ class Consensus:
     def _begin_anew(
         self, hard_state: HardState, snapshot: SnapshotMeta, entries: Sequence[LogEntry]
     ) -> None:
-        """Take another log for ours. `snapshot` is on disk, and nobody else is a member."""
+        """Replace the Raft instance and log. `snapshot` is on disk and lists no other member."""
         self._writer.rewrite(hard_state, entries)
         self.raft = Raft(
             self.raft.config,
@@ -275,31 +277,31 @@ class Consensus:
             rng=Random(),
         )
         self._log.note_members(snapshot.members)
-        # Nobody else can be elected: there is nothing to wait for.
+        # No other server can be elected, so skip the election timeout.
         self._act(self.raft.handle_timer(now=self._loop.time()))
 
     async def close(self) -> None:
-        """Stop; nothing is sent or written from now on."""
+        """Stop Raft, wait for pending writes, and close the log."""
         self.stop()
         await self._tasks.end()
         self._receiver.close()
         if await self._writer.close():
             self._disk.close()
 
-    # -- what is known --------------------------------------------------------------------------
+    # -- state ----------------------------------------------------------------------------------
 
     @property
     def applied(self) -> LogIndex:
-        """The last entry in the state machine."""
+        """The index of the last entry applied to the state machine."""
         return self._applier.applied
 
     @property
     def is_whole(self) -> bool:
-        """Whether the state may be read: nothing is half applied."""
+        """Whether the state is safe to read because no entry is partially applied."""
         return self._applier.is_whole
 
     async def whole(self) -> None:
-        """Return when the state may be read, until the caller waits for anything else.
+        """Wait until no entry is partially applied. This holds until the caller's next `await`.
 
         Raises:
             NoLeaderError: This server has stopped.
@@ -313,79 +315,81 @@ class Consensus:
 
     @property
     def has_state(self) -> bool:
-        """Whether this server belongs to a group, or did before its disk was put here."""
+        """Whether this server has Raft state from bootstrapping or joining a cluster."""
         return not self.raft.log.is_blank
 
     @property
     def takes_part(self) -> bool:
-        """Whether we are a member of the group that can do its work: running, with a disk."""
+        """Whether this server is participating in Raft: not stopped, and its disk is writable."""
         return not self._has_ended and self._refused_at is None
 
     @property
     def is_leader(self) -> bool:
-        """Whether we take ourselves for the leader; never while we take no part."""
-        # Asked several times for every write: `takes_part`, without the call.
+        """Whether this server considers itself the leader. False while stopped or suspended."""
+        # `is_active` is inlined because this is called several times per write.
         return self.raft.role is Role.LEADER and not self._has_ended and self._refused_at is None
 
     @property
     def leader(self) -> ServerId | None:
-        """Whom we take for the leader; nobody while we take no part, as we hear of no other."""
+        """The known leader's ID, or None if there is none or this server is inactive."""
         return self.raft.leader if self.takes_part else None
 
     @property
     def last_contact_ms(self) -> int:
-        """Since we last heard our leader, or were it ourselves."""
+        """Milliseconds since this server last heard from a leader or stepped down as leader."""
         heard_at = max(self.raft.leader_heard_at, self._led_until)
         return max(0, int(1000 * (self._loop.time() - heard_at)))
 
     @property
     def log_bytes(self) -> int:
-        """How large the log is on disk."""
+        """The size of the Raft log on disk."""
         return self._disk.log_bytes
 
     @property
     def has_lease(self) -> bool:
-        """Whether what is applied here may be read without asking anybody."""
+        """Whether this server holds the leader lease and can serve reads without a round trip."""
         return self.raft.has_lease(self.applied, now=self._loop.time())
 
     # -- writing and reading --------------------------------------------------------------------
 
     async def propose(self, command: bytes) -> object:
-        """Have a command applied on every server; its result.
+        """Replicate a command, wait until it is applied locally, and return its result.
 
         Raises:
-            NoLeaderError: We do not lead. Nothing was done.
-            OutcomeUnknownError: Leadership, or patience, was lost first: it may have happened.
+            NoLeaderError: This server is not the leader. The command was not applied.
+            OutcomeUnknownError: Leadership was lost or the proposal timed out. The command may
+                still be applied.
         """
         return await awaited(partial(self.begin, command))
 
     def begin(self, command: bytes, done: Done, metric: str = "") -> None:
-        """The same without a task; the time until it is applied may be a sample of a `metric`.
+        """Like `propose`, but pass the result or exception to `done` instead of using a task.
 
-        `done` is told in the midst of our work, and not in the name of whoever called this
-        (`net/rpc/token_context.py`).
+        If `metric` is set, the latency is recorded under that name. `done` is called from within
+        the driver, without the caller's token context (`net/rpc/token_context.py`).
         """
         if self._proposals.add(command, done, metric):
-            # Whoever proposes in this turn of the loop goes along.
+            # Batch all proposals made in this event loop iteration.
             if self._are_many:
-                # In the next one too: clients that get their answers together ask again together,
-                # though not all in one turn.
+                # Under load, include the next iteration too. Clients that get their responses
+                # together send their next requests at about the same time.
                 self._loop.call_soon(self._loop.call_soon, self._propose_all)
             else:
                 self._loop.call_soon(self._propose_all)
 
     async def barrier(self, *, by_lease: bool = False) -> None:
-        """Return when what is applied here includes everything acknowledged before the call.
+        """Wait until every write acknowledged before this call is applied locally.
 
-        A follower asks its leader how far that is. With `by_lease` the leader's lease will do.
+        A follower gets the read index from the leader. With `by_lease`, the leader may rely on its
+        lease instead of a heartbeat round.
 
         Raises:
-            NoLeaderError: Nobody leads, or cannot be sure of it.
+            NoLeaderError: There is no leader, or its leadership could not be confirmed.
         """
         await asyncio.shield(self.barrier_soon(by_lease=by_lease))
 
     def barrier_soon(self, *, by_lease: bool) -> "asyncio.Future[None]":
-        """The same, without a task. Others wait for the same future: it must not be cancelled."""
+        """Return a future for a read barrier. It is shared, so callers must not cancel it."""
         return self._rounds[by_lease].join()
 
     def _begin_read(self, *, by_lease: bool) -> "asyncio.Future[None]":
@@ -413,10 +417,10 @@ class Consensus:
             self._catch_up_read.add_done_callback(finish)
 
     def change_members(self, members: Membership) -> str | None:
-        """Put another membership in force; why not, or None.
+        """Propose a new membership. Return the reason if it is rejected, otherwise None.
 
         Raises:
-            NoLeaderError: We do not lead.
+            NoLeaderError: This server is not the leader.
         """
         self._require_part()
         result, effects = self.raft.change_members(members, now=self._loop.time())
@@ -426,10 +430,10 @@ class Consensus:
         return result.why if isinstance(result, Busy) else None
 
     def amend(self, charter: ClusterMeta) -> str | None:
-        """Give the group a name, or raise its level; why not, or None.
+        """Propose a cluster ID or version. Return the reason if rejected, otherwise None.
 
         Raises:
-            NoLeaderError: We do not lead.
+            NoLeaderError: This server is not the leader.
         """
         self._require_part()
         result, effects = self.raft.amend(charter, now=self._loop.time())
@@ -439,10 +443,10 @@ class Consensus:
         return result.why if isinstance(result, Busy) else None
 
     def transfer(self, to: ServerId) -> bool:
-        """Hand leadership over; False when that server cannot take it.
+        """Start a leadership transfer. Return False if `to` is not another voter.
 
         Raises:
-            NoLeaderError: We do not lead.
+            NoLeaderError: This server is not the leader.
         """
         self._require_part()
         result, effects = self.raft.transfer(to, now=self._loop.time())
@@ -458,7 +462,7 @@ class Consensus:
     def handle_message(
         self, sender: ServerId, message: Message, heading: ClusterHeader | None = None
     ) -> None:
-        """Take a message from another server."""
+        """Process a Raft message from another server."""
         if isinstance(message, ReadRequest) and self.is_leader and not self._readiness.is_settled:
             self._tasks.spawn(self._settle_first(sender, message, heading))
         else:
@@ -467,7 +471,7 @@ class Consensus:
     async def _settle_first(
         self, sender: ServerId, message: ReadRequest, heading: ClusterHeader | None
     ) -> None:
-        """A follower's read sees what a read here would see."""
+        """Finish the leader's pending work first, so that follower reads see its results."""
         await self._readiness.settle()
         self._take(sender, message, heading)
 
@@ -485,7 +489,7 @@ class Consensus:
         is_last: bool,
         heading: ClusterHeader | None = None,
     ) -> bool:
-        """Take a part of a snapshot; False when it is not for us or does not fit those before."""
+        """Receive a snapshot chunk from the leader. Return False if it was not accepted."""
         is_ours, effects = self.raft.takes_snapshot(sender, heading)
         self._act(effects)
         if not is_ours or self._is_beginning_anew or not self.takes_part:
@@ -524,19 +528,19 @@ class Consensus:
         self._act(effects, at_once=True)
 
     def _act(self, effects: Iterable[Effect], *, at_once: bool = False) -> None:
-        """Do what Raft asks for; `at_once`: what is to be saved does not wait for more."""
+        """Carry out Raft effects. With `at_once`, write saves without waiting to batch more."""
         saves: list[Save] = []
         for effect in effects:
             match effect:
                 case Save():
-                    # After what is sent: the other servers' disks work meanwhile, and our writer
-                    # does not take the interpreter's lock from under us.
+                    # Save after sending, so that followers write in parallel and the writer thread
+                    # does not take the GIL while messages are still to be sent.
                     saves.append(effect)
                 case Send():
                     self._transport.send(effect.to, effect.message, effect.heading)
                 case Committed(through):
                     self.measures.note_committed(through, now=self._loop.time())
-                    # As a follower, after what the leader waits for.
+                    # A follower first sends the acknowledgment that the leader is waiting for.
                     self._applier.go_on(is_urgent=self.is_leader)
                 case ReadReady():
                     self._finish_read(effect)
@@ -571,8 +575,8 @@ class Consensus:
             self._led_until = self._loop.time()
         self._has_led = change.role is Role.LEADER
         if change.role is not Role.LEADER:
-            # What is in our log may be committed yet, by another leader.
-            # What is committed is answered when it is applied.
+            # Uncommitted entries may still be committed by another leader, so their outcome is
+            # unknown. Committed entries get their result when they are applied.
             self._proposals.fail_logged("leadership was lost", after=self.raft.log.commit)
         if change.leader is not None and not self.has_caught_up:
             self._loop.call_soon(self._catch_up)
@@ -584,12 +588,12 @@ class Consensus:
             self._act(self.raft.handle_saved(token, now=self._loop.time()))
 
     def _handle_refused(self, error: StorageError) -> None:
-        """The disk refuses: take no part, as who cannot write can promise nothing."""
+        """Suspend this server, because it cannot vote or acknowledge without writing to disk."""
         if self._has_ended:
             return
         self._refused_at = self._loop.time()
         logger.error(
-            "%s: this server takes no part in the consistent store until it can; %s",
+            "%s: this server is suspended from the Raft cluster until its disk is writable; %s",
             error, self._log.who_serves_without_us(),
         )  # fmt: skip
         if self._timer is not None:
@@ -598,20 +602,20 @@ class Consensus:
         self._act(self.raft.stand_aside(now=self._refused_at))
 
     def _handle_accepted(self) -> None:
-        """The disk has taken what it had refused: take part again."""
+        """Resume participating in Raft after the failed disk writes have succeeded."""
         if self._has_ended or self._refused_at is None:
             return
         now = self._loop.time()
         refused_s, self._refused_at = now - self._refused_at, None
         logger.warning(
-            "the disk can be written again: this server takes part in the consistent store again, "
-            "after %.0f seconds; nothing is lost", refused_s,
+            "the disk is writable again: this server resumes its role in the Raft cluster "
+            "after %.0f seconds; no data was lost", refused_s,
         )  # fmt: skip
-        # Whoever leads by now has the time to be heard before we stand for election.
+        # Restart the election timer, so that a current leader has time to make contact.
         self._act(self.raft.stand_aside(now=now))
 
     def stop(self) -> None:
-        """Take no part from now on; whoever waits is told."""
+        """Stop participating in Raft, and fail all pending proposals and reads."""
         self._has_ended = True
         self.on_loop.close()
         if self._timer is not None:
@@ -630,20 +634,20 @@ class Consensus:
     # -- snapshots ------------------------------------------------------------------------------
 
     def freeze(self) -> tuple[SnapshotMeta, Iterator[bytes]]:
-        """What is applied: which state that is, and its parts, which are taken on the loop."""
+        """Return snapshot metadata and chunks of the applied state. Iterate on the event loop."""
         self._applier.finish()
         return self.raft.snapshot_meta(self.applied), self._machine.freeze()
 
     @property
     def is_restoring(self) -> bool:
-        """Whether another state is on its way that will take the place of this one."""
+        """Whether a snapshot restore that will replace the current state is in progress."""
         return self._machine.is_restoring or self._restorations > 0
 
     @contextmanager
     def restoring(self) -> Iterator[None]:
-        """Make no snapshot meanwhile: it would take the processor from who restores another state.
+        """Postpone Raft snapshots during a restore, so that they do not compete with it for CPU.
 
-        The machine alone does not know that what belongs to it besides the store is not there yet.
+        The state machine's own flag does not cover restoring data outside the state store.
         """
         self._restorations += 1
         try:
@@ -654,7 +658,7 @@ class Consensus:
 
     def _install(self, installed: SnapshotInstalled) -> None:
         assert self._received is not None
-        logger.info("restoring a snapshot of the leader's: index=%d", installed.meta.index)
+        logger.info("restoring snapshot from the leader: index=%d", installed.meta.index)
         self._machine.restore(self._received)
         self._applier.restored(installed.meta.index)
         self._snapshots.rewrite_log()
@@ -676,7 +680,7 @@ class Consensus:
             return
         deadline_at = self.raft.next_deadline_at
         if self._timer is not None:
-            # Deadlines move on with every message: one that is too early is armed again then.
+            # Every message postpones the deadline. A timer that fires early just re-arms itself.
             if self._timer.when() <= deadline_at:
                 return
             self._timer.cancel()

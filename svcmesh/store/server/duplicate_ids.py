@@ -1,8 +1,8 @@
-"""Two servers that are copies of one disk: they have one id, and would vote and acknowledge as one.
+"""Detects two servers with the same node ID, which results from copying a data directory.
 
-Whoever meets another server with its own id asks it, and one of both takes no part from then on:
-the one that has no leader, as its group counts with the other; of two that lead alone, or hear
-nobody, the one that was started later.
+Raft would count both as one voter. A server that sees its own ID at another address contacts that
+server, and one of the two stops participating in Raft. The one without a leader stops, because the
+cluster is using the other. If both or neither have a leader, the one started later stops.
 """
 
 import asyncio
@@ -22,32 +22,35 @@ logger = logging.getLogger("raft")
 METHOD: Final = "raft.twin"
 ASK_TIMEOUT_S: Final = 2.0
 ASK_AGAIN_S: Final = 5.0
-"""Gossip tells of the same server again and again."""
+"""Minimum interval between probes of one address, because gossip reports it repeatedly."""
 
 Claim = tuple[bool, bool, int]
-"""Whether it takes part, whether it has a leader, how early it was started: the greater stays."""
+"""A server's rank: (is active, has a leader, negated start time). The higher rank stays."""
 
 
 class DuplicateIdDetector:
-    """What one server does about others with its id."""
+    """Stops Raft on this server if another server with the same node ID outranks it."""
 
     def __init__(self, consensus: Consensus, pool: RpcPool, tasks: BackgroundTasks) -> None:
         self._consensus, self._pool, self._tasks = consensus, pool, tasks
         self._started_ns = time.time_ns()
         self._asked_at: dict[Address, float] = {}
         self.problem: str | None = None
-        """Why this server takes no part."""
+        """The error message if this server stopped because of a duplicate ID, otherwise None."""
 
     def meet(self, address: Address) -> None:
-        """There is a server with our id at an address; it may be ourselves."""
+        """Probe a server that advertises this server's node ID. It may be this server itself."""
         now = asyncio.get_running_loop().time()
         self._asked_at = {to: at for to, at in self._asked_at.items() if now - at < ASK_AGAIN_S}
         if address not in self._asked_at:
             self._asked_at[address] = now
             self._tasks.spawn(self._ask(address))
 
-    async def handle(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not looked at yet
-        """`raft.twin`: [id, takes part, has a leader, start]; whether we stay, None: no twins."""
+    async def handle(self, body: Any, _: float) -> object:  # noqa: ANN401 -- untrusted input
+        """Handle `raft.twin`, whose body is [ID, is active, has a leader, start time].
+
+        Return True if this server stays, False if it yields, or None if the caller is no duplicate.
+        """
         form = tuple[str, bool, bool, int]
         server, takes_part, has_leader, started = read_call_untrusted(body, form, METHOD)
         if server != self._consensus.id or started == self._started_ns:
@@ -68,7 +71,9 @@ class DuplicateIdDetector:
         try:
             other_stays = await self._pool.call(address, METHOD, body, timeout_s=ASK_TIMEOUT_S)
         except RPC_FAILURES as error:
-            logger.debug("%s with our id cannot be asked: %s", join_host_port(*address), error)
+            logger.debug(
+                "cannot probe %s for a duplicate node ID: %s", join_host_port(*address), error
+            )
             return
         if other_stays is True:
             self._give_way(f"the server at {address[0]}")
@@ -77,9 +82,9 @@ class DuplicateIdDetector:
         if self.problem is not None:
             return
         self.problem = (
-            f"this server takes no part in the store: {other} has the same node id, so one data "
-            "directory is a copy of the other. Stop this server, remove node-id and the folder "
-            "raft from its data directory, and start it again"
+            f"this server has stopped participating in Raft: {other} has the same node ID, so one "
+            "data directory is a copy of the other. Stop this server, remove node-id and the raft "
+            "directory from its data directory, and start it again"
         )
         logger.error("%s", self.problem)
         self._consensus.stop()

@@ -1,7 +1,7 @@
-"""Who should be in the group of servers: founding it, taking in new ones, letting go of dead ones.
+"""Bootstrap and autopilot rules that decide the next Raft membership change.
 
-Rules only, no I/O: given what gossip and Raft say, the next step. One server founds a group of
-itself, and takes in the others one by one, first as learners.
+These are pure functions of the gossip and Raft state. One server bootstraps a single-server cluster
+and then adds the others one at a time, first as learners.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -15,12 +15,12 @@ from svcmesh.raft.types import LogIndex, Membership, ServerId
 
 
 def next_charter(own: ClusterMeta, reads: Iterable[int], new_group: GroupId) -> ClusterMeta | None:
-    """The charter that the leader should give the group next; None: this one is right.
+    """Return the cluster metadata that the leader should propose next, or None.
 
     Args:
-        own: In force.
-        reads: The levels that the servers can read, of every member and whoever is to be one.
-        new_group: The name for a group that has none.
+        own: The current metadata.
+        reads: The highest cluster version supported by each current or prospective member.
+        new_cluster_id: The ID to assign if the cluster has none.
     """
     level = min(reads, default=0)
     if level <= own.level:
@@ -31,16 +31,16 @@ def next_charter(own: ClusterMeta, reads: Iterable[int], new_group: GroupId) -> 
 
 
 class Candidate(Struct, frozen=True):
-    """A server agent that gossip knows to be alive, and that may be asked to found a group."""
+    """A live server that is considered when choosing which server bootstraps the cluster."""
 
     name: str
     id: ServerId
     expects: int
-    """Its `bootstrap_expect`; 0: it waits to be taken in."""
+    """The server's `bootstrap_expect`. With 0, it waits to be added by a leader."""
 
 
 class AutopilotSettings(Struct, frozen=True):
-    """As the operator set them (`/v1/operator/autopilot/configuration`)."""
+    """The autopilot settings of `/v1/operator/autopilot/configuration`."""
 
     cleanup_dead_servers: bool = True
     max_trailing_logs: int = 250
@@ -50,11 +50,11 @@ class AutopilotSettings(Struct, frozen=True):
 
 
 def may_found(own_id: ServerId, expects: int, alive: Sequence[Candidate]) -> bool:
-    """Whether we are the one to found the group: the first by name of as many as are expected.
+    """Return True if this server should bootstrap the cluster.
 
-    Who founds leads at first: an operator can tell from the names who that will be.
-    `alive` are all server agents that gossip knows, ourselves included. The caller has made sure
-    that none of them has been in a group before.
+    At least `expects` live servers must share that `bootstrap_expect` value. The first of them by
+    name bootstraps, so operators can predict the first leader. `alive` includes this server. The
+    caller must also check that none of the servers has Raft state.
     """
     if expects <= 0:
         return False
@@ -75,30 +75,30 @@ def next_members(
     blank: Collection[ServerId] = (),
     voteless: Collection[ServerId] = (),
 ) -> Membership | None:
-    """The membership that the leader should put in force next; None: this one is right.
+    """Return the membership that the leader should propose next, or None for no change.
 
     Args:
-        members: In force.
-        own_id: The leader's.
-        presence: What gossip says of each server agent; one that is missing is unknown to it.
-        stable_s: How long each has been alive without a break.
-        lag: By how many entries each is behind; None: not known to follow yet.
-        settings: The operator's.
-        is_forming: Fewer servers than expected have been members yet: nobody waits to be stable.
-        outsiders: Who is not to be taken in.
-        blank: Who has nothing on its disk, or nothing any more.
-        voteless: Who is to have no vote.
+        members: The current membership.
+        own_id: The leader's ID.
+        presence: Each server's gossip status. A missing server is treated as having left.
+        stable_s: How long each server has been continuously alive.
+        lag: How many entries each server is behind, or None if not yet known.
+        settings: The autopilot settings.
+        is_forming: Whether there are fewer voters than expected, which skips stabilization.
+        outsiders: Servers that must not be added.
+        blank: Servers that have no Raft state.
+        voteless: Servers that must not be voters.
     """
     voters, learners = set(members.voters), set(members.learners)
     for server in members.servers:
         if presence.get(server, ServerLiveness.LEFT) is ServerLiveness.LEFT and server != own_id:
-            # It said so, or was removed by the operator: it does not count any more.
+            # The server left gracefully or was removed by an operator.
             return Membership.of(voters - {server}, learners - {server})
     dead = _removable(members, presence, settings)
     if dead is not None:
         return Membership.of(voters - {dead}, learners - {dead})
     for server in sorted(voters.intersection({*blank, *voteless}) - {own_id}):
-        # A blank one lost its disk, and with it what it had acknowledged: it begins anew.
+        # A voter without state has lost the entries it acknowledged, so it restarts as a learner.
         return Membership.of(voters - {server}, learners | {server})
     for server in sorted(learners.intersection(outsiders)):
         return Membership.of(voters, learners - {server})
@@ -119,7 +119,11 @@ def next_members(
 def _removable(
     members: Membership, presence: Mapping[ServerId, ServerLiveness], settings: AutopilotSettings
 ) -> ServerId | None:
-    """A dead server that the others do without: fewer than half of the voters may be dead."""
+    """Return a failed server that autopilot can safely remove, or None.
+
+    A voter is removed only if fewer than `len(voters) // 2` voters have failed and at least
+    `min_quorum` voters remain.
+    """
     dead = [s for s in members.servers if presence.get(s) is ServerLiveness.FAILED]
     if not dead or not settings.cleanup_dead_servers:
         return None
@@ -127,7 +131,7 @@ def _removable(
     if len(dead_voters) < len(dead):
         return next(server for server in dead if server in members.learners)
     if len(dead_voters) >= len(members.voters) // 2:
-        # As Consul: with three servers the dead one stays, and is waited for.
+        # As in Consul, a three-server cluster keeps a failed server and waits for it.
         return None
     if len(members.voters) - 1 < settings.min_quorum:
         return None
@@ -135,5 +139,5 @@ def _removable(
 
 
 def lag_of(match: LogIndex | None, last_index: LogIndex) -> int | None:
-    """By how many entries a server is behind; None while it has none that we know of."""
+    """Return how many entries a server is behind, or None if it has acknowledged none."""
     return max(0, last_index - match) if match else None

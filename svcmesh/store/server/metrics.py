@@ -1,4 +1,4 @@
-"""What a server's Raft does and how long that takes, under the names that Consul's metrics have."""
+"""Raft counters and latency samples, reported under Consul's metric names."""
 
 from collections import Counter, deque
 from collections.abc import Callable
@@ -7,43 +7,43 @@ from svcmesh.raft.effects import Role
 from svcmesh.raft.types import LogIndex
 
 Sample = Callable[[str, float], None]
-"""Takes a metric's name, and milliseconds."""
+"""Records a sample, given the metric name and a duration in milliseconds."""
 
 
 class RaftMetrics:
-    """One server's, since its start. `now` is monotonic seconds."""
+    """One server's Raft metrics since it started. `now` is monotonic seconds."""
 
     def __init__(self, sample: Sample) -> None:
         self.counters = Counter[str]()
-        """Commands that went into the log as ours, and how often each role was taken."""
+        """The number of commands this server proposed, and of its transitions into each role."""
         self.sample = sample
         self._role: Role | None = None
         self._proposed = deque[tuple[LogIndex, float]]()
-        """The end of each batch that is not committed yet, and when it was proposed."""
+        """The last index and proposal time of each uncommitted batch."""
 
     def note_role(self, role: Role) -> None:
-        """This is our role; perhaps it was before."""
+        """Count a transition into `role`, unless the role is unchanged."""
         if role is not self._role:
             self._role = role
             self.counters[f"state_{role}"] += 1
             self._proposed.clear()
 
     def note_proposed(self, count: int, *, through: LogIndex, now: float) -> None:
-        """So many commands went into the log, up to an index."""
+        """Record that a batch of `count` commands ending at index `through` was appended."""
         self.counters["apply"] += count
         self._proposed.append((through, now))
 
     def note_committed(self, through: LogIndex, *, now: float) -> None:
-        """A majority has the log up to an index."""
+        """Sample `raft.commitTime` for each batch committed up to index `through`."""
         while self._proposed and self._proposed[0][0] <= through:
             self.sample("raft.commitTime", (now - self._proposed.popleft()[1]) * 1000)
 
     def note_saved(self, took_s: float) -> None:
-        """The disk has taken a part of the log."""
+        """Sample the duration of a log write, under the leader's or the follower's metric."""
         is_leader = self._role is Role.LEADER
         what = "leader.dispatchLog" if is_leader else "rpc.appendEntries.storeLogs"
         self.sample(f"raft.{what}", took_s * 1000)
 
     def note_contact(self, silent_s: float) -> None:
-        """As the leader: so long ago the follower answered that has been silent for longest."""
+        """Sample `raft.leader.lastContact`, the longest time since any voter's last reply."""
         self.sample("raft.leader.lastContact", silent_s * 1000)

@@ -1,8 +1,7 @@
-"""Servers that are in one data center and not in one group: noticed by what gossip says of them.
+"""Uses gossip tags to detect servers in one datacenter that are not in one Raft cluster.
 
-Either because there is none yet, or because there are two.
-
-Every server looks, so that both sides say it. It is told in sentences, which say what to do.
+Either no cluster has been bootstrapped yet, or there are two. Every server runs the check, so both
+sides report the problem, with instructions for fixing it.
 """
 
 import logging
@@ -19,87 +18,87 @@ from svcmesh.store.server.cluster_mismatch import ClusterMismatch, kinship, stat
 logger = logging.getLogger("raft")
 
 LASTS_S: Final = 2.0
-"""What is gone sooner was news on its way."""
+"""A mismatch must persist this long to be reported, to allow for gossip propagation."""
 REPEAT_S: Final = 600.0
 
 START_OVER: Final = (
-    "stop it, move the folder raft in its data directory away, and start it again: it fetches "
-    "everything from the others. Keep the folder until all is well"
+    "stop it, move the raft directory out of its data directory, and start it again. It then "
+    "replicates all data from the other servers. Keep the old directory until it has caught up"
 )
 SEE_THERE: Final = (
-    "{names}: not of the group of servers that this agent asks. svcmesh doctor there says why, and "
-    "what to do"
+    "{names}: not in the Raft cluster that this agent uses. Run svcmesh doctor there for the "
+    "cause and the fix"
 )
 
 
 ALL_FAILED: Final = (
-    "all servers of the group that this agent asks have failed, and {names} are of another. If "
-    "that one takes its place, run svcmesh force-leave for each server that is lost"
+    "all servers in the Raft cluster that this agent uses have failed, and a different cluster is "
+    "running on {names}. If it is the replacement, run svcmesh force-leave for each lost server"
 )
 
 NO_FOUNDERS: Final = (
-    "there is no store yet, and none of the servers has bootstrap_expect: set it to their number "
-    "on all of them, and restart them"
+    "the Raft cluster is not bootstrapped because no server has bootstrap_expect: set it to the "
+    "number of servers on all of them, and restart them"
 )
 FOUNDERS_MISSING: Final = (
-    "there is no store yet: it takes {expects} servers with bootstrap_expect = {expects}, and "
-    "there {found}. Start the others; the log of one that runs says why it is not here"
+    "the Raft cluster is not bootstrapped: it needs {expects} servers with bootstrap_expect = "
+    "{expects}, and only {found} alive. Start the others, or check their logs for join errors"
 )
 FOUNDERS_DISAGREE: Final = (
-    "there is no store yet, as servers differ in bootstrap_expect: {found}. Set it to their number "
-    "on all of them, and restart them"
+    "the Raft cluster is not bootstrapped because servers differ in bootstrap_expect: {found}. "
+    "Set it to the number of servers on all of them, and restart them"
 )
 
 
 BOTH_LIVE: Final = (
-    "{names}: a server has gone on alone though its group was not lost, or that has come back. Now "
-    "there are two stores, both with a leader, and what was written since is in one of them only. "
-    "Choose the one that is to go on. Save a snapshot of the other, and on each server of that: "
-    "stop it, move the folder raft in its data directory away, and start it again"
+    "{names}: split brain. Outage recovery was run, but the original cluster is still running or "
+    "has come back. Both clusters have a leader, and each write since then is in only one of them. "
+    "Choose the cluster to keep and save a snapshot of the other. Then stop each server of the "
+    "other cluster, move the raft directory out of its data directory, and start it again"
 )
 APART: Final = {
     ClusterMismatch.OLDER_RELEASE: (
-        "{names}: this release cannot read what the group's log has by now. Upgrade it, and it is "
-        "taken in"
+        "{names}: this svcmesh version is too old to read the cluster's Raft log. Upgrade the "
+        "server, and it is added automatically"
     ),
     ClusterMismatch.NAMELESS: (
-        "{names}: what its store has is from before this group had a name, so it is kept out. If "
-        f"it belongs here, {START_OVER}"
+        "{names}: excluded because its Raft data predates the cluster ID. If it belongs in this "
+        f"cluster, {START_OVER}"
     ),
     ClusterMismatch.PREDECESSOR: (
-        "{names}: this group has gone on without it, from what was left, so it is kept out. "
-        f"To have it back, {START_OVER}"
+        "{names}: excluded because this cluster was recovered from an outage without it. "
+        f"To add it back, {START_OVER}"
     ),
     ClusterMismatch.STRANGER: (
-        "{names}: a server of another group is in this data center. Each group keeps a store of "
-        "its own, and takes no new servers while the other is there. If it was joined by mistake, "
-        "run svcmesh leave on it, and take this cluster out of its retry_join. If it is to belong "
-        f"to this group, give up what its store has: {START_OVER}"
+        "{names}: a server from a different Raft cluster is in this datacenter. Each cluster has "
+        "its own data, and neither adds new servers while the other is present. If the server was "
+        "joined by mistake, run svcmesh leave on it and remove this cluster from its retry_join. "
+        f"To discard its data and add it to this cluster, {START_OVER}"
     ),
     ClusterMismatch.WE_ARE_NAMELESS: (
-        "this server is kept out of the group of {names}: what its store has is from before that "
-        f"group had a name. If it belongs there, {START_OVER}"
+        "this server is excluded from the Raft cluster of {names} because its data predates that "
+        f"cluster's ID. If it belongs in that cluster, {START_OVER}"
     ),
     ClusterMismatch.SUCCESSOR: (
-        "this server is kept out: the group has gone on without it, from what was left, with "
-        f"{{names}}. To have it back, {START_OVER}"
+        "this server is excluded because the cluster was recovered from an outage without it, on "
+        f"{{names}}. To add it back, {START_OVER}"
     ),
 }
-"""What to do about servers that are apart from our group; {names} are theirs."""
+"""The message for each type of mismatch. `{names}` lists the other servers involved."""
 
 
 class MismatchMonitor:
-    """What one server notices, and when it says so in the log."""
+    """Tracks and logs persistent Raft cluster mismatches between this server and others."""
 
     def __init__(self) -> None:
         self.problems: list[str] = []
-        """What is wrong now, in sentences."""
+        """Messages that describe the current mismatches."""
         self._since: dict[tuple[str, str], float] = {}
-        """What is wrong, and with which server."""
+        """When each (message template, server name) pair was first seen."""
         self._said = RepeatSuppressor(REPEAT_S)
 
     def say(self, problem: str, *, now: float) -> None:
-        """Log a problem, unless that was done not long ago."""
+        """Log a problem unless it was logged within the last `REPEAT_S` seconds."""
         if self._said.is_due(problem, now=now):
             logger.error("%s", problem)
 
@@ -112,10 +111,10 @@ class MismatchMonitor:
         led: Collection[str] = (),
         now: float,
     ) -> None:
-        """Take what gossip says now of all server agents.
+        """Update `problems` from the current gossip state of all servers.
 
-        `own` is our group's charter, None while we have nothing; `led` are those that have a
-        leader.
+        `own` is the local cluster metadata, or None without Raft state. `led` contains the IDs of
+        servers known to have a leader.
         """
         found = [] if own is None else [*_found(own_id, own, servers, led)]
         self._since = {one: self._since.get(one, now) for one in found}
@@ -123,16 +122,16 @@ class MismatchMonitor:
             one for one, since in self._since.items() if now - since >= LASTS_S
         )
         for problem in self.problems:
-            self.say(f"two groups of servers: {problem}", now=now)
+            self.say(f"Raft cluster mismatch: {problem}", now=now)
 
 
 def unfounded(servers: Iterable[KnownServer]) -> str | None:
-    """Why there is no store in a data center yet; None: there is, was, or will be in a moment."""
+    """Return why the Raft cluster cannot bootstrap, or None if it has or is about to."""
     expecting: dict[int, list[str]] = {}
     for server in servers:
         if server.presence is ServerLiveness.LEFT:
             continue
-        if server.store.group or not server.store.reads:  # those of 0.1.0 do not say
+        if server.store.group or not server.store.reads:  # 0.1.0 has no such tag
             return None
         if server.presence is ServerLiveness.ALIVE:
             expecting.setdefault(server.expects, []).append(server.name)
@@ -144,7 +143,7 @@ def unfounded(servers: Iterable[KnownServer]) -> str | None:
         case []:
             return NO_FOUNDERS if has_servers else None
         case [(expects, names)]:
-            found = f"{'is' if len(names) == 1 else 'are'} {', '.join(sorted(names))}"
+            found = f"{', '.join(sorted(names))} {'is' if len(names) == 1 else 'are'}"
             return FOUNDERS_MISSING.format(expects=expects, found=found)
         case differing:
             said = (f"{expects} on {', '.join(sorted(names))}" for expects, names in differing)
@@ -152,7 +151,10 @@ def unfounded(servers: Iterable[KnownServer]) -> str | None:
 
 
 def problems_of(followed: Sequence[KnownServer], servers: Sequence[KnownServer]) -> list[str]:
-    """The same for an agent that is no server, and asks those that it follows."""
+    """Return the bootstrap and cluster mismatch problems that a client agent can detect.
+
+    `followed` are the servers of the cluster that the agent uses, and `servers` are all servers.
+    """
     if (waits_for := unfounded(servers)) is not None:
         return [waits_for]
     if not followed:
@@ -165,7 +167,7 @@ def problems_of(followed: Sequence[KnownServer], servers: Sequence[KnownServer])
     followed_group = state_told(followed[0].store)
     if followed_group is None:
         return []
-    # While they are upgraded, not all of them say a name yet.
+    # During a rolling upgrade, some servers do not advertise the cluster ID yet.
     own = replace(followed_group, level=0)
     others = [name for _, name in _found(followed[0].id, own, servers, ())]
     return [SEE_THERE.format(names=", ".join(sorted(others)))] if others else []
@@ -174,12 +176,12 @@ def problems_of(followed: Sequence[KnownServer], servers: Sequence[KnownServer])
 def _found(
     own_id: str, own: ClusterMeta, servers: Iterable[KnownServer], led: Collection[str]
 ) -> Iterator[tuple[str, str]]:
-    """What is wrong with which server."""
+    """Yield a message template and server name for each mismatched live server."""
     for server in servers:
         if server.id == own_id or server.presence is not ServerLiveness.ALIVE:
             continue
         kin = kinship(own, state_told(server.store), server.store.reads)
-        # Whose group has a leader has not been left behind.
+        # If the replaced cluster still has a leader, both clusters are accepting writes.
         lives_on = (kin is ClusterMismatch.SUCCESSOR and own_id in led) or (
             kin is ClusterMismatch.PREDECESSOR and server.id in led
         )

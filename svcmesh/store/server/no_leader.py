@@ -1,9 +1,8 @@
-"""What has become of a group that has no leader here, by all that is seen of its other servers.
+"""Diagnoses why a server has no Raft leader, from its observations of the other voters.
 
-Two ways lead to them, gossip and their port for calls, and each may be closed while they are well.
-So only who is found on neither is missing, and of missing ones it is said that they are down only
-if somebody can tell: their host, which says that nothing listens there, or other agents, which are
-heard and hear nothing of them either. Rules only, no I/O: `peer_discovery.py` asks.
+A healthy server may be unreachable by gossip or by RPC, so it counts as missing only if both fail.
+A missing server is reported as down only with evidence: its host refuses connections, or other
+reachable agents cannot reach it either. `peer_discovery.py` does the probing.
 """
 
 from collections.abc import Iterable, Sequence
@@ -20,35 +19,35 @@ from svcmesh.store.server.status import LogEnd, ServerStatus, StatusUnavailable
 
 
 class NoLeaderCause(Enum):
-    """What has become of the group."""
+    """The reason why an agent has no Raft leader."""
 
-    LED = "it has a leader, which this server does not hear"
-    CUT_OFF = "a majority is alive, and this agent does not reach it"
-    OUTSIDE = "this server takes no part in it"
-    UNDECIDED = "a majority is alive and answers, and yet nobody leads"
-    UNCERTAIN = "nobody can tell whether a majority is down or this server is cut off"
-    DOWN = "a majority is down"
+    LED = "the cluster has a leader, but this server has no contact with it"
+    CUT_OFF = "a quorum is alive, but this agent cannot reach it"
+    OUTSIDE = "this server is not participating in the cluster"
+    UNDECIDED = "a quorum is reachable, but no leader is elected"
+    UNCERTAIN = "either quorum is lost or this server is partitioned"
+    DOWN = "quorum is lost"
 
 
 class PeerObservation(Struct, frozen=True):
-    """One of the other servers of a group, as it is seen from here."""
+    """Another Raft voter's gossip state and its response to a status request."""
 
     server: KnownServer
     answer: ServerStatus | StatusUnavailable
-    """What it says on its port for calls."""
+    """The result of the `raft.status` RPC."""
 
     def is_here_for(self, own: ClusterMeta) -> bool:
-        """Whether it is alive and has what our group has."""
+        """Return True if the server is alive and appears to have this cluster's Raft state."""
         if isinstance(self.answer, ServerStatus):
             return self.answer.has_state and self.answer.charter.group == own.group
         if self.server.presence is not ServerLiveness.ALIVE and not self.answer.listens:
             return False
         tag = self.server.store
-        # A release without the tag may have anything.
+        # An older version without the gossip tag is assumed to have it.
         return not tag.reads or tag.group == (own.group or STATE_WITHOUT_GROUP)
 
     def may_be_here(self, *, hears_most: bool) -> bool:
-        """Whether it is found on no way, and nobody can tell that it is down."""
+        """Return True if the server is unreachable but there is no evidence that it is down."""
         return (
             isinstance(self.answer, StatusUnavailable)
             and self.answer.listens is None
@@ -58,21 +57,21 @@ class PeerObservation(Struct, frozen=True):
 
 
 class NoLeaderDiagnosis(Struct, frozen=True):
-    """Why an agent has no leader to ask."""
+    """The reason why an agent has no Raft leader, with advice for the operator."""
 
     fate: NoLeaderCause
     why: str
-    """What is seen."""
+    """A description of what was observed."""
     advice: str
-    """What to do, in whole sentences."""
+    """What the operator should do, in complete sentences."""
     cause: str = ""
-    """Why this agent does not reach others that are alive, or may be."""
+    """Why this agent cannot reach servers that are or may be alive. Empty if not applicable."""
     rest: tuple[PeerObservation, ...] = ()
-    """Who is alive of the group besides this server."""
+    """The other voters that are alive."""
 
     @property
     def may_be_well_elsewhere(self) -> bool:
-        """Whether it may be only from here that the store cannot be used."""
+        """Whether the Raft cluster may be healthy and only unavailable to this agent."""
         return self.fate in (
             NoLeaderCause.LED,
             NoLeaderCause.CUT_OFF,
@@ -82,22 +81,22 @@ class NoLeaderDiagnosis(Struct, frozen=True):
 
     @property
     def text(self) -> str:
-        """All of it."""
+        """The description followed by the advice."""
         return f"{self.why}. {self.advice}"
 
 
 TOLD: Final = (
-    "The group's leader tells it. If there is no other server, the file raft/snapshot of its data "
-    "directory was deleted: put that back."
+    "It learns the membership from the leader. If there is no other server, raft/snapshot was "
+    "deleted from its data directory: restore that file."
 )
-RETURNS: Final = "This server takes part again when that is mended, and nothing is lost."
-SEE_LOGS: Final = "The log of each says why."
+RETURNS: Final = "This server rejoins without data loss once that is fixed."
+SEE_LOGS: Final = "Check each server's log for the cause."
 REACH: Final = (
-    "Start them, or mend the network between them and this agent: then it goes on by itself."
+    "Start those servers, or fix the network between them and this agent. Recovery is automatic."
 )
 RECOVER: Final = (
-    "Start them again: then the group goes on by itself. If their disks are lost for good, run "
-    "svcmesh operator raft recover on one server that is left."
+    "Start those servers, and the cluster recovers automatically. If their data is permanently "
+    "lost, run svcmesh operator raft recover on one surviving server."
 )
 
 
@@ -109,71 +108,73 @@ def outlook(
     *,
     hears_most: bool,
 ) -> NoLeaderDiagnosis:
-    """What has become of the group.
+    """Diagnose why this server has no leader.
 
     Args:
-        own_id: Ours.
-        own: The group's.
-        wanted: How many of the others are a majority with us.
-        others: All voters but us.
-        hears_most: Whether other agents are heard that would know of those who are silent.
+        own_id: This server's ID.
+        own: The local cluster metadata.
+        wanted: The number of other voters needed for a quorum.
+        others: Observations of all other voters.
+        hears_most: Whether enough agents are reachable to trust gossip's failure detection.
     """
     if len(others) < wanted:
-        why = "this server does not know who belongs to its group"
+        why = "this server does not know the members of its Raft cluster"
         return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, why, TOLD)
     here = tuple(one for one in others if one.is_here_for(own))
     missing = [one for one in others if one not in here]
     cause = "; ".join(one.answer.why for one in here if isinstance(one.answer, StatusUnavailable))
     if (leader := _leader(own_id, here, others)) is not None:
-        why = cause or "is this server's port for calls open to it, and its certificate accepted?"
-        why = f"{leader} leads the group, and this server does not hear it: {why}"
+        why = cause or "check that it can reach this server's RPC port and accepts its certificate"
+        why = f"{leader} is the leader, but this server has no contact with it: {why}"
         return NoLeaderDiagnosis(NoLeaderCause.LED, why, RETURNS, cause, here)
     if len(here) >= wanted:
         if cause:
-            why = f"this server has no part in its group, though {_alive(here)}: {cause}"
+            why = f"this server cannot reach a quorum, although {_alive(here)}: {cause}"
             return NoLeaderDiagnosis(NoLeaderCause.CUT_OFF, why, RETURNS, cause, here)
-        why = f", though {_alive(here)}, and with this server a majority" if here else " yet"
-        return NoLeaderDiagnosis(NoLeaderCause.UNDECIDED, f"nobody leads{why}", SEE_LOGS, rest=here)
+        why = f", although {_alive(here)}, enough for a quorum" if here else " yet"
+        return NoLeaderDiagnosis(
+            NoLeaderCause.UNDECIDED, f"no leader is elected{why}", SEE_LOGS, rest=here
+        )
     doubtful = [one for one in missing if one.may_be_here(hears_most=hears_most)]
     if len(here) + len(doubtful) >= wanted:
         return uncertain([one.server.name for one in missing], here)
-    why = f"nobody leads, as {_silent([one.server.name for one in missing])}"
+    why = f"there is no leader because {_silent([one.server.name for one in missing])}"
     return NoLeaderDiagnosis(NoLeaderCause.DOWN, why, RECOVER, rest=here)
 
 
 def uncertain(missing: Sequence[str], rest: tuple[PeerObservation, ...] = ()) -> NoLeaderDiagnosis:
-    """Servers are silent, and nobody else is there who would know of them."""
+    """Return the diagnosis for unresponsive servers that may be either down or partitioned."""
     cause = _silent(missing)
-    why = f"{cause}, and no other agent can tell whether they are down or this one is cut off"
+    why = f"{cause}, and no other agent can confirm whether this is an outage or a partition"
     return NoLeaderDiagnosis(NoLeaderCause.UNCERTAIN, why, REACH, cause, rest)
 
 
 def renamed(former: ServerId) -> NoLeaderDiagnosis:
-    """The group waits for this server, and knows it by the id that it had."""
-    why = f"this server has lost its node id, by which its group knows it: {former}"
-    advice = "Write that into the file node-id of its data directory, and restart it."
-    return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, why, f"{advice} Nothing is lost.")
+    """Return the diagnosis for a server that the cluster knows by its `former` node ID."""
+    why = f"this server has lost the node ID under which it is a Raft member: {former}"
+    advice = "Write that ID to the node-id file in its data directory, and restart it."
+    return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, why, f"{advice} No data is lost.")
 
 
 def _leader(
     own_id: ServerId, here: Iterable[PeerObservation], others: Iterable[PeerObservation]
 ) -> str | None:
-    """The name of whom another server of the group takes for its leader."""
+    """Return the name of the leader that a live peer reports, unless it is this server."""
     names = {one.server.id: one.server.name for one in others}
     led = (one.answer.leader for one in here if isinstance(one.answer, ServerStatus))
     return next((names.get(id_, id_) for id_ in led if id_ and id_ != own_id), None)
 
 
 def further(own_end: LogEnd, rest: Iterable[PeerObservation]) -> str | None:
-    """Whose log goes further than ours, or may: there is more to go on with; None: nobody's."""
+    """Return an error message if a live peer has or may have a newer log, otherwise None."""
     for one in rest:
         if isinstance(one.answer, StatusUnavailable):
             return (
-                f"{one.server.name} is alive and may have more than this server, but cannot be "
-                f"asked: {one.answer.why}"
+                f"{one.server.name} is alive and may have a newer log than this server, but its "
+                f"status is unavailable: {one.answer.why}"
             )
         if one.answer.end > own_end:
-            return f"{one.server.name} has more than this server: run it there"
+            return f"{one.server.name} has a newer log than this server: run the recovery there"
     return None
 
 
@@ -182,7 +183,7 @@ def _names(servers: Iterable[PeerObservation]) -> str:
 
 
 def _silent(names: Sequence[str]) -> str:
-    return f"{', '.join(sorted(names))} {'do' if len(names) > 1 else 'does'} not answer"
+    return f"{', '.join(sorted(names))} {'are' if len(names) > 1 else 'is'} not responding"
 
 
 def _alive(servers: Sequence[PeerObservation]) -> str:

@@ -1,7 +1,7 @@
-"""Looks for the other servers of a group by every way there is; `no_leader.py` judges what is seen.
+"""Locates and probes the other Raft voters. `no_leader.py` interprets the results.
 
-Where they were is kept on disk: after a start gossip finds nobody that it cannot reach, and who is
-down or cut off has to be asked all the same.
+Their addresses are persisted, because after a restart gossip knows nothing about servers that are
+down or partitioned, and those must be probed too.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ FILE: Final = "servers.json"
 
 
 class _Place(Struct, frozen=True):
-    """Where a server was."""
+    """A server's last known name and RPC address."""
 
     id: str
     name: str
@@ -40,7 +40,7 @@ _PLACES: Final = msgspec.json.Decoder(list[_Place])
 
 
 class PeerDiscovery:
-    """One server's."""
+    """Remembers the addresses of Raft peers and probes them when there is no leader."""
 
     def __init__(
         self,
@@ -51,14 +51,14 @@ class PeerDiscovery:
         hears_most: Callable[[], bool] = lambda: False,
         folder: Path | None = None,
     ) -> None:
-        """Begin, with what is on disk; blocking.
+        """Load the saved peer addresses (blocking).
 
         Args:
-            consensus: Ours.
-            pool: For calls.
-            servers: Gives all server agents that gossip knows, ourselves included.
-            hears_most: Whether other agents are heard that would know of silent servers.
-            folder: Where it is kept where servers were; None: nowhere.
+            consensus: This server's Raft driver.
+            pool: RPC connections to other servers.
+            servers: Returns all servers known through gossip, including this one.
+            hears_most: Returns True if enough agents are reachable to trust gossip's failures.
+            directory: Where to persist peer addresses, or None to keep them in memory.
         """
         self._consensus, self._pool, self._servers = consensus, pool, servers
         self._hears_most = hears_most
@@ -66,7 +66,7 @@ class PeerDiscovery:
         self._places: dict[ServerId, _Place] = {} if self._path is None else _load(self._path)
 
     async def keep(self, servers: Iterable[KnownServer]) -> None:
-        """Keep on disk where the others are, if that is news; `servers` are all of now."""
+        """Persist the Raft members' addresses from `servers` if they have changed."""
         members = self._consensus.raft.members.servers
         found = {one.id: _Place(one.id, one.name, one.address) for one in servers}
         places = {id_: place for id_ in members if (place := found.get(id_, self._places.get(id_)))}
@@ -77,10 +77,10 @@ class PeerDiscovery:
             try:
                 await in_thread(lambda: replace_file(path, msgspec.json.encode([*places.values()])))
             except OSError as error:
-                logger.debug("%s cannot be written: %s", path, error)  # doctor looks at the disk
+                logger.debug("cannot write %s: %s", path, error)  # `doctor` reports disk problems
 
     async def look(self) -> NoLeaderDiagnosis:
-        """What has become of our group."""
+        """Probe the other voters and return a diagnosis of why there is no leader."""
         raft = self._consensus.raft
         members = raft.members
         others = [id_ for id_ in members.voters if id_ != raft.own_id]
@@ -91,7 +91,7 @@ class PeerDiscovery:
         return outlook(raft.own_id, raft.charter, wanted, seen, hears_most=self._hears_most())
 
     def _former_id(self) -> ServerId | None:
-        """By which id the group knows this server, if that is another than ours."""
+        """Return this server's ID in the Raft membership, if it differs from its current ID."""
         raft = self._consensus.raft
         own = next((one for one in self._servers() if one.id == raft.own_id), None)
         if own is None or raft.own_id in raft.members.servers:
@@ -105,7 +105,7 @@ class PeerDiscovery:
             place = self._places.get(id_)
             if place is None:
                 unknown = KnownServer(id_, id_, ("", 0), 0, ServerLiveness.FAILED)
-                return PeerObservation(unknown, StatusUnavailable("nobody knows its address"))
+                return PeerObservation(unknown, StatusUnavailable("its address is unknown"))
             known = KnownServer(id_, place.name, place.address, 0, ServerLiveness.FAILED)
         return PeerObservation(known, await ask_standing(self._pool, known.address))
 
@@ -117,5 +117,5 @@ def _load(path: Path) -> dict[ServerId, _Place]:
         }
     except (OSError, msgspec.DecodeError) as error:
         if not isinstance(error, FileNotFoundError):
-            logger.warning("%s: where the other servers were is not known: %s", path, error)
+            logger.warning("%s: cannot load the saved server addresses: %s", path, error)
         return {}

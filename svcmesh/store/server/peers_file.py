@@ -1,8 +1,8 @@
-"""`raft/peers.json`: Consul's way to say that a majority is lost for good.
+"""Parsing and rules for `raft/peers.json`, Consul's file for outage recovery.
 
-The file lists the servers that are left, and is the same on each of them. The one whose log goes
-furthest goes on alone, as a successor of the group; the others set theirs aside and are taken in
-anew. Here are the file and the rules; who is asked, and what is done, is `recovery.py`'s.
+The file lists the surviving servers and is the same on each. The server with the most up-to-date
+log starts a replacement cluster. The others move their Raft data aside and rejoin. `recovery.py`
+carries this out.
 """
 
 import json
@@ -27,26 +27,26 @@ FILE: Final = "peers.json"
 
 
 class Verdict(Enum):
-    """What a server with the file does."""
+    """The action that a server with a `peers.json` file takes next."""
 
-    GO_ON = "go on alone"
-    START_OVER = "set aside what is here"
+    GO_ON = "recover as a single-server cluster"
+    START_OVER = "move the Raft data aside and rejoin"
     WAIT = "wait for the others"
 
 
 class PeersFile:
-    """The file as it was found at the start."""
+    """The contents of `raft/peers.json` as read at startup."""
 
     def __init__(self, path: Path, listed: Sequence[str]) -> None:
-        """`listed`: node ids, or addresses of calls."""
+        """Create the object. `listed` contains node IDs or RPC addresses."""
         self._path, self._listed = path, frozenset(listed)
 
     @classmethod
     def find(cls, folder: Path) -> "PeersFile | None":
-        """Read the file in a folder, if there is one.
+        """Read `peers.json` from the Raft directory. Return None if it does not exist.
 
         Raises:
-            StorageError: It cannot be read, or lists nobody.
+            StorageError: The file is unreadable or malformed, or lists no servers.
         """
         path = folder / FILE
         try:
@@ -55,39 +55,39 @@ class PeersFile:
                 raise ValueError("the content is not a JSON array")
             listed = [_peer(one) for one in entries]
             if not listed:
-                raise ValueError("it lists nobody")
+                raise ValueError("the list of servers is empty")
         except FileNotFoundError:
             return None
         except OSError as error:
             raise StorageError(f"cannot read {path}: {error.strerror}") from error
         except ValueError as error:
             raise StorageError(
-                f"{path}: {error}. Expected the servers that are left, as in "
+                f"{path}: {error}. Expected a list of the surviving servers, as in "
                 '[{"id": "NODE-ID", "address": "10.0.0.1:8300"}]'
             ) from error
         return cls(path, listed)
 
     @property
     def count(self) -> int:
-        """How many servers are listed."""
+        """The number of servers listed in the file."""
         return len(self._listed)
 
     def lists(self, server: KnownServer) -> bool:
-        """Whether a server is listed."""
+        """Return True if the file lists `server` by ID or address."""
         return not self._listed.isdisjoint((server.id, join_host_port(*server.address)))
 
     def lists_all(self, members: Membership, servers: Mapping[str, KnownServer]) -> bool:
-        """Whether everybody is listed that has a vote: then nobody is given up."""
+        """Return True if the file lists every voter, so that recovery would remove none."""
         return all(
             voter in self._listed or (voter in servers and self.lists(servers[voter]))
             for voter in members.voters
         )
 
     def done(self) -> None:
-        """It has served: a later start is an ordinary one.
+        """Delete the file so that the next start does not repeat the recovery.
 
         Raises:
-            StorageError: It cannot be removed.
+            StorageError: The file cannot be removed.
         """
         try:
             self._path.unlink(missing_ok=True)
@@ -101,7 +101,10 @@ def verdict(
     own: ClusterMeta,
     others: Mapping[ServerId, ServerStatus | None],
 ) -> Verdict:
-    """What we do, given what the others that are listed say; None: one does not answer."""
+    """Decide this server's next `peers.json` recovery action.
+
+    `others` has the status of each other listed server, or None if it did not respond.
+    """
     known = [other for other in others.values() if other is not None]
     gone_on = [other.charter for other in known if other.charter.group != own.group]
     if any(own.group in charter.former or not own.group for charter in gone_on):
@@ -115,7 +118,10 @@ def verdict(
 
 
 def _peer(listed: Any) -> str:  # noqa: ANN401 -- JSON
-    """Id or address; before version 3 of Consul's Raft protocol an entry was an address."""
+    """Return the normalized node ID or address in a `peers.json` entry.
+
+    Before version 3 of Consul's Raft protocol, entries were plain addresses.
+    """
     text = listed.get("id") if isinstance(listed, dict) else listed
     if not isinstance(text, str) or not text:
         raise ValueError(f'the entry {json.dumps(listed):.100} has no "id" string')
@@ -124,6 +130,6 @@ def _peer(listed: Any) -> str:  # noqa: ANN401 -- JSON
     with suppress(ValueError):
         return str(UUID(text.strip()))
     host, _, port = text.rpartition(":")
-    # Servers tell their addresses in one spelling.
+    # Match the canonical form in which servers advertise their addresses.
     spelled = spell_address(host.strip("[]"))
     return text if spelled is None else join_host_port(spelled, int(port))

@@ -1,7 +1,7 @@
-"""Proposals and what becomes of them: those of one turn of the loop together, each answered once.
+"""Batches Raft proposals and delivers exactly one result for each.
 
-Which entry a proposal stands in is known when the log has taken it; its result when that entry is
-applied, if it is still the one that was proposed.
+A proposal gets its index when it is appended to the log. It gets its result when that index is
+applied, provided that another leader has not replaced the entry.
 """
 
 import asyncio
@@ -17,52 +17,52 @@ from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.metrics import Sample
 
 PROPOSAL_TIMEOUT_S: Final = 10.0
-"""A proposal that is not applied so long is answered; it may still be."""
+"""A proposal not applied within this time fails with an unknown outcome."""
 
 NO_INDEX: Final = LogIndex(0)
 
 
 class Proposal(Struct):
-    """A command, and who is told its result."""
+    """A proposed command and the callback that receives its result."""
 
     command: bytes
     done: Done
     metric: str
-    """What the time until it is applied is a sample of; empty: of nothing."""
+    """The metric for the time until the command is applied, or empty for none."""
     began_at: float
     term: Term = Term(0)
-    """In which it went into the log."""
+    """The term in which the command was appended to the log."""
 
 
 class Proposals:
-    """Whoever wants the result of a command: it, or why there is none, is told once."""
+    """Tracks pending proposals and calls each one's callback once with a result or error."""
 
     def __init__(self, leader: Callable[[], ServerId | None], sample: Sample) -> None:
-        """`leader` is for whoever loses its place in the log: whom to ask instead."""
+        """Create the tracker. `leader` supplies the leader hint for `NoLeaderError`."""
         self._leader, self._sample = leader, sample
         self._loop = asyncio.get_running_loop()
         self._new: list[Proposal] = []
         self._logged: dict[LogIndex, Proposal] = {}
-        """In the order of their age."""
+        """Proposals that are in the log but not yet applied, oldest first."""
         self._expiry: asyncio.TimerHandle | None = None
 
     def add(self, command: bytes, done: Done, metric: str = "") -> bool:
-        """Note a proposal; whether it is the first since `take_new`."""
+        """Queue a proposal. Return True if it is the first of a new batch."""
         self._new.append(Proposal(command, done, metric, self._loop.time()))
         return len(self._new) == 1
 
     def take_new(self) -> list[Proposal]:
-        """Those that are to go into the log now."""
+        """Remove and return the queued proposals that are not yet in the log."""
         new, self._new = self._new, []
         return new
 
     def refuse(self, proposed: list[Proposal]) -> None:
-        """We do not lead: nothing was done."""
+        """Fail proposals that were never appended to the log with `NoLeaderError`."""
         for proposal in proposed:
             tell(proposal.done, NoLeaderError(self._leader()))
 
     def note_logged(self, proposed: list[Proposal], *, first: LogIndex, term: Term) -> None:
-        """They are in the log now, from `first` on."""
+        """Record that `proposed` were appended to the log, starting at index `first`."""
         for index, proposal in enumerate(proposed, first):
             proposal.term = term
             self._logged[LogIndex(index)] = proposal
@@ -70,7 +70,7 @@ class Proposals:
             self._expiry = self._loop.call_later(PROPOSAL_TIMEOUT_S, self._expire)
 
     def note_applied(self, entry: LogEntry, result: object) -> None:
-        """An entry is applied."""
+        """Deliver an applied entry's result, or `NoLeaderError` if the proposal was overwritten."""
         proposal = self._logged.pop(entry.index, None)
         if proposal is None:
             return
@@ -80,20 +80,20 @@ class Proposals:
         tell(proposal.done, result if is_ours else NoLeaderError(self._leader()))
 
     def fail_logged(self, why: str, *, after: LogIndex = NO_INDEX) -> None:
-        """Answer those behind a place in the log: nobody here will learn what becomes of them."""
-        said = f"{why} before the write was confirmed; it may still happen"
+        """Fail the proposals at indexes greater than `after` with `OutcomeUnknownError`."""
+        said = f"{why} before the write was confirmed; it may still be applied"
         for index in [index for index in self._logged if index > after]:
             tell(self._logged.pop(index).done, OutcomeUnknownError(said))
 
     def close(self, why: str) -> None:
-        """Answer everybody."""
+        """Fail all pending proposals."""
         if self._expiry is not None:
             self._expiry.cancel()
         self.refuse(self.take_new())
         self.fail_logged(why)
 
     def _expire(self) -> None:
-        """Answer those that have waited too long."""
+        """Fail the proposals that are older than `PROPOSAL_TIMEOUT_S`."""
         self._expiry = None
         now = self._loop.time()
         for index, proposal in list(self._logged.items()):
@@ -105,6 +105,6 @@ class Proposals:
             tell(
                 proposal.done,
                 OutcomeUnknownError(
-                    "no majority of the servers has confirmed the write yet; it may still happen"
+                    "timed out waiting for a quorum to confirm the write; it may still be applied"
                 ),
             )

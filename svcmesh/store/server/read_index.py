@@ -1,7 +1,7 @@
-"""Reads of the consistent store share their way to freshness.
+"""Batches concurrent reads into shared Raft read index rounds.
 
-What asks in one turn of the loop waits for one round with the other servers; what comes while that
-is under way waits for the next, because an answer proves nothing about what was written later.
+Reads that arrive in one event loop iteration share a round. Reads that arrive during a round wait
+for the next one, because the current round may miss writes made after it started.
 """
 
 import asyncio
@@ -13,11 +13,14 @@ from svcmesh.store.results import NoLeaderError
 
 LEADER_TIMEOUT_S: Final = 10.0
 FOLLOWER_TIMEOUT_S: Final = 0.5
-"""A follower that takes longer lags: then the leader is asked for the answer itself."""
+"""A follower that takes longer is lagging, and the read is forwarded to the leader instead."""
 
 
 class ReadRounds:
-    """One kind of round. `begin` starts one; its future says that reads may be answered now."""
+    """Runs one read index round at a time, shared by all reads that are waiting.
+
+    `begin` starts a round and returns a future that resolves when reads can be served.
+    """
 
     def __init__(
         self, begin: Callable[[], "asyncio.Future[None]"], is_leader: Callable[[], bool]
@@ -28,10 +31,10 @@ class ReadRounds:
         self._next: asyncio.Future[None] | None = None
 
     def join(self) -> "asyncio.Future[None]":
-        """Done when what is applied includes everything acknowledged before the call.
+        """Return a future that resolves once all previously acknowledged writes are applied.
 
-        Others wait for the same future: whoever may be cancelled shields it. It fails with
-        `NoLeaderError`.
+        The future is shared, so a caller that can be cancelled must shield it. It fails with
+        `NoLeaderError` if the round fails or times out.
         """
         if self._next is None:
             self._next = self._loop.create_future()

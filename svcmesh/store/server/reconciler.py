@@ -1,7 +1,8 @@
-"""What one server does about its group, step by step: founds it, or as its leader looks after it.
+"""Sans-I/O logic that decides a server's next bootstrap or membership step.
 
-No I/O. Whoever runs it says who is there (`see`), asks those that it wants to know more of
-(`to_ask`, `note`), and carries out `next_step`. The rules themselves are in `membership_rules.py`.
+The driver supplies gossip state (`update_servers`), fetches the requested statuses
+(`servers_to_probe`, `record_status`), and carries out `next_step`. The rules are in
+`membership_rules.py`.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -28,21 +29,21 @@ from svcmesh.store.server.status import ServerStatus
 from svcmesh.store.state.cluster_version import LATEST
 
 SILENT_S: Final = 0.5
-"""A member that the leader has not heard for so long may have lost its disk."""
+"""A member that has not replied to the leader for this long is probed for lost state."""
 HEARD_S: Final = 5.0
-"""One that it has heard so lately is alive, whatever gossip says."""
+"""A member that replied to the leader this recently is alive, even if gossip says it failed."""
 STANDING_S: Final = 1.0
-"""So long an answer counts."""
+"""How long a server's status response is cached."""
 VOTELESS_S: Final = 60.0
-"""So long a server may take to go that is to have no vote."""
+"""How long a server demoted ahead of its removal stays a non-voter."""
 FAILED_S: Final = 60.0
-"""So long a server that failed counts as one that is still there."""
+"""How long a failed server from a different cluster still counts as present."""
 RESTART_S: Final = 30.0
-"""Who has left may be on its way back with a later release: the group's name waits for it."""
+"""How long a server that left still holds back the cluster version, in case it is restarting."""
 
 
 class Bootstrap(Struct, frozen=True):
-    """Found a group."""
+    """The step of bootstrapping a new Raft cluster with the given metadata."""
 
     charter: ClusterMeta
 
@@ -51,7 +52,7 @@ Step = Bootstrap | Membership | ClusterMeta
 
 
 class MembershipReconciler:
-    """Looks after the group on one server. `now` is monotonic seconds."""
+    """Decides bootstrap, membership and cluster version changes. `now` is monotonic seconds."""
 
     def __init__(
         self,
@@ -61,10 +62,10 @@ class MembershipReconciler:
         draw_group: Callable[[], GroupId],
         reads: int = LATEST,
     ) -> None:
-        """`expects`: how many servers found the group, 0: we wait to be taken in."""
+        """Create the reconciler. `expects` is `bootstrap_expect`; 0 waits to be added."""
         self._id, self._expects, self._draw_group, self._reads = own_id, expects, draw_group, reads
         self._now = 0.0
-        """When we saw the servers last."""
+        """The time of the last `update_servers` call."""
         self._known: dict[ServerId, KnownServer] = {}
         self._alive_since: dict[ServerId, float] = {}
         self._failed_since: dict[ServerId, float] = {}
@@ -73,10 +74,10 @@ class MembershipReconciler:
         self._voteless: frozenset[ServerId] = frozenset()
         self._voteless_until = 0.0
 
-    # -- what is known --------------------------------------------------------------------------
+    # -- state ----------------------------------------------------------------------------------
 
     def see(self, servers: Iterable[KnownServer], *, now: float) -> None:
-        """Take what gossip says of all server agents, ourselves included."""
+        """Record the current gossip state of all servers, including this one."""
         self._now, self._known = now, {ServerId(server.id): server for server in servers}
         self._alive_since = self._since(ServerLiveness.ALIVE, self._alive_since, now)
         self._failed_since = self._since(ServerLiveness.FAILED, self._failed_since, now)
@@ -97,11 +98,11 @@ class MembershipReconciler:
         }
 
     def stable_s(self, server: ServerId, *, now: float) -> float:
-        """How long a server has been alive without a break, as we saw it."""
+        """Return how many seconds `server` has been continuously seen alive in gossip."""
         return now - self._alive_since.get(server, now)
 
     def to_ask(self, raft: Raft, *, now: float) -> list[KnownServer]:
-        """Whose state has to be known before the next step."""
+        """Return the servers whose Raft status must be fetched before the next step."""
         if raft.log.is_blank:
             wanted = set(self._alive_since) if self._may_found() else set()
         elif raft.role is Role.LEADER:
@@ -116,33 +117,33 @@ class MembershipReconciler:
         return [self._known[id_] for id_ in sorted(wanted - {self._id} - set(self._standings))]
 
     def note(self, server: ServerId, standing: ServerStatus | None, *, now: float) -> None:
-        """A server has said what state it has; None: it cannot be asked."""
+        """Cache a server's Raft status. None means that the request failed."""
         self._standings[server] = (standing, now)
 
     def outsiders(self, raft: Raft) -> set[ServerId]:
-        """Who is alive and not to be in our group, or not yet."""
+        """Return the live servers that must not be in this Raft cluster, at least for now."""
         found, is_divided = set[ServerId](), self._is_divided(raft)
         for server in self._alive_since:
             standing, is_member = self._standing(server), server in raft.members.servers
             if server == self._id:
                 continue
             if standing is None:
-                # What it has is not known yet.
+                # The server's Raft state is not known yet.
                 is_outside = not is_member
             elif kinship(raft.charter, standing.state, self._known[server].store.reads):
                 is_outside = True
             else:
-                # It may belong to either group.
+                # With two clusters present, a server without state could be meant for either.
                 is_outside = is_divided and not is_member and not standing.has_state
             if is_outside:
                 found.add(server)
         return found
 
     def _is_divided(self, raft: Raft) -> bool:
-        """Whether there are servers of another group: joined by mistake, most likely.
+        """Return True if servers from an unrelated cluster are present, probably by mistake.
 
-        Those that failed count for a while. A group that is founded in place of one that is lost
-        needs not wait for that.
+        Failed servers count for `FAILED_S`, except while this cluster is still forming, so that a
+        replacement for a lost cluster does not have to wait.
         """
         present = set(self._alive_since)
         if not self._is_forming(raft):
@@ -154,24 +155,24 @@ class MembershipReconciler:
         )
 
     def _is_forming(self, raft: Raft) -> bool:
-        """Whether fewer servers than expected are members as yet."""
+        """Return True if the cluster has fewer voters than `bootstrap_expect`."""
         return len(raft.members.voters) < max(self._expects, 1)
 
     def _standing(self, server: ServerId) -> ServerStatus | None:
         return self._standings.get(server, (None, 0.0))[0]
 
     def take_votes(self, servers: Iterable[ServerId], *, now: float) -> None:
-        """Have these follow without a vote, as they go soon; who is still here later may vote."""
+        """Make `servers` non-voters for up to `VOTELESS_S` seconds, ahead of their removal."""
         self._voteless, self._voteless_until = frozenset(servers), now + VOTELESS_S
 
-    # -- what is to be done ---------------------------------------------------------------------
+    # -- decisions ------------------------------------------------------------------------------
 
     def next_step(
         self, raft: Raft, settings: AutopilotSettings, *, has_searched: bool, now: float
     ) -> Step | None:
-        """What is due, if anything.
+        """Return the next bootstrap, membership or metadata change, or None.
 
-        `has_searched`: whoever we were told to join has answered, or was given up.
+        `has_searched` is True once the initial gossip join has succeeded or been abandoned.
         """
         if raft.log.is_blank:
             if raft.leader is None and has_searched and self._may_found() and self._all_blank():
@@ -182,7 +183,7 @@ class MembershipReconciler:
         return self._next_members(raft, settings, now=now) or self._next_charter(raft, now=now)
 
     def _may_found(self) -> bool:
-        # What we expect ourselves is not in our tags with -dev.
+        # With `-dev`, this server's own `bootstrap_expect` is not in its gossip tags.
         alive = [
             Candidate(
                 self._known[id_].name,
@@ -194,7 +195,7 @@ class MembershipReconciler:
         return may_found(self._id, self._expects, alive)
 
     def _all_blank(self) -> bool:
-        """Somebody who cannot be asked may have been in a group: then it is waited for."""
+        """Return True if every other live server has confirmed that it has no Raft state."""
         standings = [self._standing(id_) for id_ in self._alive_since if id_ != self._id]
         return all(standing is not None and not standing.has_state for standing in standings)
 
@@ -233,7 +234,10 @@ class MembershipReconciler:
         )
 
     def _presence(self, raft: Raft, server: ServerId, *, now: float) -> ServerLiveness:
-        """What gossip says of a server; but who answers its leader has not failed."""
+        """Return a server's gossip status, or alive if it recently replied to the leader.
+
+        The override applies only to servers that gossip reports as failed or does not know.
+        """
         known, heard_at = self._known.get(server), raft.heard_at(server)
         if known is not None and known.presence is not ServerLiveness.FAILED:
             return known.presence
@@ -242,7 +246,7 @@ class MembershipReconciler:
         return ServerLiveness.LEFT if known is None else known.presence
 
     def _blank(self, raft: Raft) -> list[ServerId]:
-        """Who has said that it has no state, and has not answered as a member since."""
+        """Return the servers that reported no Raft state and have not replied to Raft since."""
         return [
             id_
             for id_, (standing, said_at) in self._standings.items()

@@ -1,4 +1,4 @@
-"""Going on with what is left of a group, when an operator says that the rest is lost."""
+"""Operator-initiated recovery of a Raft cluster that has permanently lost quorum."""
 
 import asyncio
 import json
@@ -25,16 +25,16 @@ GROUP_ID_BYTES: Final = 8
 
 
 BY_FILE: Final = (
-    "If you know that they are lost for good, say so on this host: write {content} into the file "
-    "raft/peers.json of its data directory, and restart this server."
+    "If you are sure that they are permanently lost, write {content} to raft/peers.json in this "
+    "server's data directory, and restart this server."
 )
 
 
 class Recovery:
-    """By a command, or by the file `raft/peers.json`.
+    """Outage recovery through `operator raft recover` or the `raft/peers.json` file.
 
-    What other servers have written since is lost to whoever goes on without them, and clients may
-    follow either: so nobody goes on while one of them shows signs of life.
+    Recovery discards writes that only the other servers have, and could leave clients split between
+    two clusters. It is therefore rejected while the original cluster may still be working.
     """
 
     def __init__(
@@ -46,47 +46,49 @@ class Recovery:
         *,
         has_searched: Callable[[], bool],
     ) -> None:
-        """`has_searched`: whether gossip has had the time to find the others."""
+        """Create the recovery. `has_searched` returns True once the initial join is over."""
         self._consensus, self._pool, self._file = consensus, pool, file
         self._lookout, self._has_searched = lookout, has_searched
         self._said: str | None = None
 
     @property
     def is_asked_for(self) -> bool:
-        """Whether there is a file, and it has not been used yet."""
+        """Whether a `peers.json` file was found at startup and has not been processed yet."""
         return self._file is not None
 
     async def go_on_alone(self, servers: Sequence[KnownServer]) -> GroupId:
-        """Go on with what is here, as another group: its name. `servers` are all that gossip knows.
+        """Recover as a single-server cluster and return the new cluster ID.
+
+        `servers` are all servers known through gossip.
 
         Raises:
-            StoreError: Nothing is lost, or nobody can tell, or there is nothing to go on with.
-            StorageError: The disk refused. Nothing has changed.
+            StoreError: Recovery is unnecessary or unsafe, or this server has no Raft state.
+            StorageError: A disk write failed. The state is unchanged.
         """
         consensus = self._consensus
         if not consensus.has_state:
-            raise StoreError("this server has no store that could go on")
+            raise StoreError("this server has no Raft data to recover from")
         if consensus.leader is not None:
-            raise StoreError("the group has a leader: nothing has to be recovered")
+            raise StoreError("the Raft cluster has a leader: recovery is not needed")
         if gone_on := self._gone_on(servers):
-            raise StoreError(f"the group has gone on already, with {', '.join(gone_on)}")
+            raise StoreError(f"the Raft cluster was already recovered on {', '.join(gone_on)}")
         found = await self._lookout.look()
         if found.fate is NoLeaderCause.UNCERTAIN:
             content = json.dumps([{"id": consensus.id}])
             raise StoreError(f"{found.why}. {found.advice} {BY_FILE.format(content=content)}")
         if found.fate is not NoLeaderCause.DOWN:
-            raise StoreError(f"nothing has to be recovered: {found.text}")
+            raise StoreError(f"recovery is not needed: {found.text}")
         log = consensus.raft.log
         if (why_not := further((log.last_term, log.last_index), found.rest)) is not None:
             raise StoreError(why_not)
         if consensus.leader is not None:
-            raise StoreError("the group has a leader again: nothing has to be recovered")
+            raise StoreError("the Raft cluster has a leader again: recovery is not needed")
         group = draw_group()
         await consensus.succeed(group)
         return group
 
     def _gone_on(self, servers: Sequence[KnownServer]) -> list[str]:
-        """Who is of a group that has taken the place of ours."""
+        """Return the names of servers in a cluster that has replaced this one."""
         own, voters = self._consensus.raft.charter.group, self._consensus.raft.members.voters
         return sorted(
             one.name
@@ -100,35 +102,35 @@ class Recovery:
         )
 
     async def go_by_file(self, servers: Sequence[KnownServer]) -> None:
-        """Do what the file asks for, when all that it lists have said how far they are.
+        """Recover according to `peers.json`, once all listed servers have reported their logs.
 
         Raises:
-            StorageError: The disk refused.
+            StorageError: A disk operation failed.
         """
         consensus, file = self._consensus, self._file
         assert file is not None
         listed = {ServerId(server.id): server for server in servers if file.lists(server)}
         names_all = file.lists_all(consensus.raft.members, {one.id: one for one in servers})
         if names_all or not consensus.has_state:
-            self._say("raft/peers.json changes nothing here, and is removed")
+            self._say("removing raft/peers.json: it has no effect on this server")
             self._end_file(file)
             return
         if listed.pop(consensus.id, None) is None:
-            self._say("raft/peers.json does not list this server, which therefore waits")
+            self._say("not applying raft/peers.json: it does not list this server")
             return
         if consensus.leader is not None:
-            self._say("raft/peers.json waits, as the group has a leader: remove the file")
+            self._say("not applying raft/peers.json: the cluster has a leader. Remove the file")
             return
         found = await self._lookout.look()
         given_up = [one.server.name for one in found.rest if one.server.id not in listed]
         if given_up:
             self._say(
-                f"raft/peers.json waits, as it does not list {', '.join(sorted(given_up))}, and "
-                f"that is alive: list it too, or remove the file. {found.text}"
+                f"not applying raft/peers.json: it omits live servers "
+                f"({', '.join(sorted(given_up))}). List them too, or remove the file. {found.text}"
             )
             return
         if found.fate is not NoLeaderCause.DOWN and not self._has_searched():
-            self._say("raft/peers.json waits until the other servers were looked for")
+            self._say("waiting for the initial gossip join before applying raft/peers.json")
             return
         answers = await asyncio.gather(
             *(ask_standing(self._pool, server.address) for server in listed.values())
@@ -146,7 +148,9 @@ class Recovery:
                 await consensus.start_over()
                 self._end_file(file)
             case _:
-                self._say("raft/peers.json counts when all servers that it lists run with it")
+                self._say(
+                    "waiting for all servers listed in raft/peers.json to start with that file"
+                )
 
     def _say(self, what: str) -> None:
         if what != self._said:
@@ -159,5 +163,5 @@ class Recovery:
 
 
 def draw_group() -> GroupId:
-    """A name that no other group has."""
+    """Return a random cluster ID."""
     return GroupId(token_hex(GROUP_ID_BYTES))

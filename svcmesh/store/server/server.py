@@ -1,4 +1,4 @@
-"""What a server has of the consistent store: the state, its log, and the care for the group."""
+"""Assembles a server's state store, Raft driver, leader tasks and Raft RPC handlers."""
 
 import asyncio
 import logging
@@ -36,34 +36,34 @@ from svcmesh.store.state import AclComponent, StoreState
 from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
 
 LAST_ANSWERS_S: Final = 0.25
-"""What a leader that has a successor gets to answer what it was asked."""
+"""Time that a former leader gets to respond to in-flight requests after a leader change."""
 
 
 class ServerSettings(Struct, frozen=True):
-    """How a server takes part in the store."""
+    """Settings and callbacks for a server's state store."""
 
     expects: int
-    """How many servers found the group; 0: we wait to be taken in."""
+    """The `bootstrap_expect` value. With 0, the server waits to be added by a leader."""
     data_dir: Path | None
-    """Where the log is; None: in memory."""
+    """The agent's data directory, or None to keep Raft state in memory."""
     autopilot: AutopilotSettings
-    """What a new group begins with."""
+    """The initial autopilot settings of a new cluster."""
     default_access: AccessLevel = AccessLevel.DENY
-    """What tokens may do where no rule says anything."""
+    """The access level that applies when no ACL rule matches."""
     management_secret: str = ""
-    """Of a token that may do everything, which we make as the leader; empty: we make none."""
+    """Secret ID of the management token that the leader creates, or empty for none."""
     has_searched: Callable[[], bool] = lambda: True
-    """Whether whoever we were told to join has answered, or was given up."""
+    """Returns True once the initial gossip join has succeeded or been abandoned."""
     announce: Callable[[StoreTag], None] = lambda _: None
-    """Lets gossip say of which group we are."""
+    """Publishes this server's cluster ID as a gossip tag."""
     silent_s: Callable[[str], float] = lambda _: 0.0
-    """How long ago somebody first missed the agent of a node that has failed, by name."""
+    """Returns the seconds since a failed node, given by name, was first suspected."""
     sample: Sample = lambda _name, _ms: None
-    """Told how long things take."""
+    """Records latency metrics."""
 
 
 class StoreServer:
-    """One of the servers that carry the store, from `start` to `close`."""
+    """The state store of a server agent, with its Raft driver and background tasks."""
 
     def __init__(
         self,
@@ -73,14 +73,14 @@ class StoreServer:
         calls: RpcPool,
         settings: ServerSettings,
     ) -> None:
-        """Load what is on disk; blocking. `view` decides about sessions.
+        """Load Raft state from disk (blocking). `view` supplies node health for sessions.
 
         Raises:
-            StorageError: The log or snapshot is damaged, or the disk refuses.
+            StorageError: The log or snapshot is corrupt or cannot be accessed.
         """
         self._id, self._servers, self._calls = own_id, servers, calls
         self._last_leader: ServerId | None = None
-        """The last that we took for the leader; there may be none now."""
+        """The most recently known leader, retained while there is none."""
         self._tasks = BackgroundTasks()
         self.state = StoreState()
         self.state.part(AclComponent).judge_as(view.datacenter, settings.default_access)
@@ -140,14 +140,14 @@ class StoreServer:
         return self.consensus.has_caught_up and self._cutover.phase is not CutoverPhase.MOVING
 
     def start(self) -> None:
-        """Look after the group and its sessions."""
+        """Start the membership, autopilot, session and token background tasks."""
         self._tasks.spawn(self.group.run())
         self._tasks.spawn(self._autopilot.run())
         self._tasks.spawn(self.keeper.run())
         self._tasks.spawn(self.tokens.run())
 
     async def close(self) -> None:
-        """Take no part any more."""
+        """Stop the background tasks and shut down Raft."""
         await self._tasks.end()
         await self.consensus.close()
 
@@ -160,41 +160,41 @@ class StoreServer:
             asyncio.get_running_loop().call_later(LAST_ANSWERS_S, self._drop_former, former)
 
     def _drop_former(self, former: ServerId) -> None:
-        """End the connection to a leader that has a successor.
+        """Close the RPC connection to a former leader, failing requests forwarded to it.
 
-        It may be stopped or cut off, and would answer what we passed on to it much later or never.
+        The server may be paused or partitioned, in which case it would respond late or never.
         """
         address = self._servers.address_of(former)
         if address is not None and former != self._last_leader:
             self._calls.drop(address)
 
 
-# What a group's servers call of each other: Raft's messages, by node id, and how they stand.
+# Server-to-server RPCs: Raft messages, snapshot transfer and status.
 
 logger = logging.getLogger("raft")
 
 
 class GroupMethods:
-    """Those of one server."""
+    """Handlers for the `raft`, `raft.snapshot` and `raft.status` RPCs."""
 
     def __init__(self, consensus: Consensus, recovery: Recovery) -> None:
         self._consensus, self._recovery = consensus, recovery
 
     def handle_raft(self, body: Body) -> None:
-        """`raft`: [sender, packed message], and of a group with a name the packed heading."""
+        """Handle `raft`, whose body is [sender, message] plus an optional cluster header."""
         match body:
             case [str() as sender, packed, *more] if len(more) <= 1:
                 try:
                     message, heading = unpack_message_untrusted(packed), _heading_untrusted(more)
                 except DecodeError as error:
-                    logger.warning("a message from %.60r was dropped: %s", sender, error)
+                    logger.warning("dropped an invalid Raft message from %.60r: %s", sender, error)
                 else:
                     self._consensus.handle_message(ServerId(sender), message, heading)
             case _:
-                logger.warning("a message of no form was dropped")
+                logger.warning("dropped a malformed Raft message: expected [sender, message]")
 
     async def handle_snapshot(self, body: Body, _: float) -> object:
-        """`raft.snapshot`: [sender, term, offset, part, whether it is the last], and a heading."""
+        """Handle `raft.snapshot`: [sender, term, offset, chunk, is last, optional header]."""
         match body:
             case [
                 str() as sender, int() as term, int() as offset, bytes() as part, bool() as last,
@@ -211,7 +211,7 @@ class GroupMethods:
                 raise RpcError("refused", f"{SNAPSHOT}: expected [sender, term, offset, part, ...]")
 
     async def handle_status(self, _: Body, __: float) -> object:
-        """`raft.status`: where this server stands."""
+        """Handle `raft.status` by returning this server's Raft state and log position."""
         consensus = self._consensus
         return {
             "id": consensus.id,

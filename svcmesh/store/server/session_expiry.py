@@ -1,14 +1,13 @@
-"""The leader's care for sessions: who has not renewed in time, and whose node or check is unwell.
+"""Invalidates sessions whose TTL has expired or whose node or health checks have failed.
 
-Only the leader does it, and only as the leader: what it decides is proposed here or not at all,
-since another leader may know better. A session's time counts from when this leadership last heard
-of it: after a change of leader everybody has the whole time again, as in Consul.
+Only the leader does this, and it never forwards its decisions, because a newer leader may have
+better information. As in Consul, every session's TTL restarts when the leader changes.
 
-The catalog says how the node and the checks are that a session hangs on. It converges, so a record
-that is not there may just not have come yet: on a server that was started lately, or right after a
-node was registered with another agent. Only what was here and has gone, or is critical, is bad
-news. And an agent that falls silent may be back in a moment: for DNS a quick verdict is a gain, but
-who holds a lock would lose it by a restart of his agent. So its sessions end after `ABSENCE_S`.
+Node and check health comes from the eventually consistent catalog. A missing record may not have
+arrived yet, for example just after this server started or the node was registered on another agent.
+A session is therefore invalidated immediately only if a check is critical or a record that was
+present has disappeared. An unresponsive agent may be restarting. Fast failure detection helps DNS
+but would cost a lock holder its lock, so such sessions get a grace period of `ABSENCE_S`.
 """
 
 import asyncio
@@ -29,23 +28,23 @@ from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.state import CommandKind, Session, StoreState
 
 _NODE: Final = ""
-"""In the place of a check: the node itself."""
+"""The placeholder check ID that represents the node itself."""
 
 
 class Verdict(Enum):
-    """How a session's node and checks are."""
+    """The combined health of a session's node and checks."""
 
     WELL = "well"
     UNWELL = "unwell"
-    """One is critical, or has gone."""
+    """A check is critical, or the node or a check was deregistered."""
     ABSENT = "absent"
-    """Its agent is silent: it may be restarted."""
+    """The node's agent is unresponsive, but may be restarting."""
     UNSEEN = "unseen"
-    """One has never been here."""
+    """The node or a check has not yet appeared in this server's catalog."""
 
 
 class SessionHealthChecker:
-    """Judges sessions by the catalog, and remembers what it has seen of them."""
+    """Evaluates session health from the catalog, remembering which records it has seen."""
 
     def __init__(
         self,
@@ -53,24 +52,24 @@ class SessionHealthChecker:
         stamp: Callable[[str], int],
         silent_s: Callable[[str], float] = lambda _: 0.0,
     ) -> None:
-        """Begin.
+        """Create the checker.
 
         Args:
-            node: Finds a node of the catalog by name.
-            stamp: Changes whenever that does.
-            silent_s: How long ago somebody first missed the agent of a node that has failed.
+            node: Looks up a catalog node by name.
+            stamp: Returns a value that changes whenever the named node or its checks change.
+            silent_s: Returns the seconds since the named failed node was first suspected.
         """
         self._node, self.stamp, self.silent_s = node, stamp, silent_s
         self._seen: set[tuple[str, str]] = set()
-        """(node in lower case, check id)."""
+        """The (lowercase node name, check ID) pairs seen in the catalog."""
         self._agent_nodes: set[str] = set()
-        """Nodes, in lower case, that had an agent when they were last seen."""
+        """Lowercase names of the nodes that had an agent when last seen."""
 
     def judge(self, session: Session, *, has_moved: bool = False) -> Verdict:
-        """How a session's node and checks are now.
+        """Return the current health of a session's node and checks.
 
-        `has_moved`: it is from another store, and its node may be getting another agent right now:
-        what belongs to the old one goes, and what belongs to the new one comes.
+        `has_moved` means that the session was imported from another store. Its node's agent may be
+        in the middle of being replaced, so disappearing records get a grace period.
         """
         name = session.node.lower()
         found = self._node(session.node)
@@ -96,7 +95,7 @@ class SessionHealthChecker:
                 self._seen.add((name, part))
                 is_critical = statuses.get(part) == HealthStatus.CRITICAL
                 if part and is_silent and (part == SERF_CHECK_ID or not is_critical):
-                    # Nobody runs its checks: what they say is old.
+                    # The agent is not running its checks, so their status is stale.
                     verdict = Verdict.ABSENT
                 elif is_critical and has_moved and part == SERF_CHECK_ID:
                     verdict = Verdict.ABSENT
@@ -111,7 +110,7 @@ class SessionHealthChecker:
         return verdict
 
     def keep(self, nodes: Collection[str]) -> None:
-        """Forget what is of none of these nodes (in lower case)."""
+        """Drop records for nodes not in `nodes` (lowercase names), once enough accumulate."""
         if len({node for node, _ in self._seen}) > 2 * len(nodes):
             self._seen = {seen for seen in self._seen if seen[0] in nodes}
             self._agent_nodes.intersection_update(nodes)
@@ -122,25 +121,27 @@ def _parts(session: Session) -> tuple[str, ...]:
 
 
 _seconds: Final = lru_cache(maxsize=16)(parse_duration)
-"""A new leader reads all TTLs at once, most of which are the same few."""
+"""Cached because a new leader parses all TTLs at once, and few are distinct."""
 
 
 logger = logging.getLogger("sessions")
 
 LOOK_S: Final = 0.2
 TTL_MULTIPLIER: Final = 2
-"""A session is over after so many times its TTL without a renewal, as in Consul."""
+"""A session expires after this multiple of its TTL without a renewal, as in Consul."""
 ABSENCE_S: Final = 12.5
-"""So long an agent may be silent before the sessions of its node end: ten seconds for a restart,
-and what it takes to notice the end and the return."""
+"""How long an agent may be unresponsive before its node's sessions are invalidated.
+
+This allows ten seconds for a restart, plus the time to detect the failure and the return.
+"""
 UNSEEN_S: Final = 30.0
-"""After so long a session without a TTL is over whose node or check this leader has never seen."""
+"""A session without a TTL is invalidated if its node or check stays unseen for this long."""
 MOVED_UNSEEN_S: Final = 600.0
-"""Likewise for one that came with a snapshot: its node's agent may be on its way."""
+"""Replaces `UNSEEN_S` for sessions imported from a snapshot, whose agents may join later."""
 PAUSE_S: Final = 1.0
 """Time between two expiry scans beyond this is a pause of the server, and does not count."""
 ENDING_MAX: Final = 100
-"""Sessions that are ended at a time: more would keep the event loop for long."""
+"""Maximum number of sessions invalidated at once, to avoid blocking the event loop."""
 
 
 def _lifetime_s(session: Session) -> float:
@@ -148,10 +149,9 @@ def _lifetime_s(session: Session) -> float:
 
 
 class SessionInvalidator:
-    """Ends sessions on the server that leads, from `run` on.
+    """Leader task that invalidates expired and unhealthy sessions.
 
-    `wellness` says what the catalog has of a session's node and checks; that can change only with
-    `catalog_index`.
+    Session health is reevaluated only when `catalog_index` changes.
     """
 
     def __init__(
@@ -163,30 +163,30 @@ class SessionInvalidator:
         catalog_index: Callable[[], int],
         propose: Callable[[CommandKind, list[Any]], Awaitable[object]],
     ) -> None:
-        """`propose` has a command applied if we lead, and raises `SvcmeshError` if not."""
+        """Create the task. `propose` must raise `SvcmeshError` unless this server is leader."""
         self._consensus, self._store = consensus, store
         self._wellness, self._catalog_index, self._propose = wellness, catalog_index, propose
         self._loop = asyncio.get_running_loop()
         self._settling = asyncio.Lock()
         self._term = Term(0)
-        """The leadership that the following fields belong to."""
+        """The Raft term to which the following fields apply."""
         self._settled_index = self._restored_at = -1
         self._judged_at: dict[str, int] = {}
-        """Nodes, and as of when their sessions were judged."""
+        """Each node's catalog stamp when its sessions were last evaluated."""
         self._ends_at: dict[str, float] = {}
         self._unseen_since: dict[str, float] = {}
         self._absent_until: dict[str, float] = {}
         self._none_late_until = 0.0
-        """Sooner no session can be late, as long as there are the same."""
+        """No session can expire before this time unless the set of sessions changes."""
         self._scanned_at = self._loop.time()
         """When deadlines were last compared with the clock."""
         self._looked_index = -1
-        """Of the sessions, when all were looked at."""
+        """The session table's index at the last full scan."""
         self._ending: set[str] = set()
-        """Whose end is decided, and not applied yet: too late to renew."""
+        """Sessions whose invalidation is decided but not yet applied. They cannot be renewed."""
 
     def renew(self, session_id: str) -> Session | None:
-        """Give a session its whole time again; None when there is none, or its end is decided."""
+        """Restart a session's TTL and return it, or None if it is gone or being invalidated."""
         self._look_at_term()
         session = self._store.sessions.get(session_id)
         if session is None or session_id in self._ending:
@@ -195,32 +195,34 @@ class SessionInvalidator:
         return session
 
     def note_created(self, session_id: str) -> None:
-        """Look at a new session's node and checks: what is there now and not later has gone."""
+        """Record a new session's node and checks, so that their later removal is detected."""
         session = self._store.sessions.get(session_id)
         if session is not None:
             self._look_at_term()
             self._note_verdict(session)
 
     async def run(self) -> None:
-        """Look after the sessions, until cancelled."""
+        """Invalidate expired and unhealthy sessions while leader, until cancelled."""
         self._scanned_at = self._loop.time()
         while True:
             if self._consensus.is_leader:
                 await self.settle()
-                await self._end(self._late(), "has not been renewed in time")
-                await self._end(self._too_long_absent(), "ends: its node has not come back")
+                await self._end(self._late(), "expired: its TTL was not renewed in time")
+                await self._end(
+                    self._too_long_absent(), "is being invalidated: its node has not come back"
+                )
             else:
                 self._scanned_at = self._loop.time()
             await asyncio.sleep(LOOK_S)
 
     @property
     def with_ttl(self) -> int:
-        """Sessions that end unless they are renewed; as the leader."""
+        """The number of sessions with a TTL that this server is tracking as leader."""
         return len(self._ends_at)
 
     @property
     def is_settled(self) -> bool:
-        """Whether what the catalog says has had its effect."""
+        """Whether all catalog changes so far have been applied to sessions."""
         return (
             self._settled_index == self._catalog_index()
             and self._term == self._consensus.raft.term
@@ -228,9 +230,9 @@ class SessionInvalidator:
         )
 
     async def settle(self) -> None:
-        """Let what the catalog says now have its effect on sessions.
+        """Invalidate the sessions that are unhealthy according to the current catalog.
 
-        A read or write that comes after a change of the catalog sees what follows from it.
+        Call this before a read or write, so that it sees the effects of earlier catalog changes.
         """
         if self.is_settled:
             return
@@ -239,7 +241,7 @@ class SessionInvalidator:
             index, term = self._catalog_index(), self._term
             if self._settled_index == index:
                 return
-            # Most changes are of nodes that have no session.
+            # Most catalog changes concern nodes without sessions.
             by_node = self._store.sessions.by_node()
             stamps = {node: self._wellness.stamp(node) for node in by_node}
             unwell, slices = list[str](), TimeSlicer()
@@ -249,16 +251,16 @@ class SessionInvalidator:
                         unwell.append(session.id)
                     if slices.is_over:
                         await slices.pause()
-            if await self._end(unwell, "ends: its node or a check is unwell") and (
+            if await self._end(unwell, "is being invalidated: its node or a check failed") and (
                 term == self._term
             ):
                 self._settled_index, self._judged_at = index, stamps
                 self._wellness.keep(stamps)
 
     def _look_at_term(self) -> None:
-        """Begin anew with a new term, or other sessions.
+        """Reset all deadlines after a term change or a snapshot restore.
 
-        Others may have renewed what we last counted.
+        Sessions may have been renewed with another leader in the meantime.
         """
         term, restored_at = self._consensus.raft.term, self._store.sessions.restored_at
         if (term, restored_at) != (self._term, self._restored_at):
@@ -331,7 +333,7 @@ class SessionInvalidator:
             session.id
             for session in sessions
             if self._ends_at.get(session.id, inf) <= now
-            # With a TTL, time alone decides as long as nothing is known.
+            # A session with a TTL is not invalidated merely because its node or check is unseen.
             or (
                 not session.ttl
                 and self._unseen_since.get(session.id, inf) + self._unseen_s(session) <= now
@@ -339,7 +341,7 @@ class SessionInvalidator:
         ]
 
     def _has_moved(self, session: Session) -> bool:
-        """Whether it came with a snapshot."""
+        """Return True if the session was imported from a snapshot of another store."""
         return session.create_index < self._store.moved_index
 
     def _unseen_s(self, session: Session) -> float:
@@ -351,9 +353,9 @@ class SessionInvalidator:
             self._none_late_until = min(self._none_late_until, ends_at)
 
     async def _end(self, session_ids: Collection[str], why: str) -> bool:
-        """End sessions; whether all of them have.
+        """Invalidate sessions. Return True if this call invalidated all of them.
 
-        There is no turn of the loop between the decision and the mark that refuses renewals.
+        The sessions are marked before the first `await`, so no renewal can slip in.
         """
         ids = [id_ for id_ in session_ids if id_ not in self._ending]
         self._ending.update(ids)
@@ -369,7 +371,7 @@ class SessionInvalidator:
     async def _destroy(self, session_id: str, why: str) -> bool:
         logger.info("session %s %s", session_id, why)
         session = self._store.sessions.get(session_id)
-        # Its holder may be well, and renew it where the snapshot was made.
+        # The holder may be healthy and still renewing the session in the snapshot's source cluster.
         is_lost = (
             session is not None and self._has_moved(session) and session_id in self._unseen_since
         )
@@ -377,7 +379,7 @@ class SessionInvalidator:
         try:
             await self._propose(kind, [session_id, True])
         except SvcmeshError as error:
-            # The next look tries again, here or where the new leader is.
-            logger.warning("session %s could not be ended: %s", session_id, error)
+            # The next scan retries, on this server or the new leader.
+            logger.warning("failed to invalidate session %s: %s", session_id, error)
             return False
         return True

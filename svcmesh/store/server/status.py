@@ -1,4 +1,4 @@
-"""What a server says of its state when it is asked, or why it says nothing."""
+"""Client for the `raft.status` RPC, which reports a server's Raft state."""
 
 import logging
 from typing import Any, Final, TypeGuard
@@ -20,55 +20,55 @@ from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta
 logger = logging.getLogger("raft")
 
 STATUS: Final = "raft.status"
-"""What any agent calls of a server."""
+"""The RPC method name. Any agent may call it on a server."""
 ASK_TIMEOUT_S: Final = 1.0
 
 RPC_FAILURES: Final = (RpcRefusedError, RpcClosedError, RpcTimeoutError, RpcError)
 
 LogEnd = tuple[int, int]
-"""Term and index of the last entry: the greater, the further (thesis, 3.6.1)."""
+"""Term and index of the last log entry. Greater means more up to date (Raft thesis, 3.6.1)."""
 
 
 class ServerStatus(Struct, frozen=True):
-    """Where a server stands."""
+    """A server's Raft state, as reported by the `raft.status` RPC."""
 
     has_state: bool
     charter: ClusterMeta = NAMELESS
     end: LogEnd = (0, 0)
     leader: str = ""
-    """The id of whom it takes for the leader; empty: nobody."""
+    """The ID of the leader that the server knows, or empty if none."""
     has_peers_file: bool = False
-    """Whether an operator has given up other servers there (`peers_file.py`)."""
+    """Whether the server has an unprocessed `raft/peers.json` file."""
 
     @property
     def state(self) -> ClusterMeta | None:
-        """Of which group its state is; None: it has none."""
+        """The server's cluster metadata, or None if it has no Raft state."""
         return self.charter if self.has_state else None
 
 
 class StatusUnavailable(Struct, frozen=True):
-    """It does not say."""
+    """The result of a failed `raft.status` request."""
 
     why: str
     listens: bool | None = None
-    """Whether somebody takes connections there all the same; None: nobody knows."""
+    """Whether the server's RPC port accepts connections, or None if unknown."""
     reason: str = ""
-    """A word for why the two do not trust each other (`rpc/security.py`)."""
+    """The reason code if the connection failed a security check (`net/rpc/security.py`)."""
 
 
 async def ask_standing(pool: RpcPool, address: Address) -> ServerStatus | StatusUnavailable:
-    """Where the server at an address stands (`handle_status`), or why it does not say."""
+    """Return the Raft status of the server at `address`, or why the request failed."""
     try:
         status = await pool.call(address, STATUS, None, timeout_s=ASK_TIMEOUT_S)
         return _standing_untrusted(status)
     except (*RPC_FAILURES, DecodeError) as error:
-        logger.debug("%s cannot be asked: %s", join_host_port(*address), error)
+        logger.debug("Raft status request to %s failed: %s", join_host_port(*address), error)
         listens, reason = getattr(error, "listens", None), getattr(error, "reason", "")
         return StatusUnavailable(str(error), listens, reason)
 
 
-def _standing_untrusted(status: Any) -> ServerStatus:  # noqa: ANN401 -- not looked at yet
-    """Read what `handle_status` of this or another release says."""
+def _standing_untrusted(status: Any) -> ServerStatus:  # noqa: ANN401 -- untrusted input
+    """Parse a `raft.status` response from a server of any version."""
     match status:
         case {"has_state": bool() as has_state, **more}:
             packed, leader = more.get("charter"), more.get("leader")
@@ -81,9 +81,8 @@ def _standing_untrusted(status: Any) -> ServerStatus:  # noqa: ANN401 -- not loo
                 more.get("has_peers_file") is True,
             )
         case _:
-            raise DecodeError("raft-status", "it does not say what state it has")
+            raise DecodeError("raft-status", "the response has no boolean has_state field")
 
 
 def _is_log_end(end: tuple[object, object]) -> TypeGuard[LogEnd]:
-    """Whether these are a term and an index."""
     return all(type(number) is int for number in end)

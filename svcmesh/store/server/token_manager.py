@@ -1,4 +1,4 @@
-"""The leader's care for tokens: one that may do everything is there, and none outlives its time."""
+"""Leader task that creates the configured management token and deletes expired tokens."""
 
 import asyncio
 import logging
@@ -20,17 +20,17 @@ from svcmesh.store.state.initial_tokens_component import InitialTokensComponent,
 logger = logging.getLogger("acl")
 
 LOOK_S: Final = 0.2
-"""Between looks whether we lead ..."""
+"""Interval between checks for leadership."""
 REST_S: Final = 1.0
-"""... and at the tokens, if we do: one that is over is let in by nobody meanwhile."""
+"""Interval between scans for expired tokens. An expired token is denied even before deletion."""
 RETRY_S: Final = 1.0
-"""After the configured token was refused: there may be servers that cannot read it yet."""
+"""Delay after a failed write, for example because some servers are too old to support it."""
 ENDING_MAX: Final = 1000
-"""Tokens that are ended at a time."""
+"""Maximum number of expired tokens deleted by one command."""
 
 
 class TokenManager:
-    """Looks after tokens on the server that leads, from `run` on."""
+    """Leader task that creates the configured management token and deletes expired tokens."""
 
     def __init__(
         self,
@@ -40,49 +40,51 @@ class TokenManager:
         *,
         management_secret: str,
     ) -> None:
-        """`management_secret` is that of the configured token; empty: none is."""
+        """Create the task. `management_secret` is empty if no management token is configured."""
         self._consensus, self._store, self._propose = consensus, store, propose
         self._access = store.part(AclComponent)
         self._secret = management_secret
         self._made_in = Term(0)
-        """The leadership in which we have seen to the configured token."""
+        """The last term in which this server checked for the configured token."""
         self._seen = NOTHING
-        """The edition of access control that we have looked at."""
+        """The ACL state version covered by the last expiry scan."""
         self._ends: list[tuple[int, str]] = []
-        """A heap of when tokens end, with their accessors. Some may have changed since."""
+        """A heap of (expiration time, accessor ID). Entries may be stale."""
 
     def will_make(self, secret: str) -> bool:
-        """Whether it is the configured token's, in a group that has no tokens yet."""
+        """Return True if `secret` is the configured token and ACLs are not bootstrapped yet."""
         return bool(secret) and secret == self._secret and not self._access.is_bootstrapped
 
     async def run(self) -> None:
-        """Look after the tokens, until cancelled."""
+        """Maintain tokens while this server is the leader, until cancelled."""
         complaint = ""
         while True:
             pause_s = LOOK_S
-            # With a lease all that earlier leaders have written is applied here.
+            # Holding the lease implies that all writes of earlier leaders are applied.
             if self._consensus.has_lease:
                 try:
                     await self._make_configured()
                     await self._end_late()
                     complaint, pause_s = "", REST_S
                 except SvcmeshError as error:
-                    # It is tried again every second: what is said once need not be said again.
+                    # This is retried every second, so log only when the error changes.
                     if str(error) != complaint:
                         complaint = str(error)
-                        logger.warning("tokens cannot be looked after now: %s", complaint)
+                        logger.warning(
+                            "failed to create or expire ACL tokens, will retry: %s", complaint
+                        )
                     pause_s = RETRY_S
             await asyncio.sleep(pause_s)
 
     async def _make_configured(self) -> None:
-        """Have the configured token there, unless it was and somebody has deleted it."""
+        """Create the configured management token, unless it exists or was deleted."""
         made, raft = self._store.part(InitialTokensComponent), self._consensus.raft
         if not self._secret:
             return
         if self._made_in != raft.term:
             await self._make(self._access, was_there=made.has(self._secret))
             self._made_in = raft.term
-        # While a group is upgraded, not all of its servers can remember that.
+        # During a rolling upgrade, older servers cannot store this record.
         if raft.charter.level >= MADE and not made.has(self._secret):
             await self._do(CommandKind.ACCESS_MADE, [digest_of(self._secret)])
 
@@ -92,8 +94,8 @@ class TokenManager:
             return
         if was_there:
             logger.warning(
-                "the management token of the configuration was deleted, and stays so: take "
-                "acl.tokens.master out of the files"
+                "the configured management token was deleted and will not be recreated: remove "
+                "acl.tokens.master from the configuration"
             )
             return
         token = Token(
@@ -105,7 +107,7 @@ class TokenManager:
         )
         kind = CommandKind.ACCESS_SET if part.is_bootstrapped else CommandKind.ACCESS_BOOTSTRAP
         await self._do(kind, [encode_record(token), 0])
-        logger.info("the management token of the configuration is made: accessor=%s", token.id)
+        logger.info("created the configured management token: accessor=%s", token.id)
 
     async def _end_late(self) -> None:
         part, now_ns = self._access, time.time_ns()
@@ -123,7 +125,7 @@ class TokenManager:
             ending = part.get(Token, accessor)
             if ending is not None and ending.expires_ns_utc == expires_ns:
                 late.add(accessor)
-        # If it fails all are looked at again.
+        # If the deletion fails, the next scan rebuilds the heap from all tokens.
         seen, self._seen = part.edition, NOTHING
         if late:
             await self._do(CommandKind.ACCESS_DELETE, ["token", sorted(late)])

@@ -1,4 +1,4 @@
-"""What servers say to each other, over the agents' calls: Raft's messages, and how they stand."""
+"""Sends Raft messages and snapshots to other servers over agent RPC."""
 
 import logging
 from collections.abc import Callable
@@ -15,11 +15,11 @@ from svcmesh.store.server.status import RPC_FAILURES
 logger = logging.getLogger("raft")
 
 RAFT, SNAPSHOT = "raft", "raft.snapshot"
-"""What servers call of each other (`server.py`)."""
+"""The RPC method names. Their handlers are in `server.py`."""
 
 
 class PeerTransport:
-    """Raft's messages to other servers, through the pool of calls."""
+    """Raft transport that uses the agent's RPC connection pool."""
 
     def __init__(
         self, own_id: ServerId, pool: RpcPool, address_of: Callable[[ServerId], Address | None]
@@ -27,17 +27,17 @@ class PeerTransport:
         self._id, self._pool, self._address_of = own_id, pool, address_of
 
     def send(self, to: ServerId, message: Message, heading: ClusterHeader | None) -> None:
-        """Send, or lose, a message with its heading."""
+        """Send a Raft message with its cluster header. Delivery is not guaranteed."""
         address = self._address_of(to)
         if address is not None:
             body = [self._id, pack_message(message), *packed_heading(heading)]
-            # Others wait for it: for an acknowledgement, or to make one.
+            # Flush immediately, because Raft messages are on the critical path of writes.
             self._pool.note(address, RAFT, body, at_once=True)
 
     async def send_snapshot_part(
         self, ask: SendSnapshot, offset: int, part: bytes, *, is_last: bool
     ) -> bool:
-        """Bring a part of a snapshot to whom it was asked for; False when that failed."""
+        """Send one snapshot chunk to a follower. Return True if it was accepted."""
         to = ask.to
         address = self._address_of(to)
         if address is None:
@@ -48,11 +48,11 @@ class PeerTransport:
                 address, SNAPSHOT, body, timeout_s=SNAPSHOT_CHUNK_TIMEOUT_S
             )
         except RPC_FAILURES as error:
-            logger.warning("the snapshot for %s was not delivered: %s", to, error)
+            logger.warning("failed to send snapshot to %s: %s", to, error)
             return False
         return answer is True
 
 
 def packed_heading(heading: ClusterHeader | None) -> list[object]:
-    """As the end of a body; a message of a nameless group has none."""
+    """Return the trailing RPC arguments for a cluster header, or an empty list for None."""
     return [] if heading is None else [heading.pack()]
