@@ -26,7 +26,7 @@ from svcmesh.net.rpc.bodies import read_untrusted
 GroupId = NewType("GroupId", Annotated[str, Meta(max_length=64)])
 Level = Annotated[int, Meta(ge=0, le=2**31 - 1)]
 
-FORMER_MAX: Final = 8
+PREDECESSORS_MAX: Final = 8
 """Maximum number of predecessor cluster IDs to retain. The oldest are dropped."""
 
 NO_GROUP: Final = GroupId("")
@@ -47,7 +47,7 @@ class ClusterMeta(Struct, frozen=True):
     def succeeded_by(self, group: GroupId, *, level: int) -> "ClusterMeta":
         """Return the metadata of a cluster that replaces this one after outage recovery."""
         former = (*self.former, self.group) if self.group else self.former
-        return ClusterMeta(group, level, former[-FORMER_MAX:])
+        return ClusterMeta(group, level, former[-PREDECESSORS_MAX:])
 
     def encode(self) -> bytes:
         """Serialize the metadata as the data of a log entry."""
@@ -61,13 +61,13 @@ class ClusterMeta(Struct, frozen=True):
             DecodeError: The data is malformed.
         """
         try:
-            return cls(*_read_charter(data))
+            return cls(*_decode_cluster_meta(data))
         except ValueError as error:
             raise DecodeError("raft-charter", str(error)) from error
 
 
-_read_charter: Final = Decoder(
-    tuple[GroupId, Level, Annotated[tuple[GroupId, ...], Meta(max_length=FORMER_MAX)]]
+_decode_cluster_meta: Final = Decoder(
+    tuple[GroupId, Level, Annotated[tuple[GroupId, ...], Meta(max_length=PREDECESSORS_MAX)]]
 ).decode
 
 NAMELESS: Final = ClusterMeta()
@@ -97,8 +97,8 @@ class ClusterHeader(NamedTuple):
         Raises:
             DecodeError: The header is malformed.
         """
-        heading: ClusterHeader = read_untrusted(packed, cls, "raft-heading")
-        return heading
+        header: ClusterHeader = read_untrusted(packed, cls, "raft-heading")
+        return header
 
 
 def is_heard(own: ClusterMeta, heading: ClusterHeader | None) -> bool:

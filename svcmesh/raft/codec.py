@@ -41,8 +41,8 @@ def unpack_message_untrusted(packed: object) -> Message:
     Raises:
         DecodeError: The message is malformed.
     """
-    form: _Packed = read_untrusted([packed], _Packed, "raft-message")
-    message = form.message
+    wrapper: _Packed = read_untrusted([packed], _Packed, "raft-message")
+    message = wrapper.message
     if not isinstance(message, _PackedAppend):
         return message
     first = message.prev_index + 1

@@ -49,9 +49,9 @@ class FollowerState:
         if log.term(append.prev_index) != append.prev_term:
             hint_index, hint_term = log.hint(append.prev_index, append.prev_term)
             return Refused(AppendReply(self._term, False, append.prev_index, hint_index, hint_term))
-        news = append.entries[log.conflict(append.entries) :]
+        new_entries = append.entries[log.conflict(append.entries) :]
         last_index = LogIndex(append.prev_index + len(append.entries))
-        return Accepted(news, last_index, AppendReply(self._term, True, last_index))
+        return Accepted(new_entries, last_index, AppendReply(self._term, True, last_index))
 
     def note_matched(self, index: LogIndex) -> None:
         """Record that the local log matches the leader's up to `index`."""
@@ -81,8 +81,8 @@ class AskedReads:
 
     def take_all(self) -> list[ReadId]:
         """Remove all pending reads and return their IDs."""
-        asked, self._open = self._open, {}
-        return list(asked)
+        pending, self._open = self._open, {}
+        return list(pending)
 
     def due_again(self, *, now: float, every_s: float) -> list[ReadRequest]:
         """Return the requests to resend, at most once per `every_s`, in case any were lost."""

@@ -63,7 +63,7 @@ class LeaderState:
         self.transferring_to: ServerId | None = None
         self.heartbeat_at = now
         self._config, self._id, self._term, self._log = config, own_id, term, log
-        self._send, self._ask_snapshot = send, ask_snapshot
+        self._send, self._send_snapshot = send, ask_snapshot
         self.first_own_index = LogIndex(log.last_index + 1)
         """Index of this term's first entry.
 
@@ -75,7 +75,7 @@ class LeaderState:
         self._reads: deque[_Read] = deque()
         self._began_at = now
         self._transfer_ends_at = 0.0
-        self._has_asked_to_take_over = self._has_no_lease = False
+        self._has_sent_timeout_now = self._has_no_lease = False
         self.follow_members(now=now)
 
     # -- queries ------------------------------------------------------------------------------
@@ -183,7 +183,7 @@ class LeaderState:
             next_index = LogIndex(self._last_common(reply) + 1)
             progress.note_refused(reply.index, next_index)
         self._replicate_to(sender)
-        self._ask_to_take_over()
+        self._maybe_send_timeout_now()
 
     def handle_heartbeat_reply(
         self, sender: ServerId, reply: HeartbeatReply, *, now: float
@@ -226,7 +226,7 @@ class LeaderState:
     def handle_commit(self) -> list[ConfirmedRead]:
         """Advance a leadership transfer and return the reads confirmed after a commit."""
         if self.transferring_to is not None:
-            self._ask_to_take_over()
+            self._maybe_send_timeout_now()
         return list(self._confirmed_reads()) if self._reads else []
 
     def open_reads(self) -> list[ReadId]:
@@ -240,10 +240,10 @@ class LeaderState:
         """
         if to not in self._progress or to not in self._log.members.voters:
             return False
-        self.transferring_to, self._has_asked_to_take_over = to, False
+        self.transferring_to, self._has_sent_timeout_now = to, False
         self._transfer_ends_at = now + self._config.election_timeout_s
         self._replicate_to(to)
-        self._ask_to_take_over()
+        self._maybe_send_timeout_now()
         return True
 
     # -- internals ----------------------------------------------------------------------------
@@ -265,14 +265,14 @@ class LeaderState:
         progress = self._progress[server]
         config, log = self._config, self._log
         while progress.may_send(config.inflight_max):
-            has_all = progress.next > log.last_index
-            if has_all and progress.flow is Flow.REPLICATE and not looks_for_gaps:
+            is_caught_up = progress.next > log.last_index
+            if is_caught_up and progress.flow is Flow.REPLICATE and not looks_for_gaps:
                 return
             prev_index = LogIndex(progress.next - 1)
             prev_term = log.term(prev_index)
             if prev_term is None or progress.next < log.first_index or self._is_nameless(progress):
                 progress.note_snapshot_sending()
-                self._ask_snapshot(server)
+                self._send_snapshot(server)
                 return
             entries = log.slice(
                 progress.next,
@@ -313,12 +313,12 @@ class LeaderState:
             # commits.
             yield read.asker, read.id, max(read.index, self.first_own_index)
 
-    def _ask_to_take_over(self) -> None:
+    def _maybe_send_timeout_now(self) -> None:
         to = self.transferring_to
-        if to is None or self._has_asked_to_take_over:
+        if to is None or self._has_sent_timeout_now:
             return
         last_index = self._log.last_index
         # Wait until all entries are committed, so that no proposal is left with an unknown outcome.
         if self._progress[to].match == last_index == self._log.commit:
-            self._has_asked_to_take_over = self._has_no_lease = True
+            self._has_sent_timeout_now = self._has_no_lease = True
             self._send(to, TimeoutNow(self._term))

@@ -9,7 +9,7 @@ from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Membership, Snapsh
 T = TypeVar("T")
 
 
-class InForce(Generic[T]):
+class ConfigHistory(Generic[T]):
     """Successive values of a configuration stored in the log, such as the membership.
 
     The latest value is in effect, whether or not it is committed.
@@ -17,34 +17,34 @@ class InForce(Generic[T]):
 
     def __init__(self, index: LogIndex, value: T) -> None:
         """Start with `value`, taken from the snapshot at `index`."""
-        self._found: list[tuple[LogIndex, T]] = [(index, value)]
+        self._history: list[tuple[LogIndex, T]] = [(index, value)]
         self.value = value
         """The latest value."""
 
     @property
     def index(self) -> LogIndex:
         """The log index at which the latest value took effect."""
-        return self._found[-1][0]
+        return self._history[-1][0]
 
     def at(self, index: LogIndex) -> T:
         """Return the value in effect at `index`, which must not precede the snapshot."""
-        return next(value for since, value in reversed(self._found) if since <= index)
+        return next(value for since, value in reversed(self._history) if since <= index)
 
     def add(self, index: LogIndex, value: T) -> None:
         """Record the value of a newly appended entry."""
-        self._found.append((index, value))
+        self._history.append((index, value))
         self.value = value
 
     def cut(self, first: LogIndex) -> None:
         """Discard the values of entries at or after index `first`."""
-        while len(self._found) > 1 and self._found[-1][0] >= first:
-            self._found.pop()
-            self.value = self._found[-1][1]
+        while len(self._history) > 1 and self._history[-1][0] >= first:
+            self._history.pop()
+            self.value = self._history[-1][1]
 
     def compact(self, index: LogIndex) -> None:
         """Discard the history before a new snapshot at `index`."""
-        covered = [each for each in self._found if each[0] <= index]
-        self._found = [(index, covered[-1][1]), *self._found[len(covered) :]]
+        covered = [change for change in self._history if change[0] <= index]
+        self._history = [(index, covered[-1][1]), *self._history[len(covered) :]]
 
 
 def of_log(snapshot: SnapshotMeta, entries: Iterable[LogEntry]) -> list[LogEntry]:
@@ -52,12 +52,12 @@ def of_log(snapshot: SnapshotMeta, entries: Iterable[LogEntry]) -> list[LogEntry
 
     A snapshot received from a leader may conflict with the local log or extend past its end.
     """
-    kept = list(entries)
-    if kept and kept[0].index <= snapshot.index:
-        position = snapshot.index - kept[0].index
-        if position >= len(kept) or kept[position].term != snapshot.term:
+    stored = list(entries)
+    if stored and stored[0].index <= snapshot.index:
+        position = snapshot.index - stored[0].index
+        if position >= len(stored) or stored[position].term != snapshot.term:
             return []
-    return kept
+    return stored
 
 
 class RaftLog:
@@ -78,12 +78,12 @@ class RaftLog:
         self._base_index, self._base_term = snapshot.index, snapshot.term
         """Index and term of the entry just before `first_index`."""
         self._entries: list[LogEntry] = []
-        self._take_in_force(snapshot)
-        kept = of_log(snapshot, entries)
-        if kept and kept[0].index <= snapshot.index:
+        self._reset_config(snapshot)
+        stored = of_log(snapshot, entries)
+        if stored and stored[0].index <= snapshot.index:
             # These trailing entries are retained for lagging followers.
-            self._base_index, self._base_term = LogIndex(kept[0].index - 1), Term(0)
-        self.append(kept)
+            self._base_index, self._base_term = LogIndex(stored[0].index - 1), Term(0)
+        self.append(stored)
 
     @property
     def first_index(self) -> LogIndex:
@@ -111,12 +111,12 @@ class RaftLog:
     @property
     def charter(self) -> ClusterMeta:
         """The latest cluster metadata, committed or not."""
-        return self._charters.value
+        return self._cluster_metas.value
 
     @property
     def charter_index(self) -> LogIndex:
         """The log index at which the current cluster metadata took effect."""
-        return self._charters.index
+        return self._cluster_metas.index
 
     @property
     def is_blank(self) -> bool:
@@ -139,7 +139,7 @@ class RaftLog:
         """
         term = self.term(index)
         assert term is not None
-        return SnapshotMeta(index, term, self._members.at(index), self._charters.at(index))
+        return SnapshotMeta(index, term, self._members.at(index), self._cluster_metas.at(index))
 
     def term(self, index: LogIndex) -> Term | None:
         """Return the term of the entry at `index`, or None if it is compacted or past the end."""
@@ -183,7 +183,7 @@ class RaftLog:
         if first <= self.last_index:
             del self._entries[first - self._base_index - 1 :]
             self._members.cut(first)
-            self._charters.cut(first)
+            self._cluster_metas.cut(first)
         self._entries.extend(entries)
         for entry in entries:
             if entry.index <= self.snapshot.index:
@@ -191,7 +191,7 @@ class RaftLog:
             if entry.kind == EntryKind.MEMBERS:
                 self._members.add(entry.index, Membership.decode_untrusted(entry.data))
             elif entry.kind == EntryKind.CHARTER:
-                self._charters.add(entry.index, ClusterMeta.decode_untrusted(entry.data))
+                self._cluster_metas.add(entry.index, ClusterMeta.decode_untrusted(entry.data))
 
     def conflict(self, entries: Sequence[LogEntry]) -> int:
         """Return the position of the first of `entries` not in the log, or `len(entries)`."""
@@ -221,7 +221,7 @@ class RaftLog:
         base_term = self.term(LogIndex(keep_from - 1))
         self.snapshot = snapshot
         self._members.compact(snapshot.index)
-        self._charters.compact(snapshot.index)
+        self._cluster_metas.compact(snapshot.index)
         if base_term is not None:
             del self._entries[: keep_from - self._base_index - 1]
             self._base_index, self._base_term = LogIndex(keep_from - 1), base_term
@@ -232,8 +232,8 @@ class RaftLog:
         self.snapshot, self.commit = snapshot, snapshot.index
         self._base_index, self._base_term = snapshot.index, snapshot.term
         self._entries = []
-        self._take_in_force(snapshot)
+        self._reset_config(snapshot)
 
-    def _take_in_force(self, snapshot: SnapshotMeta) -> None:
-        self._members = InForce(snapshot.index, snapshot.members)
-        self._charters = InForce(snapshot.index, snapshot.charter)
+    def _reset_config(self, snapshot: SnapshotMeta) -> None:
+        self._members = ConfigHistory(snapshot.index, snapshot.members)
+        self._cluster_metas = ConfigHistory(snapshot.index, snapshot.charter)

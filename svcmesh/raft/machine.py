@@ -124,14 +124,14 @@ class Raft:
         """The header of the leader that invited this server to join while its log was empty."""
         self._durability = Durability(self.log.last_index)
         self._effects: list[Effect] = []
-        self._candidacy: CandidateState | None = None
+        self._candidate_state: CandidateState | None = None
         """Set while this server is a candidate or pre-candidate."""
-        self._leadership: LeaderState | None = None
+        self._leader_state: LeaderState | None = None
         """Set while this server is the leader."""
-        self._following = FollowerState(self._term, self.log)
+        self._follower_state = FollowerState(self._term, self.log)
         # Start at a random ID, so that replies to reads from before a restart match no new read.
         self._read_id = ReadId(rng.getrandbits(READ_ID_BITS))
-        self._asked = AskedReads(now=now)
+        self._pending_reads = AskedReads(now=now)
         # Before the restart, this server may have acknowledged a leader whose lease relies on it
         # not voting for an election timeout.
         self._heard_at = now if self._term else now - config.election_timeout_s
@@ -170,7 +170,7 @@ class Raft:
     @property
     def next_deadline_at(self) -> float:
         """The monotonic time at which `handle_timer` should next be called."""
-        leadership = self._leadership
+        leadership = self._leader_state
         return self._election_at if leadership is None else leadership.next_deadline_at
 
     @property
@@ -189,7 +189,7 @@ class Raft:
         `applied` must have reached this term's first entry, because a restarted or lagging server
         can be elected before its state machine has applied all acknowledged writes.
         """
-        leadership = self._leadership
+        leadership = self._leader_state
         return (
             leadership is not None
             and applied >= leadership.first_own_index
@@ -203,11 +203,11 @@ class Raft:
         """
         if server == self._id:
             return self.saved_index
-        return None if self._leadership is None else self._leadership.match_of(server)
+        return None if self._leader_state is None else self._leader_state.match_of(server)
 
     def heard_at(self, server: ServerId) -> float | None:
         """Return when a follower last responded, or None if this server is not its leader."""
-        return None if self._leadership is None else self._leadership.heard_at(server)
+        return None if self._leader_state is None else self._leader_state.heard_at(server)
 
     # -- inputs ---------------------------------------------------------------------------------
 
@@ -216,22 +216,22 @@ class Raft:
 
         Early calls have no effect.
         """
-        leadership = self._leadership
+        leadership = self._leader_state
         if leadership is not None:
             if leadership.has_lost_quorum(now):
-                self._follow(self._term, None, now=now)
+                self._become_follower(self._term, None, now=now)
             else:
                 leadership.handle_timer(now=now)
         elif now >= self._election_at:
             self._election_at = self._next_election_at(now)
             if self._id in self.log.members.voters:
                 self._stand(is_pre=True, now=now)
-        return self._take_effects()
+        return self._drain_effects()
 
     def stand_aside(self, *, now: float) -> list[Effect]:
         """Become a follower with no known leader, and restart the election timer."""
-        self._follow(self._term, None, now=now)
-        return self._take_effects()
+        self._become_follower(self._term, None, now=now)
+        return self._drain_effects()
 
     def handle_message(
         self,
@@ -244,13 +244,13 @@ class Raft:
         """Process a message from another server, unless it belongs to a different cluster."""
         if self._hears(sender, heading) and self._admits(message, now=now):
             self._dispatch(sender, message, now=now)
-        return self._take_effects()
+        return self._drain_effects()
 
     def handle_saved(self, token: SaveToken, *, now: float) -> list[Effect]:
         """Record that all saves up to `token` are on disk, and release dependent effects."""
         self._durability.complete(token, now=now)
         self._commit_as_leader(now=now)
-        return self._take_effects()
+        return self._drain_effects()
 
     def propose(
         self, commands: Sequence[bytes], *, now: float
@@ -260,9 +260,9 @@ class Raft:
         A command is committed if the entry at its index still has the current term when `Committed`
         reaches it.
         """
-        refusal = self._refusal()
-        if refusal is not None:
-            return refusal, []
+        rejection = self._check_can_propose()
+        if rejection is not None:
+            return rejection, []
         first = LogIndex(self.log.last_index + 1)
         self._append_own(
             [
@@ -271,24 +271,24 @@ class Raft:
             ],
             now=now,
         )
-        return first, self._take_effects()
+        return first, self._drain_effects()
 
     def change_members(
         self, members: Membership, *, now: float
     ) -> tuple[LogIndex | NotLeader | Busy, list[Effect]]:
         """Propose a membership that adds or removes at most one voter (thesis, 4.1)."""
-        refusal = self._refusal()
-        if refusal is not None:
-            return refusal, []
-        assert self._leadership is not None
+        rejection = self._check_can_propose()
+        if rejection is not None:
+            return rejection, []
+        assert self._leader_state is not None
         if not members.voters or members.voters_changed(self.log.members) > 1:
             return Busy("only one voter can change at a time, and one must remain"), []
-        if self.log.members_index > self.log.commit or not self._leadership.has_committed:
+        if self.log.members_index > self.log.commit or not self._leader_state.has_committed:
             return Busy("the previous membership change is not committed yet"), []
         index = LogIndex(self.log.last_index + 1)
         entry = LogEntry(index, self._term, EntryKind.MEMBERS, members.encode())
         self._append_own([entry], now=now)
-        return index, self._take_effects()
+        return index, self._drain_effects()
 
     def amend(
         self, charter: ClusterMeta, *, now: float
@@ -298,10 +298,10 @@ class Raft:
         Every member must have persisted the previous metadata. Otherwise a lagging member could
         fail to recognize its own cluster.
         """
-        refusal = self._refusal()
-        if refusal is not None:
-            return refusal, []
-        leadership, log = self._leadership, self.log
+        rejection = self._check_can_propose()
+        if rejection is not None:
+            return rejection, []
+        leadership, log = self._leader_state, self.log
         assert leadership is not None
         assert charter.level >= log.charter.level, "cluster version cannot decrease"
         if log.charter_index > log.commit or not leadership.has_committed:
@@ -311,7 +311,7 @@ class Raft:
         index = LogIndex(log.last_index + 1)
         entry = LogEntry(index, self._term, EntryKind.CHARTER, charter.encode())
         self._append_own([entry], now=now)
-        return index, self._take_effects()
+        return index, self._drain_effects()
 
     def read(
         self, *, now: float, by_lease: bool = False
@@ -322,37 +322,37 @@ class Raft:
         its lease instead of a heartbeat round.
         """
         self._read_id = ReadId(self._read_id + 1)
-        if self._leadership is not None:
+        if self._leader_state is not None:
             self._report_reads(
-                self._leadership.read(self._id, self._read_id, by_lease=by_lease, now=now)
+                self._leader_state.read(self._id, self._read_id, by_lease=by_lease, now=now)
             )
         elif self.leader is not None:
-            ask = ReadRequest(self._term, self._read_id, by_lease)
-            self._asked.add(ask, now=now)
-            self._send(self.leader, ask)
+            request = ReadRequest(self._term, self._read_id, by_lease)
+            self._pending_reads.add(request, now=now)
+            self._send(self.leader, request)
         else:
             return NotLeader(None), []
-        return self._read_id, self._take_effects()
+        return self._read_id, self._drain_effects()
 
     def transfer(self, to: ServerId, *, now: float) -> tuple[bool | NotLeader, list[Effect]]:
         """Start a leadership transfer. The result is False if `to` is not another voter."""
-        if self._leadership is None:
+        if self._leader_state is None:
             return NotLeader(self.leader), []
-        return self._leadership.transfer(to, now=now), self._take_effects()
+        return self._leader_state.transfer(to, now=now), self._drain_effects()
 
     def handle_snapshot_sent(
         self, to: ServerId, index: LogIndex, *, is_ok: bool, now: float
     ) -> list[Effect]:
         """Record whether the snapshot up to `index` was delivered to and accepted by `to`."""
-        if self._leadership is not None:
-            self._leadership.handle_snapshot_sent(to, index, is_ok=is_ok)
-        return self._take_effects()
+        if self._leader_state is not None:
+            self._leader_state.handle_snapshot_sent(to, index, is_ok=is_ok)
+        return self._drain_effects()
 
     def takes_snapshot(
         self, sender: ServerId, heading: ClusterHeader | None
     ) -> tuple[bool, list[Effect]]:
         """Check that a snapshot's sender is in this cluster, before the snapshot is written."""
-        return self._hears(sender, heading), self._take_effects()
+        return self._hears(sender, heading), self._drain_effects()
 
     def handle_snapshot(
         self, sender: ServerId, term: Term, snapshot: SnapshotMeta, *, now: float
@@ -362,7 +362,7 @@ class Raft:
         Call `accepts_snapshot` first. The effects include `SnapshotInstalled` if the state machine
         must be restored from the snapshot.
         """
-        if term < self._term or not self._hear_leader(sender, term, now=now):
+        if term < self._term or not self._accept_leader(sender, term, now=now):
             return []
         log = self.log
         if snapshot.index > log.commit:
@@ -376,7 +376,7 @@ class Raft:
                 self._effects.append(MembersChanged(log.members))
                 self._save(())
         self._send_when_saved(sender, AppendReply(self._term, True, log.commit), now=now)
-        return self._take_effects()
+        return self._drain_effects()
 
     def compact(self, index: LogIndex, *, trailing: int) -> SnapshotMeta:
         """Compact the log after a snapshot at the applied `index` has been persisted.
@@ -412,18 +412,18 @@ class Raft:
         # could elect a leader that lacks entries it had acknowledged.
         return heading is None or heading.invites or not heading.level
 
-    def _heading(self, to: ServerId) -> ClusterHeader | None:
+    def _header_for(self, to: ServerId) -> ClusterHeader | None:
         """Return the cluster header for a message to `to`, or None if there is no cluster ID."""
         log = self.log
-        charter = log.charter
-        if not charter.group:
+        cluster_meta = log.charter
+        if not cluster_meta.group:
             return self._invitation and self._invitation._replace(invites=False)
         invites = (
-            self._leadership is not None
+            self._leader_state is not None
             and to in log.members.learners
             and log.members_index <= log.commit
         )
-        return ClusterHeader(charter.group, charter.level, invites)
+        return ClusterHeader(cluster_meta.group, cluster_meta.level, invites)
 
     def _admits(self, message: Message, *, now: float) -> bool:
         """Return True if the message should be handled, first adopting its term if required."""
@@ -432,16 +432,18 @@ class Raft:
             # Ignore vote requests while in contact with a leader (thesis, 6.2, 9.6). The lease
             # depends on this, and it keeps a server that rejoins after a partition from deposing
             # the leader.
-            hears = self._leadership is not None or (
+            has_leader = self._leader_state is not None or (
                 now < self._heard_at + self._config.election_timeout_s
             )
-            if hears and message.term > self._term:
+            if has_leader and message.term > self._term:
                 return False
         if message.term > self._term:
-            is_question = is_vote and isinstance(message, VoteRequest) and message.is_pre
-            is_promise = isinstance(message, VoteReply) and message.is_pre and message.is_granted
-            if not is_question and not is_promise:
-                self._follow(message.term, None, now=now)
+            is_pre_vote = is_vote and isinstance(message, VoteRequest) and message.is_pre
+            is_granted_pre_vote = (
+                isinstance(message, VoteReply) and message.is_pre and message.is_granted
+            )
+            if not is_pre_vote and not is_granted_pre_vote:
+                self._become_follower(message.term, None, now=now)
         return True
 
     def _dispatch(self, sender: ServerId, message: Message, *, now: float) -> None:
@@ -453,15 +455,15 @@ class Raft:
             case AppendRequest():
                 self._handle_append(sender, message, now=now)
             case AppendReply():
-                if self._leadership is not None and message.term == self._term:
-                    self._leadership.handle_append_reply(sender, message, now=now)
+                if self._leader_state is not None and message.term == self._term:
+                    self._leader_state.handle_append_reply(sender, message, now=now)
                     self._commit_as_leader(now=now)
             case Heartbeat():
                 self._handle_heartbeat(sender, message, now=now)
             case HeartbeatReply():
-                if self._leadership is not None and message.term == self._term:
+                if self._leader_state is not None and message.term == self._term:
                     self._report_reads(
-                        self._leadership.handle_heartbeat_reply(sender, message, now=now)
+                        self._leader_state.handle_heartbeat_reply(sender, message, now=now)
                     )
             case TimeoutNow():
                 if message.term == self._term and self._id in self.log.members.voters:
@@ -475,10 +477,10 @@ class Raft:
 
     def _handle_vote_request(self, sender: ServerId, ask: VoteRequest, *, now: float) -> None:
         if ask.is_pre:
-            may_have_it = ask.term > self._term
+            can_vote = ask.term > self._term
         else:
-            may_have_it = ask.term == self._term and self._voted_for in (None, sender)
-        is_granted = may_have_it and self.log.accepts(ask.last_index, ask.last_term)
+            can_vote = ask.term == self._term and self._voted_for in (None, sender)
+        is_granted = can_vote and self.log.accepts(ask.last_index, ask.last_term)
         if not is_granted:
             self._send(sender, VoteReply(self._term, False, ask.is_pre))
             return
@@ -492,7 +494,7 @@ class Raft:
         self._send_when_saved(sender, VoteReply(self._term, True, False), now=now)
 
     def _handle_vote_reply(self, sender: ServerId, reply: VoteReply, *, now: float) -> None:
-        candidacy = self._candidacy
+        candidacy = self._candidate_state
         if candidacy is not None and candidacy.takes(reply):
             candidacy.add(sender)
             self._count_votes(now=now)
@@ -501,72 +503,72 @@ class Raft:
         if append.term < self._term:
             self._send(sender, AppendReply(self._term, False, LogIndex(0)))
             return
-        if not self._hear_leader(sender, append.term, now=now):
+        if not self._accept_leader(sender, append.term, now=now):
             return
-        match self._following.judge(append):
+        match self._follower_state.judge(append):
             case Refused(reply):
                 self._send(sender, reply)
-            case Accepted(news, matched, reply):
-                if news:
-                    self._append(news, now=now)
+            case Accepted(new_entries, matched, reply):
+                if new_entries:
+                    self._append(new_entries, now=now)
                 if matched is not None:
-                    self._following.note_matched(matched)
-                    self._commit(self._following.committable(append.commit))
+                    self._follower_state.note_matched(matched)
+                    self._commit(self._follower_state.committable(append.commit))
                 self._send_when_saved(sender, reply, now=now)
 
-    def _handle_heartbeat(self, sender: ServerId, beat: Heartbeat, *, now: float) -> None:
-        if beat.term < self._term:
+    def _handle_heartbeat(self, sender: ServerId, heartbeat: Heartbeat, *, now: float) -> None:
+        if heartbeat.term < self._term:
             # The higher term in the reply makes the stale leader step down.
-            self._send(sender, HeartbeatReply(self._term, beat.round))
+            self._send(sender, HeartbeatReply(self._term, heartbeat.round))
             return
-        if not self._hear_leader(sender, beat.term, now=now):
+        if not self._accept_leader(sender, heartbeat.term, now=now):
             return
-        if beat.commit <= self.log.last_index:
-            self._commit(beat.commit)
+        if heartbeat.commit <= self.log.last_index:
+            self._commit(heartbeat.commit)
         else:
             # This server once persisted that index, so its disk was restored to an earlier state.
-            hint = self.log.hint(beat.commit, beat.term)
-            self._send(sender, AppendReply(self._term, False, beat.commit, *hint))
-        self._send(sender, HeartbeatReply(self._term, beat.round))
-        for ask in self._asked.due_again(now=now, every_s=self._config.heartbeat_s):
-            self._send(sender, ask)
+            hint = self.log.hint(heartbeat.commit, heartbeat.term)
+            self._send(sender, AppendReply(self._term, False, heartbeat.commit, *hint))
+        self._send(sender, HeartbeatReply(self._term, heartbeat.round))
+        for request in self._pending_reads.due_again(now=now, every_s=self._config.heartbeat_s):
+            self._send(sender, request)
 
     def _handle_read_request(self, sender: ServerId, ask: ReadRequest, *, now: float) -> None:
-        if ask.term != self._term or self._leadership is None:
+        if ask.term != self._term or self._leader_state is None:
             self._send(sender, ReadReply(self._term, ask.id, LogIndex(0)))
             return
-        self._report_reads(self._leadership.read(sender, ask.id, by_lease=ask.by_lease, now=now))
+        self._report_reads(self._leader_state.read(sender, ask.id, by_lease=ask.by_lease, now=now))
 
     def _handle_read_reply(self, sender: ServerId, reply: ReadReply) -> None:
-        if reply.term != self._term or not self._asked.take(reply.id):
+        if reply.term != self._term or not self._pending_reads.take(reply.id):
             return
         if reply.index:
-            self._commit(self._following.committable(reply.index))
+            self._commit(self._follower_state.committable(reply.index))
             self._effects.append(ReadReady(reply.id, reply.index))
         else:
             self._effects.append(ReadFailed(reply.id))
 
     # -- roles ----------------------------------------------------------------------------------
 
-    def _hear_leader(self, sender: ServerId, term: Term, *, now: float) -> bool:
+    def _accept_leader(self, sender: ServerId, term: Term, *, now: float) -> bool:
         """Follow `sender` as leader of `term`. Return False if this server leads that term."""
-        if term == self._term and self._leadership is not None:
+        if term == self._term and self._leader_state is not None:
             return False
         self._heard_at = now
         if term > self._term or self.role is not Role.FOLLOWER or self.leader != sender:
-            self._follow(term, sender, now=now)
+            self._become_follower(term, sender, now=now)
         else:
             self._election_at = self._next_election_at(now)
         return True
 
-    def _follow(self, term: Term, leader: ServerId | None, *, now: float) -> None:
+    def _become_follower(self, term: Term, leader: ServerId | None, *, now: float) -> None:
         if term > self._term:
             self._enter_term(term, None)
-        if self._leadership is not None:
-            for read in self._leadership.open_reads():
+        if self._leader_state is not None:
+            for read in self._leader_state.open_reads():
                 self._effects.append(ReadFailed(read))
-            self._leadership = None
-        self._candidacy = None
+            self._leader_state = None
+        self._candidate_state = None
         self._become(Role.FOLLOWER, leader)
         self._election_at = self._next_election_at(now)
 
@@ -578,77 +580,77 @@ class Raft:
             self._enter_term(Term(self._term + 1), self._id)
             self._become(Role.CANDIDATE, None)
             term = self._term
-        self._candidacy = CandidateState(term, is_pre=is_pre, is_transfer=is_transfer)
+        self._candidate_state = CandidateState(term, is_pre=is_pre, is_transfer=is_transfer)
         self._election_at = self._next_election_at(now)
-        ask = self._candidacy.request(self.log)
+        request = self._candidate_state.request(self.log)
         for server in self.log.members.voters:
             if server != self._id:
-                self._send_when_saved(server, ask, now=now)
+                self._send_when_saved(server, request, now=now)
         self._durability.when_saved(
-            lambda later: self._vote_for_ourselves(term, is_pre=is_pre, now=later), now=now
+            lambda later: self._vote_for_self(term, is_pre=is_pre, now=later), now=now
         )
 
-    def _vote_for_ourselves(self, term: Term, *, is_pre: bool, now: float) -> None:
-        candidacy = self._candidacy
+    def _vote_for_self(self, term: Term, *, is_pre: bool, now: float) -> None:
+        candidacy = self._candidate_state
         if candidacy is not None and (candidacy.term, candidacy.is_pre) == (term, is_pre):
             candidacy.add(self._id)
             self._count_votes(now=now)
 
     def _count_votes(self, *, now: float) -> None:
-        candidacy = self._candidacy
+        candidacy = self._candidate_state
         if candidacy is None or not candidacy.is_won(self.log.members):
             return
         if candidacy.is_pre:
             self._stand(is_pre=False, now=now)
         else:
-            self._lead(now=now)
+            self._become_leader(now=now)
 
-    def _lead(self, *, now: float) -> None:
-        self._candidacy = None
-        self._leadership = LeaderState(
+    def _become_leader(self, *, now: float) -> None:
+        self._candidate_state = None
+        self._leader_state = LeaderState(
             self._config,
             self._id,
             self._term,
             self.log,
             send=self._send,
-            ask_snapshot=self._ask_snapshot,
+            ask_snapshot=self._send_snapshot,
             now=now,
         )
         self._become(Role.LEADER, self._id)
         noop = LogEntry(LogIndex(self.log.last_index + 1), self._term, EntryKind.NOOP, b"")
-        self._leadership.send_heartbeats(now=now)
+        self._leader_state.send_heartbeats(now=now)
         self._append_own([noop], now=now)
 
     def _enter_term(self, term: Term, voted_for: ServerId | None) -> None:
         self._term, self._voted_for = term, voted_for
-        self._following = FollowerState(term, self.log)
+        self._follower_state = FollowerState(term, self.log)
         self._save(())
 
     def _become(self, role: Role, leader: ServerId | None) -> None:
         before = (self.role, self.leader)
         self.role, self.leader = role, leader
         if before != (role, leader):
-            self._effects += [ReadFailed(id_) for id_ in self._asked.take_all()]
+            self._effects += [ReadFailed(id_) for id_ in self._pending_reads.take_all()]
             self._effects.append(RoleChanged(role, self._term, leader))
 
     # -- the log --------------------------------------------------------------------------------
 
     def _append_own(self, entries: Sequence[LogEntry], *, now: float) -> None:
         self._append(entries, now=now)
-        assert self._leadership is not None
-        self._leadership.replicate()
+        assert self._leader_state is not None
+        self._leader_state.replicate()
 
     def _append(self, entries: Sequence[LogEntry], *, now: float) -> None:
         before = self.log.members
         self.log.append(entries)
         self._save(tuple(entries))
         if self.log.members != before:
-            if self._leadership is not None:
-                self._leadership.follow_members(now=now)
+            if self._leader_state is not None:
+                self._leader_state.follow_members(now=now)
             self._effects.append(MembersChanged(self.log.members))
 
     def _commit_as_leader(self, *, now: float) -> None:
-        leadership = self._leadership
+        leadership = self._leader_state
         if leadership is None:
             return
         self._commit(leadership.committable(self.saved_index))
@@ -656,17 +658,17 @@ class Raft:
             self._report_reads(reads)
         is_removed = self._id not in self.log.members.voters
         if is_removed and self.log.members_index <= self.log.commit:
-            self._follow(self._term, None, now=now)
+            self._become_follower(self._term, None, now=now)
 
     def _commit(self, through: LogIndex) -> None:
         if through > self.log.commit:
             self.log.commit = through
             self._effects.append(Committed(through))
 
-    def _refusal(self) -> NotLeader | Busy | None:
-        if self._leadership is None:
+    def _check_can_propose(self) -> NotLeader | Busy | None:
+        if self._leader_state is None:
             return NotLeader(self.leader)
-        if self._leadership.transferring_to is not None:
+        if self._leader_state.transferring_to is not None:
             return Busy("a leadership transfer is in progress")
         return None
 
@@ -680,10 +682,10 @@ class Raft:
         self._effects.append(Save(token, self.hard_state, entries))
 
     def _send(self, to: ServerId, message: Message) -> None:
-        self._effects.append(Send(to, message, self._heading(to)))
+        self._effects.append(Send(to, message, self._header_for(to)))
 
-    def _ask_snapshot(self, to: ServerId) -> None:
-        self._effects.append(SendSnapshot(to, self._term, self._heading(to)))
+    def _send_snapshot(self, to: ServerId) -> None:
+        self._effects.append(SendSnapshot(to, self._term, self._header_for(to)))
 
     def _send_when_saved(self, to: ServerId, message: Message, *, now: float) -> None:
         """Send `message` once all pending saves are on disk, unless the term has changed."""
@@ -696,15 +698,15 @@ class Raft:
         self._durability.when_saved(send, now=now)
 
     def _report_reads(self, reads: Iterable[ConfirmedRead]) -> None:
-        for asker, id_, index in reads:
-            if asker == self._id:
+        for requester, id_, index in reads:
+            if requester == self._id:
                 self._effects.append(ReadReady(id_, index))
             else:
-                self._send(asker, ReadReply(self._term, id_, index))
+                self._send(requester, ReadReply(self._term, id_, index))
 
     def _next_election_at(self, now: float) -> float:
         return now + self._config.election_timeout_s * (1 + self._rng.random())
 
-    def _take_effects(self) -> list[Effect]:
+    def _drain_effects(self) -> list[Effect]:
         effects, self._effects = self._effects, []
         return effects

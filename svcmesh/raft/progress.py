@@ -55,12 +55,12 @@ class Progress:
     def note_accepted(self, index: LogIndex) -> bool:
         """Record that the follower has the log up to `index`. Return True if `match` advanced."""
         self._inflight = max(0, self._inflight - 1)
-        is_news = index > self.match
+        has_advanced = index > self.match
         self.match = max(self.match, index)
         self.next = max(self.next, LogIndex(self.match + 1))
-        if self.flow is Flow.PROBE or (self.flow is Flow.SNAPSHOT and is_news):
+        if self.flow is Flow.PROBE or (self.flow is Flow.SNAPSHOT and has_advanced):
             self._enter(Flow.REPLICATE)
-        return is_news
+        return has_advanced
 
     def note_refused(self, prev_index: LogIndex, next_index: LogIndex) -> bool:
         """Go back to probing after a rejected append. Return False if the rejection is stale."""

@@ -57,7 +57,7 @@ class Way(NamedTuple):
         return f"the svcmesh leader changed, which aborts the attempt. {self.stays}: try again"
 
 
-_ASKING: Final = {
+_COMMON_STEP_NAMES: Final = {
     Step.HOLD: "committing the pause on the svcmesh servers",
     Step.WAIT: "waiting for agents to pause requests",
     Step.GIVE_UP: "aborting the attempt",
@@ -67,7 +67,7 @@ THERE: Final = Way(
     CutoverPhase.SVCMESH,
     CutoverPhase.CONSUL,
     {
-        **_ASKING,
+        **_COMMON_STEP_NAMES,
         Step.CLOSE: "stopping the Consul servers",
         Step.READ: "reading Consul's last changes",
         Step.SWITCH: "switching to the svcmesh store",
@@ -80,7 +80,7 @@ BACK: Final = Way(
     CutoverPhase.RETURNED,
     CutoverPhase.SVCMESH,
     {
-        **_ASKING,
+        **_COMMON_STEP_NAMES,
         Step.CLOSE: "closing svcmesh's store",
         Step.READ: "transferring the data to the Consul server hosts",
         Step.SWITCH: "switching to Consul's store",
@@ -98,7 +98,7 @@ class Attempt:
 
     def __init__(
         self,
-        guests: Iterable[str],
+        agents: Iterable[str],
         seen: CutoverState,
         *,
         now: float,
@@ -115,8 +115,8 @@ class Attempt:
             patience_s: The timeout for each step.
         """
         self.patience_s = patience_s
-        self._guests, self._seen, self.way = frozenset(guests), seen, way
-        self._held: set[str] = set()
+        self._agents, self._seen, self.way = frozenset(agents), seen, way
+        self._paused: set[str] = set()
         self._progress_at = now
         self._is_holding = self._is_closed = self._is_read = False
         self.failure = ""
@@ -125,7 +125,7 @@ class Attempt:
     @property
     def is_held(self) -> bool:
         """Whether all known agents have paused requests."""
-        return not self._guests - self._held
+        return not self._agents - self._paused
 
     @property
     def edition(self) -> int:
@@ -140,7 +140,7 @@ class Attempt:
             return Step.DONE
         if said.edition == self.edition and not self._is_holding:
             self._is_holding = True
-            self._note_progress(now)
+            self._record_progress(now)
         step = self._next(now)
         if step is Step.GIVE_UP and not self._is_holding:
             return Step.DONE
@@ -149,7 +149,7 @@ class Attempt:
     def _next(self, now: float) -> Step:
         step, late_s = self._due, now - self._progress_at
         if step is Step.WAIT and late_s > HELD_S:
-            missing = first_of(sorted(self._guests - self._held), NAMED_MAX)
+            missing = first_of(sorted(self._agents - self._paused), NAMED_MAX)
             self.fail(
                 f"{missing} did not pause requests within {HELD_S:g} s: check that svcmesh is "
                 "running there and can reach the servers. A full disk or an expired certificate "
@@ -163,38 +163,38 @@ class Attempt:
     def _due(self) -> Step:
         if not self._is_holding:
             return Step.HOLD
-        if self._guests - self._held:
+        if self._agents - self._paused:
             return Step.WAIT
         if not self._is_closed:
             return Step.CLOSE
         return Step.SWITCH if self._is_read else Step.READ
 
-    def expect(self, guests: Iterable[str], *, now: float) -> None:
+    def expect(self, agents: Iterable[str], *, now: float) -> None:
         """Require newly joined agents to pause too, unless the old store is already closed.
 
         Once the old store is closed, no write that an agent forwards to it can be acknowledged.
         """
-        if not self._is_closed and not self._guests.issuperset(guests):
-            self._guests |= frozenset(guests)
+        if not self._is_closed and not self._agents.issuperset(agents):
+            self._agents |= frozenset(agents)
             self._is_read = False
-            self._note_progress(now)
+            self._record_progress(now)
 
     def note_held(self, guest: str, edition: int, *, now: float) -> None:
         """Record that an agent has paused for version `edition` and has no requests in flight."""
-        if edition == self.edition and guest in self._guests and guest not in self._held:
-            self._held.add(guest)
-            if self._held == self._guests:
-                self._note_progress(now)
+        if edition == self.edition and guest in self._agents and guest not in self._paused:
+            self._paused.add(guest)
+            if self._paused == self._agents:
+                self._record_progress(now)
 
     def note_closed(self, *, now: float) -> None:
         """Record that the old store no longer accepts writes."""
         self._is_closed = True
-        self._note_progress(now)
+        self._record_progress(now)
 
     def note_read(self, *, now: float) -> None:
         """Record that all data from the old store has been transferred."""
         self._is_read = True
-        self._note_progress(now)
+        self._record_progress(now)
 
     def fail(self, why: str) -> None:
         """Abort the attempt. Only the first reason is retained."""
@@ -204,5 +204,5 @@ class Attempt:
         """Abort the attempt because `step` timed out."""
         self.fail(f"{self.way.words[step]} took more than {self.patience_s:.0f} s")
 
-    def _note_progress(self, now: float) -> None:
+    def _record_progress(self, now: float) -> None:
         self._progress_at = now

@@ -9,7 +9,7 @@ from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state.cutover_component import CutoverPhase
 
-LOOK_S: Final = 0.02
+POLL_INTERVAL_S: Final = 0.02
 """Polling interval while waiting for agents to pause."""
 RETRY_S: Final = 0.1
 """Delay after a failed step, and the interval between checks for abandoned attempts."""
@@ -66,18 +66,18 @@ async def carry_out(attempt: Attempt, log: Log, stores: Stores) -> bool:
     """
     time = asyncio.get_running_loop().time
     while True:
-        said = log.said()
-        step = attempt.next_step(said, now=time())
+        state = log.said()
+        step = attempt.next_step(state, now=time())
         try:
             # A step that hangs would leave all requests paused.
             async with asyncio.timeout(attempt.patience_s):
                 match step:
                     case Step.DONE:
-                        return said.phase is attempt.way.new
+                        return state.phase is attempt.way.new
                     case Step.WAIT:
-                        await asyncio.sleep(LOOK_S)
+                        await asyncio.sleep(POLL_INTERVAL_S)
                     case Step.HOLD:
-                        await log.say(attempt.way.held, seen=said)
+                        await log.say(attempt.way.held, seen=state)
                     case Step.CLOSE:
                         await stores.close()
                         attempt.note_closed(now=time())
@@ -85,9 +85,9 @@ async def carry_out(attempt: Attempt, log: Log, stores: Stores) -> bool:
                         await stores.read_last()
                         attempt.note_read(now=time())
                     case Step.SWITCH:
-                        await stores.take_over(seen=said)
+                        await stores.take_over(seen=state)
                     case Step.GIVE_UP:
-                        await log.say(attempt.way.old, seen=said)
+                        await log.say(attempt.way.old, seen=state)
         except NoLeaderError:
             raise
         except TimeoutError:
@@ -105,9 +105,9 @@ async def give_up_others(log: Log, own: "asyncio.Event") -> None:
     old = {way.held: way.old for way in (THERE, BACK)}
     while True:
         try:
-            said = log.said()
-            if said.phase in old and not own.is_set():
-                await log.say(old[said.phase], seen=said)
+            state = log.said()
+            if state.phase in old and not own.is_set():
+                await log.say(old[state.phase], seen=state)
         except SvcmeshError:
             pass  # not the leader, or the next iteration retries
         await asyncio.sleep(RETRY_S)

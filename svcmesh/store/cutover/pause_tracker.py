@@ -49,31 +49,31 @@ class PauseTracker:
         """
         server = self._server
         if server is not None and server.consensus.is_leader:
-            return await self._answer(server, guest, known, is_held=is_held)
-        told = await self._forwarder.call(
+            return await self._respond(server, guest, known, is_held=is_held)
+        response = await self._forwarder.call(
             METHOD, guest, known.pack(), is_held, hops=hops, timeout_s=TIMEOUT_S
         )
         try:
-            return CutoverState.unpack(str(told))
+            return CutoverState.unpack(str(response))
         except ValueError as error:
             raise SvcmeshError(f"a server returned an invalid cutover state: {error}") from error
 
-    async def _answer(
+    async def _respond(
         self, server: "StoreServer", guest: str, known: CutoverState, *, is_held: bool
     ) -> CutoverState:
         await be_fresh(server, ConsistencyMode.DEFAULT)
-        counting = server.state.part(CutoverComponent)
-        if known.phase is CutoverPhase.FORCED and known.edition > counting.edition:
-            await self._obey(server, counting)
+        cutover = server.state.part(CutoverComponent)
+        if known.phase is CutoverPhase.FORCED and known.edition > cutover.edition:
+            await self._record_forced_rollback(server, cutover)
         if is_held:
             self.on_held(guest, known.edition)
         # An agent that has yet to pause must not block, so that it can call again once it has.
         if is_held or known.phase not in HELD:
-            await wait_for_news(server, COUNTS, lambda: _said(counting) != known, WAIT_S)
-        return _said(counting)
+            await wait_for_news(server, COUNTS, lambda: _current_state(cutover) != known, WAIT_S)
+        return _current_state(cutover)
 
     @staticmethod
-    async def _obey(server: "StoreServer", counting: CutoverComponent) -> None:
+    async def _record_forced_rollback(server: "StoreServer", cutover: CutoverComponent) -> None:
         """Record in the Raft log that an operator forced a rollback to Consul's store.
 
         The rollback could not be logged when it happened, so an agent reports it afterward.
@@ -81,20 +81,20 @@ class PauseTracker:
         Raises:
             NoLeaderError, OutcomeUnknownError: The agent retries with the current leader.
         """
-        if CutoverPhase.FORCED in NEXT[counting.phase]:
-            body = [counting.edition, CutoverPhase.FORCED.value]
+        if CutoverPhase.FORCED in NEXT[cutover.phase]:
+            body = [cutover.edition, CutoverPhase.FORCED.value]
             # A rejection means that a concurrent call has already recorded it.
             await server.commands.propose(CommandKind.COUNTS_SET, body)
 
     async def handle(self, body: Body, _: float) -> object:
         """Handle `counts.attend`: [agent, known state, is paused, hops]. Return the new state."""
-        guest, text, is_held, hops = read_call_untrusted(body, tuple[str, str, bool, int], METHOD)
+        agent, text, is_held, hops = read_call_untrusted(body, tuple[str, str, bool, int], METHOD)
         try:
             known = CutoverState.unpack(text)
         except ValueError as error:
             raise RpcError(REFUSED, f"{METHOD}: {error}") from error
-        return (await for_rpc(self.ask(guest, known, is_held=is_held, hops=hops))).pack()
+        return (await for_rpc(self.ask(agent, known, is_held=is_held, hops=hops))).pack()
 
 
-def _said(counting: CutoverComponent) -> CutoverState:
-    return CutoverState(counting.edition, counting.phase)
+def _current_state(cutover: CutoverComponent) -> CutoverState:
+    return CutoverState(cutover.edition, cutover.phase)

@@ -103,7 +103,7 @@ class RaftDisk:
         A new snapshot and `rewrite` restore both.
         """
         self._has_snapshot = False
-        self._look_at = 0.0
+        self._check_files_at = 0.0
         self.log_bytes = 0
         """The size of the log, excluding preallocated space."""
         self._file_bytes = 0
@@ -128,26 +128,26 @@ class RaftDisk:
             aside = self._move_aside()
             snapshot = self._load_meta()
             content = read_limited(self._log, RAFT_LOG) if self._log.exists() else b""
-            hard_state, entries, sound_bytes = self._parse(content)
+            hard_state, entries, valid_bytes = self._parse(content)
             warnings = []
             if aside is not None:
                 warnings.append(f"Raft state was reset; the previous data is in {aside}")
-            torn_bytes = len(content[sound_bytes:].rstrip(b"\0"))
+            torn_bytes = len(content[valid_bytes:].rstrip(b"\0"))
             if torn_bytes:
                 warnings.append(f"{self._log}: truncated {torn_bytes} bytes of an incomplete write")
-            if sound_bytes == 0 and snapshot is not None:
+            if valid_bytes == 0 and snapshot is not None:
                 raise CorruptLogError(
                     self._log, "the log is missing or empty, but a snapshot exists"
                 )
-            if sound_bytes == 0 and aside is None and self._has_files():
+            if valid_bytes == 0 and aside is None and self._has_files():
                 warnings.append(
                     f"{self._log} is missing or empty: this server has lost its Raft log "
                     "and starts without data"
                 )
-            if sound_bytes == 0:
+            if valid_bytes == 0:
                 self._create(HardState(), ())
             else:
-                self._open(sound_bytes, is_cut=bool(torn_bytes))
+                self._open(valid_bytes, is_cut=bool(torn_bytes))
         except OSError as error:
             path = error.filename or self._folder
             raise StorageError(f"cannot read {path}: {error.strerror}") from error
@@ -218,11 +218,11 @@ class RaftDisk:
         try:
             for frame in _frames_of(hard_state, entries):
                 end = self.log_bytes + len(frame)
-                room = bytes(-end % ROOM_BYTES) if end > self._file_bytes else b""
-                _write_at(self._fd, frame + room, self.log_bytes)
-                self.log_bytes, self._file_bytes = end, max(end + len(room), self._file_bytes)
-            if (now := time.monotonic()) >= self._look_at:
-                self._look_at = now + LOOK_S
+                padding = bytes(-end % ROOM_BYTES) if end > self._file_bytes else b""
+                _write_at(self._fd, frame + padding, self.log_bytes)
+                self.log_bytes, self._file_bytes = end, max(end + len(padding), self._file_bytes)
+            if (now := time.monotonic()) >= self._check_files_at:
+                self._check_files_at = now + LOOK_S
                 files = (self._log, self._snapshot) if self._has_snapshot else (self._log,)
                 self.is_gone = not all(map(Path.exists, files))
         except OSError as error:
@@ -243,7 +243,7 @@ class RaftDisk:
             try:
                 self._create(hard_state, entries)
             except OSError as error:
-                needed = [one for one in entries if one.index > self._snapshot_index]
+                needed = [entry for entry in entries if entry.index > self._snapshot_index]
                 if not is_for_want_of_room(error) or len(needed) == len(entries):
                     raise
                 self._create(hard_state, needed)
@@ -251,9 +251,9 @@ class RaftDisk:
             raise StorageError(f"cannot write {self._log}: {error.strerror}") from error
 
     def _create(self, hard_state: HardState, entries: Sequence[LogEntry]) -> None:
-        beside = self._folder / "log.tmp"
-        size_bytes = _write_file(beside, chain([LOG_HEADER], _frames_of(hard_state, entries)))
-        beside.replace(self._log)
+        temp_path = self._folder / "log.tmp"
+        size_bytes = _write_file(temp_path, chain([LOG_HEADER], _frames_of(hard_state, entries)))
+        temp_path.replace(self._log)
         fsync_folder(self._folder)
         self._open(size_bytes, is_cut=False)
         self.is_gone = self._is_outdated = False
@@ -278,15 +278,15 @@ class RaftDisk:
         while at < end:
             payload = _payload_at(content, at)
             if payload is None:
-                if _has_frame_behind(content, at + 1):
+                if _has_frame_after(content, at + 1):
                     raise CorruptLogError(self._log, f"damaged at byte {at}")
                 break
-            hard_state, news = _decode_payload(payload, self._log)
-            if news:
-                first = news[0].index
+            hard_state, new_entries = _decode_payload(payload, self._log)
+            if new_entries:
+                first = new_entries[0].index
                 if entries and first > entries[-1].index + 1:
                     raise CorruptLogError(self._log, f"a gap before entry {first}")
-                replace_entries(entries, news)
+                replace_entries(entries, new_entries)
             at += _FRAME.size + len(payload)
         return hard_state, entries, at
 
@@ -300,14 +300,14 @@ class RaftDisk:
         Raises:
             StorageError: The write failed. The previous snapshot is intact.
         """
-        beside = self._folder / "snapshot.tmp"
+        temp_path = self._folder / "snapshot.tmp"
         try:
             with self._snapshot_lock:
                 if meta.index < self._snapshot_index:
                     return
                 self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-                _write_file(beside, sealed(meta, state))
-                beside.replace(self._snapshot)
+                _write_file(temp_path, sealed(meta, state))
+                temp_path.replace(self._snapshot)
                 fsync_folder(self._folder)
                 self._snapshot_index, self._has_snapshot = meta.index, True
         except OSError as error:
@@ -390,11 +390,11 @@ class MemoryDisk:
         return StorageError(str(error))
 
 
-def replace_entries(entries: list[LogEntry], news: Sequence[LogEntry]) -> None:
+def replace_entries(entries: list[LogEntry], new_entries: Sequence[LogEntry]) -> None:
     """Append `new_entries` to `entries`, first truncating at the index of the first new entry."""
-    if entries and news:
-        del entries[max(0, news[0].index - entries[0].index) :]
-    entries += news
+    if entries and new_entries:
+        del entries[max(0, new_entries[0].index - entries[0].index) :]
+    entries += new_entries
 
 
 def frame_of(hard_state: HardState, entries: Sequence[LogEntry]) -> bytes:
@@ -427,7 +427,7 @@ def _payload_at(content: bytes, at: int) -> bytes | None:
     return payload if len(payload) == length and crc32(payload) == checksum else None
 
 
-def _has_frame_behind(content: bytes, start: int) -> bool:
+def _has_frame_after(content: bytes, start: int) -> bool:
     for at in range(start, len(content) - _FRAME.size):
         length, _, header_checksum = _FRAME.unpack_from(content, at)
         # These cheap checks rule out most offsets.

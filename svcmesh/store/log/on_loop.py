@@ -24,30 +24,30 @@ class OnLoop:
         """Fail all future calls, including those that are already queued."""
         self._is_closed = True
 
-    def call(self, make: Callable[[], T]) -> T:
+    def call(self, function: Callable[[], T]) -> T:
         """Run a function on the event loop and return its result. Call from a worker thread.
 
         Raises:
             StorageError: The server is shutting down, or the event loop did not respond in time.
         """
-        made: Future[T] = Future()
+        future: Future[T] = Future()
 
         def run() -> None:
             if self._is_closed:
-                made.set_exception(StorageError("this server is shutting down"))
+                future.set_exception(StorageError("this server is shutting down"))
                 return
             try:
-                made.set_result(make())
+                future.set_result(function())
             # The exception is re-raised in the calling thread.
             except Exception as error:
-                made.set_exception(error)
+                future.set_exception(error)
 
         try:
             self._loop.call_soon_threadsafe(run)
         except RuntimeError as error:
             raise StorageError("this server is shutting down") from error
         try:
-            return made.result(LOOP_S_MAX)
+            return future.result(LOOP_S_MAX)
         except TimeoutError as error:
             raise StorageError("this server is shutting down") from error
 

@@ -131,14 +131,14 @@ class SnapshotReceiver:
         if isinstance(incoming, bool):
             return incoming
         with incoming.file:
-            return await self._keep(incoming, is_news)
+            return await self._persist(incoming, is_news)
 
     def close(self) -> None:
         """Discard any partially received snapshot, unless a chunk is being written."""
         if not self._lock.locked():
             self._inbox.drop()
 
-    async def _keep(
+    async def _persist(
         self, incoming: Incoming, is_news: Callable[[SnapshotMeta], bool]
     ) -> Received | bool:
         try:

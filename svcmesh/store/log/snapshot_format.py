@@ -17,7 +17,7 @@ from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta
 from svcmesh.raft.types import LogIndex, Membership, SnapshotMeta, Term
 
 HEADER: Final = b"svcmesh raft snapshot 1\n"
-PIECE_BYTES: Final = 256 * 1024
+READ_CHUNK_BYTES: Final = 256 * 1024
 META_BYTES_MAX: Final = 1024 * 1024
 
 _DIGEST_BYTES: Final = 32
@@ -48,12 +48,12 @@ class SnapshotFile:
         if self._start + _DIGEST_BYTES > self.size_bytes:
             raise DecodeError("raft-snapshot", "the snapshot is truncated")
         try:
-            index, term, members, *charter = msgpack.unpackb(packed)
+            index, term, members, *cluster_meta = msgpack.unpackb(packed)
             self.meta = SnapshotMeta(
                 LogIndex(int(index)),
                 Term(int(term)),
                 Membership.decode_untrusted(members),
-                *map(ClusterMeta.decode_untrusted, charter),
+                *map(ClusterMeta.decode_untrusted, cluster_meta),
             )
         except (ValueError, TypeError, OverflowError, msgpack.UnpackException) as error:
             raise DecodeError("raft-snapshot", str(error)) from error
@@ -74,12 +74,12 @@ class SnapshotFile:
         digest = self._digest.copy()
         at, end = self._start, self.size_bytes - _DIGEST_BYTES
         while at < end:
-            piece = self.read(at, min(PIECE_BYTES, end - at))
-            if not piece:
+            chunk = self.read(at, min(READ_CHUNK_BYTES, end - at))
+            if not chunk:
                 break
-            digest.update(piece)
-            yield piece
-            at += len(piece)
+            digest.update(chunk)
+            yield chunk
+            at += len(chunk)
         if self.read(end, _DIGEST_BYTES) != digest.digest():
             raise DecodeError("raft-snapshot", "the checksum is wrong")
 
@@ -91,12 +91,12 @@ class SnapshotFile:
 
 def sealed(meta: SnapshotMeta, state: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the contents of a snapshot file in chunks, ending with the checksum."""
-    about = [meta.index, meta.term, meta.members.encode()]
+    fields = [meta.index, meta.term, meta.members.encode()]
     if meta.charter != NAMELESS:
         # Versions without cluster metadata cannot read this snapshot, but cannot read the log
         # either.
-        about.append(meta.charter.encode())
-    packed = msgpack.packb(about)
+        fields.append(meta.charter.encode())
+    packed = msgpack.packb(fields)
     digest = hashlib.sha256()
     for part in (HEADER, _LENGTH.pack(len(packed)), packed):
         digest.update(part)

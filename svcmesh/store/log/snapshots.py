@@ -143,13 +143,13 @@ class SnapshotMaker:
         raft = replica.raft
         meta, parts = replica.freeze()
 
-        def parts_while_ours() -> Iterator[bytes]:
+        def parts_until_reset() -> Iterator[bytes]:
             for part in parts:
                 if replica.raft is not raft:
                     raise StorageError("the Raft state was replaced during the snapshot")
                 yield part
 
-        state = self._on_loop.parts(parts_while_ours())
+        state = self._on_loop.parts(parts_until_reset())
         sizes: list[int] = []
         began_at = self._loop.time()
         await self._writer.run(

@@ -30,7 +30,7 @@ logger = logging.getLogger("raft")
 
 WAIT_S: Final = 0.002
 """Maximum time that the event loop blocks waiting for one save."""
-VAIN_SHARE: Final = 0.01
+WASTED_WAIT_SHARE: Final = 0.01
 """Maximum fraction of its time that the event loop spends in waits that time out."""
 RETRY_S: Final = 0.5
 """Interval between retries of a failed write."""
@@ -42,7 +42,7 @@ CLOSE_S: Final = 10.0
 
 def sleep_again_at(began_at: float, ended_at: float) -> float:
     """Return when the event loop may block on the disk again after a wait that timed out."""
-    return ended_at + (ended_at - began_at) / VAIN_SHARE
+    return ended_at + (ended_at - began_at) / WASTED_WAIT_SHARE
 
 
 class _ClosingError(Exception):
@@ -67,14 +67,14 @@ class RaftWriter:
     ) -> None:
         self._disk, self._loop = disk, asyncio.get_running_loop()
         self._on_saved = on_saved
-        self._on_refused, self._on_accepted = on_refused, on_accepted
+        self._on_failure, self._on_recovery = on_refused, on_accepted
         self._sleep_at = 0.0
         """The earliest time at which the event loop may block on a write again."""
         self._turn: list[Save] = []
         """The saves requested in the current event loop iteration."""
-        self._handed = 0
+        self._pending_count = 0
         """The number of jobs submitted to the thread and not yet reported as done."""
-        self._beside = 0
+        self._concurrent_count = 0
         """The number of jobs on other threads. Their I/O can delay a log write."""
         self._jobs: SimpleQueue[list[Save] | Callable[[], None] | None] = SimpleQueue()
         self._reports = _Reports(self._loop)
@@ -87,7 +87,7 @@ class RaftWriter:
         """The stall detection timer, armed while the thread has jobs."""
         self.took_s = 0.0
         """The duration of the most recently reported log write."""
-        self._is_refused = False
+        self._is_failing = False
         self._is_closing = threading.Event()
         self._thread = threading.Thread(target=self._work, name="raft-writer", daemon=True)
         self._thread.start()
@@ -99,13 +99,15 @@ class RaftWriter:
         """
         self._turn.append(save)
         if at_once:
-            self._end_turn()
+            self._flush_batch()
         elif len(self._turn) == 1:
-            self._loop.call_soon(self._end_turn)
+            self._loop.call_soon(self._flush_batch)
 
     def rewrite(self, hard_state: HardState, entries: Sequence[LogEntry]) -> None:
         """Queue a replacement of the log file, after all previously queued writes."""
-        self._hand(partial(self._insist, partial(self._disk.rewrite, hard_state, entries)))
+        self._submit(
+            partial(self._retry_until_written, partial(self._disk.rewrite, hard_state, entries))
+        )
 
     async def run(self, job: Callable[[], None], *, in_order: bool = True) -> None:
         """Run a disk job after the queued writes, or concurrently if `in_order` is False.
@@ -114,11 +116,11 @@ class RaftWriter:
             StorageError: The job failed with a disk error.
         """
         if not in_order:
-            self._beside += 1
+            self._concurrent_count += 1
             try:
                 await in_thread(job)
             finally:
-                self._beside -= 1
+                self._concurrent_count -= 1
             return
         done: asyncio.Future[None] = self._loop.create_future()
 
@@ -132,7 +134,7 @@ class RaftWriter:
                 self._reports.add(settle, done, None)
 
         self._lengthy += 1
-        self._hand(run)
+        self._submit(run)
         try:
             await done
         finally:
@@ -141,7 +143,7 @@ class RaftWriter:
     async def close(self) -> bool:
         """Finish queued writes unless they fail, and stop the thread. Return False if it hangs."""
         self._is_closing.set()
-        self._hand(None)
+        self._submit(None)
         await in_thread(partial(self._thread.join, CLOSE_S))
         if self._watch is not None:
             self._watch.cancel()
@@ -149,59 +151,61 @@ class RaftWriter:
 
     # -- on the loop ------------------------------------------------------------------------------
 
-    def _end_turn(self) -> None:
+    def _flush_batch(self) -> None:
         saves, self._turn = self._turn, []
         if not saves:
             return
-        if isinstance(self._disk, MemoryDisk) and not self._handed:
+        if isinstance(self._disk, MemoryDisk) and not self._pending_count:
             # An in-memory append is faster than handing it to the thread.
             self._disk.append(*_merged(saves))
             self._on_saved(saves[-1].token)
             return
         began_at = self._loop.time()
-        sleeps = not self._handed and not self._beside and began_at >= self._sleep_at
+        sleeps = (
+            not self._pending_count and not self._concurrent_count and began_at >= self._sleep_at
+        )
         self._put(saves)
         if sleeps and not self._reports.sleep(WAIT_S):
             self._sleep_at = sleep_again_at(began_at, self._loop.time())
 
-    def _hand(self, job: Callable[[], None] | None) -> None:
+    def _submit(self, job: Callable[[], None] | None) -> None:
         if self._turn:
             self._put(self._turn)
             self._turn = []
         self._put(job)
 
     def _put(self, job: list[Save] | Callable[[], None] | None) -> None:
-        self._handed += 1
+        self._pending_count += 1
         self._jobs.put(job)
         if self._watch is None:
             self._watch = self._loop.call_later(STALLED_S, self._look, self._reported)
 
     def _look(self, reported: int) -> None:
         self._watch = None
-        if not self._handed:
+        if not self._pending_count:
             return
         if self._reported == reported and not self._lengthy:
-            self._handle_refused(
+            self._handle_failure(
                 StorageError(f"no Raft log write has completed for {STALLED_S:g} s")
             )
         self._watch = self._loop.call_later(STALLED_S, self._look, self._reported)
 
-    def _handle_refused(self, error: StorageError) -> None:
-        if not self._is_refused:
-            self._is_refused = True
-            self._on_refused(error)
+    def _handle_failure(self, error: StorageError) -> None:
+        if not self._is_failing:
+            self._is_failing = True
+            self._on_failure(error)
 
     def _handle_saves(self, token: SaveToken, count: int, took_s: float) -> None:
-        self._note_done(count)
+        self._handle_done(count)
         self.took_s = took_s
         self._on_saved(token)
 
-    def _note_done(self, count: int = 1) -> None:
-        self._handed -= count
+    def _handle_done(self, count: int = 1) -> None:
+        self._pending_count -= count
         self._reported += count
-        if self._is_refused:
-            self._is_refused = False
-            self._on_accepted()
+        if self._is_failing:
+            self._is_failing = False
+            self._on_recovery()
 
     # -- on the thread ----------------------------------------------------------------------------
 
@@ -217,7 +221,7 @@ class RaftWriter:
             try:
                 if saves:
                     began_at = time.monotonic()
-                    self._insist(partial(self._disk.append, *_merged(saves)))
+                    self._retry_until_written(partial(self._disk.append, *_merged(saves)))
                     took_s = time.monotonic() - began_at
                     self._reports.add(self._handle_saves, saves[-1].token, turns, took_s)
                     saves, turns = [], 0
@@ -225,17 +229,17 @@ class RaftWriter:
                     return
                 if job is not _FLUSH:
                     job()
-                    self._reports.add(self._note_done)
+                    self._reports.add(self._handle_done)
             except _ClosingError:
                 return
 
-    def _insist(self, write: Callable[[], None]) -> None:
+    def _retry_until_written(self, write: Callable[[], None]) -> None:
         """Retry `write` until it succeeds or the writer is closed."""
         while True:
             try:
                 write()
             except StorageError as error:
-                self._reports.add(self._handle_refused, error)
+                self._reports.add(self._handle_failure, error)
                 if self._is_closing.wait(RETRY_S):
                     raise _ClosingError from error
             else:
@@ -271,7 +275,7 @@ class _Reports:
         if not is_first:
             return  # a drain is already scheduled
         try:
-            self._loop.call_soon_threadsafe(self._take)
+            self._loop.call_soon_threadsafe(self._drain)
         except RuntimeError:
             # The event loop is closed, so the report cannot be delivered.
             logger.debug("the event loop closed before a Raft disk write finished")
@@ -287,17 +291,17 @@ class _Reports:
                     return False
             # A report arrived just after the timeout.
             self._arrived.acquire()
-        self._take()
+        self._drain()
         return True
 
-    def _take(self) -> None:
+    def _drain(self) -> None:
         try:
             while self._reports:
                 self._reports.popleft()()
         finally:
             if self._reports:
                 # A report raised an exception. The remaining reports must still run.
-                self._loop.call_soon(self._take)
+                self._loop.call_soon(self._drain)
 
 
 def _merged(saves: Sequence[Save]) -> tuple[HardState, Sequence[LogEntry]]:

@@ -79,7 +79,7 @@ class Applier:
         self._on_applied, self._on_slice = on_applied, on_slice
         self._loop = asyncio.get_running_loop()
         self._waiting: list[tuple[LogIndex, asyncio.Future[None]]] = []
-        self._is_going_on = self._is_put_off = self._has_ended = False
+        self._is_scheduled = self._is_deferred = self._is_closed = False
         self._steps: Generator[None, None, object] | None = None
         """The remaining steps of the entry after `applied`, if it is partially applied."""
         self._readers: list[asyncio.Future[None]] = []
@@ -87,17 +87,17 @@ class Applier:
 
     def go_on(self, *, is_urgent: bool) -> None:
         """Apply committed entries now if `is_urgent`, otherwise after `resume` is called."""
-        if self._is_going_on:
+        if self._is_scheduled:
             return
         if is_urgent:
             self._apply_slice()
         else:
-            self._is_going_on = self._is_put_off = True
+            self._is_scheduled = self._is_deferred = True
 
     def resume(self) -> None:
         """Schedule deferred entries to be applied after the pending save and its reply."""
-        if self._is_put_off:
-            self._is_put_off = False
+        if self._is_deferred:
+            self._is_deferred = False
             self._loop.call_soon(self._loop.call_soon, self._apply_slice)
 
     @property
@@ -129,14 +129,14 @@ class Applier:
 
     def close(self) -> list["asyncio.Future[None]"]:
         """Stop applying entries and return the futures that are still waiting."""
-        self._has_ended = True
+        self._is_closed = True
         waiting, self._waiting = self._waiting, []
         readers, self._readers = self._readers, []
         return [*readers, *(future for _, future in waiting)]
 
     def _apply_slice(self) -> None:
-        self._is_going_on = False
-        if self._has_ended:
+        self._is_scheduled = False
+        if self._is_closed:
             return
         ends_at = self._loop.time() + APPLY_S_MAX
 
@@ -162,7 +162,7 @@ class Applier:
         if self._readers or self._waiting:
             self._wake()
         if self.applied < log.commit or not machine.is_tidy:
-            self._is_going_on = True
+            self._is_scheduled = True
             self._loop.call_soon(self._apply_slice)
         self._on_slice()
 

@@ -34,17 +34,17 @@ from svcmesh.store.state.cluster_version import LATEST
 
 logger = logging.getLogger("raft")
 
-LOOK_S: Final = 0.25
+RECONCILE_INTERVAL_S: Final = 0.25
 """Interval between reconciliation rounds while there is no leader or changes are under way."""
-SETTLED_LOOK_S: Final = 0.5
+IDLE_RECONCILE_INTERVAL_S: Final = 0.5
 """Interval between reconciliation rounds in a stable cluster. These dominate idle CPU use."""
-REFUSED_REST_S: Final = 5.0
+DISK_ERROR_RETRY_S: Final = 5.0
 """Delay before retrying after a disk error during bootstrap or recovery."""
 LEADERLESS_S: Final = 10.0
 """Time without a leader after which a problem is reported."""
 ELECTION_S: Final = 2.0
 """Time without a leader after which the other servers are probed to find the cause."""
-LOOK_AROUND_S: Final = 5.0
+PROBE_INTERVAL_S: Final = 5.0
 """Minimum interval between diagnostic probes of other servers."""
 NO_PART: Final = "this server is suspended from the Raft cluster until its disk is writable"
 
@@ -84,13 +84,13 @@ class RaftCluster:
         self.consensus, self.store = consensus, store
         self._pool, self._servers = pool, servers
         self._has_searched, self._announce = has_searched, announce
-        self._lookout = PeerDiscovery(
+        self._discovery = PeerDiscovery(
             consensus, pool, servers, hears_most=hears_most, folder=folder
         )
-        self._outlook: NoLeaderDiagnosis | None = None
+        self._diagnosis: NoLeaderDiagnosis | None = None
         """The latest diagnosis of why there is no leader. None while there is one."""
-        self._looked_around_at = self._asked_before_at = -inf
-        self._led_before: set[str] = set()
+        self._diagnosed_at = self._predecessors_probed_at = -inf
+        self._live_predecessors: set[str] = set()
         """IDs of servers whose cluster was replaced by this one in a recovery but still has a
         leader.
         """
@@ -98,13 +98,15 @@ class RaftCluster:
             consensus,
             pool,
             None if folder is None else PeersFile.find(folder),
-            self._lookout,
+            self._discovery,
             has_searched=has_searched,
         )
         self._announced: StoreTag | None = None
         self._loop = asyncio.get_running_loop()
-        self._caretaker = MembershipReconciler(consensus.id, expects=expects, draw_group=draw_group)
-        self._watch, self._newest = MismatchMonitor(), NewestLeads(consensus, pool)
+        self._reconciler = MembershipReconciler(
+            consensus.id, expects=expects, draw_group=draw_group
+        )
+        self._mismatch_monitor, self._newest = MismatchMonitor(), NewestLeads(consensus, pool)
         self._led_at = self._loop.time()
         """When this server last knew of a leader."""
 
@@ -132,17 +134,17 @@ class RaftCluster:
         Raises:
             NoLeaderError: This server is not the leader.
         """
-        self._caretaker.take_votes(servers, now=self._loop.time())
+        self._reconciler.take_votes(servers, now=self._loop.time())
         while True:
             if not self.is_leader:
                 raise NoLeaderError
             if set(servers).isdisjoint(self.raft.members.voters):
                 return
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(RECONCILE_INTERVAL_S)
 
     def stable_s(self, server: ServerId) -> float:
         """Return how many seconds this server has continuously seen `server` alive in gossip."""
-        return self._caretaker.stable_s(server, now=self._loop.time())
+        return self._reconciler.stable_s(server, now=self._loop.time())
 
     def contact_s(self, server: ServerId) -> float:
         """Return the seconds since a follower last replied to this leader, or infinity."""
@@ -161,18 +163,18 @@ class RaftCluster:
                 has_changed = await self.look()
             except StorageError as error:
                 logger.error("failed to bootstrap or recover the Raft cluster: %s", error)
-                await asyncio.sleep(REFUSED_REST_S)
+                await asyncio.sleep(DISK_ERROR_RETRY_S)
                 continue
             is_settled = self.consensus.leader is not None and not has_changed
-            await asyncio.sleep(SETTLED_LOOK_S if is_settled else LOOK_S)
+            await asyncio.sleep(IDLE_RECONCILE_INTERVAL_S if is_settled else RECONCILE_INTERVAL_S)
 
     @property
     def problems(self) -> list[str]:
         """Messages that describe current Raft cluster problems and how to fix them."""
         if self.apart or not self.consensus.has_state:
             return self.apart
-        found = self._outlook if self._leaderless_s > LEADERLESS_S else None
-        return [] if found is None else [found.text]
+        diagnosis = self._diagnosis if self._leaderless_s > LEADERLESS_S else None
+        return [] if diagnosis is None else [diagnosis.text]
 
     @property
     def apart(self) -> list[str]:
@@ -180,8 +182,8 @@ class RaftCluster:
         if not self.consensus.takes_part:
             return [NO_PART]
         # An excluded server also has no leader, but must not be advised to run outage recovery.
-        if self._watch.problems or self.consensus.has_state:
-            return self._watch.problems
+        if self._mismatch_monitor.problems or self.consensus.has_state:
+            return self._mismatch_monitor.problems
         waits_for = unfounded(self._servers())
         return [] if waits_for is None else [waits_for]
 
@@ -199,15 +201,15 @@ class RaftCluster:
 
     async def look_around(self) -> NoLeaderDiagnosis:
         """Probe the other servers and return a diagnosis of why there is no leader."""
-        self._looked_around_at = self._loop.time()
-        found = await self._lookout.look()
-        self._outlook = None if self.consensus.leader is not None else found
-        return found
+        self._diagnosed_at = self._loop.time()
+        diagnosis = await self._discovery.look()
+        self._diagnosis = None if self.consensus.leader is not None else diagnosis
+        return diagnosis
 
     @property
     def why_alone(self) -> str:
         """Why this server cannot reach peers that may be alive, or empty if not diagnosed."""
-        return "" if self._outlook is None else self._outlook.cause
+        return "" if self._diagnosis is None else self._diagnosis.cause
 
     @property
     def is_apart(self) -> bool:
@@ -215,7 +217,7 @@ class RaftCluster:
         return (
             self.consensus.has_state
             and self.consensus.leader is None
-            and bool(self._watch.problems)
+            and bool(self._mismatch_monitor.problems)
         )
 
     async def look(self) -> bool:
@@ -223,24 +225,26 @@ class RaftCluster:
         if not self.consensus.takes_part:
             self._led_at = self._loop.time()  # a suspended server cannot tell
             return False
-        servers, caretaker = self._servers(), self._caretaker
-        caretaker.see(servers, now=self._loop.time())
+        servers, reconciler = self._servers(), self._reconciler
+        reconciler.see(servers, now=self._loop.time())
         self._measure_contact()
-        await self._lookout.keep(servers)
-        await self._look_for_trouble(self._tell(), servers)
+        await self._discovery.keep(servers)
+        await self._check_for_problems(self._announce_cluster_id(), servers)
         await self._newest.look(servers, now=self._loop.time())
         if self.recovery.is_asked_for:
             await self.recovery.go_by_file(servers)
             return True
-        await asyncio.gather(*map(self._ask, caretaker.to_ask(self.raft, now=self._loop.time())))
-        step = caretaker.next_step(
+        await asyncio.gather(
+            *map(self._refresh_status, reconciler.to_ask(self.raft, now=self._loop.time()))
+        )
+        step = reconciler.next_step(
             self.raft, self.settings, has_searched=self._has_searched(), now=self._loop.time()
         )
         # A rejected change is retried in the next round.
         with suppress(NoLeaderError):
             match step:
-                case Bootstrap(charter):
-                    await self.consensus.found(charter)
+                case Bootstrap(cluster_meta):
+                    await self.consensus.found(cluster_meta)
                 case Membership():
                     self.consensus.change_members(step)
                 case ClusterMeta():
@@ -249,33 +253,39 @@ class RaftCluster:
                     return False
         return True
 
-    async def _look_for_trouble(self, own: StoreTag, servers: Sequence[KnownServer]) -> None:
+    async def _check_for_problems(self, own: StoreTag, servers: Sequence[KnownServer]) -> None:
         """Update the cluster diagnosis and log persistent problems."""
         if self.consensus.leader is not None:
-            self._led_at, self._outlook = self._loop.time(), None
-        elif self.is_leaderless and self._loop.time() - self._looked_around_at > LOOK_AROUND_S:
+            self._led_at, self._diagnosis = self._loop.time(), None
+        elif self.is_leaderless and self._loop.time() - self._diagnosed_at > PROBE_INTERVAL_S:
             await self.look_around()
-        await self._ask_predecessors(own, servers)
-        led = self._led_before if self.consensus.leader is None else {self.id, *self._led_before}
-        charter = self.raft.charter if self.consensus.has_state else None
-        self._watch.look(self.id, charter, servers, led=led, now=self._loop.time())
-        if self._leaderless_s > LEADERLESS_S and not self._watch.problems:
+        await self._probe_predecessors(own, servers)
+        led = (
+            self._live_predecessors
+            if self.consensus.leader is None
+            else {self.id, *self._live_predecessors}
+        )
+        cluster_meta = self.raft.charter if self.consensus.has_state else None
+        self._mismatch_monitor.look(self.id, cluster_meta, servers, led=led, now=self._loop.time())
+        if self._leaderless_s > LEADERLESS_S and not self._mismatch_monitor.problems:
             for problem in self.problems:
-                self._watch.say(problem, now=self._loop.time())
+                self._mismatch_monitor.say(problem, now=self._loop.time())
 
-    async def _ask_predecessors(self, own: StoreTag, servers: Iterable[KnownServer]) -> None:
+    async def _probe_predecessors(self, own: StoreTag, servers: Iterable[KnownServer]) -> None:
         """Check whether servers of clusters that this one replaced still have a leader."""
-        asked = [
-            one
-            for one in servers
-            if one.store.group in own.former and one.presence is ServerLiveness.ALIVE
+        predecessors = [
+            server
+            for server in servers
+            if server.store.group in own.former and server.presence is ServerLiveness.ALIVE
         ]
-        if self._loop.time() - self._asked_before_at > LOOK_AROUND_S:
-            self._asked_before_at = self._loop.time()
-            answers = await asyncio.gather(*(ask_standing(self._pool, s.address) for s in asked))
-            self._led_before = {
+        if self._loop.time() - self._predecessors_probed_at > PROBE_INTERVAL_S:
+            self._predecessors_probed_at = self._loop.time()
+            statuses = await asyncio.gather(
+                *(ask_standing(self._pool, s.address) for s in predecessors)
+            )
+            self._live_predecessors = {
                 server.id
-                for server, answer in zip(asked, answers, strict=True)
+                for server, answer in zip(predecessors, statuses, strict=True)
                 if isinstance(answer, ServerStatus) and answer.leader
             }
 
@@ -285,22 +295,24 @@ class RaftCluster:
         if self.is_leader and silent_s < inf:
             self.consensus.measures.note_contact(silent_s)
 
-    async def _ask(self, server: KnownServer) -> None:
-        answer = await ask_standing(self._pool, server.address)
-        standing = answer if isinstance(answer, ServerStatus) else None
-        self._caretaker.note(ServerId(server.id), standing, now=self._loop.time())
+    async def _refresh_status(self, server: KnownServer) -> None:
+        result = await ask_standing(self._pool, server.address)
+        status = result if isinstance(result, ServerStatus) else None
+        self._reconciler.note(ServerId(server.id), status, now=self._loop.time())
 
-    def _tell(self) -> StoreTag:
+    def _announce_cluster_id(self) -> StoreTag:
         """Publish this server's cluster ID in gossip if it changed, and return the tag."""
-        charter = self.raft.charter
-        group = charter.group or (STATE_WITHOUT_GROUP if self.consensus.has_state else "")
-        said = StoreTag(LATEST, group, charter.former)
-        if said != self._announced:
-            if charter.group and (self._announced is None or self._announced.group != group):
-                logger.info("this server belongs to Raft cluster %s", group)
-            self._announced = said
-            self._announce(said)
-        return said
+        cluster_meta = self.raft.charter
+        cluster_id = cluster_meta.group or (STATE_WITHOUT_GROUP if self.consensus.has_state else "")
+        tag = StoreTag(LATEST, cluster_id, cluster_meta.former)
+        if tag != self._announced:
+            if cluster_meta.group and (
+                self._announced is None or self._announced.group != cluster_id
+            ):
+                logger.info("this server belongs to Raft cluster %s", cluster_id)
+            self._announced = tag
+            self._announce(tag)
+        return tag
 
 
 # During a rolling upgrade, leadership moves to a server that runs the newest version. Leader-only
@@ -310,7 +322,7 @@ class RaftCluster:
 OPERATE: Final = "raft.operate"
 STEADY_S: Final = 10.0
 """How long a leader must be stable before a transfer request, and the delay between requests."""
-ASK_TIMEOUT_S: Final = 2.0
+TRANSFER_TIMEOUT_S: Final = 2.0
 
 
 class NewestLeads:
@@ -333,9 +345,9 @@ class NewestLeads:
             return
         voters = self._consensus.raft.members.voters
         alive = {
-            one.id: one
-            for one in servers
-            if one.id in voters and one.presence is ServerLiveness.ALIVE
+            server.id: server
+            for server in servers
+            if server.id in voters and server.presence is ServerLiveness.ALIVE
         }
         older = alive.get(leader)
         newest = [id_ for id_, one in alive.items() if one.store.reads >= self._reads]
@@ -346,7 +358,7 @@ class NewestLeads:
         self._since = now
         body = ["transfer", [self._consensus.id], 1]
         try:
-            await self._pool.call(older.address, OPERATE, body, timeout_s=ASK_TIMEOUT_S)
+            await self._pool.call(older.address, OPERATE, body, timeout_s=TRANSFER_TIMEOUT_S)
             logger.info("older-version leader %s is transferring leadership here", older.name)
         except RPC_FAILURES as error:
             logger.debug("leadership transfer request to %s failed: %s", older.name, error)

@@ -11,7 +11,7 @@ from svcmesh.raft.types import Membership, ServerId
 
 logger = logging.getLogger("raft")
 
-STRANGER_S: Final = 60.0
+MISMATCH_LOG_INTERVAL_S: Final = 60.0
 """Minimum interval between warnings about the same server from a different cluster."""
 
 
@@ -24,7 +24,7 @@ class ClusterLogger:
         """Start from the current `members`. `name_of` may return the ID if the name is unknown."""
         self._id, self._members, self._name_of = own_id, members, name_of
         self._leader: ServerId | None = None
-        self._strangers = RepeatSuppressor(STRANGER_S)
+        self._mismatch_suppressor = RepeatSuppressor(MISMATCH_LOG_INTERVAL_S)
 
     def note_role(self, change: RoleChanged) -> None:
         """Log the new leader, or the loss of the leader, if it changed."""
@@ -40,15 +40,15 @@ class ClusterLogger:
         else:
             logger.info("%s is now the leader: term=%d", self._name_of(change.leader), change.term)
 
-    def note_stranger(self, heard: StrangerHeard, own: ClusterMeta, *, now: float) -> None:
+    def note_stranger(self, event: StrangerHeard, own: ClusterMeta, *, now: float) -> None:
         """Log a rate-limited warning that a message from a different cluster was dropped."""
-        if not self._strangers.is_due(heard.sender, now=now):
+        if not self._mismatch_suppressor.is_due(event.sender, now=now):
             return
         logger.warning(
             "dropping messages from %.60s: it is in a different Raft cluster: local=%s remote=%s",
-            self._name_of(heard.sender),
+            self._name_of(event.sender),
             own.group or "(no ID)",
-            heard.heading.group if heard.heading else "(no ID)",
+            event.heading.group if event.heading else "(no ID)",
         )
 
     def who_serves_without_us(self) -> str:
@@ -67,12 +67,12 @@ class ClusterLogger:
             (_new(members.voters, before.voters), "is now a voter"),
             (_new(before.servers, members.servers), "was removed from the Raft cluster"),
         ]
-        said = [
+        descriptions = [
             f"{self._name_of(server)} {what}" for servers, what in changes for server in servers
         ]
-        if said:
+        if descriptions:
             voters = ",".join(sorted(self._name_of(server) for server in members.voters))
-            logger.info("%s: voters=%s", "; ".join(said), voters)
+            logger.info("%s: voters=%s", "; ".join(descriptions), voters)
 
 
 def _new(servers: Iterable[ServerId], before: Iterable[ServerId]) -> list[ServerId]:

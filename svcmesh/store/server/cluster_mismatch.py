@@ -43,8 +43,8 @@ def kinship(own: ClusterMeta, state: ClusterMeta | None, reads: int) -> ClusterM
         state: The other server's cluster metadata, or None if it has no Raft state.
         reads: The highest cluster version that the other server supports.
     """
-    found = None if state is None else _between(own, state)
-    return found or (ClusterMismatch.OLDER_RELEASE if reads < own.level else None)
+    mismatch = None if state is None else _between(own, state)
+    return mismatch or (ClusterMismatch.OLDER_RELEASE if reads < own.level else None)
 
 
 def _between(own: ClusterMeta, other: ClusterMeta) -> ClusterMismatch | None:

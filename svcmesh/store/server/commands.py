@@ -45,14 +45,14 @@ class Commands:
         consensus: Consensus,
         state: StoreState,
         servers: Callable[[], Iterable[KnownServer]],
-        novelties: Sequence[VersionedFeature] = NOVELTIES,
+        features: Sequence[VersionedFeature] = NOVELTIES,
     ) -> None:
         """Create the proposer. `servers` is used to name servers too old for a command."""
         self._consensus, self._state = consensus, state
-        self._servers, self._novelties = servers, novelties
-        self._latest = max((one.level for one in novelties), default=0)
+        self._servers, self._features = servers, features
+        self._latest = max((feature.level for feature in features), default=0)
         """The cluster version at which all features are available."""
-        self._said_ms, self._said_at = 0.0, 0.0
+        self._last_wall_ms, self._last_stamped_at = 0.0, 0.0
         """The last command's timestamp, and the monotonic time at which it was assigned."""
         self.accessor: Callable[[], str] = str
         """Returns the accessor ID of the current request's token, or an empty string."""
@@ -71,7 +71,7 @@ class Commands:
     def begin(self, kind: CommandKind, body: Sequence[object], done: Done) -> None:
         """Like `propose`, but pass the result or exception to `done` instead of using a task."""
         level = self._consensus.raft.log.charter.level
-        new = new_in(kind, body, self._novelties) if level < self._latest else ()
+        new = new_in(kind, body, self._features) if level < self._latest else ()
         if new and self._consensus.is_leader:
             why = refusal(new, level=level, reads=levels_read(self._servers()))
             if why is not None:
@@ -92,8 +92,8 @@ class Commands:
         until it catches up. If they stood still, no lock delay would expire in the meantime.
         """
         now, wall_ms = time.monotonic(), 1000 * time.time()
-        gone_on_ms = self._said_ms + 500 * (now - self._said_at)
-        ahead_ms = max(gone_on_ms, self._state.wall_ms)
-        self._said_ms = ahead_ms if wall_ms < ahead_ms < wall_ms + AHEAD_MS_MAX else wall_ms
-        self._said_at = now
-        return int(self._said_ms)
+        advanced_ms = self._last_wall_ms + 500 * (now - self._last_stamped_at)
+        ahead_ms = max(advanced_ms, self._state.wall_ms)
+        self._last_wall_ms = ahead_ms if wall_ms < ahead_ms < wall_ms + AHEAD_MS_MAX else wall_ms
+        self._last_stamped_at = now
+        return int(self._last_wall_ms)

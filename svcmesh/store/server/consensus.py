@@ -66,7 +66,7 @@ logger = logging.getLogger("raft")
 SNAPSHOT_CHUNK_TIMEOUT_S: Final = 10.0
 
 
-NOTHING: Final = SnapshotMeta(LogIndex(0), Term(0), Membership(()))
+EMPTY_SNAPSHOT: Final = SnapshotMeta(LogIndex(0), Term(0), Membership(()))
 """The starting point of the log on a server that has not joined a cluster."""
 
 
@@ -130,12 +130,12 @@ class Consensus:
         for warning in loaded.warnings:
             logger.warning("%s", warning)
         self._empty_state = tuple(machine.freeze())
-        snapshot = loaded.snapshot or NOTHING
+        snapshot = loaded.snapshot or EMPTY_SNAPSHOT
         if loaded.snapshot is not None:
-            with disk.open_snapshot() as kept:
+            with disk.open_snapshot() as snapshot_file:
                 try:
                     with paused():
-                        machine.restore(machine.load(kept.state()))
+                        machine.restore(machine.load(snapshot_file.state()))
                 except DecodeError as error:
                     raise disk.corrupt_snapshot(error) from error
         self.raft = Raft(
@@ -160,15 +160,15 @@ class Consensus:
         self._writer = RaftWriter(
             disk,
             on_saved=self._handle_saved,
-            on_refused=self._handle_refused,
-            on_accepted=self._handle_accepted,
+            on_refused=self._handle_disk_failure,
+            on_accepted=self._handle_disk_recovery,
         )
         self.on_loop = OnLoop()
         """Lets worker threads run calls on the event loop."""
         self._snapshots = SnapshotMaker(self, disk, self._writer, self.on_loop)
         self._restorations = 0
         self._receiver = SnapshotReceiver(disk, self._writer, machine.load)
-        self._are_many = False
+        self._was_batched = False
         """Whether the last batch contained more than one proposal."""
         self._readiness: Readiness = _AlwaysReady()
         self._rounds = {
@@ -189,10 +189,10 @@ class Consensus:
         self._received: Any = None
         """The state decoded from a leader's snapshot, held until it is installed."""
         self._tasks = BackgroundTasks()
-        self._has_ended = False
-        self._refused_at: float | None = None
+        self._is_stopped = False
+        self._disk_failed_at: float | None = None
         """When disk writes started failing, or None while they succeed."""
-        self._is_beginning_anew = False
+        self._is_replacing_log = False
         """While true, incoming messages and timers are ignored."""
         self._arm()
 
@@ -209,18 +209,18 @@ class Consensus:
             NoLeaderError: This server is stopped or suspended.
             StorageError: A disk write failed. The state is unchanged.
         """
-        self._require_part()
+        self._require_active()
         assert not self.has_state
         hard_state, meta, entries = founding_log(self.id, charter)
-        self._is_beginning_anew = True
+        self._is_replacing_log = True
         try:
             await self._writer.run(lambda: self._disk.write_snapshot(meta, self._machine.freeze()))
             logger.info(
                 "bootstrapping a new Raft cluster: cluster_id=%s", charter.group or "(no ID yet)"
             )
-            self._begin_anew(hard_state, meta, entries)
+            self._replace_raft(hard_state, meta, entries)
         finally:
-            self._is_beginning_anew = False
+            self._is_replacing_log = False
 
     async def succeed(self, group: GroupId) -> None:
         """Recover from a loss of quorum by starting a single-server cluster from local data.
@@ -230,7 +230,7 @@ class Consensus:
         Raises:
             StorageError: A disk write failed. The state is unchanged.
         """
-        self._is_beginning_anew = True
+        self._is_replacing_log = True
         try:
             self._applier.finish()
             hard_state, meta, entries = successor(self.raft, self.applied, group, level=LATEST)
@@ -240,9 +240,9 @@ class Consensus:
                 "recovering as a single-server cluster: cluster_id=%s replaces=%s last_index=%d",
                 group, ",".join(meta.charter.former) or "(no ID)", self.raft.log.last_index,
             )  # fmt: skip
-            self._begin_anew(hard_state, meta, entries)
+            self._replace_raft(hard_state, meta, entries)
         finally:
-            self._is_beginning_anew = False
+            self._is_replacing_log = False
 
     async def start_over(self) -> None:
         """Move the Raft data to a backup directory and continue as a server without state.
@@ -250,7 +250,7 @@ class Consensus:
         Raises:
             StorageError: A disk write failed. The state is unchanged.
         """
-        self._is_beginning_anew = True
+        self._is_replacing_log = True
         try:
             where = f"replaced-{self.raft.charter.group or 'unnamed'}-{self.raft.log.last_index}"
             await self._writer.run(lambda: self._disk.set_aside(where))
@@ -258,11 +258,11 @@ class Consensus:
             self.has_caught_up, self._catch_up_read = False, None
             self._machine.restore(self._machine.load(self._empty_state))
             self._applier.restored(LogIndex(0))
-            self._begin_anew(HardState(), NOTHING, ())
+            self._replace_raft(HardState(), EMPTY_SNAPSHOT, ())
         finally:
-            self._is_beginning_anew = False
+            self._is_replacing_log = False
 
-    def _begin_anew(
+    def _replace_raft(
         self, hard_state: HardState, snapshot: SnapshotMeta, entries: Sequence[LogEntry]
     ) -> None:
         """Replace the Raft instance and log. `snapshot` is on disk and lists no other member."""
@@ -307,7 +307,7 @@ class Consensus:
             NoLeaderError: This server has stopped.
         """
         while not self.is_whole:
-            if self._has_ended:
+            if self._is_stopped:
                 raise NoLeaderError
             reader: asyncio.Future[None] = self._loop.create_future()
             self._applier.wait_until_whole(reader)
@@ -321,13 +321,15 @@ class Consensus:
     @property
     def takes_part(self) -> bool:
         """Whether this server is participating in Raft: not stopped, and its disk is writable."""
-        return not self._has_ended and self._refused_at is None
+        return not self._is_stopped and self._disk_failed_at is None
 
     @property
     def is_leader(self) -> bool:
         """Whether this server considers itself the leader. False while stopped or suspended."""
         # `is_active` is inlined because this is called several times per write.
-        return self.raft.role is Role.LEADER and not self._has_ended and self._refused_at is None
+        return (
+            self.raft.role is Role.LEADER and not self._is_stopped and self._disk_failed_at is None
+        )
 
     @property
     def leader(self) -> ServerId | None:
@@ -370,7 +372,7 @@ class Consensus:
         """
         if self._proposals.add(command, done, metric):
             # Batch all proposals made in this event loop iteration.
-            if self._are_many:
+            if self._was_batched:
                 # Under load, include the next iteration too. Clients that get their responses
                 # together send their next requests at about the same time.
                 self._loop.call_soon(self._loop.call_soon, self._propose_all)
@@ -393,7 +395,7 @@ class Consensus:
         return self._rounds[by_lease].join()
 
     def _begin_read(self, *, by_lease: bool) -> "asyncio.Future[None]":
-        self._require_part()
+        self._require_active()
         read, effects = self.raft.read(now=self._loop.time(), by_lease=by_lease)
         if isinstance(read, NotLeader):
             raise NoLeaderError(read.leader)
@@ -422,7 +424,7 @@ class Consensus:
         Raises:
             NoLeaderError: This server is not the leader.
         """
-        self._require_part()
+        self._require_active()
         result, effects = self.raft.change_members(members, now=self._loop.time())
         self._act(effects)
         if isinstance(result, NotLeader):
@@ -435,7 +437,7 @@ class Consensus:
         Raises:
             NoLeaderError: This server is not the leader.
         """
-        self._require_part()
+        self._require_active()
         result, effects = self.raft.amend(charter, now=self._loop.time())
         self._act(effects)
         if isinstance(result, NotLeader):
@@ -448,14 +450,14 @@ class Consensus:
         Raises:
             NoLeaderError: This server is not the leader.
         """
-        self._require_part()
+        self._require_active()
         result, effects = self.raft.transfer(to, now=self._loop.time())
         self._act(effects)
         if isinstance(result, NotLeader):
             raise NoLeaderError(result.leader)
         return result
 
-    def _require_part(self) -> None:
+    def _require_active(self) -> None:
         if not self.takes_part:
             raise NoLeaderError
 
@@ -466,17 +468,17 @@ class Consensus:
         if isinstance(message, ReadRequest) and self.is_leader and not self._readiness.is_settled:
             self._tasks.spawn(self._settle_first(sender, message, heading))
         else:
-            self._take(sender, message, heading)
+            self._deliver(sender, message, heading)
 
     async def _settle_first(
         self, sender: ServerId, message: ReadRequest, heading: ClusterHeader | None
     ) -> None:
         """Finish the leader's pending work first, so that follower reads see its results."""
         await self._readiness.settle()
-        self._take(sender, message, heading)
+        self._deliver(sender, message, heading)
 
-    def _take(self, sender: ServerId, message: Message, heading: ClusterHeader | None) -> None:
-        if self.takes_part and not self._is_beginning_anew:
+    def _deliver(self, sender: ServerId, message: Message, heading: ClusterHeader | None) -> None:
+        if self.takes_part and not self._is_replacing_log:
             self._act(self.raft.handle_message(sender, message, heading, now=self._loop.time()))
 
     async def handle_snapshot_part(
@@ -490,12 +492,12 @@ class Consensus:
         heading: ClusterHeader | None = None,
     ) -> bool:
         """Receive a snapshot chunk from the leader. Return False if it was not accepted."""
-        is_ours, effects = self.raft.takes_snapshot(sender, heading)
+        is_same_cluster, effects = self.raft.takes_snapshot(sender, heading)
         self._act(effects)
-        if not is_ours or self._is_beginning_anew or not self.takes_part:
+        if not is_same_cluster or self._is_replacing_log or not self.takes_part:
             return False
         received = await self._receiver.take(
-            sender, term, offset, part, is_last=is_last, is_news=self._is_news
+            sender, term, offset, part, is_last=is_last, is_news=self._is_newer
         )
         if isinstance(received, bool):
             return received and self.takes_part
@@ -504,7 +506,7 @@ class Consensus:
         self._received = None
         return True
 
-    def _is_news(self, snapshot: SnapshotMeta) -> bool:
+    def _is_newer(self, snapshot: SnapshotMeta) -> bool:
         return self.takes_part and snapshot.index > self.raft.log.commit
 
     # -- effects --------------------------------------------------------------------------------
@@ -513,12 +515,12 @@ class Consensus:
         proposed = self._proposals.take_new()
         if not proposed:
             return
-        self._are_many = len(proposed) > 1
+        self._was_batched = len(proposed) > 1
         now = self._loop.time()
         if not self.is_leader:
             self._proposals.refuse(proposed)
             return
-        first, effects = self.raft.propose([one.command for one in proposed], now=now)
+        first, effects = self.raft.propose([proposal.command for proposal in proposed], now=now)
         if isinstance(first, NotLeader | Busy):
             self._proposals.refuse(proposed)
             return
@@ -583,15 +585,15 @@ class Consensus:
         self._on_role(change)
 
     def _handle_saved(self, token: SaveToken) -> None:
-        if not self._has_ended:
+        if not self._is_stopped:
             self.measures.note_saved(self._writer.took_s)
             self._act(self.raft.handle_saved(token, now=self._loop.time()))
 
-    def _handle_refused(self, error: StorageError) -> None:
+    def _handle_disk_failure(self, error: StorageError) -> None:
         """Suspend this server, because it cannot vote or acknowledge without writing to disk."""
-        if self._has_ended:
+        if self._is_stopped:
             return
-        self._refused_at = self._loop.time()
+        self._disk_failed_at = self._loop.time()
         logger.error(
             "%s: this server is suspended from the Raft cluster until its disk is writable; %s",
             error, self._log.who_serves_without_us(),
@@ -599,24 +601,24 @@ class Consensus:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._act(self.raft.stand_aside(now=self._refused_at))
+        self._act(self.raft.stand_aside(now=self._disk_failed_at))
 
-    def _handle_accepted(self) -> None:
+    def _handle_disk_recovery(self) -> None:
         """Resume participating in Raft after the failed disk writes have succeeded."""
-        if self._has_ended or self._refused_at is None:
+        if self._is_stopped or self._disk_failed_at is None:
             return
         now = self._loop.time()
-        refused_s, self._refused_at = now - self._refused_at, None
+        suspended_s, self._disk_failed_at = now - self._disk_failed_at, None
         logger.warning(
             "the disk is writable again: this server resumes its role in the Raft cluster "
-            "after %.0f seconds; no data was lost", refused_s,
+            "after %.0f seconds; no data was lost", suspended_s,
         )  # fmt: skip
         # Restart the election timer, so that a current leader has time to make contact.
         self._act(self.raft.stand_aside(now=now))
 
     def stop(self) -> None:
         """Stop participating in Raft, and fail all pending proposals and reads."""
-        self._has_ended = True
+        self._is_stopped = True
         self.on_loop.close()
         if self._timer is not None:
             self._timer.cancel()
@@ -669,7 +671,7 @@ class Consensus:
 
     async def _send_snapshot(self, ask: SendSnapshot) -> None:
         index, is_ok = await self._snapshots.send(ask, self._transport)
-        if not self._has_ended:
+        if not self._is_stopped:
             now = self._loop.time()
             self._act(self.raft.handle_snapshot_sent(ask.to, index, is_ok=is_ok, now=now))
 
@@ -688,5 +690,5 @@ class Consensus:
 
     def _on_timer(self) -> None:
         self._timer = None
-        if not self._is_beginning_anew:
+        if not self._is_replacing_log:
             self._act(self.raft.handle_timer(now=self._loop.time()))

@@ -20,8 +20,8 @@ from svcmesh.store.server.status import RPC_FAILURES
 logger = logging.getLogger("raft")
 
 METHOD: Final = "raft.twin"
-ASK_TIMEOUT_S: Final = 2.0
-ASK_AGAIN_S: Final = 5.0
+PROBE_TIMEOUT_S: Final = 2.0
+PROBE_INTERVAL_S: Final = 5.0
 """Minimum interval between probes of one address, because gossip reports it repeatedly."""
 
 Claim = tuple[bool, bool, int]
@@ -34,30 +34,32 @@ class DuplicateIdDetector:
     def __init__(self, consensus: Consensus, pool: RpcPool, tasks: BackgroundTasks) -> None:
         self._consensus, self._pool, self._tasks = consensus, pool, tasks
         self._started_ns = time.time_ns()
-        self._asked_at: dict[Address, float] = {}
+        self._probed_at: dict[Address, float] = {}
         self.problem: str | None = None
         """The error message if this server stopped because of a duplicate ID, otherwise None."""
 
     def meet(self, address: Address) -> None:
         """Probe a server that advertises this server's node ID. It may be this server itself."""
         now = asyncio.get_running_loop().time()
-        self._asked_at = {to: at for to, at in self._asked_at.items() if now - at < ASK_AGAIN_S}
-        if address not in self._asked_at:
-            self._asked_at[address] = now
-            self._tasks.spawn(self._ask(address))
+        self._probed_at = {
+            to: at for to, at in self._probed_at.items() if now - at < PROBE_INTERVAL_S
+        }
+        if address not in self._probed_at:
+            self._probed_at[address] = now
+            self._tasks.spawn(self._probe(address))
 
     async def handle(self, body: Any, _: float) -> object:  # noqa: ANN401 -- untrusted input
         """Handle `raft.twin`, whose body is [ID, is active, has a leader, start time].
 
         Return True if this server stays, False if it yields, or None if the caller is no duplicate.
         """
-        form = tuple[str, bool, bool, int]
-        server, takes_part, has_leader, started = read_call_untrusted(body, form, METHOD)
+        schema = tuple[str, bool, bool, int]
+        server, is_active, has_leader, started = read_call_untrusted(body, schema, METHOD)
         if server != self._consensus.id or started == self._started_ns:
             return None
-        stays = self._claim > (takes_part, has_leader, -started)
+        stays = self._claim > (is_active, has_leader, -started)
         if not stays:
-            self._give_way("another server")
+            self._yield_to("another server")
         return stays
 
     @property
@@ -65,20 +67,20 @@ class DuplicateIdDetector:
         consensus = self._consensus
         return consensus.takes_part, consensus.leader is not None, -self._started_ns
 
-    async def _ask(self, address: Address) -> None:
-        takes_part, has_leader, _ = self._claim
-        body = [self._consensus.id, takes_part, has_leader, self._started_ns]
+    async def _probe(self, address: Address) -> None:
+        is_active, has_leader, _ = self._claim
+        body = [self._consensus.id, is_active, has_leader, self._started_ns]
         try:
-            other_stays = await self._pool.call(address, METHOD, body, timeout_s=ASK_TIMEOUT_S)
+            other_stays = await self._pool.call(address, METHOD, body, timeout_s=PROBE_TIMEOUT_S)
         except RPC_FAILURES as error:
             logger.debug(
                 "cannot probe %s for a duplicate node ID: %s", join_host_port(*address), error
             )
             return
         if other_stays is True:
-            self._give_way(f"the server at {address[0]}")
+            self._yield_to(f"the server at {address[0]}")
 
-    def _give_way(self, other: str) -> None:
+    def _yield_to(self, other: str) -> None:
         if self.problem is not None:
             return
         self.problem = (

@@ -14,7 +14,9 @@ from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
 from svcmesh.raft.types import LogIndex, Membership, ServerId
 
 
-def next_charter(own: ClusterMeta, reads: Iterable[int], new_group: GroupId) -> ClusterMeta | None:
+def next_charter(
+    own: ClusterMeta, reads: Iterable[int], new_cluster_id: GroupId
+) -> ClusterMeta | None:
     """Return the cluster metadata that the leader should propose next, or None.
 
     Args:
@@ -27,7 +29,7 @@ def next_charter(own: ClusterMeta, reads: Iterable[int], new_group: GroupId) -> 
         return None
     if own.group:
         return replace(own, level=level)
-    return replace(own, group=new_group)
+    return replace(own, group=new_cluster_id)
 
 
 class Candidate(Struct, frozen=True):
@@ -58,8 +60,8 @@ def may_found(own_id: ServerId, expects: int, alive: Sequence[Candidate]) -> boo
     """
     if expects <= 0:
         return False
-    founders = sorted((one.name, one.id) for one in alive if one.expects == expects)
-    return len(founders) >= expects and founders[0][1] == own_id
+    matching = sorted((server.name, server.id) for server in alive if server.expects == expects)
+    return len(matching) >= expects and matching[0][1] == own_id
 
 
 def next_members(

@@ -25,7 +25,7 @@ START_OVER: Final = (
     "stop it, move the raft directory out of its data directory, and start it again. It then "
     "replicates all data from the other servers. Keep the old directory until it has caught up"
 )
-SEE_THERE: Final = (
+OTHER_CLUSTER: Final = (
     "{names}: not in the Raft cluster that this agent uses. Run svcmesh doctor there for the "
     "cause and the fix"
 )
@@ -36,27 +36,27 @@ ALL_FAILED: Final = (
     "running on {names}. If it is the replacement, run svcmesh force-leave for each lost server"
 )
 
-NO_FOUNDERS: Final = (
+BOOTSTRAP_EXPECT_UNSET: Final = (
     "the Raft cluster is not bootstrapped because no server has bootstrap_expect: set it to the "
     "number of servers on all of them, and restart them"
 )
-FOUNDERS_MISSING: Final = (
+TOO_FEW_SERVERS: Final = (
     "the Raft cluster is not bootstrapped: it needs {expects} servers with bootstrap_expect = "
     "{expects}, and only {found} alive. Start the others, or check their logs for join errors"
 )
-FOUNDERS_DISAGREE: Final = (
+BOOTSTRAP_EXPECT_DIFFERS: Final = (
     "the Raft cluster is not bootstrapped because servers differ in bootstrap_expect: {found}. "
     "Set it to the number of servers on all of them, and restart them"
 )
 
 
-BOTH_LIVE: Final = (
+SPLIT_BRAIN: Final = (
     "{names}: split brain. Outage recovery was run, but the original cluster is still running or "
     "has come back. Both clusters have a leader, and each write since then is in only one of them. "
     "Choose the cluster to keep and save a snapshot of the other. Then stop each server of the "
     "other cluster, move the raft directory out of its data directory, and start it again"
 )
-APART: Final = {
+MISMATCH_MESSAGES: Final = {
     ClusterMismatch.OLDER_RELEASE: (
         "{names}: this svcmesh version is too old to read the cluster's Raft log. Upgrade the "
         "server, and it is added automatically"
@@ -95,11 +95,11 @@ class MismatchMonitor:
         """Messages that describe the current mismatches."""
         self._since: dict[tuple[str, str], float] = {}
         """When each (message template, server name) pair was first seen."""
-        self._said = RepeatSuppressor(REPEAT_S)
+        self._suppressor = RepeatSuppressor(REPEAT_S)
 
     def say(self, problem: str, *, now: float) -> None:
         """Log a problem unless it was logged within the last `REPEAT_S` seconds."""
-        if self._said.is_due(problem, now=now):
+        if self._suppressor.is_due(problem, now=now):
             logger.error("%s", problem)
 
     def look(
@@ -116,10 +116,10 @@ class MismatchMonitor:
         `own` is the local cluster metadata, or None without Raft state. `led` contains the IDs of
         servers known to have a leader.
         """
-        found = [] if own is None else [*_found(own_id, own, servers, led)]
-        self._since = {one: self._since.get(one, now) for one in found}
-        self.problems = _sentences(
-            one for one, since in self._since.items() if now - since >= LASTS_S
+        found = [] if own is None else [*_find_mismatches(own_id, own, servers, led)]
+        self._since = {mismatch: self._since.get(mismatch, now) for mismatch in found}
+        self.problems = _format_problems(
+            mismatch for mismatch, since in self._since.items() if now - since >= LASTS_S
         )
         for problem in self.problems:
             self.say(f"Raft cluster mismatch: {problem}", now=now)
@@ -141,13 +141,15 @@ def unfounded(servers: Iterable[KnownServer]) -> str | None:
         return None
     match sorted(expecting.items()):
         case []:
-            return NO_FOUNDERS if has_servers else None
+            return BOOTSTRAP_EXPECT_UNSET if has_servers else None
         case [(expects, names)]:
             found = f"{', '.join(sorted(names))} {'is' if len(names) == 1 else 'are'}"
-            return FOUNDERS_MISSING.format(expects=expects, found=found)
+            return TOO_FEW_SERVERS.format(expects=expects, found=found)
         case differing:
-            said = (f"{expects} on {', '.join(sorted(names))}" for expects, names in differing)
-            return FOUNDERS_DISAGREE.format(found="; ".join(said))
+            descriptions = (
+                f"{expects} on {', '.join(sorted(names))}" for expects, names in differing
+            )
+            return BOOTSTRAP_EXPECT_DIFFERS.format(found="; ".join(descriptions))
 
 
 def problems_of(followed: Sequence[KnownServer], servers: Sequence[KnownServer]) -> list[str]:
@@ -164,32 +166,32 @@ def problems_of(followed: Sequence[KnownServer], servers: Sequence[KnownServer])
             if server.presence is ServerLiveness.ALIVE and server.store.group
         ]
         return [ALL_FAILED.format(names=", ".join(sorted(alive)))] if alive else []
-    followed_group = state_told(followed[0].store)
-    if followed_group is None:
+    followed_meta = state_told(followed[0].store)
+    if followed_meta is None:
         return []
     # During a rolling upgrade, some servers do not advertise the cluster ID yet.
-    own = replace(followed_group, level=0)
-    others = [name for _, name in _found(followed[0].id, own, servers, ())]
-    return [SEE_THERE.format(names=", ".join(sorted(others)))] if others else []
+    own = replace(followed_meta, level=0)
+    others = [name for _, name in _find_mismatches(followed[0].id, own, servers, ())]
+    return [OTHER_CLUSTER.format(names=", ".join(sorted(others)))] if others else []
 
 
-def _found(
+def _find_mismatches(
     own_id: str, own: ClusterMeta, servers: Iterable[KnownServer], led: Collection[str]
 ) -> Iterator[tuple[str, str]]:
     """Yield a message template and server name for each mismatched live server."""
     for server in servers:
         if server.id == own_id or server.presence is not ServerLiveness.ALIVE:
             continue
-        kin = kinship(own, state_told(server.store), server.store.reads)
+        mismatch = kinship(own, state_told(server.store), server.store.reads)
         # If the replaced cluster still has a leader, both clusters are accepting writes.
-        lives_on = (kin is ClusterMismatch.SUCCESSOR and own_id in led) or (
-            kin is ClusterMismatch.PREDECESSOR and server.id in led
+        is_split_brain = (mismatch is ClusterMismatch.SUCCESSOR and own_id in led) or (
+            mismatch is ClusterMismatch.PREDECESSOR and server.id in led
         )
-        if kin is not None:
-            yield BOTH_LIVE if lives_on else APART[kin], server.name
+        if mismatch is not None:
+            yield SPLIT_BRAIN if is_split_brain else MISMATCH_MESSAGES[mismatch], server.name
 
 
-def _sentences(found: Iterable[tuple[str, str]]) -> list[str]:
+def _format_problems(found: Iterable[tuple[str, str]]) -> list[str]:
     names: dict[str, list[str]] = {}
     for text, name in sorted(found):
         names.setdefault(text, []).append(name)

@@ -85,11 +85,11 @@ class NoLeaderDiagnosis(Struct, frozen=True):
         return f"{self.why}. {self.advice}"
 
 
-TOLD: Final = (
+WAIT_FOR_LEADER: Final = (
     "It learns the membership from the leader. If there is no other server, raft/snapshot was "
     "deleted from its data directory: restore that file."
 )
-RETURNS: Final = "This server rejoins without data loss once that is fixed."
+FIX_CONNECTIVITY: Final = "This server rejoins without data loss once that is fixed."
 SEE_LOGS: Final = "Check each server's log for the cause."
 REACH: Final = (
     "Start those servers, or fix the network between them and this agent. Recovery is automatic."
@@ -119,27 +119,29 @@ def outlook(
     """
     if len(others) < wanted:
         why = "this server does not know the members of its Raft cluster"
-        return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, why, TOLD)
-    here = tuple(one for one in others if one.is_here_for(own))
-    missing = [one for one in others if one not in here]
-    cause = "; ".join(one.answer.why for one in here if isinstance(one.answer, StatusUnavailable))
-    if (leader := _leader(own_id, here, others)) is not None:
+        return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, why, WAIT_FOR_LEADER)
+    alive = tuple(peer for peer in others if peer.is_here_for(own))
+    missing = [peer for peer in others if peer not in alive]
+    cause = "; ".join(
+        peer.answer.why for peer in alive if isinstance(peer.answer, StatusUnavailable)
+    )
+    if (leader := _leader(own_id, alive, others)) is not None:
         why = cause or "check that it can reach this server's RPC port and accepts its certificate"
         why = f"{leader} is the leader, but this server has no contact with it: {why}"
-        return NoLeaderDiagnosis(NoLeaderCause.LED, why, RETURNS, cause, here)
-    if len(here) >= wanted:
+        return NoLeaderDiagnosis(NoLeaderCause.LED, why, FIX_CONNECTIVITY, cause, alive)
+    if len(alive) >= wanted:
         if cause:
-            why = f"this server cannot reach a quorum, although {_alive(here)}: {cause}"
-            return NoLeaderDiagnosis(NoLeaderCause.CUT_OFF, why, RETURNS, cause, here)
-        why = f", although {_alive(here)}, enough for a quorum" if here else " yet"
+            why = f"this server cannot reach a quorum, although {_alive(alive)}: {cause}"
+            return NoLeaderDiagnosis(NoLeaderCause.CUT_OFF, why, FIX_CONNECTIVITY, cause, alive)
+        why = f", although {_alive(alive)}, enough for a quorum" if alive else " yet"
         return NoLeaderDiagnosis(
-            NoLeaderCause.UNDECIDED, f"no leader is elected{why}", SEE_LOGS, rest=here
+            NoLeaderCause.UNDECIDED, f"no leader is elected{why}", SEE_LOGS, rest=alive
         )
-    doubtful = [one for one in missing if one.may_be_here(hears_most=hears_most)]
-    if len(here) + len(doubtful) >= wanted:
-        return uncertain([one.server.name for one in missing], here)
-    why = f"there is no leader because {_silent([one.server.name for one in missing])}"
-    return NoLeaderDiagnosis(NoLeaderCause.DOWN, why, RECOVER, rest=here)
+    doubtful = [peer for peer in missing if peer.may_be_here(hears_most=hears_most)]
+    if len(alive) + len(doubtful) >= wanted:
+        return uncertain([peer.server.name for peer in missing], alive)
+    why = f"there is no leader because {_silent([peer.server.name for peer in missing])}"
+    return NoLeaderDiagnosis(NoLeaderCause.DOWN, why, RECOVER, rest=alive)
 
 
 def uncertain(missing: Sequence[str], rest: tuple[PeerObservation, ...] = ()) -> NoLeaderDiagnosis:
@@ -160,26 +162,26 @@ def _leader(
     own_id: ServerId, here: Iterable[PeerObservation], others: Iterable[PeerObservation]
 ) -> str | None:
     """Return the name of the leader that a live peer reports, unless it is this server."""
-    names = {one.server.id: one.server.name for one in others}
-    led = (one.answer.leader for one in here if isinstance(one.answer, ServerStatus))
-    return next((names.get(id_, id_) for id_ in led if id_ and id_ != own_id), None)
+    names = {peer.server.id: peer.server.name for peer in others}
+    leader_ids = (peer.answer.leader for peer in here if isinstance(peer.answer, ServerStatus))
+    return next((names.get(id_, id_) for id_ in leader_ids if id_ and id_ != own_id), None)
 
 
 def further(own_end: LogEnd, rest: Iterable[PeerObservation]) -> str | None:
     """Return an error message if a live peer has or may have a newer log, otherwise None."""
-    for one in rest:
-        if isinstance(one.answer, StatusUnavailable):
+    for peer in rest:
+        if isinstance(peer.answer, StatusUnavailable):
             return (
-                f"{one.server.name} is alive and may have a newer log than this server, but its "
-                f"status is unavailable: {one.answer.why}"
+                f"{peer.server.name} is alive and may have a newer log than this server, but its "
+                f"status is unavailable: {peer.answer.why}"
             )
-        if one.answer.end > own_end:
-            return f"{one.server.name} has a newer log than this server: run the recovery there"
+        if peer.answer.end > own_end:
+            return f"{peer.server.name} has a newer log than this server: run the recovery there"
     return None
 
 
 def _names(servers: Iterable[PeerObservation]) -> str:
-    return ", ".join(sorted(one.server.name for one in servers))
+    return ", ".join(sorted(peer.server.name for peer in servers))
 
 
 def _silent(names: Sequence[str]) -> str:

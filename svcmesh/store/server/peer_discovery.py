@@ -28,7 +28,7 @@ logger = logging.getLogger("raft")
 FILE: Final = "servers.json"
 
 
-class _Place(Struct, frozen=True):
+class _SavedPeer(Struct, frozen=True):
     """A server's last known name and RPC address."""
 
     id: str
@@ -36,7 +36,7 @@ class _Place(Struct, frozen=True):
     address: Address
 
 
-_PLACES: Final = msgspec.json.Decoder(list[_Place])
+_SAVED_PEERS_DECODER: Final = msgspec.json.Decoder(list[_SavedPeer])
 
 
 class PeerDiscovery:
@@ -63,19 +63,23 @@ class PeerDiscovery:
         self._consensus, self._pool, self._servers = consensus, pool, servers
         self._hears_most = hears_most
         self._path = None if folder is None else folder / FILE
-        self._places: dict[ServerId, _Place] = {} if self._path is None else _load(self._path)
+        self._saved_peers: dict[ServerId, _SavedPeer] = (
+            {} if self._path is None else _load(self._path)
+        )
 
     async def keep(self, servers: Iterable[KnownServer]) -> None:
         """Persist the Raft members' addresses from `servers` if they have changed."""
         members = self._consensus.raft.members.servers
-        found = {one.id: _Place(one.id, one.name, one.address) for one in servers}
-        places = {id_: place for id_ in members if (place := found.get(id_, self._places.get(id_)))}
-        if places == self._places:
+        found = {peer.id: _SavedPeer(peer.id, peer.name, peer.address) for peer in servers}
+        peers = {
+            id_: peer for id_ in members if (peer := found.get(id_, self._saved_peers.get(id_)))
+        }
+        if peers == self._saved_peers:
             return
-        self._places = places
+        self._saved_peers = peers
         if (path := self._path) is not None:
             try:
-                await in_thread(lambda: replace_file(path, msgspec.json.encode([*places.values()])))
+                await in_thread(lambda: replace_file(path, msgspec.json.encode([*peers.values()])))
             except OSError as error:
                 logger.debug("cannot write %s: %s", path, error)  # `doctor` reports disk problems
 
@@ -87,33 +91,36 @@ class PeerDiscovery:
         if len(others) <= members.quorum and (former := self._former_id()) is not None:
             return renamed(former)
         wanted = members.quorum - (raft.own_id in members.voters)
-        seen = await asyncio.gather(*map(self._see, others))
-        return outlook(raft.own_id, raft.charter, wanted, seen, hears_most=self._hears_most())
+        observations = await asyncio.gather(*map(self._observe, others))
+        return outlook(
+            raft.own_id, raft.charter, wanted, observations, hears_most=self._hears_most()
+        )
 
     def _former_id(self) -> ServerId | None:
         """Return this server's ID in the Raft membership, if it differs from its current ID."""
         raft = self._consensus.raft
-        own = next((one for one in self._servers() if one.id == raft.own_id), None)
+        own = next((peer for peer in self._servers() if peer.id == raft.own_id), None)
         if own is None or raft.own_id in raft.members.servers:
             return None
-        places = (self._places.get(id_) for id_ in raft.members.voters)
-        return next((ServerId(one.id) for one in places if one and one.name == own.name), None)
+        peers = (self._saved_peers.get(id_) for id_ in raft.members.voters)
+        return next((ServerId(peer.id) for peer in peers if peer and peer.name == own.name), None)
 
-    async def _see(self, id_: ServerId) -> PeerObservation:
-        known = next((one for one in self._servers() if one.id == id_), None)
+    async def _observe(self, id_: ServerId) -> PeerObservation:
+        known = next((peer for peer in self._servers() if peer.id == id_), None)
         if known is None:
-            place = self._places.get(id_)
-            if place is None:
+            saved = self._saved_peers.get(id_)
+            if saved is None:
                 unknown = KnownServer(id_, id_, ("", 0), 0, ServerLiveness.FAILED)
                 return PeerObservation(unknown, StatusUnavailable("its address is unknown"))
-            known = KnownServer(id_, place.name, place.address, 0, ServerLiveness.FAILED)
+            known = KnownServer(id_, saved.name, saved.address, 0, ServerLiveness.FAILED)
         return PeerObservation(known, await ask_standing(self._pool, known.address))
 
 
-def _load(path: Path) -> dict[ServerId, _Place]:
+def _load(path: Path) -> dict[ServerId, _SavedPeer]:
     try:
         return {
-            ServerId(place.id): place for place in _PLACES.decode(read_limited(path, STATE_FILE))
+            ServerId(place.id): place
+            for place in _SAVED_PEERS_DECODER.decode(read_limited(path, STATE_FILE))
         }
     except (OSError, msgspec.DecodeError) as error:
         if not isinstance(error, FileNotFoundError):

@@ -53,7 +53,7 @@ class PeersFile:
             entries = parse_json(read_limited(path, CONFIG_FILE))
             if not isinstance(entries, list):
                 raise ValueError("the content is not a JSON array")
-            listed = [_peer(one) for one in entries]
+            listed = [_peer(entry) for entry in entries]
             if not listed:
                 raise ValueError("the list of servers is empty")
         except FileNotFoundError:
@@ -106,8 +106,8 @@ def verdict(
     `others` has the status of each other listed server, or None if it did not respond.
     """
     known = [other for other in others.values() if other is not None]
-    gone_on = [other.charter for other in known if other.charter.group != own.group]
-    if any(own.group in charter.former or not own.group for charter in gone_on):
+    other_clusters = [other.charter for other in known if other.charter.group != own.group]
+    if any(own.group in charter.former or not own.group for charter in other_clusters):
         return Verdict.START_OVER
     if len(known) < len(others) or any(
         other.has_state and not other.has_peers_file for other in known

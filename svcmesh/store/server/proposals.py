@@ -76,14 +76,14 @@ class Proposals:
             return
         if proposal.metric:
             self._sample(proposal.metric, (self._loop.time() - proposal.began_at) * 1000)
-        is_ours = proposal.term == entry.term
-        tell(proposal.done, result if is_ours else NoLeaderError(self._leader()))
+        is_same_entry = proposal.term == entry.term
+        tell(proposal.done, result if is_same_entry else NoLeaderError(self._leader()))
 
     def fail_logged(self, why: str, *, after: LogIndex = NO_INDEX) -> None:
         """Fail the proposals at indexes greater than `after` with `OutcomeUnknownError`."""
-        said = f"{why} before the write was confirmed; it may still be applied"
+        message = f"{why} before the write was confirmed; it may still be applied"
         for index in [index for index in self._logged if index > after]:
-            tell(self._logged.pop(index).done, OutcomeUnknownError(said))
+            tell(self._logged.pop(index).done, OutcomeUnknownError(message))
 
     def close(self, why: str) -> None:
         """Fail all pending proposals."""

@@ -32,7 +32,7 @@ SILENT_S: Final = 0.5
 """A member that has not replied to the leader for this long is probed for lost state."""
 HEARD_S: Final = 5.0
 """A member that replied to the leader this recently is alive, even if gossip says it failed."""
-STANDING_S: Final = 1.0
+STATUS_TTL_S: Final = 1.0
 """How long a server's status response is cached."""
 VOTELESS_S: Final = 60.0
 """How long a server demoted ahead of its removal stays a non-voter."""
@@ -63,14 +63,19 @@ class MembershipReconciler:
         reads: int = LATEST,
     ) -> None:
         """Create the reconciler. `expects` is `bootstrap_expect`; 0 waits to be added."""
-        self._id, self._expects, self._draw_group, self._reads = own_id, expects, draw_group, reads
+        self._id, self._expects, self._new_cluster_id, self._reads = (
+            own_id,
+            expects,
+            draw_group,
+            reads,
+        )
         self._now = 0.0
         """The time of the last `update_servers` call."""
         self._known: dict[ServerId, KnownServer] = {}
         self._alive_since: dict[ServerId, float] = {}
         self._failed_since: dict[ServerId, float] = {}
         self._left_since: dict[ServerId, float] = {}
-        self._standings: dict[ServerId, tuple[ServerStatus | None, float]] = {}
+        self._statuses: dict[ServerId, tuple[ServerStatus | None, float]] = {}
         self._voteless: frozenset[ServerId] = frozenset()
         self._voteless_until = 0.0
 
@@ -82,10 +87,10 @@ class MembershipReconciler:
         self._alive_since = self._since(ServerLiveness.ALIVE, self._alive_since, now)
         self._failed_since = self._since(ServerLiveness.FAILED, self._failed_since, now)
         self._left_since = self._since(ServerLiveness.LEFT, self._left_since, now)
-        self._standings = {
+        self._statuses = {
             id_: (standing, at)
-            for id_, (standing, at) in self._standings.items()
-            if id_ in self._known and now - at < STANDING_S
+            for id_, (standing, at) in self._statuses.items()
+            if id_ in self._known and now - at < STATUS_TTL_S
         }
 
     def _since(
@@ -104,7 +109,7 @@ class MembershipReconciler:
     def to_ask(self, raft: Raft, *, now: float) -> list[KnownServer]:
         """Return the servers whose Raft status must be fetched before the next step."""
         if raft.log.is_blank:
-            wanted = set(self._alive_since) if self._may_found() else set()
+            wanted = set(self._alive_since) if self._should_bootstrap() else set()
         elif raft.role is Role.LEADER:
             wanted = {
                 server
@@ -114,17 +119,17 @@ class MembershipReconciler:
             }
         else:
             wanted = set()
-        return [self._known[id_] for id_ in sorted(wanted - {self._id} - set(self._standings))]
+        return [self._known[id_] for id_ in sorted(wanted - {self._id} - set(self._statuses))]
 
-    def note(self, server: ServerId, standing: ServerStatus | None, *, now: float) -> None:
+    def note(self, server: ServerId, status: ServerStatus | None, *, now: float) -> None:
         """Cache a server's Raft status. None means that the request failed."""
-        self._standings[server] = (standing, now)
+        self._statuses[server] = (status, now)
 
     def outsiders(self, raft: Raft) -> set[ServerId]:
         """Return the live servers that must not be in this Raft cluster, at least for now."""
-        found, is_divided = set[ServerId](), self._is_divided(raft)
+        excluded, is_divided = set[ServerId](), self._is_divided(raft)
         for server in self._alive_since:
-            standing, is_member = self._standing(server), server in raft.members.servers
+            standing, is_member = self._status(server), server in raft.members.servers
             if server == self._id:
                 continue
             if standing is None:
@@ -136,8 +141,8 @@ class MembershipReconciler:
                 # With two clusters present, a server without state could be meant for either.
                 is_outside = is_divided and not is_member and not standing.has_state
             if is_outside:
-                found.add(server)
-        return found
+                excluded.add(server)
+        return excluded
 
     def _is_divided(self, raft: Raft) -> bool:
         """Return True if servers from an unrelated cluster are present, probably by mistake.
@@ -158,8 +163,8 @@ class MembershipReconciler:
         """Return True if the cluster has fewer voters than `bootstrap_expect`."""
         return len(raft.members.voters) < max(self._expects, 1)
 
-    def _standing(self, server: ServerId) -> ServerStatus | None:
-        return self._standings.get(server, (None, 0.0))[0]
+    def _status(self, server: ServerId) -> ServerStatus | None:
+        return self._statuses.get(server, (None, 0.0))[0]
 
     def take_votes(self, servers: Iterable[ServerId], *, now: float) -> None:
         """Make `servers` non-voters for up to `VOTELESS_S` seconds, ahead of their removal."""
@@ -175,14 +180,19 @@ class MembershipReconciler:
         `has_searched` is True once the initial gossip join has succeeded or been abandoned.
         """
         if raft.log.is_blank:
-            if raft.leader is None and has_searched and self._may_found() and self._all_blank():
-                return Bootstrap(self._founding_charter())
+            if (
+                raft.leader is None
+                and has_searched
+                and self._should_bootstrap()
+                and self._all_blank()
+            ):
+                return Bootstrap(self._initial_cluster_meta())
             return None
         if raft.role is not Role.LEADER:
             return None
-        return self._next_members(raft, settings, now=now) or self._next_charter(raft, now=now)
+        return self._next_members(raft, settings, now=now) or self._next_cluster_meta(raft, now=now)
 
-    def _may_found(self) -> bool:
+    def _should_bootstrap(self) -> bool:
         # With `-dev`, this server's own `bootstrap_expect` is not in its gossip tags.
         alive = [
             Candidate(
@@ -196,12 +206,12 @@ class MembershipReconciler:
 
     def _all_blank(self) -> bool:
         """Return True if every other live server has confirmed that it has no Raft state."""
-        standings = [self._standing(id_) for id_ in self._alive_since if id_ != self._id]
-        return all(standing is not None and not standing.has_state for standing in standings)
+        statuses = [self._status(id_) for id_ in self._alive_since if id_ != self._id]
+        return all(status is not None and not status.has_state for status in statuses)
 
-    def _founding_charter(self) -> ClusterMeta:
+    def _initial_cluster_meta(self) -> ClusterMeta:
         level = min(self._levels_of_all())
-        return ClusterMeta(self._draw_group(), level) if level else ClusterMeta()
+        return ClusterMeta(self._new_cluster_id(), level) if level else ClusterMeta()
 
     def _levels_of_all(self) -> list[int]:
         return [
@@ -249,20 +259,20 @@ class MembershipReconciler:
         """Return the servers that reported no Raft state and have not replied to Raft since."""
         return [
             id_
-            for id_, (standing, said_at) in self._standings.items()
-            if standing is not None
-            and not standing.has_state
-            and said_at > (raft.heard_at(id_) or -inf)
+            for id_, (status, reported_at) in self._statuses.items()
+            if status is not None
+            and not status.has_state
+            and reported_at > (raft.heard_at(id_) or -inf)
         ]
 
-    def _next_charter(self, raft: Raft, *, now: float) -> ClusterMeta | None:
-        strangers = self.outsiders(raft)
+    def _next_cluster_meta(self, raft: Raft, *, now: float) -> ClusterMeta | None:
+        excluded = self.outsiders(raft)
         reads = [self._reads] + [
             server.store.reads
             for id_, server in self._known.items()
             if id_ != self._id
-            and id_ not in strangers
+            and id_ not in excluded
             and now - self._left_since.get(id_, now) < RESTART_S
         ]
         reads += [0 for server in raft.members.servers if server not in self._known]
-        return next_charter(raft.charter, reads, self._draw_group())
+        return next_charter(raft.charter, reads, self._new_cluster_id())

@@ -21,7 +21,7 @@ from svcmesh.store.server.status import ServerStatus, ask_standing
 
 logger = logging.getLogger("raft")
 
-GROUP_ID_BYTES: Final = 8
+CLUSTER_ID_BYTES: Final = 8
 
 
 BY_FILE: Final = (
@@ -42,14 +42,14 @@ class Recovery:
         consensus: Consensus,
         pool: RpcPool,
         file: PeersFile | None,
-        lookout: PeerDiscovery,
+        discovery: PeerDiscovery,
         *,
         has_searched: Callable[[], bool],
     ) -> None:
         """Create the recovery. `has_searched` returns True once the initial join is over."""
         self._consensus, self._pool, self._file = consensus, pool, file
-        self._lookout, self._has_searched = lookout, has_searched
-        self._said: str | None = None
+        self._discovery, self._has_searched = discovery, has_searched
+        self._last_warning: str | None = None
 
     @property
     def is_asked_for(self) -> bool:
@@ -70,34 +70,36 @@ class Recovery:
             raise StoreError("this server has no Raft data to recover from")
         if consensus.leader is not None:
             raise StoreError("the Raft cluster has a leader: recovery is not needed")
-        if gone_on := self._gone_on(servers):
-            raise StoreError(f"the Raft cluster was already recovered on {', '.join(gone_on)}")
-        found = await self._lookout.look()
-        if found.fate is NoLeaderCause.UNCERTAIN:
+        if recovered := self._already_recovered(servers):
+            raise StoreError(f"the Raft cluster was already recovered on {', '.join(recovered)}")
+        diagnosis = await self._discovery.look()
+        if diagnosis.fate is NoLeaderCause.UNCERTAIN:
             content = json.dumps([{"id": consensus.id}])
-            raise StoreError(f"{found.why}. {found.advice} {BY_FILE.format(content=content)}")
-        if found.fate is not NoLeaderCause.DOWN:
-            raise StoreError(f"recovery is not needed: {found.text}")
+            raise StoreError(
+                f"{diagnosis.why}. {diagnosis.advice} {BY_FILE.format(content=content)}"
+            )
+        if diagnosis.fate is not NoLeaderCause.DOWN:
+            raise StoreError(f"recovery is not needed: {diagnosis.text}")
         log = consensus.raft.log
-        if (why_not := further((log.last_term, log.last_index), found.rest)) is not None:
+        if (why_not := further((log.last_term, log.last_index), diagnosis.rest)) is not None:
             raise StoreError(why_not)
         if consensus.leader is not None:
             raise StoreError("the Raft cluster has a leader again: recovery is not needed")
-        group = draw_group()
-        await consensus.succeed(group)
-        return group
+        cluster_id = draw_group()
+        await consensus.succeed(cluster_id)
+        return cluster_id
 
-    def _gone_on(self, servers: Sequence[KnownServer]) -> list[str]:
+    def _already_recovered(self, servers: Sequence[KnownServer]) -> list[str]:
         """Return the names of servers in a cluster that has replaced this one."""
         own, voters = self._consensus.raft.charter.group, self._consensus.raft.members.voters
         return sorted(
-            one.name
-            for one in servers
-            if one.presence is not ServerLiveness.LEFT
-            and one.id != self._consensus.id
+            peer.name
+            for peer in servers
+            if peer.presence is not ServerLiveness.LEFT
+            and peer.id != self._consensus.id
             and (
-                (own and own in one.store.former)
-                or (one.id in voters and one.store.group not in ("", STATE_WITHOUT_GROUP, own))
+                (own and own in peer.store.former)
+                or (peer.id in voters and peer.store.group not in ("", STATE_WITHOUT_GROUP, own))
             )
         )
 
@@ -110,58 +112,60 @@ class Recovery:
         consensus, file = self._consensus, self._file
         assert file is not None
         listed = {ServerId(server.id): server for server in servers if file.lists(server)}
-        names_all = file.lists_all(consensus.raft.members, {one.id: one for one in servers})
+        names_all = file.lists_all(consensus.raft.members, {peer.id: peer for peer in servers})
         if names_all or not consensus.has_state:
-            self._say("removing raft/peers.json: it has no effect on this server")
-            self._end_file(file)
+            self._warn_once("removing raft/peers.json: it has no effect on this server")
+            self._remove_file(file)
             return
         if listed.pop(consensus.id, None) is None:
-            self._say("not applying raft/peers.json: it does not list this server")
+            self._warn_once("not applying raft/peers.json: it does not list this server")
             return
         if consensus.leader is not None:
-            self._say("not applying raft/peers.json: the cluster has a leader. Remove the file")
-            return
-        found = await self._lookout.look()
-        given_up = [one.server.name for one in found.rest if one.server.id not in listed]
-        if given_up:
-            self._say(
-                f"not applying raft/peers.json: it omits live servers "
-                f"({', '.join(sorted(given_up))}). List them too, or remove the file. {found.text}"
+            self._warn_once(
+                "not applying raft/peers.json: the cluster has a leader. Remove the file"
             )
             return
-        if found.fate is not NoLeaderCause.DOWN and not self._has_searched():
-            self._say("waiting for the initial gossip join before applying raft/peers.json")
+        diagnosis = await self._discovery.look()
+        unlisted = [peer.server.name for peer in diagnosis.rest if peer.server.id not in listed]
+        if unlisted:
+            self._warn_once(
+                f"not applying raft/peers.json: it omits live servers "
+                f"({', '.join(sorted(unlisted))}). List them too, or remove the file. {diagnosis.text}"
+            )
             return
-        answers = await asyncio.gather(
+        if diagnosis.fate is not NoLeaderCause.DOWN and not self._has_searched():
+            self._warn_once("waiting for the initial gossip join before applying raft/peers.json")
+            return
+        statuses = await asyncio.gather(
             *(ask_standing(self._pool, server.address) for server in listed.values())
         )
         others = {
             id_: answer if isinstance(answer, ServerStatus) else None
-            for id_, answer in zip(listed, answers, strict=True)
+            for id_, answer in zip(listed, statuses, strict=True)
         }
-        log, charter = consensus.raft.log, consensus.raft.charter
-        match verdict(consensus.id, (log.last_term, log.last_index), charter, others):
+        log, cluster_meta = consensus.raft.log, consensus.raft.charter
+        match verdict(consensus.id, (log.last_term, log.last_index), cluster_meta, others):
             case Verdict.GO_ON if len(listed) + 1 == file.count:
                 await consensus.succeed(draw_group())
-                self._end_file(file)
+                self._remove_file(file)
             case Verdict.START_OVER:
                 await consensus.start_over()
-                self._end_file(file)
+                self._remove_file(file)
             case _:
-                self._say(
+                self._warn_once(
                     "waiting for all servers listed in raft/peers.json to start with that file"
                 )
 
-    def _say(self, what: str) -> None:
-        if what != self._said:
-            self._said = what
+    def _warn_once(self, what: str) -> None:
+        if what != self._last_warning:
+            self._last_warning = what
             logger.warning("%s", what)
 
-    def _end_file(self, file: PeersFile) -> None:
+    def _remove_file(self, file: PeersFile) -> None:
         file.done()
         self._file = None
 
 
 def draw_group() -> GroupId:
     """Return a random cluster ID."""
-    return GroupId(token_hex(GROUP_ID_BYTES))
+    return GroupId(token_hex(CLUSTER_ID_BYTES))

@@ -35,7 +35,7 @@ from svcmesh.store.server.transport import SNAPSHOT, PeerTransport
 from svcmesh.store.state import AclComponent, StoreState
 from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
 
-LAST_ANSWERS_S: Final = 0.25
+FORMER_LEADER_GRACE_S: Final = 0.25
 """Time that a former leader gets to respond to in-flight requests after a leader change."""
 
 
@@ -85,14 +85,14 @@ class StoreServer:
         self.state = StoreState()
         self.state.part(AclComponent).judge_as(view.datacenter, settings.default_access)
         self._cutover = self.state.part(CutoverComponent)
-        folder = settings.data_dir
+        data_dir = settings.data_dir
         self.consensus = Consensus(
             own_id,
             self.state,
-            MemoryDisk() if folder is None else RaftDisk(folder / "raft"),
+            MemoryDisk() if data_dir is None else RaftDisk(data_dir / "raft"),
             PeerTransport(own_id, calls, servers.address_of),
             name_of=servers.name_of,
-            on_role=self._note_role,
+            on_role=self._handle_role_change,
             sample=settings.sample,
         )
         self.commands = Commands(self.consensus, self.state, servers.known)
@@ -124,9 +124,9 @@ class StoreServer:
             has_searched=settings.has_searched,
             announce=settings.announce,
             hears_most=servers.hears_most,
-            folder=None if folder is None else folder / "raft",
+            folder=None if data_dir is None else data_dir / "raft",
         )
-        self.methods = GroupMethods(self.consensus, self.group.recovery)
+        self.methods = RaftRpcHandlers(self.consensus, self.group.recovery)
         self._autopilot = InitialAutopilot(
             self.consensus, self.state, self.commands.propose, settings.autopilot
         )
@@ -151,13 +151,13 @@ class StoreServer:
         await self._tasks.end()
         await self.consensus.close()
 
-    def _note_role(self, change: RoleChanged) -> None:
+    def _handle_role_change(self, change: RoleChanged) -> None:
         former, leader = self._last_leader, change.leader
         if leader is None or leader == former:
             return
         self._last_leader = leader
         if former is not None and former != self._id:
-            asyncio.get_running_loop().call_later(LAST_ANSWERS_S, self._drop_former, former)
+            asyncio.get_running_loop().call_later(FORMER_LEADER_GRACE_S, self._drop_former, former)
 
     def _drop_former(self, former: ServerId) -> None:
         """Close the RPC connection to a former leader, failing requests forwarded to it.
@@ -174,7 +174,7 @@ class StoreServer:
 logger = logging.getLogger("raft")
 
 
-class GroupMethods:
+class RaftRpcHandlers:
     """Handlers for the `raft`, `raft.snapshot` and `raft.status` RPCs."""
 
     def __init__(self, consensus: Consensus, recovery: Recovery) -> None:
@@ -185,11 +185,11 @@ class GroupMethods:
         match body:
             case [str() as sender, packed, *more] if len(more) <= 1:
                 try:
-                    message, heading = unpack_message_untrusted(packed), _heading_untrusted(more)
+                    message, header = unpack_message_untrusted(packed), _header_untrusted(more)
                 except DecodeError as error:
                     logger.warning("dropped an invalid Raft message from %.60r: %s", sender, error)
                 else:
-                    self._consensus.handle_message(ServerId(sender), message, heading)
+                    self._consensus.handle_message(ServerId(sender), message, header)
             case _:
                 logger.warning("dropped a malformed Raft message: expected [sender, message]")
 
@@ -201,11 +201,11 @@ class GroupMethods:
                 *more,
             ] if len(more) <= 1:  # fmt: skip
                 try:
-                    heading = _heading_untrusted(more)
+                    header = _header_untrusted(more)
                 except DecodeError as error:
                     raise RpcError("refused", f"{SNAPSHOT}: {error}") from error
                 return await self._consensus.handle_snapshot_part(
-                    ServerId(sender), Term(term), offset, part, is_last=last, heading=heading
+                    ServerId(sender), Term(term), offset, part, is_last=last, heading=header
                 )
             case _:
                 raise RpcError("refused", f"{SNAPSHOT}: expected [sender, term, offset, part, ...]")
@@ -226,5 +226,5 @@ class GroupMethods:
         }
 
 
-def _heading_untrusted(more: Sequence[object]) -> ClusterHeader | None:
+def _header_untrusted(more: Sequence[object]) -> ClusterHeader | None:
     return ClusterHeader.unpack_untrusted(more[0]) if more else None

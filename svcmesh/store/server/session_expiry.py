@@ -31,7 +31,7 @@ _NODE: Final = ""
 """The placeholder check ID that represents the node itself."""
 
 
-class Verdict(Enum):
+class SessionHealth(Enum):
     """The combined health of a session's node and checks."""
 
     WELL = "well"
@@ -65,49 +65,47 @@ class SessionHealthChecker:
         self._agent_nodes: set[str] = set()
         """Lowercase names of the nodes that had an agent when last seen."""
 
-    def judge(self, session: Session, *, has_moved: bool = False) -> Verdict:
+    def judge(self, session: Session, *, has_moved: bool = False) -> SessionHealth:
         """Return the current health of a session's node and checks.
 
         `has_moved` means that the session was imported from another store. Its node's agent may be
         in the middle of being replaced, so disappearing records get a grace period.
         """
         name = session.node.lower()
-        found = self._node(session.node)
-        if found is not None and found.is_own:
+        node = self._node(session.node)
+        if node is not None and node.is_own:
             self._agent_nodes.add(name)
-        elif found is not None:
+        elif node is not None:
             self._agent_nodes.discard(name)
         elif session.ttl and not session.check_ids and name in self._agent_nodes:
             # The agent has left, perhaps to restart. Only the TTL limits such a session.
-            return Verdict.WELL
-        statuses = (
-            {} if found is None else {c.record.id: c.record.status for c in found.all_checks()}
-        )
+            return SessionHealth.WELL
+        statuses = {} if node is None else {c.record.id: c.record.status for c in node.all_checks()}
         is_silent = (
-            found is not None
-            and found.is_own
+            node is not None
+            and node.is_own
             and statuses.get(SERF_CHECK_ID) == HealthStatus.CRITICAL
         )
-        verdict = Verdict.WELL
-        for part in _parts(session):
-            is_there = part in statuses if part else found is not None
-            if is_there:
-                self._seen.add((name, part))
-                is_critical = statuses.get(part) == HealthStatus.CRITICAL
-                if part and is_silent and (part == SERF_CHECK_ID or not is_critical):
+        health = SessionHealth.WELL
+        for check_id in _parts(session):
+            is_present = check_id in statuses if check_id else node is not None
+            if is_present:
+                self._seen.add((name, check_id))
+                is_critical = statuses.get(check_id) == HealthStatus.CRITICAL
+                if check_id and is_silent and (check_id == SERF_CHECK_ID or not is_critical):
                     # The agent is not running its checks, so their status is stale.
-                    verdict = Verdict.ABSENT
-                elif is_critical and has_moved and part == SERF_CHECK_ID:
-                    verdict = Verdict.ABSENT
+                    health = SessionHealth.ABSENT
+                elif is_critical and has_moved and check_id == SERF_CHECK_ID:
+                    health = SessionHealth.ABSENT
                 elif is_critical:
-                    return Verdict.UNWELL
-            elif (name, part) in self._seen:
+                    return SessionHealth.UNWELL
+            elif (name, check_id) in self._seen:
                 if not has_moved:
-                    return Verdict.UNWELL
-                verdict = Verdict.ABSENT
-            elif verdict is Verdict.WELL:
-                verdict = Verdict.UNSEEN
-        return verdict
+                    return SessionHealth.UNWELL
+                health = SessionHealth.ABSENT
+            elif health is SessionHealth.WELL:
+                health = SessionHealth.UNSEEN
+        return health
 
     def keep(self, nodes: Collection[str]) -> None:
         """Drop records for nodes not in `nodes` (lowercase names), once enough accumulate."""
@@ -126,7 +124,7 @@ _seconds: Final = lru_cache(maxsize=16)(parse_duration)
 
 logger = logging.getLogger("sessions")
 
-LOOK_S: Final = 0.2
+SCAN_INTERVAL_S: Final = 0.2
 TTL_MULTIPLIER: Final = 2
 """A session expires after this multiple of its TTL without a renewal, as in Consul."""
 ABSENCE_S: Final = 12.5
@@ -140,7 +138,7 @@ MOVED_UNSEEN_S: Final = 600.0
 """Replaces `UNSEEN_S` for sessions imported from a snapshot, whose agents may join later."""
 PAUSE_S: Final = 1.0
 """Time between two expiry scans beyond this is a pause of the server, and does not count."""
-ENDING_MAX: Final = 100
+INVALIDATE_BATCH_MAX: Final = 100
 """Maximum number of sessions invalidated at once, to avoid blocking the event loop."""
 
 
@@ -165,41 +163,41 @@ class SessionInvalidator:
     ) -> None:
         """Create the task. `propose` must raise `SvcmeshError` unless this server is leader."""
         self._consensus, self._store = consensus, store
-        self._wellness, self._catalog_index, self._propose = wellness, catalog_index, propose
+        self._health_checker, self._catalog_index, self._propose = wellness, catalog_index, propose
         self._loop = asyncio.get_running_loop()
         self._settling = asyncio.Lock()
         self._term = Term(0)
         """The Raft term to which the following fields apply."""
         self._settled_index = self._restored_at = -1
-        self._judged_at: dict[str, int] = {}
+        self._evaluated_at: dict[str, int] = {}
         """Each node's catalog stamp when its sessions were last evaluated."""
-        self._ends_at: dict[str, float] = {}
+        self._expires_at: dict[str, float] = {}
         self._unseen_since: dict[str, float] = {}
         self._absent_until: dict[str, float] = {}
         self._none_late_until = 0.0
         """No session can expire before this time unless the set of sessions changes."""
         self._scanned_at = self._loop.time()
         """When deadlines were last compared with the clock."""
-        self._looked_index = -1
+        self._scanned_index = -1
         """The session table's index at the last full scan."""
-        self._ending: set[str] = set()
+        self._invalidating: set[str] = set()
         """Sessions whose invalidation is decided but not yet applied. They cannot be renewed."""
 
     def renew(self, session_id: str) -> Session | None:
         """Restart a session's TTL and return it, or None if it is gone or being invalidated."""
-        self._look_at_term()
+        self._reset_if_stale()
         session = self._store.sessions.get(session_id)
-        if session is None or session_id in self._ending:
+        if session is None or session_id in self._invalidating:
             return None
-        self._count_from_now(session)
+        self._restart_ttl(session)
         return session
 
     def note_created(self, session_id: str) -> None:
         """Record a new session's node and checks, so that their later removal is detected."""
         session = self._store.sessions.get(session_id)
         if session is not None:
-            self._look_at_term()
-            self._note_verdict(session)
+            self._reset_if_stale()
+            self._update_health(session)
 
     async def run(self) -> None:
         """Invalidate expired and unhealthy sessions while leader, until cancelled."""
@@ -207,18 +205,18 @@ class SessionInvalidator:
         while True:
             if self._consensus.is_leader:
                 await self.settle()
-                await self._end(self._late(), "expired: its TTL was not renewed in time")
-                await self._end(
+                await self._invalidate(self._expired(), "expired: its TTL was not renewed in time")
+                await self._invalidate(
                     self._too_long_absent(), "is being invalidated: its node has not come back"
                 )
             else:
                 self._scanned_at = self._loop.time()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(SCAN_INTERVAL_S)
 
     @property
     def with_ttl(self) -> int:
         """The number of sessions with a TTL that this server is tracking as leader."""
-        return len(self._ends_at)
+        return len(self._expires_at)
 
     @property
     def is_settled(self) -> bool:
@@ -237,27 +235,27 @@ class SessionInvalidator:
         if self.is_settled:
             return
         async with self._settling:
-            self._look_at_term()
+            self._reset_if_stale()
             index, term = self._catalog_index(), self._term
             if self._settled_index == index:
                 return
             # Most catalog changes concern nodes without sessions.
             by_node = self._store.sessions.by_node()
-            stamps = {node: self._wellness.stamp(node) for node in by_node}
-            unwell, slices = list[str](), TimeSlicer()
+            stamps = {node: self._health_checker.stamp(node) for node in by_node}
+            unhealthy, slices = list[str](), TimeSlicer()
             for node, sessions in by_node.items():
-                for session in sessions if stamps[node] != self._judged_at.get(node) else ():
-                    if self._note_verdict(session) is Verdict.UNWELL:
-                        unwell.append(session.id)
+                for session in sessions if stamps[node] != self._evaluated_at.get(node) else ():
+                    if self._update_health(session) is SessionHealth.UNWELL:
+                        unhealthy.append(session.id)
                     if slices.is_over:
                         await slices.pause()
-            if await self._end(unwell, "is being invalidated: its node or a check failed") and (
-                term == self._term
-            ):
-                self._settled_index, self._judged_at = index, stamps
-                self._wellness.keep(stamps)
+            if await self._invalidate(
+                unhealthy, "is being invalidated: its node or a check failed"
+            ) and (term == self._term):
+                self._settled_index, self._evaluated_at = index, stamps
+                self._health_checker.keep(stamps)
 
-    def _look_at_term(self) -> None:
+    def _reset_if_stale(self) -> None:
         """Reset all deadlines after a term change or a snapshot restore.
 
         Sessions may have been renewed with another leader in the meantime.
@@ -266,23 +264,23 @@ class SessionInvalidator:
         if (term, restored_at) != (self._term, self._restored_at):
             self._restored_at = restored_at
             self._term, self._settled_index = term, -1
-            self._ends_at, self._unseen_since, self._judged_at = {}, {}, {}
+            self._expires_at, self._unseen_since, self._evaluated_at = {}, {}, {}
             self._absent_until = {}
             self._none_late_until = 0.0
 
-    def _note_verdict(self, session: Session) -> Verdict:
-        verdict = self._wellness.judge(session, has_moved=self._has_moved(session))
-        if verdict is Verdict.UNSEEN:
+    def _update_health(self, session: Session) -> SessionHealth:
+        health = self._health_checker.judge(session, has_moved=self._has_moved(session))
+        if health is SessionHealth.UNSEEN:
             since = self._unseen_since.setdefault(session.id, self._loop.time())
             self._none_late_until = min(self._none_late_until, since + self._unseen_s(session))
         else:
             self._unseen_since.pop(session.id, None)
-        if verdict is not Verdict.ABSENT:
+        if health is not SessionHealth.ABSENT:
             self._absent_until.pop(session.id, None)
         elif session.id not in self._absent_until:
-            left_s = ABSENCE_S - self._wellness.silent_s(session.node)
+            left_s = ABSENCE_S - self._health_checker.silent_s(session.node)
             self._absent_until[session.id] = self._loop.time() + left_s
-        return verdict
+        return health
 
     def _begin_scan(self) -> float:
         """Extend all deadlines by any pause since the last scan, and return the current time.
@@ -290,13 +288,13 @@ class SessionInvalidator:
         No client can renew while this process is not running, as during a VM snapshot. A deadline
         that was set after the pause is not extended beyond its full duration.
         """
-        self._look_at_term()
+        self._reset_if_stale()
         now = self._loop.time()
         paused_s, self._scanned_at = now - self._scanned_at - PAUSE_S, now
         if paused_s > 0:
-            for id_, at in self._ends_at.items():
+            for id_, at in self._expires_at.items():
                 if (session := self._store.sessions.get(id_)) is not None:
-                    self._ends_at[id_] = min(at + paused_s, now + _lifetime_s(session))
+                    self._expires_at[id_] = min(at + paused_s, now + _lifetime_s(session))
             for id_, at in self._absent_until.items():
                 self._absent_until[id_] = min(at + paused_s, now + ABSENCE_S)
             for id_, at in self._unseen_since.items():
@@ -310,29 +308,29 @@ class SessionInvalidator:
         }
         return [id_ for id_, at in self._absent_until.items() if at <= now]
 
-    def _late(self) -> list[str]:
+    def _expired(self) -> list[str]:
         now = self._begin_scan()
         index = self._store.sessions.index
-        if now < self._none_late_until and index == self._looked_index:
+        if now < self._none_late_until and index == self._scanned_index:
             return []
         sessions = self._store.sessions.all()
         for session in sessions:
-            if session.ttl and session.id not in self._ends_at:
-                self._count_from_now(session)
+            if session.ttl and session.id not in self._expires_at:
+                self._restart_ttl(session)
         known = {session.id: session for session in sessions}
-        self._ends_at = {id_: at for id_, at in self._ends_at.items() if id_ in known}
+        self._expires_at = {id_: at for id_, at in self._expires_at.items() if id_ in known}
         self._unseen_since = {id_: at for id_, at in self._unseen_since.items() if id_ in known}
         unseen_until = [
             at + self._unseen_s(known[id_])
             for id_, at in self._unseen_since.items()
             if not known[id_].ttl
         ]
-        self._none_late_until = min([*self._ends_at.values(), *unseen_until], default=inf)
-        self._looked_index = index
+        self._none_late_until = min([*self._expires_at.values(), *unseen_until], default=inf)
+        self._scanned_index = index
         return [
             session.id
             for session in sessions
-            if self._ends_at.get(session.id, inf) <= now
+            if self._expires_at.get(session.id, inf) <= now
             # A session with a TTL is not invalidated merely because its node or check is unseen.
             or (
                 not session.ttl
@@ -347,25 +345,25 @@ class SessionInvalidator:
     def _unseen_s(self, session: Session) -> float:
         return MOVED_UNSEEN_S if self._has_moved(session) else UNSEEN_S
 
-    def _count_from_now(self, session: Session) -> None:
+    def _restart_ttl(self, session: Session) -> None:
         if session.ttl:
-            self._ends_at[session.id] = ends_at = self._loop.time() + _lifetime_s(session)
+            self._expires_at[session.id] = ends_at = self._loop.time() + _lifetime_s(session)
             self._none_late_until = min(self._none_late_until, ends_at)
 
-    async def _end(self, session_ids: Collection[str], why: str) -> bool:
+    async def _invalidate(self, session_ids: Collection[str], why: str) -> bool:
         """Invalidate sessions. Return True if this call invalidated all of them.
 
         The sessions are marked before the first `await`, so no renewal can slip in.
         """
-        ids = [id_ for id_ in session_ids if id_ not in self._ending]
-        self._ending.update(ids)
+        ids = [id_ for id_ in session_ids if id_ not in self._invalidating]
+        self._invalidating.update(ids)
         try:
-            for start in range(0, len(ids), ENDING_MAX):
-                some = ids[start : start + ENDING_MAX]
-                if not all(await asyncio.gather(*(self._destroy(id_, why) for id_ in some))):
+            for start in range(0, len(ids), INVALIDATE_BATCH_MAX):
+                batch = ids[start : start + INVALIDATE_BATCH_MAX]
+                if not all(await asyncio.gather(*(self._destroy(id_, why) for id_ in batch))):
                     return False
         finally:
-            self._ending.difference_update(ids)
+            self._invalidating.difference_update(ids)
         return len(ids) == len(session_ids)
 
     async def _destroy(self, session_id: str, why: str) -> bool:

@@ -21,7 +21,7 @@ logger = logging.getLogger("raft")
 
 STATUS: Final = "raft.status"
 """The RPC method name. Any agent may call it on a server."""
-ASK_TIMEOUT_S: Final = 1.0
+STATUS_TIMEOUT_S: Final = 1.0
 
 RPC_FAILURES: Final = (RpcRefusedError, RpcClosedError, RpcTimeoutError, RpcError)
 
@@ -59,15 +59,15 @@ class StatusUnavailable(Struct, frozen=True):
 async def ask_standing(pool: RpcPool, address: Address) -> ServerStatus | StatusUnavailable:
     """Return the Raft status of the server at `address`, or why the request failed."""
     try:
-        status = await pool.call(address, STATUS, None, timeout_s=ASK_TIMEOUT_S)
-        return _standing_untrusted(status)
+        status = await pool.call(address, STATUS, None, timeout_s=STATUS_TIMEOUT_S)
+        return _parse_status_untrusted(status)
     except (*RPC_FAILURES, DecodeError) as error:
         logger.debug("Raft status request to %s failed: %s", join_host_port(*address), error)
         listens, reason = getattr(error, "listens", None), getattr(error, "reason", "")
         return StatusUnavailable(str(error), listens, reason)
 
 
-def _standing_untrusted(status: Any) -> ServerStatus:  # noqa: ANN401 -- untrusted input
+def _parse_status_untrusted(status: Any) -> ServerStatus:  # noqa: ANN401 -- untrusted input
     """Parse a `raft.status` response from a server of any version."""
     match status:
         case {"has_state": bool() as has_state, **more}:

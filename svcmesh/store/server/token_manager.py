@@ -19,13 +19,13 @@ from svcmesh.store.state.initial_tokens_component import InitialTokensComponent,
 
 logger = logging.getLogger("acl")
 
-LOOK_S: Final = 0.2
+LEADER_POLL_S: Final = 0.2
 """Interval between checks for leadership."""
 REST_S: Final = 1.0
 """Interval between scans for expired tokens. An expired token is denied even before deletion."""
 RETRY_S: Final = 1.0
 """Delay after a failed write, for example because some servers are too old to support it."""
-ENDING_MAX: Final = 1000
+REAP_BATCH_MAX: Final = 1000
 """Maximum number of expired tokens deleted by one command."""
 
 
@@ -44,11 +44,11 @@ class TokenManager:
         self._consensus, self._store, self._propose = consensus, store, propose
         self._access = store.part(AclComponent)
         self._secret = management_secret
-        self._made_in = Term(0)
+        self._ensured_in_term = Term(0)
         """The last term in which this server checked for the configured token."""
         self._seen = NOTHING
         """The ACL state version covered by the last expiry scan."""
-        self._ends: list[tuple[int, str]] = []
+        self._expirations: list[tuple[int, str]] = []
         """A heap of (expiration time, accessor ID). Entries may be stale."""
 
     def will_make(self, secret: str) -> bool:
@@ -57,36 +57,36 @@ class TokenManager:
 
     async def run(self) -> None:
         """Maintain tokens while this server is the leader, until cancelled."""
-        complaint = ""
+        last_error = ""
         while True:
-            pause_s = LOOK_S
+            pause_s = LEADER_POLL_S
             # Holding the lease implies that all writes of earlier leaders are applied.
             if self._consensus.has_lease:
                 try:
-                    await self._make_configured()
-                    await self._end_late()
-                    complaint, pause_s = "", REST_S
+                    await self._ensure_management_token()
+                    await self._delete_expired()
+                    last_error, pause_s = "", REST_S
                 except SvcmeshError as error:
                     # This is retried every second, so log only when the error changes.
-                    if str(error) != complaint:
-                        complaint = str(error)
+                    if str(error) != last_error:
+                        last_error = str(error)
                         logger.warning(
-                            "failed to create or expire ACL tokens, will retry: %s", complaint
+                            "failed to create or expire ACL tokens, will retry: %s", last_error
                         )
                     pause_s = RETRY_S
             await asyncio.sleep(pause_s)
 
-    async def _make_configured(self) -> None:
+    async def _ensure_management_token(self) -> None:
         """Create the configured management token, unless it exists or was deleted."""
-        made, raft = self._store.part(InitialTokensComponent), self._consensus.raft
+        initial_tokens, raft = self._store.part(InitialTokensComponent), self._consensus.raft
         if not self._secret:
             return
-        if self._made_in != raft.term:
-            await self._make(self._access, was_there=made.has(self._secret))
-            self._made_in = raft.term
+        if self._ensured_in_term != raft.term:
+            await self._make(self._access, was_there=initial_tokens.has(self._secret))
+            self._ensured_in_term = raft.term
         # During a rolling upgrade, older servers cannot store this record.
-        if raft.charter.level >= MADE and not made.has(self._secret):
-            await self._do(CommandKind.ACCESS_MADE, [digest_of(self._secret)])
+        if raft.charter.level >= MADE and not initial_tokens.has(self._secret):
+            await self._apply(CommandKind.ACCESS_MADE, [digest_of(self._secret)])
 
     async def _make(self, part: AclComponent, *, was_there: bool) -> None:
         now_ns = time.time_ns()
@@ -106,32 +106,36 @@ class TokenManager:
             created_ns_utc=now_ns,
         )
         kind = CommandKind.ACCESS_SET if part.is_bootstrapped else CommandKind.ACCESS_BOOTSTRAP
-        await self._do(kind, [encode_record(token), 0])
+        await self._apply(kind, [encode_record(token), 0])
         logger.info("created the configured management token: accessor=%s", token.id)
 
-    async def _end_late(self) -> None:
+    async def _delete_expired(self) -> None:
         part, now_ns = self._access, time.time_ns()
         changed = part.changed_since(self._seen)
         if changed is None:
-            self._ends, tokens = [], part.all(Token)
+            self._expirations, tokens = [], part.all(Token)
         else:
             tokens = part.known(Token, [id_ for kind, id_ in changed if kind is Token])
         for token in tokens:
             if token.expires_ns_utc:
-                heappush(self._ends, (token.expires_ns_utc, token.id))
-        late = set[str]()
-        while self._ends and self._ends[0][0] <= now_ns and len(late) < ENDING_MAX:
-            expires_ns, accessor = heappop(self._ends)
-            ending = part.get(Token, accessor)
-            if ending is not None and ending.expires_ns_utc == expires_ns:
-                late.add(accessor)
+                heappush(self._expirations, (token.expires_ns_utc, token.id))
+        expired = set[str]()
+        while (
+            self._expirations
+            and self._expirations[0][0] <= now_ns
+            and len(expired) < REAP_BATCH_MAX
+        ):
+            expires_ns, accessor = heappop(self._expirations)
+            current = part.get(Token, accessor)
+            if current is not None and current.expires_ns_utc == expires_ns:
+                expired.add(accessor)
         # If the deletion fails, the next scan rebuilds the heap from all tokens.
         seen, self._seen = part.edition, NOTHING
-        if late:
-            await self._do(CommandKind.ACCESS_DELETE, ["token", sorted(late)])
+        if expired:
+            await self._apply(CommandKind.ACCESS_DELETE, ["token", sorted(expired)])
         self._seen = seen
 
-    async def _do(self, kind: CommandKind, body: Sequence[object]) -> None:
-        verdict, value = await self._propose(kind, body)
-        if verdict == "error":
+    async def _apply(self, kind: CommandKind, body: Sequence[object]) -> None:
+        outcome, value = await self._propose(kind, body)
+        if outcome == "error":
             raise SvcmeshError(value)

@@ -30,7 +30,7 @@ class PeerTransport:
         """Send a Raft message with its cluster header. Delivery is not guaranteed."""
         address = self._address_of(to)
         if address is not None:
-            body = [self._id, pack_message(message), *packed_heading(heading)]
+            body = [self._id, pack_message(message), *packed_header(heading)]
             # Flush immediately, because Raft messages are on the critical path of writes.
             self._pool.note(address, RAFT, body, at_once=True)
 
@@ -42,17 +42,17 @@ class PeerTransport:
         address = self._address_of(to)
         if address is None:
             return False
-        body = [self._id, ask.term, offset, part, is_last, *packed_heading(ask.heading)]
+        body = [self._id, ask.term, offset, part, is_last, *packed_header(ask.heading)]
         try:
-            answer = await self._pool.call(
+            response = await self._pool.call(
                 address, SNAPSHOT, body, timeout_s=SNAPSHOT_CHUNK_TIMEOUT_S
             )
         except RPC_FAILURES as error:
             logger.warning("failed to send snapshot to %s: %s", to, error)
             return False
-        return answer is True
+        return response is True
 
 
-def packed_heading(heading: ClusterHeader | None) -> list[object]:
+def packed_header(heading: ClusterHeader | None) -> list[object]:
     """Return the trailing RPC arguments for a cluster header, or an empty list for None."""
     return [] if heading is None else [heading.pack()]
