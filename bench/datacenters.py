@@ -41,7 +41,7 @@ FRESH_NAMES = 40
 DNS_EVERY_S = 0.005
 READERS, WRITERS = 16, 4
 DEAD_S = 3.0
-UNKNOWN_WORDS = ("may have happened", "may still happen", "unknown")
+UNKNOWN_WORDS = ("may have happened", "may still", "unknown")
 
 Result = dict[str, Any]
 

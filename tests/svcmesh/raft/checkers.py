@@ -1,7 +1,7 @@
-"""Properties of Raft, each watched from outside by a checker that knows nothing of the machine.
+"""External checkers for Raft's safety properties.
 
-Election safety, log matching, leader completeness, state machine safety (thesis, figure 3.2), and
-linearizability of what the clients saw (`tests.svcmesh.raft.linearizability`).
+They check election safety, log matching, leader completeness and state machine safety (Raft thesis,
+figure 3.2), and the linearizability of client histories (`tests.svcmesh.raft.linearizability`).
 """
 
 from svcmesh.raft.types import LogEntry, LogIndex, ServerId, Term
@@ -11,7 +11,7 @@ from tests.svcmesh.raft.servers import Observer, SimServer
 
 
 class SafetyChecker(Observer):
-    """Raises at the moment a safety property is broken."""
+    """Raises `AssertionError` as soon as a safety property is violated."""
 
     def __init__(self) -> None:
         self.leaders: dict[Term, ServerId] = {}
@@ -29,10 +29,10 @@ class SafetyChecker(Observer):
 
     def on_commit(self, server: SimServer, entry: LogEntry) -> None:
         known = self.committed.setdefault(entry.index, entry)
-        assert known == entry, f"{server.id} commits another entry at {entry.index}"
+        assert known == entry, f"{server.id} commits a different entry at {entry.index}"
 
     def check_logs(self, cluster: SimCluster) -> None:
-        """Log matching: where two logs have an entry of one index and term, all before agree."""
+        """Check that logs with an entry of the same index and term agree up to that entry."""
         servers = cluster.running
         for one in servers:
             for other in servers:

@@ -1,7 +1,7 @@
-"""Raft servers in virtual time, a network that does its worst, and clients.
+"""A virtual-time Raft cluster with an unreliable network and clients.
 
-Everything follows from one seed. Clients write, compare and read, and note when they asked and when
-they were answered.
+One seed determines the entire run. Clients issue writes, check-and-sets and reads, and record when
+each started and returned.
 """
 
 from collections.abc import Callable
@@ -18,7 +18,7 @@ CLIENT_TIMEOUT_S = 1.5
 
 
 class SimCluster:
-    """Servers, network and clients."""
+    """Simulated Raft servers with their network and clients."""
 
     make_server: type[SimServer] = SimServer
 
@@ -43,7 +43,7 @@ class SimCluster:
         self.loss, self.duplication, self.latency_s = loss, duplication, latency_s
         self.save_s_max, self.clock_drift = save_s_max, clock_drift
         self.cut: set[tuple[ServerId, ServerId]] = set()
-        """Links that carry nothing, in this direction."""
+        """Directed links on which all messages are dropped."""
         ids = [ServerId(f"s{n}") for n in range(size + spares)]
         members = Membership.of(set(ids[:size]))
         self.servers = {id_: self.make_server(self, id_, members) for id_ in ids}
@@ -57,7 +57,7 @@ class SimCluster:
 
     @property
     def leaders(self) -> list[SimServer]:
-        """Whoever takes itself for the leader."""
+        """All servers that consider themselves the leader."""
         return [
             server
             for server in self.servers.values()
@@ -65,14 +65,14 @@ class SimCluster:
         ]
 
     def leader(self) -> SimServer:
-        """The one of the latest term."""
+        """Return the leader with the highest term."""
         return max(self.leaders, key=lambda server: server.machine.term)
 
     def run(self, seconds: float) -> None:
         self.clock.run_until(self.clock.now + seconds)
 
     def run_until(self, is_so: Callable[[], bool], *, within_s: float) -> float:
-        """Run until something holds; how long that took."""
+        """Run until `condition` holds and return the elapsed virtual time."""
         began_at = self.clock.now
         while not is_so():
             assert self.clock.now - began_at < within_s, "not within the time"
@@ -111,7 +111,7 @@ class SimCluster:
     # -- faults ---------------------------------------------------------------------------------
 
     def split(self, side: set[ServerId]) -> None:
-        """Cut the servers of `side` off from the others, both ways."""
+        """Partition the servers in `side` from the others in both directions."""
         others = set(self.servers) - side
         self.cut = {(a, b) for a in side for b in others} | {(b, a) for a in side for b in others}
 
@@ -128,9 +128,9 @@ class SimCluster:
         prefix: str = "",
         asks: Callable[[SimServer], bool] = lambda _: True,
     ) -> None:
-        """A client that asks for one thing after the other, for ever.
+        """Start a client that issues one random operation after another, indefinitely.
 
-        It writes keys with a prefix, and asks only those servers of which `asks` is true.
+        Its keys start with `prefix`, and it contacts only servers for which `asks` returns True.
         """
         rng = Random(self.rng.random())
         value = [0]
@@ -167,7 +167,7 @@ class SimCluster:
                     self.clock.post(rng.uniform(0.005, 0.1), ask)
 
             self.clock.post(CLIENT_TIMEOUT_S, give_up)
-            # Followers read too, by the leader's leave.
+            # Followers also serve reads, using the leader's read index.
             is_anywhere = kind == "get" and rng.random() < 0.5
             candidates = self.running if is_anywhere else self.leaders or self.running
             candidates = [server for server in candidates if asks(server)]
@@ -193,6 +193,6 @@ class SimCluster:
         self.clock.post(rng.uniform(0, 0.2), ask)
 
     def _guess(self, rng: Random, key: str) -> int:
-        """A value that the key may have, so that comparisons succeed now and then."""
+        """Return a plausible current value, so that some check-and-sets succeed."""
         servers = self.running
         return rng.choice(servers).state.get(key, 0) if servers else 0

@@ -1,8 +1,8 @@
-"""Whether what clients saw of registers could have come from one copy of each (Herlihy and Wing).
+"""A linearizability checker for register histories (Herlihy and Wing).
 
-Wing and Gong's search, with memory, by key: an order of the operations that respects real time and
-explains every answer. Values are numbers, 0 stands for a key that is not there, and every value is
-written once only, so that a compared write may name what it expects by value.
+It runs Wing and Gong's search with memoization, per key, to find an order of operations that
+respects real time and explains every result. Values are integers, 0 means a missing key, and each
+value is written only once, so a check-and-set can compare by value.
 """
 
 from collections.abc import Iterable
@@ -12,34 +12,34 @@ from math import inf
 
 @dataclass
 class Operation:
-    """One thing a client asked for. `returned_at` None: it never learned whether it happened."""
+    """One client operation. `returned_at` is None if its outcome is unknown."""
 
     client: int
     key: str
     kind: str
     """"put", "cas" or "get"."""
     argument: tuple[int, ...]
-    """The value to put; of a "cas" the value that it expects, then the new one."""
+    """For "put", the value. For "cas", the expected value and the new value."""
     asked_at: float
     returned_at: float | None = None
     result: object = None
-    """Of a "get" the value, of a "cas" whether it was written."""
+    """For "get", the value read. For "cas", whether it succeeded."""
     is_refused: bool = False
-    """It has certainly not happened."""
+    """True if the operation definitely had no effect."""
 
 
 def inexplicable_keys(history: Iterable[Operation]) -> list[str]:
-    """The keys for which no order explains what clients saw, sorted."""
+    """Return the sorted keys whose histories are not linearizable."""
     by_key: dict[str, list[Operation]] = {}
     for operation in history:
-        # A read that nobody answered says nothing.
+        # A read without a response constrains nothing.
         if not operation.is_refused and (operation.kind != "get" or operation.returned_at):
             by_key.setdefault(operation.key, []).append(operation)
     return sorted(key for key, operations in by_key.items() if not _has_order(operations))
 
 
 def _has_order(operations: list[Operation]) -> bool:
-    """Try every operation that may be next; remember (done, value) that were seen in vain."""
+    """Search depth-first for a valid order, skipping (done, value) states already visited."""
     order = sorted(operations, key=lambda o: o.asked_at)
     answered = sum(1 << n for n, o in enumerate(order) if o.returned_at is not None)
     seen: set[tuple[int, int]] = set()
@@ -60,9 +60,9 @@ def _has_order(operations: list[Operation]) -> bool:
 
 
 def _next_ones(order: list[Operation], done: int) -> list[int]:
-    """Operations not done that began before any of those not done had returned.
+    """Return the pending operations that started before any pending operation returned.
 
-    The likeliest comes last: what was answered before what was not, and of the answered the first.
+    The most likely candidate, the one that returned first, comes last so that it is tried first.
     """
     found: list[int] = []
     first_return = inf
@@ -85,7 +85,7 @@ def _returned_at(operation: Operation) -> float:
 
 
 def _after(operation: Operation, value: int) -> int | None:
-    """The value after an operation at a value; None when its result contradicts it."""
+    """Return the register's value after `operation`, or None if its result is inconsistent."""
     is_known = operation.returned_at is not None
     if operation.kind == "get":
         return value if operation.result == value else None

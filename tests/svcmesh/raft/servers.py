@@ -1,6 +1,6 @@
-"""One Raft server in virtual time: a disk that loses what was not synced, a clock that drifts.
+"""A virtual-time Raft server with a drifting clock and a disk that loses unsynced writes.
 
-It holds a small key/value state machine. `cluster.py` connects several.
+It runs a small key/value state machine. `cluster.py` connects several servers.
 """
 
 from collections.abc import Callable
@@ -51,7 +51,7 @@ TRAILING = 10
 
 @dataclass
 class Disk:
-    """What has been synced. A crash leaves this, and a part of what was under way."""
+    """The synced state. After a crash, some pending writes may also have reached it."""
 
     hard_state: HardState
     snapshot: SnapshotMeta
@@ -66,7 +66,7 @@ class Disk:
 
 
 class Observer:
-    """Sees everything that servers do; raises when something may not be. See `checkers.py`."""
+    """Hooks for checking invariants as servers run. See `checkers.py`."""
 
     def on_leader(self, server: "SimServer", term: Term) -> None: ...
 
@@ -74,7 +74,7 @@ class Observer:
 
 
 class SimServer:
-    """One server: its disk, and while it runs its machine, state and clock."""
+    """A simulated server: its disk and, while it is running, its Raft core, state and clock."""
 
     def __init__(self, cluster: "SimCluster", server_id: ServerId, members: Membership) -> None:
         self.id = server_id
@@ -96,7 +96,7 @@ class SimServer:
 
     @property
     def now(self) -> float:
-        """Its own monotonic clock."""
+        """This server's monotonic clock, which drifts from the cluster's."""
         return self._offset + self._rate * self._cluster.clock.now
 
     @property
@@ -109,7 +109,7 @@ class SimServer:
         return self.raft
 
     def start(self) -> None:
-        """Begin a life from the disk."""
+        """Start the server from the state on its disk."""
         cluster = self._cluster
         self._life += 1
         self._rate = 1 + cluster.rng.uniform(-cluster.clock_drift, cluster.clock_drift)
@@ -127,7 +127,7 @@ class SimServer:
         self._arm()
 
     def crash(self) -> None:
-        """Stop without a word. Of what was not synced a part may have reached the disk."""
+        """Stop abruptly. A random prefix of the pending saves reaches the disk."""
         for save in self._saves:
             if self._cluster.rng.random() < 0.5:
                 break
@@ -166,13 +166,13 @@ class SimServer:
         self._act(effects, installed=state)
 
     def latest_snapshot(self) -> tuple[SnapshotMeta, State]:
-        """For a follower; a new one if there is none that has the group's name."""
+        """Return the snapshot to send, creating one if the stored one lacks the cluster ID."""
         if self.disk.snapshot.charter.group == self.machine.charter.group:
             return self.disk.snapshot, dict(self.disk.state)
         return self.machine.snapshot_meta(self.applied), dict(self.state)
 
     def propose(self, command: tuple[object, ...], done: Callable[[object], None]) -> bool:
-        """Ask for a command; False when it is refused at once."""
+        """Propose a command. Return False if it is rejected immediately."""
         index, effects = self.machine.propose([msgpack.packb(command)], now=self.now)
         if not isinstance(index, int):
             return False
@@ -181,7 +181,7 @@ class SimServer:
         return True
 
     def read(self, done: Callable[[bool], None], *, by_lease: bool) -> bool:
-        """Begin a read of the state; False when it is refused at once. A follower asks."""
+        """Start a read. Return False if it is rejected immediately."""
         if by_lease and self.machine.role is Role.LEADER:
             if not self.machine.has_lease(self.applied, now=self.now):
                 return False
@@ -275,9 +275,10 @@ class SimServer:
             done(True)
 
     def _arm(self) -> None:
-        """See that the timer does not come too late. One that comes early is armed again then.
+        """Arm the timer for the next deadline, unless it is already set to fire earlier.
 
-        Deadlines are moved on by every message: to cancel a timer each time costs more than it.
+        Every message postpones the deadline, and re-arming an early timer is cheaper than
+        cancelling.
         """
         if self.raft is None:
             return
@@ -289,7 +290,7 @@ class SimServer:
         self._timer, self._timer_at = self._cluster.clock.post_at(due_at, self._on_timer), due_at
 
     def _due_at(self, raft: Raft) -> float:
-        """When its clock has reached the deadline, by the cluster's."""
+        """Return the server's next deadline converted to the cluster's clock."""
         return (raft.next_deadline_at - self._offset) / self._rate + 1e-6
 
     def _on_timer(self) -> None:
@@ -307,11 +308,11 @@ class SimServer:
 
 
 LOST = object()
-"""The result of a command whose place another one took."""
+"""The result of a command whose log entry was overwritten."""
 
 
 def apply(state: State, data: bytes) -> object:
-    """One command: ("put", key, value) or ("cas", key, expected, value)."""
+    """Apply ("put", key, value) or ("cas", key, expected, value) and return the result."""
     kind, key, *rest = msgpack.unpackb(data)
     if kind == "put":
         state[key] = rest[0]

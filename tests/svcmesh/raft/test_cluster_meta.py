@@ -1,4 +1,4 @@
-"""Whose messages are heard, and what a charter looks like where it is kept."""
+"""Cluster ID checks on messages, and the stored form of cluster metadata."""
 
 from contextlib import suppress
 
@@ -22,12 +22,12 @@ META = SnapshotMeta(LogIndex(7), Term(3), Membership((ServerId("s1"),)))
         (ClusterMeta(G, 1), ClusterHeader(G, 0, False), True),
         (ClusterMeta(G, 1), ClusterHeader(H, 1, False), False),
         (ClusterMeta(G, 1), None, False),
-        # While a group gets its name, some have it and others have not; two may be under way.
+        # While an ID is being assigned, some servers lack it, and two IDs may be proposed.
         (NAMELESS, None, True),
         (NAMELESS, ClusterHeader(G, 0, False), True),
         (ClusterMeta(H, 0), ClusterHeader(G, 0, False), True),
         (ClusterMeta(G, 0), None, True),
-        # From level 1 on everybody has it who belongs there.
+        # From cluster version 1 on, every member has the ID.
         (NAMELESS, ClusterHeader(G, 1, False), False),
         (ClusterMeta(H, 0), ClusterHeader(G, 1, False), False),
     ],
@@ -59,6 +59,6 @@ def test_a_snapshot_has_the_charter_and_without_one_is_as_releases_before_read_i
     meta = SnapshotMeta(META.index, META.term, META.members, charter)
     content = b"".join(sealed(meta, [b"state"]))
     assert sealed_in_memory(content).meta == meta
-    # The number of fields: release 0.1.0 takes three.
+    # Check the number of fields, because version 0.1.0 requires exactly three.
     fields = content[len(b"svcmesh raft snapshot 1\n") + 4]
     assert fields == (0x93 if charter == NAMELESS else 0x94)

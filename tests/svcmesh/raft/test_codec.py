@@ -1,4 +1,4 @@
-"""Raft's messages on the wire: the bytes of every release, fields of later ones, anything else."""
+"""Wire format of Raft messages: compatibility across versions, and malformed input."""
 
 from contextlib import suppress
 
@@ -57,7 +57,7 @@ RECORDED: list[tuple[Message, str]] = [
     (ReadRequest(T(5), ReadId(2**63 - 1), True), "940705cf7fffffffffffffffc3"),
     (ReadReply(T(5), ReadId(9), I(0)), "9408050900"),
 ]
-"""What the releases before this table have sent."""
+"""The encodings produced by earlier versions."""
 
 
 @pytest.mark.parametrize(("message", "recorded"), RECORDED)

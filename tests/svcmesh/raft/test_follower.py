@@ -1,4 +1,4 @@
-"""What a follower makes of its leader's entries (thesis, 3.5), and whose votes count (3.4)."""
+"""A follower's handling of appends (thesis, 3.5) and a candidate's vote counting (3.4)."""
 
 import pytest
 
@@ -64,7 +64,7 @@ def test_a_gap_or_another_term_before_the_entries_is_refused_with_a_place_to_try
     assert judged(log_of(1, 2), 7, 5, 5) == Refused(
         reply(is_ok=False, index=7, hint_index=2, hint_term=2)
     )
-    # The whole of a term that the leader has not is passed over.
+    # The hint skips the entire term that the leader does not have.
     assert judged(log_of(1, 4, 4, 4), 4, 3, 5) == Refused(
         reply(is_ok=False, index=4, hint_index=1, hint_term=1)
     )
@@ -86,7 +86,7 @@ def test_nothing_committed_is_ever_news(prev_index: int, prev_term: int) -> None
 
 def test_only_what_the_leader_has_committed_and_we_have_of_it_is_committed() -> None:
     following = FollowerState(TERM, log_of(1, 2, 3))
-    # Our own entries may be another leader's.
+    # The local entries may be from a different leader.
     assert following.committable(LogIndex(3)) == 0
     following.note_matched(LogIndex(2))
     assert following.committable(LogIndex(1)) == 2

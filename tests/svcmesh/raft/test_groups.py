@@ -1,4 +1,4 @@
-"""Groups that are founded, meet others, lose disks and majorities: each stays one, and itself."""
+"""Raft clusters stay separate and intact through bootstrap, merges, disk and quorum loss."""
 
 from collections.abc import Callable
 from random import Random
@@ -19,10 +19,10 @@ CALM_S = 10.0
 
 
 class Havoc:
-    """Does one thing after the other to a world, and undoes it all at the end.
+    """Injects random faults into a simulation, and repairs them at the end.
 
-    A disk is lost only while every other server of its group has all that it had: more than a
-    minority of the disks is more than anybody promises to survive.
+    A disk is lost only while all other servers in its cluster are caught up, because Raft does not
+    promise to survive the loss of more than a minority of disks.
     """
 
     def __init__(self, world: World, seed: int) -> None:
@@ -53,7 +53,7 @@ class Havoc:
                 world.meet()
 
     def rest(self) -> None:
-        """Everything that can run runs, and everybody hears everybody."""
+        """Restart and resume all servers, and make the network reliable."""
         self._world.heal()
         self._world.loss = self._world.duplication = 0.0
         for server in self._world.groups:
@@ -75,7 +75,7 @@ def _resume(server: GroupServer) -> None:
 
 
 def storm(seed: int) -> None:
-    """Two groups of one pool, or soon of one, in bad weather, then in calm."""
+    """Run two clusters whose gossip pools may merge, first with faults and then without."""
     rng = Random(seed)
     world = World(
         seed,
@@ -104,13 +104,13 @@ def storm(seed: int) -> None:
     world.run(2.0)
     check_linearizable(world.history)
     now = [server.founder for server in world.groups]
-    # While there are two groups, a server that has lost its disk is taken in by none.
+    # While two clusters are present, neither adds a server that has lost its disk.
     assert {founder for founder in now if founder} == founders, f"{founders} have become {now}"
     for founder in founders:
         assert founder is not None
-        assert world.is_whole(world.founded_by(founder)), f"{founder}: somebody is left out"
+        assert world.is_whole(world.founded_by(founder)), f"{founder}: a server is missing"
     assert all(done > done_before[founder] for founder, done in done_by_founder(world).items()), (
-        "nothing gets done in calm weather"
+        "no progress after faults were repaired"
     )
 
 
@@ -119,9 +119,9 @@ def is_of(founder: Founder | None) -> Callable[[object], bool]:
 
 
 def from_afar(world: World) -> Callable[[object], bool]:
-    """Whom an agent of another data center asks, for which both groups have one data center's name.
+    """Return the server filter of a remote agent that sees both clusters as one datacenter.
 
-    What it writes must be where it reads, whoever of both is down.
+    The agent must read from the cluster that it wrote to, whichever cluster is down.
     """
     followed, tags = SelectedCluster(), dict[str, StoreTag]()
 
@@ -158,7 +158,7 @@ def test_groups_stay_apart_and_whole_in_many_storms(start: int) -> None:
 
 
 def grown(seed: int, *, reads: int = LATEST) -> tuple[World, GroupServer]:
-    """A group of three that its first server has founded alone."""
+    """Return a three-server cluster and the server that bootstrapped it alone."""
     world = World(seed, {"a": 1, "": 2})
     first, *others = world.groups
     for server in others:
@@ -170,7 +170,7 @@ def grown(seed: int, *, reads: int = LATEST) -> tuple[World, GroupServer]:
 
 
 def put(world: World, founder: Founder | None, key: str, value: int) -> None:
-    """Write to a group, which acknowledges it."""
+    """Write a key to the cluster identified by `founder` and wait for the acknowledgment."""
     done: list[object] = []
 
     def is_taken() -> bool:
@@ -182,7 +182,7 @@ def put(world: World, founder: Founder | None, key: str, value: int) -> None:
 
 
 def first_server_founds_again(seed: int) -> None:
-    """It loses its disk, sees nobody, and founds a group as it did the first time."""
+    """Scenario: the first server loses its disk while partitioned and bootstraps again."""
     world, first = grown(seed)
     founder = first.founder
     put(world, founder, "k", 1)
@@ -206,7 +206,7 @@ def test_a_server_that_founds_again_is_heard_by_nobody_of_its_former_group(seed:
 
 
 def voter_without_its_disk(seed: int) -> None:
-    """What was acknowledged is on two disks; one of them is lost, and the other server is down."""
+    """Scenario: a write is on two disks, then one is lost while the other server is down."""
     world, first = grown(seed)
     world.run(1.0)
     leader = world.leader()
@@ -231,9 +231,9 @@ def test_a_voter_that_lost_its_disk_votes_for_nobody_before_it_has_all_again(see
 
 
 def disk_is_copied(seed: int) -> None:
-    """While clients write, a server is started with what another one has on its disk.
+    """Scenario: while clients write, a server starts from a copy of another server's disk.
 
-    A third one crashes before the two have met.
+    A third server crashes before the duplicates detect each other.
     """
     world, first = grown(seed)
     assert first.founder is not None
@@ -258,7 +258,7 @@ def test_a_copy_of_a_disk_gives_way_and_nothing_is_lost(seed: int) -> None:
 
 
 def upgraded(seed: int) -> World:
-    """A group from before groups had names, upgraded server by server while clients write."""
+    """Return a cluster that predates cluster IDs, after a rolling upgrade under load."""
     world, first = grown(seed, reads=0)
     assert first.founder is not None
     for client in range(3):
@@ -281,7 +281,7 @@ def test_a_group_from_before_gets_its_name_with_the_last_release_that_reads_it(s
 
 
 def away_while_it_is_named(seed: int) -> None:
-    """A member is down when the others have all that the name needs."""
+    """Scenario: a member is down while the others are ready to assign the cluster ID."""
     world, first = grown(seed, reads=0)
     for server in world.groups:
         server.set_release(LATEST)
@@ -299,7 +299,7 @@ def test_a_member_that_is_away_when_its_group_gets_its_name_is_not_left_behind(s
 
 
 def newcomer_stops_halfway(seed: int) -> None:
-    """A new server crashes again and again while it is given a log that got its name late."""
+    """Scenario: a new server keeps crashing while replicating a log with a late cluster ID."""
     world = World(seed, {"a": 1, "": 1}, config=RaftConfig(append_entries_max=2), save_s_max=0.1)
     first, new = world.groups
     new.crash()
@@ -338,7 +338,7 @@ def test_a_server_that_returns_with_state_from_before_the_name_is_kept_out() -> 
     world.run(10.0)
     assert world.is_whole(others)
     assert "k" not in gone.state
-    # As it is told to.
+    # Follow the advice in the error message.
     gone.lose_disk()
     gone.start()
     world.run_until(lambda: world.is_whole(world.groups), within_s=20.0)

@@ -1,4 +1,4 @@
-"""Small histories whose verdict can be seen by looking at them."""
+"""The linearizability checker, on histories small enough to verify by inspection."""
 
 import pytest
 
@@ -20,11 +20,11 @@ def cas(
 
 
 SOUND = {
-    "one behind the other": [put(1, 1, 2), get(1, 3, 4)],
-    "a read beside a write sees the old value": [put(1, 1, 4), get(0, 2, 3)],
+    "sequential operations": [put(1, 1, 2), get(1, 3, 4)],
+    "a concurrent read sees the old value": [put(1, 1, 4), get(0, 2, 3)],
     "a write without an answer takes effect late": [put(1, 1, None), get(0, 2, 3), get(1, 4, 5)],
     "a write without an answer never does": [put(1, 1, None), get(0, 2, 3)],
-    "compared writes beside each other": [
+    "concurrent check-and-sets": [
         put(1, 1, 2), cas(1, 2, 3, 6, is_done=True), cas(1, 3, 3, 6, is_done=False),
     ],
 }  # fmt: skip
@@ -32,7 +32,7 @@ BROKEN = {
     "an acknowledged write is lost": [put(1, 1, 2), get(0, 3, 4)],
     "a read goes back": [put(1, 1, 6), get(1, 2, 3), get(0, 4, 5)],
     "a value from nowhere": [get(7, 1, 2)],
-    "both compared writes succeed": [
+    "both check-and-sets succeed": [
         put(1, 1, 2), cas(1, 2, 3, 6, is_done=True), cas(1, 3, 3, 6, is_done=True),
     ],
 }  # fmt: skip

@@ -1,6 +1,6 @@
-"""Rafts with one safeguard removed: the simulation must see what each of them is for.
+"""Mutation tests: the simulation must detect the removal of each Raft safeguard.
 
-Storms find the first two within 300 seeds; each of the others has a history of its own.
+Random simulations detect the first two within 300 seeds. Each of the others has its own scenario.
 """
 
 from random import Random
@@ -39,7 +39,7 @@ SEEDS = range(300)
 
 
 def found_in_storms() -> bool:
-    """Whether one of the seeds shows a broken promise."""
+    """Return True if any seed produces a safety violation."""
     for seed in SEEDS:
         for size in (3, 5):
             try:
@@ -53,7 +53,7 @@ def test_without_the_fsync_a_promise_is_broken(monkeypatch: pytest.MonkeyPatch) 
     begin = SimServer._begin_save
 
     def begin_unsynced(self: SimServer, save: Save) -> None:
-        # Acknowledged at once; the disk has it later, or never.
+        # Acknowledge immediately. The write reaches the disk later or never.
         begin(self, save)
         self._act(self.machine.handle_saved(save.token, now=self.now))
 
@@ -120,14 +120,14 @@ def test_with_the_lease_as_it_is_it_does_not() -> None:
 
 
 def is_stale_on_the_small_side(*, by_lease: bool) -> bool:
-    """Whether a follower that is cut off together with its leader reads an old value."""
+    """Return True if a follower partitioned together with its leader reads a stale value."""
     cluster = SimCluster(8, 5, observer=SafetyChecker())
     cluster.run_until(lambda: bool(cluster.leaders), within_s=5.0)
     cluster.run(0.5)
     old = cluster.leader()
     follower = next(s for s in cluster.running if s is not old)
     cluster.split({old.id, follower.id})
-    # They do not notice themselves that they are few.
+    # Disable check-quorum, so that the old leader does not step down.
     old_quorum = LeaderState.has_lost_quorum
     LeaderState.has_lost_quorum = lambda _, __: False
     try:
@@ -150,7 +150,7 @@ def is_stale_on_the_small_side(*, by_lease: bool) -> bool:
 
 
 def is_stale_after_a_pause() -> bool:
-    """Whether a leader that was stopped, and replaced, answers a read with an old value."""
+    """Return True if a leader that was paused and replaced serves a stale read."""
     cluster = SimCluster(7, 3, observer=SafetyChecker())
     cluster.run_until(lambda: bool(cluster.leaders), within_s=5.0)
     cluster.run(0.5)
@@ -189,11 +189,11 @@ def test_by_the_rule_for_earlier_terms_it_is_committed_with_one_of_the_leaders_o
 
 
 def commits_of_figure_8() -> list[int]:
-    """The first commit of a leader as in the thesis' figure 3.7.
+    """Return the leader's first commit index in the scenario of the thesis's figure 3.7.
 
-    It leads term 4 with an entry of term 2 at index 2. A majority gets that entry; a server whose
-    log ends with term 3 could still be elected and replace it. Then a majority gets the leader's
-    own entry 3.
+    The leader of term 4 has an entry from term 2 at index 2. A quorum replicates that entry, but a
+    server whose log ends in term 3 could still be elected and overwrite it. Then a quorum
+    replicates the leader's own entry 3.
     """
     one, two, three = (ServerId(f"s{n}") for n in (1, 2, 3))
     members = Membership.of({one, two, three, ServerId("s4"), ServerId("s5")})
@@ -224,7 +224,7 @@ def commits_of_figure_8() -> list[int]:
 
 
 def saved(raft: Raft, effects: list[Effect]) -> list[Effect]:
-    """Let everything asked for be on disk."""
+    """Complete all saves in `effects` and return the resulting effects."""
     tokens = [effect.token for effect in effects if isinstance(effect, Save)]
     return raft.handle_saved(max(tokens), now=10.0) if tokens else []
 

@@ -1,4 +1,4 @@
-"""Raft through crashes, partitions, lost and doubled messages, clocks that run apart; by seed."""
+"""Seeded Raft simulations with crashes, partitions, an unreliable network and clock drift."""
 
 from copy import deepcopy
 from random import Random
@@ -15,11 +15,11 @@ SEEDS = range(50)
 STORM_S = 12.0
 CALM_S = 6.0
 WORK_S = 2.0
-"""After the calm, by which everything must have found together: in this time things get done."""
+"""After `CALM_S` of recovery, operations must complete within this time."""
 
 
 class Nemesis:
-    """Does one thing after the other to a cluster, and undoes it all at the end."""
+    """Injects random faults into a cluster, and repairs them at the end."""
 
     def __init__(self, cluster: SimCluster, seed: int) -> None:
         self._cluster, self._rng = cluster, Random(seed)
@@ -41,7 +41,7 @@ class Nemesis:
                 side = rng.sample(servers, rng.randint(1, len(servers) // 2))
                 cluster.split({server.id for server in side})
             case 4:
-                # One way only, and not everywhere.
+                # Drop a random set of directed links.
                 cluster.cut = {
                     (a, b) for a in cluster.servers for b in cluster.servers if rng.random() < 0.3
                 }
@@ -57,7 +57,7 @@ class Nemesis:
                     cluster.leader().transfer(victim.id)
 
     def rest(self) -> None:
-        """Everything that can run runs, and everybody hears everybody."""
+        """Restart and resume all servers, and make the network reliable."""
         cluster = self._cluster
         cluster.heal()
         cluster.loss = cluster.duplication = 0.0
@@ -87,7 +87,7 @@ def _resume(server: object) -> None:
 
 
 def storm(seed: int, *, size: int, spares: int = 1) -> None:
-    """One history: a storm, then calm in which everything must work again."""
+    """Run one simulation with faults, then check safety and progress after repairing them."""
     rng = Random(seed)
     checker = SafetyChecker()
     cluster = SimCluster(
@@ -116,7 +116,7 @@ def storm(seed: int, *, size: int, spares: int = 1) -> None:
     checker.check_logs(cluster)
     check_linearizable(cluster.history)
     done = sum(o.returned_at is not None for o in cluster.history)
-    assert done > done_before, "nothing gets done in calm weather"
+    assert done > done_before, "no progress after faults were repaired"
 
 
 @pytest.mark.parametrize("size", [3, 5])
@@ -235,7 +235,7 @@ def test_a_far_behind_server_catches_up_by_snapshot() -> None:
 
 @pytest.mark.parametrize("is_writing", [False, True])
 def test_a_server_whose_disk_was_put_back_catches_up(is_writing: bool) -> None:
-    """As a virtual machine that is restored: its leader knows that it had more."""
+    """As after a VM restore, the leader's match index is ahead of the follower's log."""
     cluster = SimCluster(7, 3)
     cluster.run(2.0)
     leader = cluster.leader()

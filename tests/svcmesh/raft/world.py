@@ -1,8 +1,8 @@
-"""Groups of servers in virtual time: founded, grown, met by others, and robbed of their disks.
+"""Virtual-time simulation of Raft cluster bootstrap, growth, gossip merges and disk loss.
 
-Around the simulation of Raft: each server has a caretaker that looks at what gossip says, as
-`store/server/cluster.py` runs it. Who founded a server's log is noted beside it, where nothing of ours sees
-it: from that the checkers know who may obey whom.
+Each simulated server runs a `MembershipReconciler` on simulated gossip, as
+`store/server/cluster.py` does. The simulation records which bootstrap each log originates from,
+hidden from the code under test, so that the checkers know which leader a server may follow.
 """
 
 from collections import defaultdict
@@ -36,24 +36,24 @@ from tests.svcmesh.raft.servers import Disk, Observer, SimServer, State
 
 LOOK_S = 0.25
 DETECTION_S = 1.5
-"""After which gossip says that somebody has failed."""
+"""Time until gossip reports an unreachable server as failed."""
 TWINS_MEET_S = 1.0
-"""After which one of two servers with one id has heard of the other, and asked it."""
+"""Time until two servers with the same ID detect each other."""
 LAG = 20
-"""Entries that may be on their way while clients write."""
+"""How many entries a caught-up server may lag while clients are writing."""
 BLANK = SnapshotMeta(LogIndex(0), Term(0), Membership(()))
 
 Founder = str
 
 
 class GroupsChecker(Observer):
-    """Raft's promises hold in every group, and no server obeys one of another."""
+    """Checks Raft safety within each cluster, and records which cluster each leader led."""
 
     def __init__(self) -> None:
         self.of: defaultdict[Founder | None, SafetyChecker] = defaultdict(SafetyChecker)
 
         self.led: defaultdict[tuple[ServerId, Term], set[Founder | None]] = defaultdict(set)
-        """Whose groups a server has led in a term."""
+        """The clusters that each server has led, by server ID and term."""
 
     def on_leader(self, server: SimServer, term: Term) -> None:
         self.led[server.id, term].add(_founder(server))
@@ -66,13 +66,13 @@ class GroupsChecker(Observer):
 def _founder(server: SimServer) -> Founder | None:
     assert isinstance(server, GroupServer)
     if server.founder is None:
-        # It has just been given its first entries.
+        # The server has just received its first entries.
         server.founder = server.founder_of_leader()
     return server.founder
 
 
 class GroupServer(SimServer):
-    """A server with a caretaker, in a gossip pool."""
+    """A simulated server with a membership reconciler and a gossip pool."""
 
     _cluster: "World"
 
@@ -80,7 +80,7 @@ class GroupServer(SimServer):
         super().__init__(cluster, server_id, members)
         self.pool, self.expects, self.reads = "", 0, LATEST
         self.founder: Founder | None = None
-        """Who founded the group whose log is on the disk."""
+        """Identifies the bootstrap from which this server's log originates."""
         self.foundings = 0
         self.has_left = False
         self._seen_at: dict[ServerId, float] = {}
@@ -88,7 +88,7 @@ class GroupServer(SimServer):
 
     @property
     def others(self) -> list["GroupServer"]:
-        """The servers that gossip knows besides this one."""
+        """The other servers in this server's gossip pool."""
         return [one for one in self._cluster.groups if one.pool == self.pool and one is not self]
 
     def start(self) -> None:
@@ -104,19 +104,19 @@ class GroupServer(SimServer):
         self._cluster.clock.post(rng.uniform(0, LOOK_S), self._look, self._life)
 
     def set_release(self, reads: int) -> None:
-        """Restart with a release that can read this."""
+        """Restart as a version that supports cluster versions up to `reads`."""
         self.reads = reads
         self.crash()
         self.start()
 
     def lose_disk(self) -> None:
-        """Crash, and come back with an empty disk."""
+        """Crash if running, and erase the disk."""
         if self.is_running:
             self.crash()
         self.disk, self.founder = Disk(HardState(), BLANK, {}), None
 
     def go_on_alone(self) -> None:
-        """The operator has given up the others for lost."""
+        """Perform outage recovery as a single-server cluster."""
         group = GroupId(f"after-{self.founder}")
         hard_state, meta, entries = successor(self.machine, self.applied, group, level=LATEST)
         state = dict(self.state)
@@ -125,13 +125,13 @@ class GroupServer(SimServer):
         self.founder = f"after {self.founder}"
         self.start()
 
-    # -- what others see --------------------------------------------------------------------------
+    # -- gossip -----------------------------------------------------------------------------------
 
     def standing(self) -> ServerStatus:
         return ServerStatus(not self.machine.log.is_blank, self.machine.charter)
 
     def hear_of(self, other: "GroupServer") -> None:
-        """Gossip tells of a server, whether it can be reached from here or not."""
+        """Learn of another server through gossip, even if it is not directly reachable."""
         told = {one._seen_group.get(other.id, NO_GROUP) for one in (*self.others, other)}
         group = other.machine.charter.group if other.is_running else max(told)
         self._seen_group.setdefault(other.id, group)
@@ -150,7 +150,7 @@ class GroupServer(SimServer):
         store = StoreTag(self.reads, group)
         return KnownServer(self.id, self.id, ("", 0), self.expects, presence, store=store)
 
-    # -- looking after the group ------------------------------------------------------------------
+    # -- reconciliation -------- ------------------------------------------------------------------
 
     def _look(self, life: int) -> None:
         if life != self._life or self.raft is None:
@@ -190,11 +190,11 @@ class GroupServer(SimServer):
         self.disk = Disk(hard_state, meta, {}, list(entries))
         self.start()
 
-    # -- what comes from others -------------------------------------------------------------------
+    # -- incoming messages ----- -------------------------------------------------------------------
 
     def receive(self, sender: ServerId, message: Message, heading: ClusterHeader | None) -> None:
         if not self.reads and (heading is not None or _is_new(message)):
-            # As the release that knows of neither.
+            # Behave like a version that predates cluster headers and metadata entries.
             members = self._cluster.servers[sender].machine.members if self.is_running else None
             assert members is None or self.id not in members.servers, "a member cannot read that"
             return
@@ -233,16 +233,16 @@ def _is_new(message: Message) -> bool:
 
 
 class World(SimCluster):
-    """Servers that begin with nothing, in gossip pools that may meet."""
+    """Servers that start without state, in gossip pools that may merge."""
 
     make_server = GroupServer
 
     def __init__(self, seed: int, pools: dict[str, int], **settings: object) -> None:
-        """`pools`: how many servers there are in each; as many are expected."""
+        """Create the servers. `pools` gives each pool's size and `bootstrap_expect`."""
         self.checker = GroupsChecker()
         size = sum(pools.values())
         self.copies: dict[ServerId, GroupServer] = {}
-        """Servers that were started with a copy of another one's disk, by the id of both."""
+        """Servers started from a copy of another server's disk, by their shared ID."""
         super().__init__(seed, 0, spares=size, observer=self.checker, **settings)
         names = [pool for pool, count in pools.items() for _ in range(count)]
         for server, pool in zip(self.groups, names, strict=True):
@@ -265,7 +265,7 @@ class World(SimCluster):
         return [server for server in self.groups if server.founder == founder]
 
     def is_whole(self, servers: Iterable[GroupServer]) -> bool:
-        """Whether they are one group, at the highest level, where all vote and none is behind."""
+        """Return True if `servers` form one fully upgraded cluster of caught-up voters."""
         members = list(servers)
         ids = {server.id for server in members}
         for leader in self.leaders:
@@ -281,7 +281,7 @@ class World(SimCluster):
         return False
 
     def copy_disk(self, first: GroupServer) -> GroupServer:
-        """Start another server with what is on a disk now; soon one of both gives way."""
+        """Start a server from a copy of `first`'s disk. One of the two soon yields."""
         copy = GroupServer(self, first.id, Membership(()))
         copy.pool, copy.founder, copy.disk = first.pool, first.founder, deepcopy(first.disk)
         self.copies[first.id] = copy
@@ -290,7 +290,7 @@ class World(SimCluster):
         return copy
 
     def _twins_meet(self, first: GroupServer, copy: GroupServer) -> None:
-        """As `store/server/duplicate_ids.py` decides it."""
+        """Stop one of the duplicates, by the rules of `store/server/duplicate_ids.py`."""
         if first.is_running and copy.is_running:
             is_only_led = copy.machine.leader is not None and first.machine.leader is None
             (first if is_only_led else copy).crash()
@@ -301,14 +301,14 @@ class World(SimCluster):
     def _deliver(self, sender: ServerId, send: Send) -> None:
         copy = self.copies.get(send.to)
         if copy is not None and self.rng.random() < 0.5:
-            # Gossip has two places for one id, and nobody knows which counts.
+            # Gossip has two addresses for one ID, so either server may get the message.
             if (sender, send.to) not in self.cut:
                 copy.receive(sender, send.message, send.heading)
             return
         super()._deliver(sender, send)
 
     def meet(self) -> None:
-        """Somebody has joined one pool to the other: each hears of all members of the other."""
+        """Merge the gossip pools, so that every server learns of all the others."""
         for server in self.groups:
             server.pool = "one"
         for server in self.groups:

@@ -1,4 +1,4 @@
-"""What is next in an attempt, and why one is given up."""
+"""Step order and abort conditions of a cutover attempt."""
 
 from svcmesh.store.cutover.attempt import HELD_S, PROGRESS_S, Attempt, Step
 from svcmesh.store.cutover.cutover_state import NOTHING_SAID, CutoverState
@@ -27,7 +27,7 @@ def test_a_guest_that_goes_on_is_named() -> None:
     attempt = holding("a", "b")
     attempt.note_held("a", 1, now=0.1)
     assert attempt.next_step(HOLDING, now=HELD_S + 0.1) is Step.GIVE_UP
-    assert attempt.failure.startswith("b did not let requests wait within 2 s")
+    assert attempt.failure.startswith("b did not pause requests within 2 s")
     assert attempt.next_step(CutoverState(2, CutoverPhase.CONSUL), now=HELD_S + 0.2) is Step.DONE
 
 
@@ -40,7 +40,7 @@ def test_what_makes_no_progress_is_given_up() -> None:
 
 def test_a_proposal_that_was_applied_after_all_is_a_success() -> None:
     attempt = holding()
-    attempt.fail("nobody knows what came of it")
+    attempt.fail("outcome unknown")
     assert attempt.next_step(CutoverState(2, CutoverPhase.SVCMESH), now=1.0) is Step.DONE
 
 

@@ -1,4 +1,4 @@
-"""Each thing that can fail while requests wait, by itself; `test_simulation.py` mixes them."""
+"""Single faults during the cutover pause. `test_simulation.py` combines them."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -13,14 +13,14 @@ from tests.svcmesh.store.cutover.world import Leader, World
 from tests.virtual import run
 
 OLD = {"there": CONSULS, "back": {CutoverPhase.SVCMESH}}
-"""Whose store counts if an attempt comes to nothing."""
+"""The phases in which the old store is authoritative, by direction."""
 
 
 @asynccontextmanager
 async def holding(way: str) -> AsyncIterator[tuple[World, "asyncio.Future[bool]"]]:
-    """A world in which all have just been told to wait, and the attempt that has told them.
+    """Yield a simulation that has just started pausing requests, and the running attempt.
 
-    Nothing that was acknowledged may be lost in the end.
+    On exit, check that writes resume and that no acknowledged write was lost.
     """
     world = World(1, consul_servers=3)
     world.start()
@@ -40,7 +40,7 @@ async def holding(way: str) -> AsyncIterator[tuple[World, "asyncio.Future[bool]"
         await asyncio.sleep(20.0)
         done = len(world.acknowledged)
         await asyncio.sleep(3.0)
-        assert len(world.acknowledged) > done + 30, "nothing gets done afterwards"
+        assert len(world.acknowledged) > done + 30, "writes did not resume"
         assert not world.lost()
     finally:
         await world.end()
@@ -117,7 +117,7 @@ def test_an_old_store_that_cannot_be_read_to_its_end_counts_again(
     way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def gone(_: object) -> None:
-        raise SvcmeshError("its leader is another")
+        raise SvcmeshError("the leader changed")
 
     async def test() -> None:
         async with holding(way) as (world, moving):

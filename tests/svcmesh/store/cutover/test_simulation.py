@@ -1,6 +1,7 @@
-"""The store moves, and goes back, while everything fails that can; by seed.
+"""Seeded simulations of a store cutover and rollback under random faults.
 
-Every acknowledged write is in the store that counts, no lock is held twice, nobody waits for ever.
+Every acknowledged write must be in the authoritative store, no lock may have two holders, and no
+request may block indefinitely.
 """
 
 import asyncio
@@ -14,13 +15,13 @@ from tests.svcmesh.store.cutover.world import Leader, World
 from tests.virtual import run
 
 WAIT_S_MAX = 25.0
-"""An attempt that makes no progress at the last moment, with all that fails around it."""
+"""The latency limit for a request, allowing for an attempt that stalls in its last step."""
 
 
 async def _fail(world: World, rng: Random) -> None:
-    """Do one thing to them."""
+    """Inject or repair one random fault."""
     now = asyncio.get_running_loop().time()
-    # The same one mostly: what is hard are several faults of one guest.
+    # Favor one agent, because several faults on the same agent are the hard case.
     guest = world.guests[rng.choice(("g0", "g0", "g0", "g1", "g2"))]
     match rng.randrange(7):
         case 0:
@@ -41,7 +42,7 @@ async def _fail(world: World, rng: Random) -> None:
 
 
 def _rest(world: World) -> None:
-    """Everything runs, and everybody hears everybody."""
+    """Restart all agents, heal all partitions, and ensure that there is a leader."""
     if world.group.leader is None:
         world.group.leader = 0
     for guest in world.guests.values():
@@ -53,7 +54,7 @@ def _rest(world: World) -> None:
 async def _attempts(
     world: World, rng: Random, attempt: Callable[[Leader], Awaitable[bool]], goal: CutoverPhase
 ) -> None:
-    """Try it some times amid faults, and have it succeed in calm weather."""
+    """Run several attempts amid faults, then require success once the faults are repaired."""
     moving: list[asyncio.Future[bool]] = []
     for _ in range(rng.randrange(4)):
         await asyncio.sleep(rng.uniform(0.0, 2.0))
@@ -70,17 +71,17 @@ async def _attempts(
     assert not world.lost(), f"lost before the end: {sorted(world.lost())[:3]}"
     if world.group.word().phase is not goal:
         assert world.group.leader is not None
-        assert await attempt(world.leaders[world.group.leader]), "it does not move"
-    # Whoever ended or started Consul's servers needs a moment.
+        assert await attempt(world.leaders[world.group.leader]), "the attempt failed"
+    # Allow time for the hosts to stop or start their Consul servers.
     await asyncio.sleep(3.0)
     done = len(world.acknowledged)
     await asyncio.sleep(5.0)
-    assert len(world.acknowledged) > done + 50, "nothing gets done in calm weather"
+    assert len(world.acknowledged) > done + 50, "no progress after faults were repaired"
     assert not world.lost(), f"lost: {sorted(world.lost())[:3]}"
 
 
 async def storm(seed: int, *, consul_servers: int) -> World:
-    """The store moves and goes back."""
+    """Simulate a cutover followed by a rollback."""
     rng = Random(seed)
     world = World(seed, consul_servers=consul_servers)
     world.start()

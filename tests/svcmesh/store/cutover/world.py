@@ -1,8 +1,8 @@
-"""A store that moves and goes back, in virtual time: Consul on its hosts, three servers of ours,
-guests and their programs.
+"""Virtual-time simulation of a store cutover and rollback.
 
-What decides is the real thing: the state machine of our store, attempts, and what guests know.
-Around it is what takes time and fails. Everything follows from one seed.
+It models the Consul servers, three svcmesh servers, agents in coexistence mode and their
+applications. The state machine, `Attempt` and `ActiveStoreTracker` are the production code. Delays
+and faults are simulated and determined by one seed.
 """
 
 import asyncio
@@ -33,11 +33,11 @@ from svcmesh.store.state.cutover_component import (
 LOCK = "lock"
 
 Keys = dict[str, tuple[bytes, int]]
-"""Values and indexes."""
+"""Each key's value and modify index."""
 
 
 class Consul:
-    """Its servers. A write is acknowledged when a majority has it."""
+    """Simulated Consul servers, which acknowledge writes only while a quorum is running."""
 
     def __init__(self, rng: Random, *, servers: int) -> None:
         self._rng = rng
@@ -53,14 +53,14 @@ class Consul:
         return now >= self.leaderless_until and 2 * len(self.running) > self.servers
 
     async def lead(self) -> None:
-        """Return when they have a leader."""
+        """Wait until the Consul servers have a leader."""
         while True:
             if self.can_write:
                 return
             await asyncio.sleep(0.1)
 
     async def write(self, key: str, value: bytes, *, before: bytes | None = None) -> bool:
-        """Write a key; if `before` is given only if it has that value, or is not there."""
+        """Write a key, conditional on its value being `before` if given (empty if absent)."""
         await asyncio.sleep(self._rng.choice((0.001, 0.01, 0.03, 0.3)))
         if not self.can_write:
             raise SvcmeshError("No cluster leader")
@@ -74,7 +74,7 @@ class Consul:
 
 
 class Group:
-    """Our servers: one log, whose leader changes."""
+    """Simulated svcmesh servers: one state store and a leader that can change."""
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
@@ -92,7 +92,7 @@ class Group:
         return value
 
     async def propose(self, by: int | None, kind: CommandKind, *body: object) -> Any:
-        """As a leader that may be none any more when it is committed."""
+        """Propose a command as server `by`, which may lose leadership before it commits."""
         if by is None or by != self.leader:
             raise NoLeaderError
         await asyncio.sleep(self._rng.uniform(0.001, 0.02))
@@ -110,7 +110,7 @@ class Group:
         return CutoverState(counting.edition, counting.phase)
 
     async def write(self, key: str, value: bytes, *, before: bytes | None = None) -> bool:
-        """As `Consul.write`."""
+        """Write a key, with the same semantics as `Consul.write`."""
         row = self.store.keys.get(key)
         if before is None:
             return bool(await self.propose(self.leader, CommandKind.SET, key, value, 0))
@@ -120,7 +120,7 @@ class Group:
         return bool(await self.propose(self.leader, CommandKind.CAS, key, value, 0, index))
 
     async def attend(self, guest: str, known: CutoverState, is_held: bool) -> CutoverState:
-        """As `PauseTracker.ask`, over a network."""
+        """Simulate `PauseTracker.poll` with network delays."""
         await asyncio.sleep(self._rng.choice((0.001, 0.005, 0.02, 0.1)))
         leader = self.leader
         if leader is None:
@@ -149,7 +149,7 @@ class Group:
 
 
 class Leader:
-    """One of our servers: moves the store when it is asked to, and gives up what others began."""
+    """A svcmesh server that runs cutover attempts and aborts those of previous leaders."""
 
     def __init__(self, number: int, world: "World") -> None:
         self.number, self._world = number, world
@@ -157,7 +157,7 @@ class Leader:
         self._restoration = ""
         self._known: dict[str, int] = {}
 
-    # As `Log` of `holding.py`.
+    # The `Log` protocol of `cutover/driver.py`.
 
     def said(self) -> CutoverState:
         if self._world.group.leader != self.number:
@@ -172,7 +172,7 @@ class Leader:
         kind = CommandKind.RESTORE_MOVED
         await self._world.group.propose(self.number, kind, self._restoration, seen.edition)
 
-    # As `Stores`, with `take_over`.
+    # The `Stores` protocol, together with `take_over` above.
 
     async def close(self) -> None:
         consul = self._world.consul
@@ -206,7 +206,7 @@ class Leader:
         await self._world.group.propose(self.number, kind, self._restoration, data)
 
     async def move(self) -> bool:
-        """Copy, and have the store move; whether that has worked."""
+        """Copy Consul's data and run a cutover attempt. Return True on success."""
         if self._running.is_set() or self.said().phase is CutoverPhase.SVCMESH:
             return False
         self._running.set()
@@ -223,7 +223,7 @@ class Leader:
             self._running.clear()
 
     async def go_back(self) -> bool:
-        """Have Consul's store count again; whether that has worked."""
+        """Run a rollback attempt. Return True on success."""
         if self._running.is_set() or self.said().phase is not CutoverPhase.SVCMESH:
             return False
         self._running.set()
@@ -249,7 +249,7 @@ class Leader:
 
 
 class _Back:
-    """What the leader does on the way back, as `Stores` of `holding.py`."""
+    """The `Stores` protocol of `cutover/driver.py` for a rollback."""
 
     def __init__(self, leader: Leader, world: "World") -> None:
         self._leader, self._world = leader, world
@@ -272,26 +272,26 @@ class _Back:
 
 
 class Host:
-    """Of a Consul server: `svcmesh migrate host` ends it there, and starts it again."""
+    """A Consul server's host, on which `svcmesh migrate host` stops and restarts Consul."""
 
     def __init__(self, number: int, world: "World") -> None:
         self._number, self._world = number, world
         self._since = 0
-        """The edition for which it was ended, or has taken a state."""
+        """The cutover state version at which the server was stopped or received data."""
         self._taken: tuple[Keys, int] | None = None
 
     def end(self, edition: int) -> None:
-        """Its server's vote is missing from now on."""
+        """Stop this host's Consul server."""
         self._since, self._taken = edition, None
         self._world.consul.running.discard(self._number)
 
     def take(self, edition: int, keys: Keys, index: int) -> None:
-        """Put what is to count onto the disk of Consul's server, which does not run."""
+        """Store the rollback data on the disk of the stopped Consul server."""
         assert self._number not in self._world.consul.running
         self._since, self._taken = edition, (dict(keys), index)
 
     async def run(self) -> None:
-        """Follow what our servers say, late."""
+        """Stop or start the Consul server as the cutover state changes, with a delay."""
         rng, consul = self._world.rng, self._world.consul
         while True:
             await asyncio.sleep(rng.uniform(0.05, 0.3))
@@ -311,20 +311,20 @@ class Host:
 
 
 class Native:
-    """A program on the host of a Consul server, which asks that one and knows of nothing else."""
+    """An application that uses a Consul server directly and is unaware of the cutover."""
 
     def __init__(self, name: str, consul: Consul) -> None:
         self.name, self.write = name, consul.write
 
 
 class Guest:
-    """An agent with a disk, whose programs write and take a lock."""
+    """An agent in coexistence mode, whose applications write keys and acquire a lock."""
 
     def __init__(self, name: str, world: "World") -> None:
         self.name, self._world = name, world
         self.disk = NOTHING_SAID
         self.told = NOTHING_SAID
-        """What its tag says."""
+        """The cutover state in this agent's gossip tag."""
         self.is_cut_off = False
         self.counting: ActiveStoreTracker | None = None
         self._task: asyncio.Task[None] | None = None
@@ -360,15 +360,15 @@ class Guest:
         return await self._world.group.attend(self.name, known, is_held)
 
     async def write(self, key: str, value: bytes, *, before: bytes | None = None) -> bool:
-        """Pass a write on to the store that counts.
+        """Forward a write to the authoritative store.
 
         Raises:
-            SvcmeshError: It may have happened or not.
+            SvcmeshError: The write may or may not have been applied.
         """
         if self.counting is None:
             raise SvcmeshError("connection refused")
         request = asyncio.create_task(self._pass_on(self.counting, key, value, before))
-        # What is under way at a server goes on when the agent dies.
+        # A request in flight continues on the server even if the agent crashes.
         self._requests.add(request)
         request.add_done_callback(self._requests.discard)
         ended = asyncio.create_task(self._ended.wait())
@@ -390,13 +390,13 @@ class Guest:
             return await store.write(key, value, before=before)
 
     def forget_requests(self) -> None:
-        """Nobody waits for them any more."""
+        """Cancel all requests in flight."""
         for request in self._requests:
             request.cancel()
 
 
 class World:
-    """All of them, and what has been acknowledged."""
+    """All simulated components, and the writes that were acknowledged."""
 
     def __init__(self, seed: int, *, consul_servers: int, guests: int = 4) -> None:
         self.rng = Random(seed)
@@ -408,7 +408,7 @@ class World:
         self.acknowledged: set[str] = set()
         self.holders: set[str] = set()
         self.slowest_s = 0.0
-        """The longest that a request has taken."""
+        """The highest request latency observed."""
         self._tasks: list[asyncio.Task[Any]] = []
 
     def start(self) -> None:
@@ -432,7 +432,7 @@ class World:
                 raise outcome
 
     async def _gossip(self) -> None:
-        """What members say reaches the others, late."""
+        """Deliver each agent's gossip tag to the other agents after a delay."""
         while True:
             words = [guest.told for guest in self.guests.values() if guest.counting]
             await asyncio.sleep(self.rng.uniform(0.1, 1.0))
@@ -454,7 +454,7 @@ class World:
             await asyncio.sleep(rng.uniform(0.01, 0.2))
 
     async def _write_there(self) -> None:
-        """A program on the host of a Consul server knows nothing of the move."""
+        """Write directly to Consul, as an application on a Consul server's host would."""
         number = 0
         while True:
             number += 1
@@ -465,14 +465,15 @@ class World:
                 await asyncio.sleep(0.1)
 
     async def _lock(self, guest: Guest | Native) -> None:
-        """Take the lock, hold it for a while, and let go of it."""
+        """Repeatedly acquire, hold and release the lock."""
         rng, me = Random(guest.name + "lock"), guest.name.encode()
         while True:
             await asyncio.sleep(rng.uniform(0.05, 0.5))
             try:
                 has_it = await guest.write(LOCK, me, before=b"")
             except SvcmeshError:
-                # Perhaps we have it: nobody else may then, and we may as well take it again.
+                # The outcome is unknown, so check the stores below and release the lock if it is
+                # held.
                 has_it = False
             if not has_it:
                 with_it = self.consul.keys.get(LOCK, (b"", 0))[0] == me
@@ -493,7 +494,7 @@ class World:
                     break
 
     def lost(self) -> set[str]:
-        """Acknowledged writes that the store that counts does not have."""
+        """Return the acknowledged writes that are missing from the authoritative store."""
         if self.group.word().phase is CutoverPhase.SVCMESH:
             return {key for key in self.acknowledged if self.group.store.keys.get(key) is None}
         return self.acknowledged - self.consul.keys.keys()

@@ -1,4 +1,4 @@
-"""Raft's files: what was synced is there after any crash, and damage is not taken for one."""
+"""Raft files: synced data survives any crash, and corruption is not mistaken for a crash."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -104,7 +104,7 @@ def test_a_write_torn_at_any_byte_leaves_what_was_synced_before(
             disk.append(*one)
         disk.close()
         ends.append((disk.log_bytes, loaded(folder)))
-    # The file is put in its place with a whole header.
+    # A new log file always has a complete header.
     for cut in range(len(LOG_HEADER) if room else 0, len(content) + 1):
         path.write_bytes(content[:cut] + room)
         expected = [state for size, state in ends if size <= cut]
@@ -161,7 +161,7 @@ def test_damage_in_the_middle_is_refused_with_instructions(
     at = data.draw(st.integers(0, len(content) - last_frame_bytes - 60))
     content[at] ^= data.draw(st.sampled_from([1, 16, 128]))
     path.write_bytes(content)
-    with pytest.raises(CorruptLogError, match="start it again: it fetches everything"):
+    with pytest.raises(CorruptLogError, match="start it again to replicate all data"):
         loaded(folder)
 
 
@@ -188,7 +188,7 @@ HELD = (entry(1), entry(2), entry(3, 2))
 
 
 def holding(folder: Path) -> RaftDisk:
-    """A server's disk, with a snapshot and what follows it."""
+    """Return a disk with a snapshot and the entries after it."""
     disk = RaftDisk(folder)
     disk.load()
     disk.append(*save(2, *HELD))
@@ -216,7 +216,7 @@ def test_a_log_becomes_shorter_where_there_is_no_room_for_what_followers_may_lac
     assert loaded(tmp_path).entries == (entry(3, 2), entry(4, 2))
 
 
-@pytest.mark.parametrize("last", [1, 4], ids=["behind it", "of another leader"])
+@pytest.mark.parametrize("last", [1, 4], ids=["shorter log", "conflicting log"])
 def test_a_crash_between_a_leaders_snapshot_and_the_log_behind_it_costs_no_later_entry(
     tmp_path: Path, last: int
 ) -> None:
@@ -247,7 +247,7 @@ def steps_to_start_over(folder: Path) -> int:
 
 
 def is_set_aside(folder: Path) -> bool:
-    """Whether a server starts with nothing, and all is beside; else it starts with all."""
+    """Return True if the data is intact in the backup directory, False if still in place."""
     state = loaded(folder)
     if state.hard_state == HardState():
         assert (state.snapshot, state.entries) == (None, ())
@@ -286,7 +286,7 @@ def test_a_disk_that_refuses_any_step_of_starting_over_loses_nothing(tmp_path: P
             try:
                 disk.set_aside("replaced")
             except StorageError:
-                # Nothing has changed: the server goes on.
+                # Nothing has changed, so the server keeps running.
                 disk.append(*save(2))
                 disk.close()
                 assert not is_set_aside(folder)
@@ -310,7 +310,7 @@ def test_a_log_that_is_missing_beside_its_snapshot_is_noticed(
     (tmp_path / "log").unlink()
     if content is not None:
         (tmp_path / "log").write_bytes(content)
-    with pytest.raises(CorruptLogError, match="log: it is missing"):
+    with pytest.raises(CorruptLogError, match="log: the log is missing"):
         loaded(tmp_path)
 
 
@@ -354,5 +354,5 @@ def test_a_snapshot_that_is_cut_short_is_noticed(data: st.DataObject) -> None:
 
 def test_what_is_no_snapshot_is_refused_at_the_start(tmp_path: Path) -> None:
     (tmp_path / "snapshot").write_bytes(b"something else")
-    with pytest.raises(CorruptLogError, match="no snapshot"):
+    with pytest.raises(CorruptLogError, match="not a svcmesh Raft snapshot"):
         loaded(tmp_path)

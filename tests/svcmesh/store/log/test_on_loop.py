@@ -1,4 +1,4 @@
-"""Other threads have the loop do something: its result, its failure, or that the server stops."""
+"""Running calls from worker threads on the event loop."""
 
 import asyncio
 import threading

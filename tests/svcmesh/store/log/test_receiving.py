@@ -1,4 +1,4 @@
-"""How a snapshot that comes in parts is put together."""
+"""Assembly of snapshot chunks received from the leader."""
 
 import asyncio
 
@@ -70,6 +70,6 @@ def test_one_that_is_too_large_is_refused(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_one_for_which_there_is_no_room_is_not_taken(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(receiving, "nameless_file", lambda: open("/dev/full", "r+b"))  # noqa: SIM115 -- the log's
-    # So little waits for the end before it is written.
+    monkeypatch.setattr(receiving, "nameless_file", lambda: open("/dev/full", "r+b"))  # noqa: SIM115 -- closed by the inbox
+    # A chunk this small is buffered, so the error occurs on the final flush.
     assert SnapshotInbox().take(OTHER, TERM, 0, b"part", is_last=True) is False

@@ -1,4 +1,4 @@
-"""When a snapshot is due, what of the log is kept beside it, and how one is put together."""
+"""Snapshot triggers, log compaction, and sending snapshots to followers."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Iterator
@@ -58,7 +58,7 @@ class Applied:
 
 
 class Bench:
-    """A maker, its server and its disk."""
+    """A `SnapshotMaker` with a fake server and an in-memory disk."""
 
     def __init__(self, count: int, *, log_bytes: int) -> None:
         self.replica, self.disk = Applied(count), MemoryDisk()
@@ -73,7 +73,7 @@ class Bench:
 
 
 class Parts:
-    """Takes the first parts of a snapshot, as many as it may."""
+    """A fake transport that accepts up to `taken_max` snapshot chunks."""
 
     def __init__(self, taken_max: int = 1000) -> None:
         self.taken: list[bytes] = []
@@ -118,7 +118,7 @@ def run(
         (49, 2000, 0, False),
         (50, 1000, 0, False),
         (50, 1001, 0, True),
-        # Not worth its writing: twice as long as the log.
+        # The log is less than half the size of the last snapshot.
         (50, 1001, 4000, False),
         (50, 2001, 4000, True),
         # A few large entries.

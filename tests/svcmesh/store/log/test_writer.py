@@ -1,4 +1,4 @@
-"""What is told to be on disk is, in order, however long the disk takes and whatever it refuses."""
+"""Saves are reported in order and only once durable, even with a slow or failing disk."""
 
 import asyncio
 import errno
@@ -26,7 +26,7 @@ def save(number: int) -> Save:
 
 
 class WatchedDisk(RaftDisk):
-    """Takes its time or refuses, and counts how often it was asked."""
+    """A disk that can block or fail on demand, and counts write attempts."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -41,7 +41,7 @@ class WatchedDisk(RaftDisk):
         self.may_go_on.wait(60)
         frame = frame_of(hard_state, entries)
         if len(frame) > self.room_bytes:
-            # As a disk does that becomes full: what fits is there.
+            # Like a disk that fills up, write the part that fits.
             with (self._folder / "log").open("r+b") as file:
                 file.seek(self.log_bytes)
                 file.write(frame[: self.room_bytes])
@@ -50,7 +50,7 @@ class WatchedDisk(RaftDisk):
 
 
 class Bench:
-    """A writer, and what it has told."""
+    """A `RaftWriter` and a record of its callbacks."""
 
     def __init__(self, folder: Path) -> None:
         self.disk = WatchedDisk(folder)
@@ -64,7 +64,7 @@ class Bench:
         )
 
     async def save(self, *numbers: int) -> None:
-        """Ask for saves in one turn, and wait for them."""
+        """Request saves in one loop iteration and wait until they are durable."""
         for number in numbers:
             self.writer.save(save(number))
         await until(lambda: self.told[-1:] == [numbers[-1]])
@@ -91,7 +91,7 @@ def run(folder: Path, scenario: Callable[[Bench], Coroutine[Any, Any, None]]) ->
 
 @pytest.fixture
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The loop sleeps for as long as the disk takes."""
+    """Make the event loop block for as long as each write takes."""
     monkeypatch.setattr(writer, "WAIT_S", 60.0)
 
 
@@ -151,7 +151,7 @@ def test_a_disk_that_hangs_for_long_counts_as_refusing(
     async def scenario(bench: Bench) -> None:
         bench.disk.may_go_on.clear()
         bench.writer.save(save(1))
-        stalled = "the disk has done nothing for 0.02 s"
+        stalled = "no Raft log write has completed for 0.02 s"
         await until(lambda: bench.told == [stalled])
         await asyncio.sleep(0.05)
         bench.disk.may_go_on.set()
@@ -203,7 +203,7 @@ def test_the_loop_goes_on_while_the_disk_is_busy_with_something_else(
             await asyncio.sleep(0.02)
             assert bench.told == []
         else:
-            # What is beside the log does not hold it up.
+            # A concurrent job does not delay log writes.
             await until(lambda: bench.told == [1])
         may_go_on.set()
         await waiting

@@ -1,4 +1,4 @@
-"""What a new group begins with is the first leader's, once, and the operator's from then on."""
+"""The first leader writes its autopilot settings once, and later leaders keep them."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
@@ -35,7 +35,7 @@ LATER = AutopilotSettings(max_trailing_logs=9)
 
 
 class Leader:
-    """A server with a store, and what was proposed to it."""
+    """A fake leader that applies proposals directly to its state store."""
 
     def __init__(self) -> None:
         self.has_lease, self.refusals = False, 0

@@ -1,4 +1,4 @@
-"""When a server founds a group."""
+"""Conditions under which a server bootstraps a Raft cluster."""
 
 import asyncio
 from collections.abc import Sequence
@@ -30,7 +30,7 @@ async def leads_after_a_look(expects: int, servers: Sequence[KnownServer]) -> bo
         await RaftCluster(consensus, store, pool, lambda: servers, expects=expects).look()
         if not consensus.has_state:
             return False
-        # The vote for itself has to be on disk.
+        # The server must persist its own vote first.
         await until(lambda: consensus.is_leader)
         return True
     finally:
@@ -47,9 +47,9 @@ def test_a_server_in_dev_leads_at_once_though_its_tags_do_not_say_that_it_founds
     [
         (0, [known("own", expects=0)]),
         (3, [known("own", expects=3)]),
-        # Somebody with a lower id is to do it.
+        # Another server sorts first and bootstraps.
         (2, [known("own", expects=2), known("a", expects=2)]),
-        # Who cannot be asked may have been in a group before.
+        # An unreachable server may already have Raft state.
         (2, [known("own", expects=2), known("z", expects=2)]),
     ],
 )
@@ -58,7 +58,7 @@ def test_who_is_not_to_found_a_group_waits(expects: int, servers: list[KnownServ
 
 
 def test_a_server_that_takes_no_part_does_not_speak_of_a_lost_majority() -> None:
-    """`raft recover`, which is the advice for that, would split a group that is well."""
+    """The advice for lost quorum is `raft recover`, which would split a healthy cluster."""
 
     async def main() -> list[str]:
         store, pool = StoreState(), RpcPool()

@@ -1,4 +1,4 @@
-"""The log has a line for what an operator asks of the servers, and names them."""
+"""Log lines for Raft leader and membership changes."""
 
 import pytest
 
@@ -33,11 +33,11 @@ def test_every_change_of_leader_is_one_line(caplog: pytest.LogCaptureFixture) ->
     ):
         log.note_role(change)
     assert caplog.messages == [
-        "n2 leads: term=2",
-        "nobody leads, keys and locks wait for a leader: term=2",
-        "this server leads: term=3",
-        "nobody leads, keys and locks wait for a leader: term=4",
-        "id-3 leads: term=4",
+        "n2 is now the leader: term=2",
+        "no cluster leader, KV and lock requests must wait: term=2",
+        "this server is now the leader: term=3",
+        "no cluster leader, KV and lock requests must wait: term=4",
+        "id-3 is now the leader: term=4",
     ]
 
 
@@ -54,7 +54,7 @@ def test_every_change_of_members_says_what_has_become_of_whom(
     ):
         log.note_members(members)
     assert caplog.messages == [
-        "n2 follows, and votes when it has caught up: voters=n1",
-        "n2 votes: voters=n1,n2",
-        "id-3 follows, and votes when it has caught up; n1 is no member any more: voters=n2",
+        "n2 is a non-voter until it catches up: voters=n1",
+        "n2 is now a voter: voters=n1,n2",
+        "id-3 is a non-voter until it catches up; n1 was removed from the Raft cluster: voters=n2",
     ]

@@ -1,4 +1,4 @@
-"""Whether servers are of one group, or may become so."""
+"""Deciding whether two servers can be in the same Raft cluster."""
 
 import pytest
 
@@ -18,14 +18,14 @@ BEING_NAMED = ClusterMeta(G, 0)
         (NAMED, NAMED, 1, None),
         (NAMED, None, 0, ClusterMismatch.OLDER_RELEASE),
         (NAMED, NAMED, 0, ClusterMismatch.OLDER_RELEASE),
-        # To upgrade it would not help.
+        # An upgrade would not help, so the cluster ID mismatch is reported.
         (NAMED, OTHER, 0, ClusterMismatch.STRANGER),
         (NAMED, NAMELESS, 1, ClusterMismatch.NAMELESS),
         (NAMED, OTHER, 1, ClusterMismatch.STRANGER),
         (HEIR, NAMED, 1, ClusterMismatch.PREDECESSOR),
         (NAMED, HEIR, 1, ClusterMismatch.SUCCESSOR),
         (NAMELESS, NAMED, 1, ClusterMismatch.WE_ARE_NAMELESS),
-        # Without names nobody can tell: as it was before there were any.
+        # Without cluster IDs, no mismatch can be detected.
         (NAMELESS, NAMELESS, 0, None),
         (BEING_NAMED, NAMELESS, 1, None),
     ],

@@ -1,4 +1,4 @@
-"""At which time the leader's commands are said to have been made."""
+"""Timestamps and version gating of commands proposed by the leader."""
 
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -16,7 +16,7 @@ DELAY_S = 15.0
 
 
 class Server:
-    """One that leads, with clocks that the test sets. What is proposed is applied at once."""
+    """A fake leader with test-controlled clocks that applies proposals immediately."""
 
     def __init__(self, patch: pytest.MonkeyPatch, store: StoreState, *, wall_s: float) -> None:
         self.store, self.wall_s, self.steady_s = store, wall_s, 50.0

@@ -1,4 +1,4 @@
-"""Raft's shell over real sockets and files: three servers in one process."""
+"""The Raft driver with real files and an in-memory network of three servers."""
 
 import asyncio
 import threading
@@ -34,13 +34,13 @@ from tests.patience import until
 
 IDS = [ServerId(f"s{n}") for n in range(3)]
 STEADY = RaftConfig(election_timeout_s=10.0, heartbeat_s=0.03, lease_s=7.0)
-"""For what needs no election: no pause of a busy machine ends a leadership."""
+"""For tests without elections. The timeout outlasts any pause on a busy machine."""
 QUICK = RaftConfig(election_timeout_s=1.0, heartbeat_s=0.05, lease_s=0.6)
-"""For what does."""
+"""For tests that need an election."""
 
 
 class Register:
-    """A state machine: [key, value] sets, and says what was there."""
+    """A state machine whose command [key, value] sets a key and returns the previous value."""
 
     def __init__(self) -> None:
         self.values: dict[str, int] = {}
@@ -78,7 +78,7 @@ class Register:
 
 
 class Network:
-    """Hands messages over in the loop's next turn, between servers that are up and not cut off."""
+    """Delivers messages in the next loop iteration between running, connected servers."""
 
     def __init__(self) -> None:
         self.servers: dict[ServerId, Consensus] = {}
@@ -116,7 +116,7 @@ class Link:
 
 
 class Group:
-    """Servers with their files below a folder; None: in memory."""
+    """A test cluster whose servers store files under a directory, or in memory if None."""
 
     def __init__(self, folder: Path | None, config: RaftConfig) -> None:
         self._folder, self._config = folder, config
@@ -141,7 +141,7 @@ class Group:
         return next(s for s in servers.values() if s.has_lease)
 
     async def grow(self) -> Consensus:
-        """Found a group with the first server, and add the others."""
+        """Bootstrap a cluster on the first server and add the others."""
         first = self.start(IDS[0])
         await first.found()
         await self.leader()
@@ -308,7 +308,7 @@ def test_a_leader_that_is_cut_off_promises_nothing(tmp_path: Path) -> None:
                 await reading
             with pytest.raises(NoLeaderError):
                 await first.propose(put("k", 1))
-            # What it knows is as old as its leadership, not as the last that it has followed.
+            # Last contact counts from when it stepped down, not from when it last had a leader.
             followed_s = asyncio.get_running_loop().time() - first.raft.leader_heard_at
             assert first.last_contact_ms < 1000 * followed_s
 
@@ -316,7 +316,7 @@ def test_a_leader_that_is_cut_off_promises_nothing(tmp_path: Path) -> None:
 
 
 class Settling:
-    """Something to be done before a read, until it is."""
+    """A `Readiness` whose pending work finishes when the test sets `done`."""
 
     def __init__(self) -> None:
         self.is_settled = False
@@ -372,7 +372,7 @@ def test_a_proposal_that_nobody_confirms_is_answered(
         async with group(tmp_path) as servers:
             first = await servers.grow()
             servers.network.cut = set(IDS[1:])
-            with pytest.raises(OutcomeUnknownError, match="no majority"):
+            with pytest.raises(OutcomeUnknownError, match="waiting for a quorum"):
                 await first.propose(put("k", 1))
 
     asyncio.run(main())
@@ -395,7 +395,7 @@ def test_a_server_that_was_away_gets_a_snapshot(
             await until(lambda: first.raft.log.first_index > 100)
             servers.start(IDS[2])
             await until(lambda: len(servers.machines[IDS[2]].values) == 200)
-            # None if the snapshot has all of it.
+            # Empty if the snapshot covers all entries.
             applied = servers.machines[IDS[2]].applied
             assert not applied or applied == [*range(applied[0], first.applied + 1)]
 
@@ -449,7 +449,7 @@ def test_what_was_applied_during_a_snapshot_is_in_the_next_though_nothing_more_c
             await servers.leader()
             for n in range(200):
                 await first.propose(put("k", n))
-            # One is under way, and all that is to come has come.
+            # A snapshot is in progress, and no more entries will be proposed.
             assert first.raft.log.snapshot.index <= 1
             may_write.set()
             await until(lambda: first.applied - first.raft.log.snapshot.index < 50)
@@ -472,7 +472,7 @@ def test_the_lease_waits_until_what_earlier_terms_acknowledged_is_applied(
             await servers.stop(IDS[0])
             again = servers.start(IDS[0])
             async with asyncio.timeout(60):
-                while not again.has_lease:  # noqa: ASYNC110  # every turn of the loop is looked at
+                while not again.has_lease:  # noqa: ASYNC110  # check on every loop iteration
                     await asyncio.sleep(0)
             assert len(servers.machines[IDS[0]].values) == 100
 
@@ -512,7 +512,7 @@ def test_who_reads_waits_for_an_entry_that_is_half_applied_or_has_it_finished(
             await servers.leader()
             writes = asyncio.gather(*(first.propose(put("k", n)) for n in range(20)))
             for is_patient in (True, False):
-                while first.is_whole:  # noqa: ASYNC110  # every turn of the loop is looked at
+                while first.is_whole:  # noqa: ASYNC110  # check on every loop iteration
                     await asyncio.sleep(0)
                 before = first.applied
                 if is_patient:
@@ -534,7 +534,7 @@ def test_a_command_that_fails_half_way_never_counts_as_applied(
 
     def fail(_: int, __: bytes) -> Generator[None, None, object]:
         yield
-        raise KeyError("a mistake of ours")
+        raise KeyError("simulated bug")
 
     async def main() -> None:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: seen.append(context))
@@ -648,7 +648,7 @@ def test_a_server_whose_disk_is_full_takes_part_again_when_there_is_room(
             first_disk = first._disk
             monkeypatch.setattr(RaftDisk, "append", append_if_room)
             if others:
-                # The others have what it could not write.
+                # The other servers can commit the entry that the leader failed to write.
                 with suppress(OutcomeUnknownError):
                     await first.propose(put("k", 1))
                 await until(lambda: not first.takes_part)
@@ -658,7 +658,7 @@ def test_a_server_whose_disk_is_full_takes_part_again_when_there_is_room(
             else:
                 with pytest.raises(OutcomeUnknownError):
                     await first.propose(put("k", 1))
-            # It hears of nobody meanwhile, itself included.
+            # A suspended server reports no leader, not even itself.
             assert (first.is_leader, first.leader) == (False, None)
             with pytest.raises(NoLeaderError):
                 await first.propose(put("k", 3))
@@ -671,12 +671,12 @@ def test_a_server_whose_disk_is_full_takes_part_again_when_there_is_room(
             is_full = False
             await until(lambda: first.leader is not None)
             leader = await servers.leader()
-            # Nobody was told that the write had failed: it was in the log.
+            # The write was never reported as failed, and it took effect.
             assert await leader.propose(put("k", 4)) == (2 if others else 1)
             await until(lambda: servers.machines[IDS[0]].values == {"before": 1, "k": 4})
 
     first_disk: RaftDisk | MemoryDisk | None = None
     asyncio.run(main())
-    needed = "2 of the 2 others have to serve" if others else "nobody has keys, sessions and locks"
-    assert f"takes no part in the consistent store until it can; {needed}" in caplog.text
-    assert "takes part in the consistent store again" in caplog.text
+    needed = "need 2 of the 2 other voters" if others else "are unavailable"
+    assert f"until its disk is writable; keys, sessions and locks {needed}" in caplog.text
+    assert "resumes its role in the Raft cluster" in caplog.text

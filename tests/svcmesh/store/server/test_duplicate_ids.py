@@ -1,4 +1,4 @@
-"""Of two servers with one id only one takes part."""
+"""Only one of two servers with the same node ID keeps participating in Raft."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -51,7 +51,7 @@ def test_a_server_whose_group_counts_with_it_stays_also_when_it_was_restarted() 
         await consensus.found()
         await until(lambda: consensus.leader is not None)
         assert await twins.handle([OWN, True, False, EARLIER], 1.0) is True
-        # One that has given way already does not count.
+        # A server that has already yielded ranks lower.
         assert await twins.handle([OWN, False, False, EARLIER], 1.0) is True
         assert consensus.takes_part
 

@@ -1,4 +1,4 @@
-"""Who founds the group, who is taken in and when, and who is let go of."""
+"""Rules for bootstrapping a Raft cluster and for adding and removing servers."""
 
 import pytest
 
@@ -31,7 +31,7 @@ def after(
     blank: set[ServerId] | None = None,
     voteless: set[ServerId] | None = None,
 ) -> Membership | None:
-    """The next membership with `a` as the leader."""
+    """Return the next membership, with `a` as the leader."""
     return next_members(
         Membership.of(voters, learners),
         A,
@@ -101,7 +101,7 @@ def test_a_group_gets_a_name_and_then_a_level_when_every_server_can_read_them() 
     assert named == ClusterMeta(G, 0)
     assert next_charter(named, [1, 1], H) == ClusterMeta(G, 1)
     assert next_charter(ClusterMeta(G, 1), [3, 2], H) == ClusterMeta(G, 2)
-    # It is never lowered.
+    # The cluster version never decreases.
     assert next_charter(ClusterMeta(G, 2), [3, 1], H) is None
 
 

@@ -1,4 +1,4 @@
-"""Servers of one data center that are not in one group are noticed, by both sides."""
+"""Detection of servers in one datacenter that are not in the same Raft cluster."""
 
 import logging
 import re
@@ -46,17 +46,17 @@ def test_it_is_said_when_it_lasts_once_with_the_names_and_what_to_do(
 
 
 @pytest.mark.parametrize(
-    ("led", "said"), [((), "has gone on without it"), (("id-a",), "Now there are two stores")]
+    ("led", "expected"), [((), "from an outage without it"), (("id-a",), "split brain")]
 )
 def test_only_who_has_no_leader_is_told_that_its_group_has_gone_on(
-    led: tuple[str, ...], said: str
+    led: tuple[str, ...], expected: str
 ) -> None:
-    """It is to give up what it has, so a server that went on by mistake must not bring that up."""
+    """A recovery run by mistake must not lead to advice to discard a healthy cluster's data."""
     watch = MismatchMonitor()
     for now in (0.0, 3.0):
         watch.look("id-a", OWN, [server("a", G), server("b", HEIR)], led=led, now=now)
     (problem,) = watch.problems
-    assert said in problem
+    assert expected in problem
 
 
 def test_an_agent_that_is_no_server_says_whom_it_does_not_ask() -> None:
@@ -75,19 +75,19 @@ def founder(name: str, expects: int, store: StoreTag = BLANK) -> KnownServer:
 
 
 @pytest.mark.parametrize(
-    ("servers", "said"),
+    ("servers", "expected"),
     [
-        ([founder("a", 3), founder("b", 3)], "takes 3 servers .* there are a, b"),
+        ([founder("a", 3), founder("b", 3)], "needs 3 servers .* only a, b are alive"),
         ([founder("a", 3), founder("b", 2), founder("c", 0)], "2 on b; 3 on a"),
-        ([founder("a", 0)], "none of the servers has bootstrap_expect"),
+        ([founder("a", 0)], "no server has bootstrap_expect"),
     ],
 )
 def test_servers_that_cannot_found_a_group_say_what_they_wait_for(
-    servers: list[KnownServer], said: str
+    servers: list[KnownServer], expected: str
 ) -> None:
     problem = unfounded(servers)
     assert problem is not None
-    assert re.search(said, problem)
+    assert re.search(expected, problem)
     assert problems_of([], servers) == [problem]
 
 
@@ -100,7 +100,7 @@ def test_servers_that_cannot_found_a_group_say_what_they_wait_for(
         [founder("a", 3), founder("b", 3, OLDER)],
         [founder("a", 3), server("b", G, ServerLiveness.FAILED)],
     ],
-    ids=["none", "enough", "a group", "an older release", "a group that failed"],
+    ids=["none", "enough", "existing cluster", "older version", "failed cluster"],
 )
 def test_where_there_is_a_group_or_will_be_nobody_is_waited_for(servers: list[KnownServer]) -> None:
     assert unfounded(servers) is None

@@ -1,4 +1,4 @@
-"""Who leads while servers are upgraded one after the other."""
+"""Leadership transfer to an upgraded server during a rolling upgrade."""
 
 import asyncio
 from types import SimpleNamespace
@@ -17,7 +17,7 @@ OLD, NEW = 3, 4
 
 
 class Calls:
-    """Keeps what leaders are asked."""
+    """A fake RPC pool that records calls."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[str, object]] = []
@@ -32,7 +32,7 @@ class Calls:
     [
         ("b", {"a": OLD, "b": NEW, "c": OLD}, True),
         ("b", {"a": NEW, "b": NEW, "c": OLD}, False),
-        # One of them is enough.
+        # Only the upgraded server with the lowest ID sends the request.
         ("c", {"a": OLD, "b": NEW, "c": NEW}, False),
     ],
 )

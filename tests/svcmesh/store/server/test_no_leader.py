@@ -1,4 +1,4 @@
-"""What is thought of a group without a leader, by all that is seen of its servers."""
+"""Diagnosis of a Raft cluster without a leader from observations of its servers."""
 
 import json
 from pathlib import Path
@@ -44,15 +44,15 @@ def seen(
     ("presence", "answer", "tag", "fate"),
     [
         (ALIVE, DROPPED, TAG, NoLeaderCause.CUT_OFF),
-        # Its port is closed by a firewall that says so.
+        # A firewall rejects connections to the RPC port.
         (ALIVE, CLOSED, TAG, NoLeaderCause.CUT_OFF),
-        # Gossip has not met it, and has no tag of it: it may have anything.
+        # The server is unknown to gossip, so it is assumed to have the cluster's state.
         (FAILED, HUNG_UP, StoreTag(), NoLeaderCause.CUT_OFF),
         (FAILED, WELL, TAG, NoLeaderCause.UNDECIDED),
         (ALIVE, ServerStatus(True, OWN, leader="id-c"), TAG, NoLeaderCause.LED),
         (FAILED, CLOSED, TAG, NoLeaderCause.DOWN),
         (LEFT, DROPPED, TAG, NoLeaderCause.DOWN),
-        # It is back without its disk.
+        # The server restarted without its Raft data.
         (ALIVE, ServerStatus(False), BLANK_TAG, NoLeaderCause.DOWN),
         (ALIVE, DROPPED, BLANK_TAG, NoLeaderCause.DOWN),
     ],
@@ -94,10 +94,10 @@ def test_a_server_without_the_beginning_of_its_store_asks_for_it() -> None:
 def test_of_several_that_are_left_the_one_that_has_most_goes_on() -> None:
     end = (3, 10)
     assert further(end, [seen("b", ALIVE, WELL)]) is None
-    assert "b has more" in (
+    assert "b has a newer log" in (
         further(end, [seen("b", ALIVE, ServerStatus(True, OWN, (3, 11)))]) or ""
     )
-    assert "may have more" in (further(end, [seen("b", ALIVE, DROPPED)]) or "")
+    assert "may have a newer log" in (further(end, [seen("b", ALIVE, DROPPED)]) or "")
 
 
 @pytest.mark.parametrize("voters", [["former"], ["former", "id-b"]])
@@ -110,4 +110,4 @@ async def test_a_server_that_has_lost_its_node_id_says_which_it_was(
     us = KnownServer("new", "r", ("10.0.0.1", 8300), 1, ALIVE)
     consensus, nobody_asked = cast("Consensus", SimpleNamespace(raft=raft)), cast("RpcPool", None)
     found = await PeerDiscovery(consensus, nobody_asked, lambda: [us], folder=tmp_path).look()
-    assert "its group knows it: former. Write that into the file node-id" in found.text
+    assert "a Raft member: former. Write that ID to the node-id file" in found.text

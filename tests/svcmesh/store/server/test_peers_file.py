@@ -1,4 +1,4 @@
-"""`raft/peers.json`: who it lists, and who of those that are left goes on."""
+"""Parsing of `raft/peers.json`, and choosing the server that recovers the cluster."""
 
 import json
 from pathlib import Path
@@ -49,7 +49,7 @@ def test_a_file_that_lists_all_voters_gives_nobody_up(tmp_path: Path) -> None:
 @pytest.mark.parametrize("content", ["", "{}", "[]", "[{}]", "[7]", '[{"address": "x"}]'])
 def test_what_lists_nobody_is_refused_with_an_example(tmp_path: Path, content: str) -> None:
     (tmp_path / "peers.json").write_text(content)
-    with pytest.raises(StorageError, match="Expected the servers that are left, as in"):
+    with pytest.raises(StorageError, match="Expected a list of the surviving servers, as in"):
         PeersFile.find(tmp_path)
 
 
@@ -87,7 +87,7 @@ def test_alone_a_server_goes_on() -> None:
 def test_of_several_the_one_whose_log_goes_furthest_goes_on_and_the_others_follow_it() -> None:
     assert verdict(A, (3, 10), OLD, {B: left((2, 90))}) is Verdict.GO_ON
     assert verdict(A, (3, 10), OLD, {B: left((3, 11))}) is Verdict.WAIT
-    # Of two that are as far one has to be chosen.
+    # The server ID breaks ties.
     assert verdict(A, (3, 10), OLD, {B: left((3, 10))}) is Verdict.WAIT
     assert verdict(B, (3, 10), OLD, {A: left((3, 10))}) is Verdict.GO_ON
     assert verdict(A, (3, 10), OLD, {B: left((4, 12), NEW, has_file=False)}) is Verdict.START_OVER

@@ -1,4 +1,4 @@
-"""Whoever proposes is answered once: with the result, or with what is known of it."""
+"""Each proposal gets exactly one result or error."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -37,7 +37,7 @@ def entry(index: int, term: int) -> LogEntry:
 
 
 def logged(proposals: Proposals, *commands: bytes) -> list[list[object]]:
-    """Put commands into the log, from 10 on, of term 3; what each is told."""
+    """Append commands from index 10 in term 3, and return each one's list of results."""
     told: list[list[object]] = [[] for _ in commands]
     for command, mine in zip(commands, told, strict=True):
         proposals.add(command, mine.append)
@@ -78,14 +78,16 @@ def test_a_place_that_another_leader_has_taken_is_no_result() -> None:
 def test_somebody_who_fails_with_a_result_keeps_it_from_nobody_else() -> None:
     async def scenario(proposals: Proposals) -> None:
         def fail(_: object) -> None:
-            raise ValueError("a mistake of ours")
+            raise ValueError("simulated bug")
 
         told: list[object] = []
         proposals.add(b"a", fail)
         proposals.add(b"b", told.append)
         proposals.note_logged(proposals.take_new(), first=LogIndex(10), term=Term(3))
         proposals.fail_logged("lost")
-        assert list(map(str, told)) == ["lost before the write was confirmed; it may still happen"]
+        assert list(map(str, told)) == [
+            "lost before the write was confirmed; it may still be applied"
+        ]
 
     run(scenario)
 
@@ -135,6 +137,6 @@ def test_one_that_waits_too_long_is_answered_and_later_ones_in_their_turn(
         for command in (b"a", b"b"):
             (told,) = logged(proposals, command)
             await until(lambda told=told: told)
-            assert "no majority" in str(told[0])
+            assert "waiting for a quorum" in str(told[0])
 
     run(scenario)

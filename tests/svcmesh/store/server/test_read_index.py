@@ -1,4 +1,4 @@
-"""Reads share rounds, and none trusts a round that began before it."""
+"""Reads share read index rounds, but never a round that started before the read."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -10,7 +10,7 @@ from svcmesh.store.server.read_index import ReadRounds
 
 
 class Rounds:
-    """Rounds that end when the test says so."""
+    """Read index rounds that the test completes manually."""
 
     def __init__(self, *, is_leader: bool = True) -> None:
         self.begun: list[asyncio.Future[None]] = []

@@ -1,4 +1,4 @@
-"""Going on with what is left of a group, which nobody does while others show signs of life."""
+"""Outage recovery, which is rejected while the other servers may be alive."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ OWN, *OTHERS = IDS
 
 
 class Ports:
-    """What comes of calls to the other servers."""
+    """A fake RPC pool on which every call to another server fails."""
 
     def __init__(self, listens: bool | None) -> None:
         self.listens = listens
@@ -34,7 +34,7 @@ class Ports:
 
 
 class Left:
-    """The first of three servers, whose group has no leader any more."""
+    """The first of three servers, after the other two have stopped."""
 
     def __init__(self, consensus: Consensus, folder: Path) -> None:
         self.consensus, self._folder = consensus, folder
@@ -86,7 +86,7 @@ def test_when_the_others_are_gone_a_server_goes_on_alone(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize(
-    ("presence", "listens", "said"),
+    ("presence", "listens", "expected"),
     [
         (ServerLiveness.ALIVE, None, "n-s1, n-s2 are alive"),
         (ServerLiveness.ALIVE, False, "n-s1, n-s2 are alive"),
@@ -94,11 +94,11 @@ def test_when_the_others_are_gone_a_server_goes_on_alone(tmp_path: Path) -> None
     ],
 )
 def test_while_they_may_be_alive_it_refuses_and_says_what_it_sees(
-    tmp_path: Path, presence: ServerLiveness, listens: bool | None, said: str
+    tmp_path: Path, presence: ServerLiveness, listens: bool | None, expected: str
 ) -> None:
     async def scenario(left: Left) -> None:
         left.presence, left.ports.listens = presence, listens
-        with pytest.raises(StoreError, match=said):
+        with pytest.raises(StoreError, match=expected):
             await left.recovery().go_on_alone(left.servers())
         assert left.consensus.raft.members == Membership.of(set(IDS))
 
@@ -114,12 +114,12 @@ def test_a_file_that_gives_up_who_is_alive_waits(
         left.presence, left.ports.listens = ServerLiveness.ALIVE, None
         recovery = left.recovery()
         await recovery.go_by_file(left.servers())
-        assert "does not list n-s1, n-s2" in caplog.text
-        # Gossip has not found anybody yet, and nobody answers.
+        assert "omits live servers (n-s1, n-s2)" in caplog.text
+        # The initial gossip join is not over, and no server responds.
         left.presence, left.has_searched = ServerLiveness.FAILED, False
         await recovery.go_by_file(left.servers())
         assert recovery.is_asked_for
-        # Nobody can tell, but the operator has said it.
+        # The outage cannot be confirmed, but the file is the operator's decision.
         left.has_searched = True
         await recovery.go_by_file(left.servers())
         assert not recovery.is_asked_for

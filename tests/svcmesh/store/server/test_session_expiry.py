@@ -1,4 +1,4 @@
-"""Which sessions the leader ends, and when."""
+"""Session invalidation on the leader."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
@@ -18,7 +18,7 @@ from svcmesh.store.state import CommandKind, Session, StoreState, encode_command
 
 @dataclass
 class Checked:
-    """A node of the catalog as far as `SessionHealthChecker` looks: check ids and statuses."""
+    """A minimal catalog node for `SessionHealthChecker`, with check IDs and statuses."""
 
     statuses: dict[str, str] = field(default_factory=dict)
     is_own: bool = True
@@ -31,7 +31,7 @@ class Checked:
 
 
 class Leader:
-    """A leader of a group of its own, whose clock goes when it is told to."""
+    """A fake single-server leader with a test-controlled clock."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.is_leader, self.raft = True, SimpleNamespace(term=1)
@@ -39,7 +39,7 @@ class Leader:
         self.nodes: dict[str, Checked] = {}
         self.catalog_index = 1
         self.meanwhile: Callable[[], Awaitable[None]] | None = None
-        """Done between the decision to end a session and what the log makes of it."""
+        """Called after an invalidation is decided and before it is applied."""
         self.now, self.silent_s = 1000.0, 0.0
         loop = asyncio.get_running_loop()
         monkeypatch.setattr(loop, "time", lambda: self.now)
@@ -74,7 +74,7 @@ class Leader:
         self.keeper.note_created(id_)
 
     async def look(self) -> None:
-        """One round of the keeper's care."""
+        """Run one scan of the session invalidator."""
         running = asyncio.create_task(self.keeper.run())
         for _ in range(20):
             await asyncio.sleep(0)
@@ -143,7 +143,7 @@ def test_nobody_renews_what_is_about_to_end(monkeypatch: pytest.MonkeyPatch) -> 
         answers: list[object] = []
 
         async def renew() -> None:
-            # The end is in the log, and not applied yet.
+            # The invalidation is proposed but not yet applied.
             assert leader.ids == {"s"}
             answers.append(leader.keeper.renew("s"))
 
@@ -163,7 +163,7 @@ def test_what_an_earlier_leadership_counted_does_not_end_a_session(
         leader.nodes["n1"] = Checked()
         leader.create("s", ttl="10s")
         await leader.look()
-        # Another led meanwhile, and heard of the session.
+        # Another leader may have renewed the session in the meantime.
         leader.now += 25.0
         leader.raft.term = 3
         await leader.look()
@@ -189,7 +189,7 @@ def test_a_leader_that_is_replaced_meanwhile_asks_nobody_else_to_end_sessions(
         await leader.look()
         assert not leader.is_leader
         assert leader.ids == {"s"}
-        # It is the next leader's, and may be renewed there and here.
+        # The next leader decides, so the session can still be renewed.
         assert leader.keeper.renew("s") is not None
 
     run(scenario())
@@ -258,7 +258,7 @@ def test_sessions_outlive_an_agent_that_is_back_soon_and_no_other(
         leader.silent_s = 2.0
         await change("critical")
         leader.now += 10.0
-        # Another server leads now, and has missed the agent at the same time.
+        # A new leader takes over. It detected the agent's failure at the same time.
         leader.raft.term, leader.silent_s = 2, 12.0
         await leader.look()
         assert leader.ids == {"ttl", "without", "service", "time alone"}
@@ -280,7 +280,7 @@ def test_what_else_is_critical_on_a_node_whose_agent_is_away_ends_sessions_at_on
 ) -> None:
     async def scenario() -> None:
         leader = Leader(monkeypatch)
-        # Somebody else says so of a node without an agent.
+        # An external node has no agent that could be restarting.
         leader.nodes["n1"] = Checked({**AGENT, "serfHealth": "critical"}, is_own=False)
         leader.create("s", checks=("serfHealth",))
         await leader.keeper.settle()

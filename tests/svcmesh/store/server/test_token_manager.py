@@ -1,4 +1,4 @@
-"""The leader's care for tokens."""
+"""Creation of the management token and deletion of expired tokens on the leader."""
 
 import asyncio
 import time
@@ -24,7 +24,7 @@ def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class World:
-    """A state, and a leader that applies at once what is proposed."""
+    """A state store and a fake leader that applies proposals immediately."""
 
     def __init__(self, secret: str = "", level: int = LATEST) -> None:
         self.store, self.proposed = StoreState(), list[CommandKind]()
@@ -46,7 +46,7 @@ class World:
         asyncio.run(main())
 
     def look(self) -> None:
-        """Let the keeper look, at least once."""
+        """Run the token manager for at least one iteration."""
         rests = iter(range(3))
         self.run_until(lambda: next(rests, None) is None)
 
@@ -63,7 +63,7 @@ def test_the_configured_token_is_made_once_and_stays_deleted() -> None:
     assert rights is not None
     assert rights.allows(Resource.ACL, AccessLevel.WRITE)
     world.delete_configured()
-    # All servers start again, with what is on their disks.
+    # All servers restart from their persisted state.
     again = World("root")
     again.store.restore(again.store.load(world.store.freeze()))
     again.look()
