@@ -71,10 +71,10 @@ class SimCluster:
     def run(self, seconds: float) -> None:
         self.clock.run_until(self.clock.now + seconds)
 
-    def run_until(self, is_so: Callable[[], bool], *, within_s: float) -> float:
+    def run_until(self, condition: Callable[[], bool], *, within_s: float) -> float:
         """Run until `condition` holds and return the elapsed virtual time."""
         began_at = self.clock.now
-        while not is_so():
+        while not condition():
             assert self.clock.now - began_at < within_s, "not within the time"
             self.run(0.01)
         return self.clock.now - began_at

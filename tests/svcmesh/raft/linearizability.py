@@ -53,13 +53,13 @@ def _has_order(operations: list[Operation]) -> bool:
         seen.add((done, value))
         stack += [
             (done | 1 << n, after)
-            for n in _next_ones(order, done)
+            for n in _next_candidates(order, done)
             if (after := _after(order[n], value)) is not None
         ]
     return False
 
 
-def _next_ones(order: list[Operation], done: int) -> list[int]:
+def _next_candidates(order: list[Operation], done: int) -> list[int]:
     """Return the pending operations that started before any pending operation returned.
 
     The most likely candidate, the one that returned first, comes last so that it is tried first.

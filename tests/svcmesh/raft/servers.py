@@ -155,8 +155,8 @@ class SimServer:
     ) -> None:
         if self.raft is None or self.is_paused:
             return
-        is_ours, effects = self.machine.takes_snapshot(sender, ask.heading)
-        if is_ours:
+        is_same_cluster, effects = self.machine.takes_snapshot(sender, ask.heading)
+        if is_same_cluster:
             effects += self.machine.handle_snapshot(sender, ask.term, meta, now=self.now)
         for effect in effects:
             if isinstance(effect, SnapshotInstalled):

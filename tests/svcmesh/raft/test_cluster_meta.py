@@ -32,28 +32,30 @@ META = SnapshotMeta(LogIndex(7), Term(3), Membership((ServerId("s1"),)))
         (ClusterMeta(H, 0), ClusterHeader(G, 1, False), False),
     ],
 )
-def test_who_is_heard(own: ClusterMeta, heading: ClusterHeader | None, heard: bool) -> None:
+def test_message_is_accepted_according_to_cluster_header(
+    own: ClusterMeta, heading: ClusterHeader | None, heard: bool
+) -> None:
     assert is_heard(own, heading) is heard
 
 
 @given(st.binary(max_size=40))
-def test_what_is_no_charter_or_heading_is_refused(data: bytes) -> None:
+def test_arbitrary_bytes_raise_only_decode_error(data: bytes) -> None:
     for read in (ClusterMeta.decode_untrusted, ClusterHeader.unpack_untrusted):
         with suppress(DecodeError):
             read(data)
 
 
-def test_a_successor_names_the_latest_of_those_before_it() -> None:
-    charter = ClusterMeta(GroupId("g0"), 1)
+def test_recovered_cluster_records_its_latest_predecessors() -> None:
+    cluster_meta = ClusterMeta(GroupId("g0"), 1)
     for number in range(1, 12):
-        charter = charter.succeeded_by(GroupId(f"g{number}"), level=1)
-    assert charter.former[-1] == "g10"
-    assert ClusterMeta.decode_untrusted(charter.encode()) == charter
+        cluster_meta = cluster_meta.succeeded_by(GroupId(f"g{number}"), level=1)
+    assert cluster_meta.former[-1] == "g10"
+    assert ClusterMeta.decode_untrusted(cluster_meta.encode()) == cluster_meta
     assert NAMELESS.succeeded_by(G, level=1) == ClusterMeta(G, 1)
 
 
 @pytest.mark.parametrize("charter", [NAMELESS, ClusterMeta(G, 1, (H,))])
-def test_a_snapshot_has_the_charter_and_without_one_is_as_releases_before_read_it(
+def test_snapshot_stores_cluster_metadata_or_keeps_old_format(
     charter: ClusterMeta,
 ) -> None:
     meta = SnapshotMeta(META.index, META.term, META.members, charter)

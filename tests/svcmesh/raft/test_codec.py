@@ -61,7 +61,7 @@ RECORDED: list[tuple[Message, str]] = [
 
 
 @pytest.mark.parametrize(("message", "recorded"), RECORDED)
-def test_messages_are_the_bytes_that_other_releases_know(message: Message, recorded: str) -> None:
+def test_messages_match_recorded_wire_format(message: Message, recorded: str) -> None:
     assert msgpack.packb(pack_message(message)).hex() == recorded
     packed = msgpack.unpackb(bytes.fromhex(recorded))
     assert unpack_message_untrusted(packed) == message
@@ -76,7 +76,7 @@ def test_messages_are_the_bytes_that_other_releases_know(message: Message, recor
         [2, 5, 7, 4, [[4, 2, b"no members"]], 0], [2, 5, 7, 4, [[4, 3, b"no charter"]], 0],
     ],
 )  # fmt: skip
-def test_what_is_no_message_is_refused(packed: object) -> None:
+def test_malformed_message_is_rejected(packed: object) -> None:
     with pytest.raises(DecodeError):
         unpack_message_untrusted(packed)
 
@@ -88,6 +88,6 @@ anything = st.recursive(
 
 
 @given(st.integers(0, 8), st.lists(anything, max_size=6))
-def test_a_list_of_anything_is_a_message_or_refused(kind: int, fields: list[object]) -> None:
+def test_arbitrary_list_raises_only_decode_error(kind: int, fields: list[object]) -> None:
     with suppress(DecodeError):
         unpack_message_untrusted([kind, *fields])

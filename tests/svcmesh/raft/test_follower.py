@@ -35,7 +35,7 @@ def log_of(*terms: int, commit: int = 0) -> RaftLog:
     return log
 
 
-def judged(log: RaftLog, prev_index: int, prev_term: int, *terms: int) -> Accepted | Refused:
+def check(log: RaftLog, prev_index: int, prev_term: int, *terms: int) -> Accepted | Refused:
     new = entries(prev_index + 1, *terms)
     append = AppendRequest(TERM, LogIndex(prev_index), Term(prev_term), new, LogIndex(0))
     return FollowerState(TERM, log).judge(append)
@@ -45,56 +45,56 @@ def reply(*, is_ok: bool, index: int, hint_index: int = 0, hint_term: int = 0) -
     return AppendReply(TERM, is_ok, LogIndex(index), LogIndex(hint_index), Term(hint_term))
 
 
-def test_entries_behind_the_end_are_taken() -> None:
-    assert judged(log_of(1, 2), 2, 2, 5, 5) == Accepted(
+def test_entries_after_the_last_index_are_accepted() -> None:
+    assert check(log_of(1, 2), 2, 2, 5, 5) == Accepted(
         entries(3, 5, 5), LogIndex(4), reply(is_ok=True, index=4)
     )
 
 
-def test_what_is_there_is_not_appended_again_and_what_differs_is_replaced() -> None:
-    assert judged(log_of(1, 2, 5), 1, 1, 2, 5) == Accepted(
+def test_existing_entries_are_skipped_and_conflicts_replaced() -> None:
+    assert check(log_of(1, 2, 5), 1, 1, 2, 5) == Accepted(
         (), LogIndex(3), reply(is_ok=True, index=3)
     )
-    assert judged(log_of(1, 2, 3, 3), 1, 1, 2, 5) == Accepted(
+    assert check(log_of(1, 2, 3, 3), 1, 1, 2, 5) == Accepted(
         entries(3, 5), LogIndex(3), reply(is_ok=True, index=3)
     )
 
 
-def test_a_gap_or_another_term_before_the_entries_is_refused_with_a_place_to_try_next() -> None:
-    assert judged(log_of(1, 2), 7, 5, 5) == Refused(
+def test_gap_or_term_mismatch_is_rejected_with_a_hint() -> None:
+    assert check(log_of(1, 2), 7, 5, 5) == Refused(
         reply(is_ok=False, index=7, hint_index=2, hint_term=2)
     )
     # The hint skips the entire term that the leader does not have.
-    assert judged(log_of(1, 4, 4, 4), 4, 3, 5) == Refused(
+    assert check(log_of(1, 4, 4, 4), 4, 3, 5) == Refused(
         reply(is_ok=False, index=4, hint_index=1, hint_term=1)
     )
 
 
-def test_what_comes_from_before_the_commit_is_known_and_proves_nothing_more() -> None:
-    assert judged(log_of(1, 2, 5, commit=3), 1, 1, 2) == Accepted(
+def test_append_before_commit_index_is_acknowledged_without_changes() -> None:
+    assert check(log_of(1, 2, 5, commit=3), 1, 1, 2) == Accepted(
         (), None, reply(is_ok=True, index=3)
     )
 
 
 @pytest.mark.parametrize("prev_index", range(5))
 @pytest.mark.parametrize("prev_term", [1, 2, 3])
-def test_nothing_committed_is_ever_news(prev_index: int, prev_term: int) -> None:
-    judgement = judged(log_of(1, 2, 3, 3, commit=3), prev_index, prev_term, 5, 5, 5)
-    if isinstance(judgement, Accepted):
-        assert all(entry.index > 3 for entry in judgement.news)
+def test_committed_entries_are_never_replaced(prev_index: int, prev_term: int) -> None:
+    result = check(log_of(1, 2, 3, 3, commit=3), prev_index, prev_term, 5, 5, 5)
+    if isinstance(result, Accepted):
+        assert all(entry.index > 3 for entry in result.news)
 
 
-def test_only_what_the_leader_has_committed_and_we_have_of_it_is_committed() -> None:
-    following = FollowerState(TERM, log_of(1, 2, 3))
+def test_follower_commits_only_matched_entries_committed_by_leader() -> None:
+    follower = FollowerState(TERM, log_of(1, 2, 3))
     # The local entries may be from a different leader.
-    assert following.committable(LogIndex(3)) == 0
-    following.note_matched(LogIndex(2))
-    assert following.committable(LogIndex(1)) == 2
-    following.note_matched(LogIndex(1))
-    assert following.committable(LogIndex(9)) == 2
+    assert follower.committable(LogIndex(3)) == 0
+    follower.note_matched(LogIndex(2))
+    assert follower.committable(LogIndex(1)) == 2
+    follower.note_matched(LogIndex(1))
+    assert follower.committable(LogIndex(9)) == 2
 
 
-def test_votes_of_the_voters_in_this_election_count_once() -> None:
+def test_only_distinct_voters_count_toward_quorum() -> None:
     candidacy = CandidateState(TERM, is_pre=False, is_transfer=False)
     for voter in (IDS[0], IDS[0], IDS[3], IDS[4]):
         candidacy.add(voter)
@@ -104,7 +104,7 @@ def test_votes_of_the_voters_in_this_election_count_once() -> None:
 
 
 @pytest.mark.parametrize("is_pre", [False, True])
-def test_a_reply_is_a_vote_in_the_election_that_it_was_asked_for(is_pre: bool) -> None:
+def test_vote_counts_only_for_the_matching_election(is_pre: bool) -> None:
     candidacy = CandidateState(TERM, is_pre=is_pre, is_transfer=False)
     assert candidacy.takes(VoteReply(TERM, True, is_pre))
     assert not candidacy.takes(VoteReply(TERM, False, is_pre))
@@ -112,21 +112,21 @@ def test_a_reply_is_a_vote_in_the_election_that_it_was_asked_for(is_pre: bool) -
     assert not candidacy.takes(VoteReply(Term(4), True, is_pre))
 
 
-def test_the_request_says_how_far_the_log_goes() -> None:
-    ask = CandidateState(TERM, is_pre=True, is_transfer=False).request(log_of(1, 4))
-    assert (ask.term, ask.last_index, ask.last_term, ask.is_pre) == (5, 2, 4, True)
+def test_vote_request_includes_last_log_index_and_term() -> None:
+    request = CandidateState(TERM, is_pre=True, is_transfer=False).request(log_of(1, 4))
+    assert (request.term, request.last_index, request.last_term, request.is_pre) == (5, 2, 4, True)
 
 
-def test_reads_are_asked_again_after_a_while_until_they_are_answered() -> None:
-    asked = AskedReads(now=0.0)
+def test_pending_reads_are_resent_until_answered() -> None:
+    pending = AskedReads(now=0.0)
     first, second = (ReadRequest(TERM, ReadId(n), by_lease=True) for n in (1, 2))
-    asked.add(first, now=1.0)
-    asked.add(second, now=2.0)
-    assert asked.due_again(now=2.9, every_s=1.0) == []
-    assert asked.due_again(now=3.0, every_s=1.0) == [first, second]
-    assert asked.due_again(now=3.5, every_s=1.0) == []
-    assert asked.take(first.id)
-    assert not asked.take(first.id)
-    assert asked.due_again(now=4.0, every_s=1.0) == [second]
-    assert asked.take_all() == [second.id]
-    assert asked.due_again(now=9.0, every_s=1.0) == []
+    pending.add(first, now=1.0)
+    pending.add(second, now=2.0)
+    assert pending.due_again(now=2.9, every_s=1.0) == []
+    assert pending.due_again(now=3.0, every_s=1.0) == [first, second]
+    assert pending.due_again(now=3.5, every_s=1.0) == []
+    assert pending.take(first.id)
+    assert not pending.take(first.id)
+    assert pending.due_again(now=4.0, every_s=1.0) == [second]
+    assert pending.take_all() == [second.id]
+    assert pending.due_again(now=9.0, every_s=1.0) == []

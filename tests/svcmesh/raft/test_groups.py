@@ -92,7 +92,7 @@ def storm(seed: int) -> None:
     for number, founder in enumerate(sorted(filter(None, founders))):
         for client in range(2):
             world.start_client(10 * number + client, prefix=founder, asks=is_of(founder))
-    world.start_client(99, prefix="far", asks=from_afar(world))
+    world.start_client(99, prefix="far", asks=remote_agent_filter(world))
     havoc = Havoc(world, seed)
     ends_at = world.clock.now + STORM_S
     while world.clock.now < ends_at:
@@ -118,7 +118,7 @@ def is_of(founder: Founder | None) -> Callable[[object], bool]:
     return lambda server: isinstance(server, GroupServer) and server.founder == founder
 
 
-def from_afar(world: World) -> Callable[[object], bool]:
+def remote_agent_filter(world: World) -> Callable[[object], bool]:
     """Return the server filter of a remote agent that sees both clusters as one datacenter.
 
     The agent must read from the cluster that it wrote to, whichever cluster is down.
@@ -143,13 +143,13 @@ def done_by_founder(world: World) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("seed", SEEDS_QUICK)
-def test_groups_stay_apart_and_whole_in_storms(seed: int) -> None:
+def test_clusters_stay_separate_and_complete_under_faults(seed: int) -> None:
     storm(seed)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("start", range(0, len(SEEDS), 25))
-def test_groups_stay_apart_and_whole_in_many_storms(start: int) -> None:
+def test_clusters_stay_separate_and_complete_for_many_seeds(start: int) -> None:
     for seed in SEEDS[start : start + 25]:
         try:
             storm(1000 + seed)
@@ -201,7 +201,7 @@ def first_server_founds_again(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_server_that_founds_again_is_heard_by_nobody_of_its_former_group(seed: int) -> None:
+def test_rebootstrapped_server_is_ignored_by_its_former_cluster(seed: int) -> None:
     first_server_founds_again(seed)
 
 
@@ -226,7 +226,7 @@ def voter_without_its_disk(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_voter_that_lost_its_disk_votes_for_nobody_before_it_has_all_again(seed: int) -> None:
+def test_voter_that_lost_its_disk_does_not_vote_until_caught_up(seed: int) -> None:
     voter_without_its_disk(seed)
 
 
@@ -253,7 +253,7 @@ def disk_is_copied(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_copy_of_a_disk_gives_way_and_nothing_is_lost(seed: int) -> None:
+def test_server_with_copied_disk_yields_without_data_loss(seed: int) -> None:
     disk_is_copied(seed)
 
 
@@ -273,7 +273,7 @@ def upgraded(seed: int) -> World:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_group_from_before_gets_its_name_with_the_last_release_that_reads_it(seed: int) -> None:
+def test_cluster_gets_its_id_once_the_last_server_is_upgraded(seed: int) -> None:
     world = upgraded(seed)
     assert len({server.machine.charter for server in world.groups}) == 1
     world.run(2.0)
@@ -294,7 +294,7 @@ def away_while_it_is_named(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_member_that_is_away_when_its_group_gets_its_name_is_not_left_behind(seed: int) -> None:
+def test_member_that_is_down_during_id_assignment_rejoins(seed: int) -> None:
     away_while_it_is_named(seed)
 
 
@@ -319,11 +319,11 @@ def newcomer_stops_halfway(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_newcomer_knows_its_group_wherever_it_stops(seed: int) -> None:
+def test_new_server_learns_cluster_id_despite_crashes(seed: int) -> None:
     newcomer_stops_halfway(seed)
 
 
-def test_a_server_that_returns_with_state_from_before_the_name_is_kept_out() -> None:
+def test_server_with_state_that_predates_cluster_id_is_excluded() -> None:
     world, first = grown(1, reads=0)
     gone = next(server for server in world.groups if server not in world.leaders)
     gone.crash()
@@ -344,7 +344,7 @@ def test_a_server_that_returns_with_state_from_before_the_name_is_kept_out() -> 
     world.run_until(lambda: world.is_whole(world.groups), within_s=20.0)
 
 
-def test_what_is_left_of_a_group_goes_on_and_who_returns_of_it_is_kept_out() -> None:
+def test_recovered_cluster_excludes_returning_old_servers() -> None:
     world, first = grown(2)
     put(world, first.founder, "k", 1)
     world.run(1.0)
@@ -368,7 +368,7 @@ def test_what_is_left_of_a_group_goes_on_and_who_returns_of_it_is_kept_out() -> 
     assert all(server.state == survivor.state for server in world.groups)
 
 
-def test_new_servers_in_place_of_a_lost_group_found_another_at_once() -> None:
+def test_new_servers_bootstrap_promptly_after_old_cluster_is_lost() -> None:
     world = World(3, {"a": 3, "": 3})
     old, new = world.of_pool("a"), world.of_pool("")
     for server in new:

@@ -39,12 +39,12 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("name", SOUND)
-def test_a_history_that_one_copy_explains_passes(name: str) -> None:
+def test_linearizable_history_passes(name: str) -> None:
     assert inexplicable_keys(SOUND[name]) == []
 
 
 @pytest.mark.parametrize("name", BROKEN)
-def test_a_history_that_nothing_explains_is_named_by_its_key(name: str) -> None:
+def test_non_linearizable_history_is_reported_by_key(name: str) -> None:
     assert inexplicable_keys(BROKEN[name]) == ["k"]
 
 

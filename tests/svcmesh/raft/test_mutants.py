@@ -49,7 +49,7 @@ def found_in_storms() -> bool:
     return False
 
 
-def test_without_the_fsync_a_promise_is_broken(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_skipping_fsync_violates_safety(monkeypatch: pytest.MonkeyPatch) -> None:
     begin = SimServer._begin_save
 
     def begin_unsynced(self: SimServer, save: Save) -> None:
@@ -61,7 +61,7 @@ def test_without_the_fsync_a_promise_is_broken(monkeypatch: pytest.MonkeyPatch) 
     assert found_in_storms()
 
 
-def test_without_the_check_of_the_vote_two_lead_one_term(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_forgetting_the_vote_violates_safety(monkeypatch: pytest.MonkeyPatch) -> None:
     handle = Raft._handle_vote_request
 
     def forgetful(self: Raft, sender: ServerId, ask: VoteRequest, *, now: float) -> None:
@@ -72,7 +72,7 @@ def test_without_the_check_of_the_vote_two_lead_one_term(monkeypatch: pytest.Mon
     assert found_in_storms()
 
 
-def test_without_pre_vote_a_server_that_returns_deposes_the_leader(
+def test_without_pre_vote_rejoining_server_deposes_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     stand = Raft._stand
@@ -92,7 +92,7 @@ def test_without_pre_vote_a_server_that_returns_deposes_the_leader(
     assert cluster.leader().machine.term > term
 
 
-def test_without_the_round_of_heartbeats_a_read_is_stale(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_without_heartbeat_round_is_stale(monkeypatch: pytest.MonkeyPatch) -> None:
     def at_once(
         self: LeaderState, asker: ServerId, id_: ReadId, *, by_lease: bool, now: float
     ) -> list[ConfirmedRead]:
@@ -100,26 +100,26 @@ def test_without_the_round_of_heartbeats_a_read_is_stale(monkeypatch: pytest.Mon
 
     monkeypatch.setattr(LeaderState, "read", at_once)
     assert is_stale_after_a_pause()
-    assert is_stale_on_the_small_side(by_lease=False)
+    assert is_stale_in_minority(by_lease=False)
 
 
-def test_with_the_round_of_heartbeats_it_is_not() -> None:
+def test_read_with_heartbeat_round_is_not_stale() -> None:
     assert not is_stale_after_a_pause()
-    assert not is_stale_on_the_small_side(by_lease=False)
+    assert not is_stale_in_minority(by_lease=False)
 
 
-def test_with_a_lease_that_never_ends_a_follower_reads_what_is_stale(
+def test_follower_read_is_stale_if_lease_never_expires(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(LeaderState, "lease_ends_at", lambda _, now: now + 1.0)
-    assert is_stale_on_the_small_side(by_lease=True)
+    assert is_stale_in_minority(by_lease=True)
 
 
-def test_with_the_lease_as_it_is_it_does_not() -> None:
-    assert not is_stale_on_the_small_side(by_lease=True)
+def test_follower_read_is_not_stale_with_expiring_lease() -> None:
+    assert not is_stale_in_minority(by_lease=True)
 
 
-def is_stale_on_the_small_side(*, by_lease: bool) -> bool:
+def is_stale_in_minority(*, by_lease: bool) -> bool:
     """Return True if a follower partitioned together with its leader reads a stale value."""
     cluster = SimCluster(8, 5, observer=SafetyChecker())
     cluster.run_until(lambda: bool(cluster.leaders), within_s=5.0)
@@ -173,7 +173,7 @@ def is_stale_after_a_pause() -> bool:
     return answers == [0]
 
 
-def test_counting_entries_of_earlier_terms_commits_one_that_can_still_go(
+def test_counting_replicas_of_earlier_terms_commits_too_early(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def counts_all(self: LeaderState, saved_index: LogIndex) -> LogIndex:
@@ -184,7 +184,7 @@ def test_counting_entries_of_earlier_terms_commits_one_that_can_still_go(
     assert commits_of_figure_8() == [2]
 
 
-def test_by_the_rule_for_earlier_terms_it_is_committed_with_one_of_the_leaders_own() -> None:
+def test_earlier_term_entry_commits_only_with_a_current_term_entry() -> None:
     assert commits_of_figure_8() == [3]
 
 
@@ -229,13 +229,15 @@ def saved(raft: Raft, effects: list[Effect]) -> list[Effect]:
     return raft.handle_saved(max(tokens), now=10.0) if tokens else []
 
 
-def test_who_hears_every_group_obeys_a_leader_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_cluster_id_check_server_follows_foreign_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("svcmesh.raft.machine.is_heard", lambda _own, _heading: True)
     with pytest.raises(AssertionError, match=r"s0 of s0\.2 obeys one of s0\.1"):
         first_server_founds_again(1)
 
 
-def test_a_voter_that_votes_with_an_empty_disk_loses_what_was_acknowledged(
+def test_voting_with_an_empty_disk_loses_acknowledged_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     hears = Raft._hears
@@ -253,7 +255,7 @@ def test_a_voter_that_votes_with_an_empty_disk_loses_what_was_acknowledged(
         voter_without_its_disk(1)
 
 
-def test_a_level_that_does_not_wait_for_the_name_on_every_disk_leaves_somebody_behind(
+def test_raising_version_before_all_have_cluster_id_strands_a_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(LeaderState, "have_all", lambda *_: True)
@@ -261,7 +263,7 @@ def test_a_level_that_does_not_wait_for_the_name_on_every_disk_leaves_somebody_b
         away_while_it_is_named(1)
 
 
-def test_entries_from_before_the_name_leave_a_newcomer_without_it(
+def test_replicating_entries_before_cluster_id_strands_a_new_server(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(LeaderState, "_is_nameless", lambda *_: False)

@@ -121,14 +121,14 @@ def storm(seed: int, *, size: int, spares: int = 1) -> None:
 
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("seed", SEEDS_QUICK)
-def test_a_storm_breaks_no_promise(seed: int, size: int) -> None:
+def test_random_faults_preserve_safety(seed: int, size: int) -> None:
     storm(seed, size=size)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("start", range(0, len(SEEDS), 25))
-def test_many_storms_break_no_promise(start: int, size: int) -> None:
+def test_random_faults_preserve_safety_for_many_seeds(start: int, size: int) -> None:
     for seed in SEEDS[start : start + 25]:
         try:
             storm(1000 + seed, size=size)
@@ -136,7 +136,7 @@ def test_many_storms_break_no_promise(start: int, size: int) -> None:
             raise AssertionError(f"seed {1000 + seed}, size {size}: {error}") from error
 
 
-def test_a_leader_is_found_and_followed() -> None:
+def test_leader_is_elected_and_known_to_all() -> None:
     cluster = SimCluster(1, 3, observer=SafetyChecker())
     took_s = cluster.run_until(lambda: len(cluster.leaders) == 1, within_s=5.0)
     assert took_s < 4 * cluster.config.election_timeout_s
@@ -145,7 +145,7 @@ def test_a_leader_is_found_and_followed() -> None:
     assert {server.machine.leader for server in cluster.running} == {leader.id}
 
 
-def test_a_server_that_returns_from_a_minority_deposes_nobody() -> None:
+def test_server_rejoining_from_minority_does_not_depose_leader() -> None:
     cluster = SimCluster(2, 3, observer=SafetyChecker())
     cluster.run_until(lambda: bool(cluster.leaders), within_s=5.0)
     cluster.run(1.0)
@@ -159,7 +159,7 @@ def test_a_server_that_returns_from_a_minority_deposes_nobody() -> None:
     assert [(s.id, s.machine.term) for s in cluster.leaders] == [(leader, term)]
 
 
-def test_a_leader_without_a_majority_steps_down() -> None:
+def test_leader_without_quorum_steps_down() -> None:
     cluster = SimCluster(3, 3, observer=SafetyChecker())
     cluster.run_until(lambda: bool(cluster.leaders), within_s=5.0)
     old = cluster.leader()
@@ -169,7 +169,7 @@ def test_a_leader_without_a_majority_steps_down() -> None:
 
 
 @pytest.mark.parametrize("by_lease", [True, False])
-def test_a_follower_reads_what_was_just_acknowledged_without_waiting_for_a_heartbeat(
+def test_follower_reads_latest_write_without_waiting_for_heartbeat(
     by_lease: bool,
 ) -> None:
     cluster = SimCluster(9, 3, observer=SafetyChecker(), config=RaftConfig(heartbeat_s=0.25))
@@ -188,7 +188,7 @@ def test_a_follower_reads_what_was_just_acknowledged_without_waiting_for_a_heart
         assert took_s < 0.15
 
 
-def test_a_followers_read_fails_with_the_leadership_that_it_relied_on() -> None:
+def test_follower_read_fails_when_leader_is_lost() -> None:
     cluster = SimCluster(10, 3, observer=SafetyChecker())
     cluster.run_until(lambda: bool(cluster.leaders), within_s=5.0)
     cluster.run(1.0)
@@ -201,7 +201,7 @@ def test_a_followers_read_fails_with_the_leadership_that_it_relied_on() -> None:
     assert answers == [False]
 
 
-def test_a_followers_read_survives_lost_messages() -> None:
+def test_follower_read_survives_lost_messages() -> None:
     cluster = SimCluster(11, 3, observer=SafetyChecker())
     cluster.run_until(lambda: bool(cluster.leaders), within_s=5.0)
     cluster.run(1.0)
@@ -216,7 +216,7 @@ def test_a_followers_read_survives_lost_messages() -> None:
     assert answers == [True]
 
 
-def test_a_far_behind_server_catches_up_by_snapshot() -> None:
+def test_lagging_server_catches_up_by_snapshot() -> None:
     cluster = SimCluster(4, 3, observer=SafetyChecker())
     cluster.run_until(lambda: bool(cluster.leaders), within_s=5.0)
     behind = next(s for s in cluster.running if s not in cluster.leaders)
@@ -234,7 +234,7 @@ def test_a_far_behind_server_catches_up_by_snapshot() -> None:
 
 
 @pytest.mark.parametrize("is_writing", [False, True])
-def test_a_server_whose_disk_was_put_back_catches_up(is_writing: bool) -> None:
+def test_server_with_rolled_back_disk_catches_up(is_writing: bool) -> None:
     """As after a VM restore, the leader's match index is ahead of the follower's log."""
     cluster = SimCluster(7, 3)
     cluster.run(2.0)
@@ -259,18 +259,18 @@ def test_a_server_whose_disk_was_put_back_catches_up(is_writing: bool) -> None:
     assert victim.state == leader.state == {"k": 12 if is_writing else 11}
 
 
-def test_leadership_is_handed_over_without_an_election_timeout() -> None:
+def test_leadership_transfer_does_not_wait_for_election_timeout() -> None:
     cluster = SimCluster(5, 3, observer=SafetyChecker())
     cluster.run_until(lambda: bool(cluster.leaders), within_s=5.0)
     cluster.run(1.0)
     old = cluster.leader()
-    heir = next(s for s in cluster.running if s is not old)
-    old.transfer(heir.id)
-    took_s = cluster.run_until(lambda: cluster.leaders == [heir], within_s=2.0)
+    target = next(s for s in cluster.running if s is not old)
+    old.transfer(target.id)
+    took_s = cluster.run_until(lambda: cluster.leaders == [target], within_s=2.0)
     assert took_s < cluster.config.election_timeout_s / 2
 
 
-def test_a_server_is_added_as_a_learner_then_votes_and_the_leader_can_be_removed() -> None:
+def test_learner_is_promoted_and_leader_can_be_removed() -> None:
     cluster = SimCluster(6, 3, observer=SafetyChecker(), spares=1)
     cluster.run_until(lambda: bool(cluster.leaders), within_s=5.0)
     cluster.start_client(0)

@@ -34,10 +34,10 @@ from tests.svcmesh.raft.checkers import SafetyChecker
 from tests.svcmesh.raft.cluster import SimCluster
 from tests.svcmesh.raft.servers import Disk, Observer, SimServer, State
 
-LOOK_S = 0.25
+RECONCILE_INTERVAL_S = 0.25
 DETECTION_S = 1.5
 """Time until gossip reports an unreachable server as failed."""
-TWINS_MEET_S = 1.0
+DUPLICATE_DETECTION_S = 1.0
 """Time until two servers with the same ID detect each other."""
 LAG = 20
 """How many entries a caught-up server may lag while clients are writing."""
@@ -95,13 +95,13 @@ class GroupServer(SimServer):
         super().start()
         self.has_left = False
         rng = Random(self._cluster.rng.random())
-        self._caretaker = MembershipReconciler(
+        self._reconciler = MembershipReconciler(
             self.id,
             expects=self.expects,
             draw_group=lambda: GroupId(f"g{rng.getrandbits(64):016x}"),
             reads=self.reads,
         )
-        self._cluster.clock.post(rng.uniform(0, LOOK_S), self._look, self._life)
+        self._cluster.clock.post(rng.uniform(0, RECONCILE_INTERVAL_S), self._look, self._life)
 
     def set_release(self, reads: int) -> None:
         """Restart as a version that supports cluster versions up to `reads`."""
@@ -132,8 +132,8 @@ class GroupServer(SimServer):
 
     def hear_of(self, other: "GroupServer") -> None:
         """Learn of another server through gossip, even if it is not directly reachable."""
-        told = {one._seen_group.get(other.id, NO_GROUP) for one in (*self.others, other)}
-        group = other.machine.charter.group if other.is_running else max(told)
+        gossiped_ids = {one._seen_group.get(other.id, NO_GROUP) for one in (*self.others, other)}
+        group = other.machine.charter.group if other.is_running else max(gossiped_ids)
         self._seen_group.setdefault(other.id, group)
 
     def known_to(self, other: "GroupServer") -> KnownServer:
@@ -155,34 +155,34 @@ class GroupServer(SimServer):
     def _look(self, life: int) -> None:
         if life != self._life or self.raft is None:
             return
-        self._cluster.clock.post(LOOK_S, self._look, life)
+        self._cluster.clock.post(RECONCILE_INTERVAL_S, self._look, life)
         if self.is_paused:
             return
-        now, caretaker = self.now, self._caretaker
-        caretaker.see([self.known_to(self), *(one.known_to(self) for one in self.others)], now=now)
-        for server in caretaker.to_ask(self.raft, now=now):
+        now, reconciler = self.now, self._reconciler
+        reconciler.see([self.known_to(self), *(one.known_to(self) for one in self.others)], now=now)
+        for server in reconciler.to_ask(self.raft, now=now):
             id_ = ServerId(server.id)
-            asked = self._cluster.group_server(id_)
-            can_answer = asked.is_running and not asked.is_paused
-            is_cut = {(self.id, asked.id), (asked.id, self.id)} & self._cluster.cut
-            standing = asked.standing() if can_answer and not is_cut else None
-            caretaker.note(id_, standing, now=now)
+            peer = self._cluster.group_server(id_)
+            can_answer = peer.is_running and not peer.is_paused
+            is_cut = {(self.id, peer.id), (peer.id, self.id)} & self._cluster.cut
+            status = peer.standing() if can_answer and not is_cut else None
+            reconciler.note(id_, status, now=now)
         settings = AutopilotSettings(server_stabilization_s=1.0)
-        step = caretaker.next_step(self.raft, settings, has_searched=True, now=now)
+        step = reconciler.next_step(self.raft, settings, has_searched=True, now=now)
         if step is not None:
             self._do(step)
 
     def _do(self, step: Step) -> None:
         match step:
             case Bootstrap(charter):
-                self._found(charter)
+                self._bootstrap(charter)
             case Membership():
                 self.change_members(step)
             case ClusterMeta():
                 _, effects = self.machine.amend(step, now=self.now)
                 self.act(effects)
 
-    def _found(self, charter: ClusterMeta) -> None:
+    def _bootstrap(self, charter: ClusterMeta) -> None:
         hard_state, meta, entries = founding_log(self.id, charter)
         self.foundings += 1
         self.founder = f"{self.id}.{self.foundings}"
@@ -222,8 +222,10 @@ class GroupServer(SimServer):
         if self.founder is None:
             self.founder = self.founder_of_leader()
         if self.raft.leader not in (None, self.id):
-            theirs = self.founder_of_leader()
-            assert theirs == self.founder, f"{self.id} of {self.founder} obeys one of {theirs}"
+            leader_founder = self.founder_of_leader()
+            assert leader_founder == self.founder, (
+                f"{self.id} of {self.founder} obeys one of {leader_founder}"
+            )
 
 
 def _is_new(message: Message) -> bool:
@@ -286,10 +288,10 @@ class World(SimCluster):
         copy.pool, copy.founder, copy.disk = first.pool, first.founder, deepcopy(first.disk)
         self.copies[first.id] = copy
         copy.start()
-        self.clock.post(TWINS_MEET_S, self._twins_meet, first, copy)
+        self.clock.post(DUPLICATE_DETECTION_S, self._resolve_duplicate, first, copy)
         return copy
 
-    def _twins_meet(self, first: GroupServer, copy: GroupServer) -> None:
+    def _resolve_duplicate(self, first: GroupServer, copy: GroupServer) -> None:
         """Stop one of the duplicates, by the rules of `store/server/duplicate_ids.py`."""
         if first.is_running and copy.is_running:
             is_only_led = copy.machine.leader is not None and first.machine.leader is None

@@ -47,7 +47,7 @@ async def holding(way: str) -> AsyncIterator[tuple[World, "asyncio.Future[bool]"
 
 
 @pytest.mark.parametrize("way", ["there", "back"])
-def test_the_next_leader_of_ours_gives_up_what_the_last_one_has_begun(way: str) -> None:
+def test_new_leader_aborts_attempt_of_previous_leader(way: str) -> None:
     async def test() -> None:
         async with holding(way) as (world, moving):
             world.group.leader = None
@@ -61,7 +61,7 @@ def test_the_next_leader_of_ours_gives_up_what_the_last_one_has_begun(way: str) 
 
 
 @pytest.mark.parametrize("way", ["there", "back"])
-def test_without_our_majority_requests_are_refused_until_it_is_back(way: str) -> None:
+def test_requests_are_rejected_until_quorum_is_restored(way: str) -> None:
     async def test() -> None:
         async with holding(way) as (world, moving):
             world.group.leader = None
@@ -78,7 +78,7 @@ def test_without_our_majority_requests_are_refused_until_it_is_back(way: str) ->
 
 
 @pytest.mark.parametrize("way", ["there", "back"])
-def test_a_guest_that_is_cut_off_ends_the_attempt_and_writes_nowhere(way: str) -> None:
+def test_partitioned_agent_aborts_attempt_and_does_not_write(way: str) -> None:
     async def test() -> None:
         async with holding(way) as (world, moving):
             guest = world.guests["g0"]
@@ -94,7 +94,7 @@ def test_a_guest_that_is_cut_off_ends_the_attempt_and_writes_nowhere(way: str) -
 
 
 @pytest.mark.parametrize("way", ["there", "back"])
-def test_who_starts_with_a_disk_that_says_wait_does_so_until_he_is_told(way: str) -> None:
+def test_agent_restarted_while_paused_stays_paused_without_a_leader(way: str) -> None:
     async def test() -> None:
         async with holding(way) as (world, moving):
             guest = world.guests["g0"]
@@ -113,7 +113,7 @@ def test_who_starts_with_a_disk_that_says_wait_does_so_until_he_is_told(way: str
 
 
 @pytest.mark.parametrize("way", ["there", "back"])
-def test_an_old_store_that_cannot_be_read_to_its_end_counts_again(
+def test_old_store_stays_authoritative_if_final_read_fails(
     way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def gone(_: object) -> None:
@@ -129,7 +129,7 @@ def test_an_old_store_that_cannot_be_read_to_its_end_counts_again(
     run(test())
 
 
-def test_a_person_ends_the_hold_for_all_when_our_servers_are_lost() -> None:
+def test_operator_can_force_rollback_when_svcmesh_servers_are_lost() -> None:
     async def test() -> None:
         async with holding("there") as (world, moving):
             await asyncio.sleep(0.5)

@@ -41,7 +41,7 @@ async def _fail(world: World, rng: Random) -> None:
             pass
 
 
-def _rest(world: World) -> None:
+def _heal(world: World) -> None:
     """Restart all agents, heal all partitions, and ensure that there is a leader."""
     if world.group.leader is None:
         world.group.leader = 0
@@ -65,7 +65,7 @@ async def _attempts(
             await _fail(world, rng)
         if rng.random() < 0.5:
             await asyncio.gather(*moving)
-    _rest(world)
+    _heal(world)
     await asyncio.gather(*moving)
     await asyncio.sleep(5.0)
     assert not world.lost(), f"lost before the end: {sorted(world.lost())[:3]}"
@@ -96,5 +96,5 @@ async def storm(seed: int, *, consul_servers: int) -> World:
 
 @pytest.mark.parametrize("consul_servers", [1, 3])
 @pytest.mark.parametrize("seed", range(8))
-def test_a_move_and_a_return_amid_faults_lose_nothing(seed: int, consul_servers: int) -> None:
+def test_cutover_and_rollback_under_faults_lose_no_writes(seed: int, consul_servers: int) -> None:
     run(storm(seed, consul_servers=consul_servers))

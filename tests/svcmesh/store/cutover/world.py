@@ -73,7 +73,7 @@ class Consul:
         return True
 
 
-class Group:
+class SvcmeshServers:
     """Simulated svcmesh servers: one state store and a leader that can change."""
 
     def __init__(self, rng: Random) -> None:
@@ -317,7 +317,7 @@ class Native:
         self.name, self.write = name, consul.write
 
 
-class Guest:
+class CoexistenceAgent:
     """An agent in coexistence mode, whose applications write keys and acquire a lock."""
 
     def __init__(self, name: str, world: "World") -> None:
@@ -336,7 +336,7 @@ class Guest:
         self.counting = ActiveStoreTracker()
         self.counting.consul_leads = self._world.consul.lead
         self.counting.begin(self.disk)
-        self._task = asyncio.create_task(self.counting.run(self._ask, self._save, self._tell))
+        self._task = asyncio.create_task(self.counting.run(self._poll, self._save, self._advertise))
 
     async def crash(self) -> None:
         task, self.counting, self._task = self._task, None, None
@@ -345,15 +345,15 @@ class Guest:
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
 
-    async def _save(self, word: CutoverState) -> bool:
+    async def _save(self, state: CutoverState) -> bool:
         await asyncio.sleep(0.002)
-        self.disk = word
+        self.disk = state
         return True
 
-    def _tell(self, word: CutoverState) -> None:
-        self.told = word
+    def _advertise(self, state: CutoverState) -> None:
+        self.told = state
 
-    async def _ask(self, known: CutoverState, is_held: bool) -> CutoverState:
+    async def _poll(self, known: CutoverState, is_held: bool) -> CutoverState:
         if self.is_cut_off:
             await asyncio.sleep(0.05)
             raise NoLeaderError
@@ -367,7 +367,7 @@ class Guest:
         """
         if self.counting is None:
             raise SvcmeshError("connection refused")
-        request = asyncio.create_task(self._pass_on(self.counting, key, value, before))
+        request = asyncio.create_task(self._forward(self.counting, key, value, before))
         # A request in flight continues on the server even if the agent crashes.
         self._requests.add(request)
         request.add_done_callback(self._requests.discard)
@@ -379,7 +379,7 @@ class Guest:
         ended.cancel()
         return request.result()
 
-    async def _pass_on(
+    async def _forward(
         self, counting: ActiveStoreTracker, key: str, value: bytes, before: bytes | None
     ) -> bool:
         counts = await counting.wait_settled()
@@ -401,8 +401,8 @@ class World:
     def __init__(self, seed: int, *, consul_servers: int, guests: int = 4) -> None:
         self.rng = Random(seed)
         self.consul = Consul(Random(seed + 1), servers=consul_servers)
-        self.group = Group(Random(seed + 2))
-        self.guests = {f"g{n}": Guest(f"g{n}", self) for n in range(guests)}
+        self.group = SvcmeshServers(Random(seed + 2))
+        self.guests = {f"g{n}": CoexistenceAgent(f"g{n}", self) for n in range(guests)}
         self.leaders = [Leader(number, self) for number in range(3)]
         self.hosts = [Host(number, self) for number in range(consul_servers)]
         self.acknowledged: set[str] = set()
@@ -440,7 +440,7 @@ class World:
                 if guest.counting is not None and not guest.is_cut_off:
                     guest.counting.hear(words)
 
-    async def _write(self, guest: Guest) -> None:
+    async def _write(self, guest: CoexistenceAgent) -> None:
         rng, number, time = Random(guest.name), 0, asyncio.get_running_loop().time
         while True:
             number, began_at = number + 1, time()
@@ -464,7 +464,7 @@ class World:
             except SvcmeshError:
                 await asyncio.sleep(0.1)
 
-    async def _lock(self, guest: Guest | Native) -> None:
+    async def _lock(self, guest: CoexistenceAgent | Native) -> None:
         """Repeatedly acquire, hold and release the lock."""
         rng, me = Random(guest.name + "lock"), guest.name.encode()
         while True:

@@ -57,9 +57,7 @@ def loaded(folder: Path) -> LoadedState:
     return state
 
 
-def test_a_log_that_is_written_anew_has_frames_of_a_bounded_size(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_rewritten_log_has_bounded_frames(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_module, "FRAME_ENTRIES", 3)
     monkeypatch.setattr(disk_module, "FRAME_BYTES", 100)
     sizes = [1, 1, 1, 1, 60, 60, 500, 500, 1]
@@ -81,7 +79,7 @@ def test_a_log_that_is_written_anew_has_frames_of_a_bounded_size(
     disk.close()
 
 
-def test_a_later_entry_takes_the_place_of_one_and_of_all_behind_it(tmp_path: Path) -> None:
+def test_entry_replaces_existing_entries_from_its_index(tmp_path: Path) -> None:
     written(tmp_path)
     state = loaded(tmp_path)
     assert state.entries == (entry(1), entry(2, 3, b"yy"), entry(3, 3))
@@ -90,9 +88,7 @@ def test_a_later_entry_takes_the_place_of_one_and_of_all_behind_it(tmp_path: Pat
 
 
 @pytest.mark.parametrize("room", [b"", bytes(100)], ids=["", "with-room"])
-def test_a_write_torn_at_any_byte_leaves_what_was_synced_before(
-    tmp_path: Path, room: bytes
-) -> None:
+def test_write_torn_at_any_byte_preserves_synced_data(tmp_path: Path, room: bytes) -> None:
     path = written(tmp_path)
     content = path.read_bytes().rstrip(b"\0")
     ends = []
@@ -119,7 +115,7 @@ def test_a_write_torn_at_any_byte_leaves_what_was_synced_before(
 
 
 @given(st.data())
-def test_a_write_of_which_any_sectors_are_missing_leaves_what_was_synced_before(
+def test_write_with_missing_sectors_preserves_synced_data(
     tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
 ) -> None:
     folder = tmp_path_factory.mktemp("raft")
@@ -138,7 +134,7 @@ def test_a_write_of_which_any_sectors_are_missing_leaves_what_was_synced_before(
     assert loaded(folder).entries == (entry(1),)
 
 
-def test_the_room_behind_the_log_is_written_over_and_kept(tmp_path: Path) -> None:
+def test_preallocated_space_is_reused_across_restarts(tmp_path: Path) -> None:
     sizes = set()
     for number in range(1, 20):
         disk = RaftDisk(tmp_path)
@@ -151,7 +147,7 @@ def test_the_room_behind_the_log_is_written_over_and_kept(tmp_path: Path) -> Non
 
 
 @given(st.data())
-def test_damage_in_the_middle_is_refused_with_instructions(
+def test_corruption_in_the_middle_is_rejected_with_instructions(
     tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
 ) -> None:
     folder = tmp_path_factory.mktemp("raft")
@@ -165,7 +161,7 @@ def test_damage_in_the_middle_is_refused_with_instructions(
         loaded(folder)
 
 
-def test_a_log_is_written_anew_with_what_is_kept(tmp_path: Path) -> None:
+def test_rewrite_keeps_only_the_given_entries(tmp_path: Path) -> None:
     written(tmp_path)
     disk = RaftDisk(tmp_path)
     disk.load()
@@ -187,7 +183,7 @@ SNAPSHOT = SnapshotMeta(LogIndex(2), Term(1), Membership.of({ONE}))
 HELD = (entry(1), entry(2), entry(3, 2))
 
 
-def holding(folder: Path) -> RaftDisk:
+def populated_disk(folder: Path) -> RaftDisk:
     """Return a disk with a snapshot and the entries after it."""
     disk = RaftDisk(folder)
     disk.load()
@@ -197,10 +193,10 @@ def holding(folder: Path) -> RaftDisk:
     return disk
 
 
-def test_a_log_becomes_shorter_where_there_is_no_room_for_what_followers_may_lack(
+def test_rewrite_drops_trailing_entries_when_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    disk, write = holding(tmp_path), disk_module.write_all
+    disk, write = populated_disk(tmp_path), disk_module.write_all
 
     def write_little(fd: int, part: bytes) -> None:
         if len(part) > 1000:
@@ -217,7 +213,7 @@ def test_a_log_becomes_shorter_where_there_is_no_room_for_what_followers_may_lac
 
 
 @pytest.mark.parametrize("last", [1, 4], ids=["shorter log", "conflicting log"])
-def test_a_crash_between_a_leaders_snapshot_and_the_log_behind_it_costs_no_later_entry(
+def test_crash_between_snapshot_and_log_rewrite_loses_no_later_entry(
     tmp_path: Path, last: int
 ) -> None:
     disk = RaftDisk(tmp_path)
@@ -239,7 +235,7 @@ def start_over(disk: RaftDisk) -> None:
 
 
 def steps_to_start_over(folder: Path) -> int:
-    disk = holding(folder)
+    disk = populated_disk(folder)
     with failing(Disk(0, Crash)) as calls:
         start_over(disk)
     disk.close()
@@ -258,10 +254,10 @@ def is_set_aside(folder: Path) -> bool:
     return folder.name == "replaced"
 
 
-def test_a_crash_at_any_step_of_starting_over_loses_nothing(tmp_path: Path) -> None:
+def test_crash_at_any_step_of_start_over_loses_nothing(tmp_path: Path) -> None:
     found = list[bool]()
     for step in range(1, steps_to_start_over(tmp_path / "count") + 1):
-        disk = holding(tmp_path / str(step))
+        disk = populated_disk(tmp_path / str(step))
         with failing(Disk(step, Crash)), pytest.raises(Crash):
             start_over(disk)
         disk.close()
@@ -278,10 +274,10 @@ def test_a_crash_at_any_step_of_starting_over_loses_nothing(tmp_path: Path) -> N
     assert {*found} == {False, True}
 
 
-def test_a_disk_that_refuses_any_step_of_starting_over_loses_nothing(tmp_path: Path) -> None:
+def test_disk_error_at_any_step_of_start_over_loses_nothing(tmp_path: Path) -> None:
     for step in range(1, steps_to_start_over(tmp_path / "count") + 1):
         folder = tmp_path / str(step)
-        disk = holding(folder)
+        disk = populated_disk(folder)
         with failing(Disk(step, refusal)):
             try:
                 disk.set_aside("replaced")
@@ -303,10 +299,10 @@ def test_a_disk_that_refuses_any_step_of_starting_over_loses_nothing(tmp_path: P
 
 
 @pytest.mark.parametrize("content", [None, b""])
-def test_a_log_that_is_missing_beside_its_snapshot_is_noticed(
+def test_missing_log_with_existing_snapshot_is_rejected(
     tmp_path: Path, content: bytes | None
 ) -> None:
-    holding(tmp_path).close()
+    populated_disk(tmp_path).close()
     (tmp_path / "log").unlink()
     if content is not None:
         (tmp_path / "log").write_bytes(content)
@@ -314,7 +310,7 @@ def test_a_log_that_is_missing_beside_its_snapshot_is_noticed(
         loaded(tmp_path)
 
 
-def test_entries_that_are_missing_behind_the_snapshot_are_noticed(tmp_path: Path) -> None:
+def test_gap_between_snapshot_and_log_is_rejected(tmp_path: Path) -> None:
     disk = RaftDisk(tmp_path)
     disk.load()
     disk.rewrite(HardState(Term(1)), [entry(7)])
@@ -324,19 +320,19 @@ def test_entries_that_are_missing_behind_the_snapshot_are_noticed(tmp_path: Path
 
 
 @given(st.binary(max_size=200))
-def test_no_bytes_are_taken_for_a_snapshot(content: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_as_snapshot(content: bytes) -> None:
     with pytest.raises(DecodeError):
         sealed_in_memory(content)
 
 
-def test_a_snapshot_whose_index_is_no_number_is_none() -> None:
+def test_snapshot_with_infinite_index_is_rejected() -> None:
     about = msgpack.packb([inf, 1, SNAPSHOT.members.encode()])
     with pytest.raises(DecodeError):
         sealed_in_memory(HEADER + len(about).to_bytes(4) + about + bytes(32))
 
 
 @given(st.data())
-def test_a_damaged_snapshot_is_noticed_when_its_state_is_read(data: st.DataObject) -> None:
+def test_corrupt_snapshot_is_detected_when_state_is_read(data: st.DataObject) -> None:
     content = bytearray(b"".join(sealed(SNAPSHOT, [b"state"])))
     at = data.draw(st.integers(0, len(content) - 1))
     content[at] ^= data.draw(st.integers(1, 255))
@@ -345,14 +341,14 @@ def test_a_damaged_snapshot_is_noticed_when_its_state_is_read(data: st.DataObjec
 
 
 @given(st.data())
-def test_a_snapshot_that_is_cut_short_is_noticed(data: st.DataObject) -> None:
+def test_truncated_snapshot_is_rejected(data: st.DataObject) -> None:
     content = b"".join(sealed(SNAPSHOT, [b"state"]))
     kept = data.draw(st.integers(0, len(content) - 1))
     with pytest.raises(DecodeError):
         list(sealed_in_memory(content[:kept]).state())
 
 
-def test_what_is_no_snapshot_is_refused_at_the_start(tmp_path: Path) -> None:
+def test_invalid_snapshot_file_is_rejected_at_startup(tmp_path: Path) -> None:
     (tmp_path / "snapshot").write_bytes(b"something else")
     with pytest.raises(CorruptLogError, match="not a svcmesh Raft snapshot"):
         loaded(tmp_path)

@@ -9,7 +9,7 @@ from svcmesh.errors import StorageError
 from svcmesh.store.log.on_loop import OnLoop
 
 
-def test_it_is_done_on_the_loops_thread() -> None:
+def test_call_runs_on_event_loop_thread() -> None:
     async def main() -> None:
         on_loop = OnLoop()
         ran_on = await asyncio.to_thread(on_loop.call, threading.current_thread)
@@ -18,7 +18,7 @@ def test_it_is_done_on_the_loops_thread() -> None:
     asyncio.run(main())
 
 
-def test_parts_come_in_order_and_end() -> None:
+def test_parts_are_yielded_in_order() -> None:
     async def main() -> None:
         on_loop = OnLoop()
         parts = await asyncio.to_thread(lambda: list(on_loop.parts(iter([b"a", b"b"]))))
@@ -27,7 +27,7 @@ def test_parts_come_in_order_and_end() -> None:
     asyncio.run(main())
 
 
-def test_what_goes_wrong_is_raised_where_it_was_asked_for() -> None:
+def test_exception_is_raised_in_calling_thread() -> None:
     async def main() -> None:
         with pytest.raises(ZeroDivisionError):
             await asyncio.to_thread(OnLoop().call, lambda: 1 // 0)
@@ -35,7 +35,7 @@ def test_what_goes_wrong_is_raised_where_it_was_asked_for() -> None:
     asyncio.run(main())
 
 
-def test_whoever_waits_when_it_is_closed_is_refused() -> None:
+def test_pending_call_fails_after_close() -> None:
     async def main() -> None:
         on_loop = OnLoop()
         waiting = asyncio.create_task(asyncio.to_thread(on_loop.call, lambda: 1))
@@ -46,7 +46,7 @@ def test_whoever_waits_when_it_is_closed_is_refused() -> None:
     asyncio.run(main())
 
 
-def test_a_loop_that_has_ended_refuses() -> None:
+def test_call_fails_after_event_loop_has_closed() -> None:
     async def make() -> OnLoop:
         return OnLoop()
 

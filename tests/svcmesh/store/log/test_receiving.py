@@ -16,7 +16,7 @@ FOUNDING = SnapshotMeta(LogIndex(0), Term(0), Membership((OWN,)))
 CONTENT = b"".join(sealed(FOUNDING, [b"some", b"state"]))
 
 
-def test_an_inbox_gives_the_whole_after_the_last_part() -> None:
+def test_inbox_returns_snapshot_after_last_chunk() -> None:
     async def main() -> None:
         inbox = SnapshotInbox()
         assert inbox.take(OTHER, TERM, 0, CONTENT[:7], is_last=False) is True
@@ -29,7 +29,7 @@ def test_an_inbox_gives_the_whole_after_the_last_part() -> None:
     asyncio.run(main())
 
 
-def test_what_came_damaged_is_refused() -> None:
+def test_corrupt_snapshot_is_rejected() -> None:
     async def main() -> None:
         damaged = CONTENT[:-40] + b"!" + CONTENT[-39:]
         whole = SnapshotInbox().take(OTHER, TERM, 0, damaged, is_last=True)
@@ -43,7 +43,9 @@ def test_what_came_damaged_is_refused() -> None:
 @pytest.mark.parametrize(
     ("sender", "term", "offset"), [(OWN, TERM, 7), (OTHER, Term(2), 7), (OTHER, TERM, 8)]
 )
-def test_a_part_that_does_not_follow_is_refused(sender: ServerId, term: Term, offset: int) -> None:
+def test_chunk_with_wrong_sender_term_or_offset_is_rejected(
+    sender: ServerId, term: Term, offset: int
+) -> None:
     inbox = SnapshotInbox()
     assert inbox.take(OTHER, TERM, 7, b"without a beginning", is_last=True) is False
     inbox.take(OTHER, TERM, 0, CONTENT[:7], is_last=False)
@@ -51,7 +53,7 @@ def test_a_part_that_does_not_follow_is_refused(sender: ServerId, term: Term, of
     inbox.drop()
 
 
-def test_one_that_begins_anew_takes_the_place_of_the_other() -> None:
+def test_new_transfer_replaces_partial_one() -> None:
     inbox = SnapshotInbox()
     inbox.take(OTHER, TERM, 0, b"of another time", is_last=False)
     inbox.take(OTHER, TERM, 0, CONTENT[:7], is_last=False)
@@ -61,7 +63,7 @@ def test_one_that_begins_anew_takes_the_place_of_the_other() -> None:
         assert whole.size_bytes == len(CONTENT)
 
 
-def test_one_that_is_too_large_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_snapshot_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(receiving, "SNAPSHOT_BYTES_MAX", 10)
     inbox = SnapshotInbox()
     assert inbox.take(OTHER, TERM, 0, b"ten bytes.", is_last=False) is True
@@ -69,7 +71,7 @@ def test_one_that_is_too_large_is_refused(monkeypatch: pytest.MonkeyPatch) -> No
     inbox.drop()
 
 
-def test_one_for_which_there_is_no_room_is_not_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_is_rejected_when_disk_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(receiving, "nameless_file", lambda: open("/dev/full", "r+b"))  # noqa: SIM115 -- closed by the inbox
     # A chunk this small is buffered, so the error occurs on the final flush.
     assert SnapshotInbox().take(OTHER, TERM, 0, b"part", is_last=True) is False

@@ -126,7 +126,7 @@ def run(
         (1, 10_001, 30_000, False),
     ],
 )
-def test_a_snapshot_is_due_when_the_log_is_long_and_worth_it(
+def test_snapshot_is_due_when_log_exceeds_thresholds(
     count: int, log_bytes: int, last_bytes: int, is_due: bool
 ) -> None:
     async def scenario(bench: Bench) -> None:
@@ -136,7 +136,7 @@ def test_a_snapshot_is_due_when_the_log_is_long_and_worth_it(
     run(scenario, count, log_bytes)
 
 
-def test_a_state_that_is_about_to_be_replaced_is_written_only_if_the_log_gets_very_long() -> None:
+def test_snapshot_during_restore_is_due_only_for_a_very_large_log() -> None:
     async def scenario(bench: Bench) -> None:
         bench.replica.is_restoring = True
         assert not bench.maker.is_due
@@ -146,7 +146,7 @@ def test_a_state_that_is_about_to_be_replaced_is_written_only_if_the_log_gets_ve
     run(scenario, 50, 20_000)
 
 
-def test_one_is_made_at_a_time_and_the_log_begins_behind_it() -> None:
+def test_one_snapshot_runs_at_a_time_and_compacts_the_log() -> None:
     async def scenario(bench: Bench) -> None:
         maker, log = bench.maker, bench.replica.raft.log
         assert maker.begin_if_due()
@@ -162,7 +162,7 @@ def test_one_is_made_at_a_time_and_the_log_begins_behind_it() -> None:
     run(scenario)
 
 
-def test_one_that_was_overtaken_by_the_leaders_changes_nothing(
+def test_snapshot_superseded_by_leader_snapshot_does_not_compact(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     leaders = SnapshotMeta(LogIndex(200), TERM, FOUNDING.members)
@@ -184,7 +184,7 @@ def test_one_that_was_overtaken_by_the_leaders_changes_nothing(
 
 
 @pytest.mark.parametrize("is_read", [False, True])
-def test_one_of_a_server_that_begins_anew_meanwhile_changes_nothing(
+def test_snapshot_does_not_compact_if_raft_state_is_replaced(
     monkeypatch: pytest.MonkeyPatch, is_read: bool
 ) -> None:
     write = MemoryDisk.write_snapshot
@@ -209,7 +209,7 @@ def test_one_of_a_server_that_begins_anew_meanwhile_changes_nothing(
     run(scenario)
 
 
-def test_entries_for_followers_that_lag_are_bounded_in_number_and_bytes(
+def test_trailing_entries_are_bounded_by_count_and_size(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     log = Applied(100).raft.log
@@ -220,7 +220,7 @@ def test_entries_for_followers_that_lag_are_bounded_in_number_and_bytes(
 
 
 @pytest.mark.parametrize("is_on_disk", [False, True])
-def test_a_follower_is_sent_the_latest_or_one_that_is_made_for_it(is_on_disk: bool) -> None:
+def test_follower_is_sent_stored_or_temporary_snapshot(is_on_disk: bool) -> None:
     async def scenario(bench: Bench) -> None:
         if is_on_disk:
             assert bench.maker.begin_if_due()
@@ -234,7 +234,7 @@ def test_a_follower_is_sent_the_latest_or_one_that_is_made_for_it(is_on_disk: bo
     run(scenario)
 
 
-def test_a_follower_that_does_not_take_all_has_not_got_it() -> None:
+def test_send_fails_if_follower_rejects_a_chunk() -> None:
     async def scenario(bench: Bench) -> None:
         transport = Parts(taken_max=2)
         assert await bench.maker.send(SendSnapshot(OTHER, TERM), transport) == (100, False)
@@ -242,7 +242,7 @@ def test_a_follower_that_does_not_take_all_has_not_got_it() -> None:
     run(scenario)
 
 
-def test_a_disk_that_refuses_a_snapshot_is_left_alone_for_a_while(
+def test_failed_snapshot_is_retried_only_after_a_delay(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def refuse(*_: object) -> None:

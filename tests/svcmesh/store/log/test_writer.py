@@ -95,7 +95,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer, "WAIT_S", 60.0)
 
 
-def test_saves_of_one_turn_are_one_write(tmp_path: Path) -> None:
+def test_saves_in_one_loop_iteration_become_one_write(tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         await bench.save(1, 2, 3)
         assert (bench.told, bench.disk.writes) == ([3], 1)
@@ -104,7 +104,7 @@ def test_saves_of_one_turn_are_one_write(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_entries_of_one_write_take_the_place_of_earlier_ones(tmp_path: Path) -> None:
+def test_later_entries_in_a_batch_replace_earlier_ones(tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         await bench.save(1, 2, 3, 4, 2, 3)
         assert bench.disk.writes == 1
@@ -126,7 +126,7 @@ def test_a_save_is_told_in_the_turn_in_which_a_quick_disk_has_it(tmp_path: Path)
     run(tmp_path, scenario)
 
 
-def test_a_disk_that_hangs_holds_up_nothing(tmp_path: Path) -> None:
+def test_hung_disk_does_not_block_event_loop(tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         bench.disk.may_go_on.clear()
         bench.writer.save(save(1))
@@ -143,7 +143,7 @@ def test_a_disk_that_hangs_holds_up_nothing(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_disk_that_hangs_for_long_counts_as_refusing(
+def test_stalled_disk_is_reported_as_failing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(writer, "STALLED_S", 0.02)
@@ -212,7 +212,7 @@ def test_the_loop_goes_on_while_the_disk_is_busy_with_something_else(
     run(tmp_path, scenario)
 
 
-def test_a_job_comes_after_the_saves_of_its_turn(tmp_path: Path) -> None:
+def test_job_runs_after_earlier_saves(tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         await bench.save(1)
         bench.writer.save(save(2))
@@ -224,7 +224,7 @@ def test_a_job_comes_after_the_saves_of_its_turn(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_the_loop_misses_nothing_that_comes_while_it_hears_what_came_before() -> None:
+def test_reports_added_during_a_drain_are_not_lost() -> None:
     async def main() -> None:
         reports = writer._Reports(asyncio.get_running_loop())
         heard, told = list[int](), range(100_000)
@@ -293,7 +293,7 @@ def test_a_log_that_could_not_be_written_anew_is_when_there_is_room(
     run(tmp_path, scenario)
 
 
-def test_a_writer_ends_while_its_disk_refuses(tmp_path: Path) -> None:
+def test_writer_closes_while_disk_is_failing(tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         bench.disk.room_bytes = 0
         bench.writer.save(save(1))
@@ -308,11 +308,11 @@ def quick_retries(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("slept_s", [0.002, 0.02])
-def test_the_loop_sleeps_in_vain_for_a_hundredth_of_its_time(slept_s: float) -> None:
-    sleep_at, now, vain_s = 0.0, 0.0, 0.0
+def test_timed_out_waits_take_at_most_one_percent_of_loop_time(slept_s: float) -> None:
+    sleep_at, now, wasted_s = 0.0, 0.0, 0.0
     while now < 1000.0:
         if now >= sleep_at:
             sleep_at = sleep_again_at(now, now + slept_s)
-            vain_s += slept_s
+            wasted_s += slept_s
         now += slept_s
-    assert 0 < vain_s <= 0.01 * now + slept_s
+    assert 0 < wasted_s <= 0.01 * now + slept_s

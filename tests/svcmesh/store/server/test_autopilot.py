@@ -66,12 +66,12 @@ def run(scenario: Callable[[Leader], Coroutine[Any, Any, None]]) -> None:
 
 
 @pytest.mark.parametrize("settings", [OWN, AutopilotSettings()])
-def test_settings_are_the_same_when_the_store_has_had_them(settings: AutopilotSettings) -> None:
+def test_settings_survive_pack_and_unpack(settings: AutopilotSettings) -> None:
     assert unpack_settings({**AUTOPILOT_DEFAULTS, **pack_settings(settings)}) == settings
 
 
 @pytest.mark.parametrize("refusals", [0, 2])
-def test_the_leader_writes_its_own_when_it_is_one(refusals: int) -> None:
+def test_server_writes_configured_settings_once_it_is_leader(refusals: int) -> None:
     async def scenario(leader: Leader) -> None:
         leader.refusals = refusals
         running = asyncio.create_task(leader.initial(OWN).run())
@@ -85,7 +85,7 @@ def test_the_leader_writes_its_own_when_it_is_one(refusals: int) -> None:
     run(scenario)
 
 
-def test_a_later_leader_changes_nothing() -> None:
+def test_later_leader_keeps_existing_settings() -> None:
     async def scenario(leader: Leader) -> None:
         leader.has_lease = True
         await leader.initial(OWN).run()
@@ -95,7 +95,7 @@ def test_a_later_leader_changes_nothing() -> None:
     run(scenario)
 
 
-def test_what_an_operator_writes_at_the_same_time_stays() -> None:
+def test_concurrent_operator_write_takes_precedence() -> None:
     async def scenario(leader: Leader) -> None:
         propose, leader.has_lease = leader.propose, True
 
@@ -110,7 +110,7 @@ def test_what_an_operator_writes_at_the_same_time_stays() -> None:
     run(scenario)
 
 
-def test_defaults_need_not_be_written() -> None:
+def test_default_settings_are_not_written() -> None:
     async def scenario(leader: Leader) -> None:
         await leader.initial(AutopilotSettings()).run()
         assert leader.store.index == 0

@@ -22,7 +22,7 @@ def known(server: str, *, expects: int) -> KnownServer:
     return KnownServer(server, server, ("127.0.0.9", 1), expects, ServerLiveness.ALIVE)
 
 
-async def leads_after_a_look(expects: int, servers: Sequence[KnownServer]) -> bool:
+async def is_leader_after_reconcile(expects: int, servers: Sequence[KnownServer]) -> bool:
     store, pool = StoreState(), RpcPool()
     transport = PeerTransport(OWN, pool, lambda _: None)
     consensus = Consensus(OWN, store, MemoryDisk(), transport)
@@ -38,8 +38,8 @@ async def leads_after_a_look(expects: int, servers: Sequence[KnownServer]) -> bo
         await pool.close()
 
 
-def test_a_server_in_dev_leads_at_once_though_its_tags_do_not_say_that_it_founds() -> None:
-    assert asyncio.run(leads_after_a_look(1, [known("own", expects=0)]))
+def test_dev_server_bootstraps_without_bootstrap_expect_tag() -> None:
+    assert asyncio.run(is_leader_after_reconcile(1, [known("own", expects=0)]))
 
 
 @pytest.mark.parametrize(
@@ -53,19 +53,21 @@ def test_a_server_in_dev_leads_at_once_though_its_tags_do_not_say_that_it_founds
         (2, [known("own", expects=2), known("z", expects=2)]),
     ],
 )
-def test_who_is_not_to_found_a_group_waits(expects: int, servers: list[KnownServer]) -> None:
-    assert not asyncio.run(leads_after_a_look(expects, servers))
+def test_server_waits_if_bootstrap_conditions_are_not_met(
+    expects: int, servers: list[KnownServer]
+) -> None:
+    assert not asyncio.run(is_leader_after_reconcile(expects, servers))
 
 
-def test_a_server_that_takes_no_part_does_not_speak_of_a_lost_majority() -> None:
+def test_suspended_server_does_not_report_lost_quorum() -> None:
     """The advice for lost quorum is `raft recover`, which would split a healthy cluster."""
 
     async def main() -> list[str]:
         store, pool = StoreState(), RpcPool()
         consensus = Consensus(OWN, store, MemoryDisk(), PeerTransport(OWN, pool, lambda _: None))
-        group = RaftCluster(consensus, store, pool, list, expects=3)
+        cluster = RaftCluster(consensus, store, pool, list, expects=3)
         await consensus.close()
         await pool.close()
-        return group.problems
+        return cluster.problems
 
     assert asyncio.run(main()) == [NO_PART]

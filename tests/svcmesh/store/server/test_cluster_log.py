@@ -18,7 +18,7 @@ def role(role: Role, term: int, leader: ServerId | None) -> RoleChanged:
     return RoleChanged(role, Term(term), leader)
 
 
-def test_every_change_of_leader_is_one_line(caplog: pytest.LogCaptureFixture) -> None:
+def test_each_leader_change_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", logger="raft")
     log = ClusterLogger(ONE, Membership((ONE, TWO)), name_of)
     for change in (
@@ -41,7 +41,7 @@ def test_every_change_of_leader_is_one_line(caplog: pytest.LogCaptureFixture) ->
     ]
 
 
-def test_every_change_of_members_says_what_has_become_of_whom(
+def test_membership_changes_are_logged_by_server_name(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level("INFO", logger="raft")

@@ -30,13 +30,13 @@ BEING_NAMED = ClusterMeta(G, 0)
         (BEING_NAMED, NAMELESS, 1, None),
     ],
 )
-def test_why_a_server_is_apart_from_our_group(
+def test_mismatch_is_classified_from_cluster_metadata(
     own: ClusterMeta, state: ClusterMeta | None, reads: int, why: ClusterMismatch | None
 ) -> None:
     assert kinship(own, state, reads) is why
 
 
-def test_gossip_tells_the_same() -> None:
+def test_cluster_metadata_is_parsed_from_gossip_tag() -> None:
     assert state_told(StoreTag(1)) is None
     assert state_told(StoreTag(1, "-")) == NAMELESS
     assert state_told(StoreTag(1, "h", ("g",))) == HEIR

@@ -51,7 +51,7 @@ class Server:
         self.steady_s += seconds
 
 
-def test_a_lock_delay_ends_though_the_clock_was_set_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lock_delay_expires_after_clock_is_set_back(monkeypatch: pytest.MonkeyPatch) -> None:
     leader = Server(monkeypatch, StoreState(), wall_s=10 * HOUR_S)
     leader.lose_a_lock()
     leader.wall_s -= HOUR_S
@@ -61,7 +61,7 @@ def test_a_lock_delay_ends_though_the_clock_was_set_back(monkeypatch: pytest.Mon
     assert leader.may_lock()
 
 
-def test_a_lock_delay_ends_though_the_next_leader_has_an_earlier_clock(
+def test_lock_delay_expires_if_next_leader_has_earlier_clock(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     former = Server(monkeypatch, StoreState(), wall_s=10 * HOUR_S)

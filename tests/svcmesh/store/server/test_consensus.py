@@ -170,7 +170,7 @@ def put(key: str, value: int) -> bytes:
     return bytes(msgpack.packb([key, value]))
 
 
-def test_a_founder_grows_a_group_and_every_server_applies_the_same(tmp_path: Path) -> None:
+def test_all_servers_apply_the_same_commands(tmp_path: Path) -> None:
     async def main() -> None:
         async with group(tmp_path) as servers:
             first = await servers.grow()
@@ -181,7 +181,7 @@ def test_a_founder_grows_a_group_and_every_server_applies_the_same(tmp_path: Pat
     asyncio.run(main())
 
 
-def test_all_of_it_is_there_after_a_restart_of_all(tmp_path: Path) -> None:
+def test_state_survives_restart_of_all_servers(tmp_path: Path) -> None:
     async def main() -> None:
         async with group(tmp_path, QUICK) as servers:
             first = await servers.grow()
@@ -216,7 +216,7 @@ def test_restarted_server_catches_up_only_with_a_leader_and_stays_so(tmp_path: P
     asyncio.run(main())
 
 
-def test_what_is_left_of_a_group_goes_on_alone_also_after_a_restart(tmp_path: Path) -> None:
+def test_recovered_single_server_cluster_survives_restart(tmp_path: Path) -> None:
     async def main() -> None:
         async with group(tmp_path, QUICK) as servers:
             first = await servers.grow()
@@ -235,7 +235,7 @@ def test_what_is_left_of_a_group_goes_on_alone_also_after_a_restart(tmp_path: Pa
     asyncio.run(main())
 
 
-def test_who_starts_over_has_nothing_any_more_and_its_former_log_beside(tmp_path: Path) -> None:
+def test_start_over_clears_state_and_keeps_old_log(tmp_path: Path) -> None:
     async def main() -> None:
         async with group(tmp_path, QUICK) as servers:
             first = await servers.grow()
@@ -257,7 +257,7 @@ def test_who_starts_over_has_nothing_any_more_and_its_former_log_beside(tmp_path
 
 
 @pytest.mark.parametrize("deleted", ["log", "snapshot", "*"])
-def test_a_server_whose_files_are_deleted_while_it_runs_has_all_after_a_restart(
+def test_files_deleted_at_runtime_are_rewritten(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, deleted: str
 ) -> None:
     monkeypatch.setattr(log_disk, "LOOK_S", 0.0)
@@ -283,7 +283,7 @@ def test_a_server_whose_files_are_deleted_while_it_runs_has_all_after_a_restart(
     asyncio.run(main())
 
 
-def test_the_others_go_on_when_the_leader_is_gone(tmp_path: Path) -> None:
+def test_new_leader_is_elected_after_leader_stops(tmp_path: Path) -> None:
     async def main() -> None:
         async with group(tmp_path, QUICK) as servers:
             first = await servers.grow()
@@ -295,7 +295,7 @@ def test_the_others_go_on_when_the_leader_is_gone(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_a_leader_that_is_cut_off_promises_nothing(tmp_path: Path) -> None:
+def test_partitioned_leader_fails_writes_and_reads(tmp_path: Path) -> None:
     async def main() -> None:
         async with group(tmp_path, QUICK) as servers:
             first = await servers.grow()
@@ -330,7 +330,7 @@ class Settling:
 
 
 @pytest.mark.parametrize("by_lease", [False, True])
-def test_a_follower_reads_what_the_leader_has_acknowledged(tmp_path: Path, by_lease: bool) -> None:
+def test_follower_read_sees_acknowledged_writes(tmp_path: Path, by_lease: bool) -> None:
     async def main() -> None:
         async with group(tmp_path) as servers:
             first = await servers.grow()
@@ -344,7 +344,7 @@ def test_a_follower_reads_what_the_leader_has_acknowledged(tmp_path: Path, by_le
     asyncio.run(main())
 
 
-def test_a_followers_read_waits_until_the_leader_has_settled(tmp_path: Path) -> None:
+def test_follower_read_waits_for_leader_readiness(tmp_path: Path) -> None:
     async def main() -> None:
         async with group(tmp_path) as servers:
             first = await servers.grow()
@@ -363,9 +363,7 @@ def test_a_followers_read_waits_until_the_leader_has_settled(tmp_path: Path) -> 
     asyncio.run(main())
 
 
-def test_a_proposal_that_nobody_confirms_is_answered(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_proposal_times_out_without_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(proposals, "PROPOSAL_TIMEOUT_S", 0.05)
 
     async def main() -> None:
@@ -379,7 +377,7 @@ def test_a_proposal_that_nobody_confirms_is_answered(
 
 
 @pytest.mark.parametrize("in_memory", [False, True])
-def test_a_server_that_was_away_gets_a_snapshot(
+def test_lagging_server_catches_up_from_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, in_memory: bool
 ) -> None:
     monkeypatch.setattr(snapshots, "SNAPSHOT_ENTRIES", 50)
@@ -402,7 +400,7 @@ def test_a_server_that_was_away_gets_a_snapshot(
     asyncio.run(main())
 
 
-def test_a_log_that_was_compacted_is_read_after_a_restart(
+def test_compacted_log_is_loaded_after_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshots, "SNAPSHOT_ENTRIES", 50)
@@ -427,7 +425,7 @@ def test_a_log_that_was_compacted_is_read_after_a_restart(
     asyncio.run(main())
 
 
-def test_what_was_applied_during_a_snapshot_is_in_the_next_though_nothing_more_comes(
+def test_entries_applied_during_snapshot_trigger_another_snapshot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(snapshots, "SNAPSHOT_ENTRIES", 50)
@@ -457,7 +455,7 @@ def test_what_was_applied_during_a_snapshot_is_in_the_next_though_nothing_more_c
     asyncio.run(main())
 
 
-def test_the_lease_waits_until_what_earlier_terms_acknowledged_is_applied(
+def test_lease_requires_applying_entries_of_earlier_terms(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(applying, "APPLY_ENTRIES", 1)
@@ -479,7 +477,7 @@ def test_the_lease_waits_until_what_earlier_terms_acknowledged_is_applied(
     asyncio.run(main())
 
 
-def test_the_loop_gets_its_turn_between_any_two_entries_that_take_their_time(
+def test_applier_yields_to_event_loop_between_slow_entries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(applying, "APPLY_S_MAX", -1.0)
@@ -500,7 +498,7 @@ def test_the_loop_gets_its_turn_between_any_two_entries_that_take_their_time(
     asyncio.run(main())
 
 
-def test_who_reads_waits_for_an_entry_that_is_half_applied_or_has_it_finished(
+def test_reader_waits_for_or_finishes_partially_applied_entry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(applying, "APPLY_S_MAX", -1.0)
@@ -527,7 +525,7 @@ def test_who_reads_waits_for_an_entry_that_is_half_applied_or_has_it_finished(
     asyncio.run(main())
 
 
-def test_a_command_that_fails_half_way_never_counts_as_applied(
+def test_command_that_raises_midway_is_not_marked_applied(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(applying, "APPLY_S_MAX", -1.0)
@@ -545,16 +543,16 @@ def test_a_command_that_fails_half_way_never_counts_as_applied(
             monkeypatch.setattr(servers.machines[IDS[0]], "begin", fail)
             before = first.applied
             for count in (1, 2):
-                first.begin(put("k", 1), told.append)
+                first.begin(put("k", 1), results.append)
                 await until(lambda count=count: len(seen) == count)
-            assert (first.applied, told) == (before, [])
+            assert (first.applied, results) == (before, [])
 
     seen: list[dict[str, object]] = []
-    told: list[object] = []
+    results: list[object] = []
     asyncio.run(main())
 
 
-def test_a_snapshot_waits_for_an_entry_that_is_half_applied(
+def test_snapshot_waits_for_partially_applied_entry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(applying, "APPLY_S_MAX", -1.0)
@@ -575,7 +573,7 @@ def test_a_snapshot_waits_for_an_entry_that_is_half_applied(
     assert all(frozen)
 
 
-def test_a_snapshot_waits_for_the_end_of_a_restoration(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_waits_for_restore_to_finish(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshots, "SNAPSHOT_ENTRIES", 1)
     monkeypatch.setattr(snapshots, "SNAPSHOT_LOG_BYTES", 0)
     frozen: list[int] = []
@@ -601,7 +599,7 @@ def test_a_snapshot_waits_for_the_end_of_a_restoration(monkeypatch: pytest.Monke
     asyncio.run(scenario())
 
 
-def test_a_few_large_entries_make_a_log_long_and_are_not_kept_for_others(
+def test_large_entries_trigger_snapshot_and_limit_trailing_entries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshots, "LOG_BYTES_MAX", 100_000)
@@ -624,7 +622,7 @@ def test_a_few_large_entries_make_a_log_long_and_are_not_kept_for_others(
 
 
 @pytest.mark.parametrize("others", [0, 2])
-def test_a_server_whose_disk_is_full_takes_part_again_when_there_is_room(
+def test_server_with_full_disk_resumes_when_space_is_freed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, others: int
 ) -> None:
     monkeypatch.setattr(writer, "RETRY_S", 0.01)

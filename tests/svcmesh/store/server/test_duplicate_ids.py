@@ -34,35 +34,35 @@ def run(scenario: Callable[[Consensus, DuplicateIdDetector], Awaitable[None]]) -
     asyncio.run(main())
 
 
-def test_the_one_that_was_started_later_gives_way() -> None:
-    async def scenario(consensus: Consensus, twins: DuplicateIdDetector) -> None:
-        assert await twins.handle([OWN, True, False, LATER], 1.0) is True
+def test_server_started_later_yields() -> None:
+    async def scenario(consensus: Consensus, detector: DuplicateIdDetector) -> None:
+        assert await detector.handle([OWN, True, False, LATER], 1.0) is True
         assert consensus.takes_part
-        assert await twins.handle([OWN, True, False, EARLIER], 1.0) is False
+        assert await detector.handle([OWN, True, False, EARLIER], 1.0) is False
         assert not consensus.takes_part
-        assert twins.problem is not None
-        assert "copy" in twins.problem
+        assert detector.problem is not None
+        assert "copy" in detector.problem
 
     run(scenario)
 
 
-def test_a_server_whose_group_counts_with_it_stays_also_when_it_was_restarted() -> None:
-    async def scenario(consensus: Consensus, twins: DuplicateIdDetector) -> None:
+def test_server_with_a_leader_stays_even_if_started_later() -> None:
+    async def scenario(consensus: Consensus, detector: DuplicateIdDetector) -> None:
         await consensus.found()
         await until(lambda: consensus.leader is not None)
-        assert await twins.handle([OWN, True, False, EARLIER], 1.0) is True
+        assert await detector.handle([OWN, True, False, EARLIER], 1.0) is True
         # A server that has already yielded ranks lower.
-        assert await twins.handle([OWN, False, False, EARLIER], 1.0) is True
+        assert await detector.handle([OWN, False, False, EARLIER], 1.0) is True
         assert consensus.takes_part
 
     run(scenario)
 
 
-def test_a_server_with_another_id_is_no_twin() -> None:
-    async def scenario(consensus: Consensus, twins: DuplicateIdDetector) -> None:
-        assert await twins.handle(["other", True, True, EARLIER], 1.0) is None
+def test_server_with_different_id_is_not_a_duplicate() -> None:
+    async def scenario(consensus: Consensus, detector: DuplicateIdDetector) -> None:
+        assert await detector.handle(["other", True, True, EARLIER], 1.0) is None
         with pytest.raises(RpcError):
-            await twins.handle([OWN], 1.0)
+            await detector.handle([OWN], 1.0)
         assert consensus.takes_part
 
     run(scenario)

@@ -58,17 +58,17 @@ def after(
         (B, 3, [Candidate("n2", A, 3), Candidate("n3", C, 0)], False),
     ],
 )
-def test_the_first_by_name_founds_when_as_many_are_there_as_expected(
+def test_first_server_by_name_bootstraps_once_enough_are_alive(
     own: ServerId, expects: int, others: list[Candidate], founds: bool
 ) -> None:
     assert may_found(own, expects, [Candidate("n1", own, expects), *others]) is founds
 
 
-def test_a_new_server_first_learns() -> None:
+def test_new_server_is_added_as_learner() -> None:
     assert after({A}, {A: ALIVE, B: ALIVE, C: FAILED}) == Membership.of({A}, {B})
 
 
-def test_a_learner_votes_when_it_is_stable_and_close() -> None:
+def test_learner_is_promoted_when_stable_and_caught_up() -> None:
     both = {A: ALIVE, B: ALIVE}
     promoted = Membership.of({A, B})
     assert after({A}, both, learners={B}) == promoted
@@ -78,14 +78,14 @@ def test_a_learner_votes_when_it_is_stable_and_close() -> None:
     assert after({A}, both, learners={B}, lag=None, is_forming=True) is None
 
 
-def test_a_voter_that_lost_its_disk_learns_anew_and_an_outsider_is_not_taken_in() -> None:
+def test_voter_without_state_is_demoted_and_outsider_is_excluded() -> None:
     alive = {A: ALIVE, B: ALIVE, C: ALIVE}
     assert after({A, B, C}, alive, blank={B}) == Membership.of({A, C}, {B})
     assert after({A, B}, alive, outsiders={C}) is None
     assert after({A}, alive, learners={B}, outsiders={B, C}) == Membership.of({A})
 
 
-def test_who_goes_soon_gives_its_vote_back_and_follows_to_the_end() -> None:
+def test_departing_voters_are_demoted_and_stay_learners() -> None:
     alive = {A: ALIVE, B: ALIVE, C: ALIVE}
     assert after({A, B, C}, alive, voteless={B, C}) == Membership.of({A, C}, {B})
     assert after({A, C}, alive, learners={B}, voteless={B, C}) == Membership.of({A}, {B, C})
@@ -95,7 +95,7 @@ def test_who_goes_soon_gives_its_vote_back_and_follows_to_the_end() -> None:
 G, H = GroupId("g"), GroupId("h")
 
 
-def test_a_group_gets_a_name_and_then_a_level_when_every_server_can_read_them() -> None:
+def test_cluster_id_and_version_advance_when_all_servers_support_them() -> None:
     assert next_charter(NAMELESS, [1, 0, 1], G) is None
     named = next_charter(NAMELESS, [1, 1, 1], G)
     assert named == ClusterMeta(G, 0)
@@ -105,20 +105,20 @@ def test_a_group_gets_a_name_and_then_a_level_when_every_server_can_read_them() 
     assert next_charter(ClusterMeta(G, 2), [3, 1], H) is None
 
 
-def test_who_has_left_is_taken_out_and_so_is_who_is_unknown() -> None:
+def test_left_and_unknown_servers_are_removed() -> None:
     assert after({A, B, C}, {A: ALIVE, B: LEFT, C: ALIVE}) == Membership.of({A, C})
     assert after({A, B}, {A: ALIVE}) == Membership.of({A})
     assert after({A}, {A: LEFT}) is None
 
 
-def test_the_dead_are_removed_while_fewer_than_half_are() -> None:
+def test_failed_voter_is_removed_only_if_few_have_failed() -> None:
     five = {A: ALIVE, B: FAILED, C: ALIVE, D: ALIVE, E: ALIVE}
     assert after({A, B, C, D, E}, five) == Membership.of({A, C, D, E})
     assert after({A, B, C, D, E}, {**five, C: FAILED}) is None
     assert after({A, B, C}, {A: ALIVE, B: FAILED, C: ALIVE}) is None
 
 
-def test_the_dead_stay_where_the_operator_wants_it() -> None:
+def test_autopilot_settings_can_prevent_removal_of_failed_voter() -> None:
     five = {A: ALIVE, B: FAILED, C: ALIVE, D: ALIVE, E: ALIVE}
     for settings in (
         AutopilotSettings(cleanup_dead_servers=False),
@@ -127,7 +127,7 @@ def test_the_dead_stay_where_the_operator_wants_it() -> None:
         assert after({A, B, C, D, E}, five, settings=settings) is None
 
 
-def test_a_dead_learner_goes_though_a_dead_voter_has_to_stay() -> None:
+def test_failed_learner_is_removed_even_if_failed_voter_must_stay() -> None:
     found = after({A, B, C}, {A: ALIVE, B: FAILED, C: ALIVE, D: FAILED}, learners={D})
     assert found == Membership.of({A, B, C})
 

@@ -22,44 +22,44 @@ def server(
     return KnownServer(f"id-{name}", name, ("127.0.0.9", 8300), 0, presence, store=store)
 
 
-def test_it_is_said_when_it_lasts_once_with_the_names_and_what_to_do(
+def test_persistent_mismatch_is_logged_once_with_names_and_advice(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.ERROR)
-    watch = MismatchMonitor()
+    monitor = MismatchMonitor()
     servers = [
         server("a", G),
         server("x", H),
         server("y", H),
         server("z", H, ServerLiveness.FAILED),
     ]
-    watch.look("id-a", OWN, servers, now=0.0)
-    assert watch.problems == []
+    monitor.look("id-a", OWN, servers, now=0.0)
+    assert monitor.problems == []
     for now in (3.0, 4.0):
-        watch.look("id-a", OWN, servers, now=now)
-    (problem,) = watch.problems
+        monitor.look("id-a", OWN, servers, now=now)
+    (problem,) = monitor.problems
     assert "x, y" in problem
     assert "svcmesh leave" in problem
     assert [record.levelname for record in caplog.records] == ["ERROR"]
-    watch.look("id-a", OWN, servers[:1], now=5.0)
-    assert watch.problems == []
+    monitor.look("id-a", OWN, servers[:1], now=5.0)
+    assert monitor.problems == []
 
 
 @pytest.mark.parametrize(
     ("led", "expected"), [((), "from an outage without it"), (("id-a",), "split brain")]
 )
-def test_only_who_has_no_leader_is_told_that_its_group_has_gone_on(
+def test_replaced_cluster_is_reported_as_split_brain_if_it_has_a_leader(
     led: tuple[str, ...], expected: str
 ) -> None:
     """A recovery run by mistake must not lead to advice to discard a healthy cluster's data."""
-    watch = MismatchMonitor()
+    monitor = MismatchMonitor()
     for now in (0.0, 3.0):
-        watch.look("id-a", OWN, [server("a", G), server("b", HEIR)], led=led, now=now)
-    (problem,) = watch.problems
+        monitor.look("id-a", OWN, [server("a", G), server("b", HEIR)], led=led, now=now)
+    (problem,) = monitor.problems
     assert expected in problem
 
 
-def test_an_agent_that_is_no_server_says_whom_it_does_not_ask() -> None:
+def test_client_agent_reports_servers_of_a_different_cluster() -> None:
     servers = [server("a", G), server("x", H)]
     (problem,) = problems_of(servers[:1], servers)
     assert problem.startswith("x")
@@ -82,7 +82,7 @@ def founder(name: str, expects: int, store: StoreTag = BLANK) -> KnownServer:
         ([founder("a", 0)], "no server has bootstrap_expect"),
     ],
 )
-def test_servers_that_cannot_found_a_group_say_what_they_wait_for(
+def test_bootstrap_problem_explains_what_is_missing(
     servers: list[KnownServer], expected: str
 ) -> None:
     problem = unfounded(servers)
@@ -102,5 +102,5 @@ def test_servers_that_cannot_found_a_group_say_what_they_wait_for(
     ],
     ids=["none", "enough", "existing cluster", "older version", "failed cluster"],
 )
-def test_where_there_is_a_group_or_will_be_nobody_is_waited_for(servers: list[KnownServer]) -> None:
+def test_no_bootstrap_problem_if_cluster_exists_or_can_form(servers: list[KnownServer]) -> None:
     assert unfounded(servers) is None

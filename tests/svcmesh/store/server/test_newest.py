@@ -36,7 +36,7 @@ class Calls:
         ("c", {"a": OLD, "b": NEW, "c": NEW}, False),
     ],
 )
-def test_one_server_of_the_newest_release_asks_an_older_leader_to_hand_over(
+def test_one_upgraded_server_requests_transfer_from_older_leader(
     own: str, reads: dict[str, int], *, asks: bool
 ) -> None:
     servers = [

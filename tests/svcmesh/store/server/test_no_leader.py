@@ -57,7 +57,7 @@ def seen(
         (ALIVE, DROPPED, BLANK_TAG, NoLeaderCause.DOWN),
     ],
 )
-def test_what_has_become_of_a_group_of_three_whose_third_server_is_gone(
+def test_diagnosis_for_three_servers_with_one_down(
     presence: ServerLiveness,
     answer: ServerStatus | StatusUnavailable,
     tag: StoreTag,
@@ -74,24 +74,24 @@ def test_what_has_become_of_a_group_of_three_whose_third_server_is_gone(
 @pytest.mark.parametrize(
     ("hears_most", "fate"), [(False, NoLeaderCause.UNCERTAIN), (True, NoLeaderCause.DOWN)]
 )
-def test_who_hears_nothing_from_two_silent_hosts_needs_others_to_tell_that_they_are_down(
+def test_unresponsive_servers_count_as_down_only_if_other_agents_confirm(
     fate: NoLeaderCause, *, hears_most: bool
 ) -> None:
     others = [seen("b", FAILED, DROPPED), seen("c", FAILED, DROPPED)]
     assert outlook(ServerId("id-a"), OWN, 1, others, hears_most=hears_most).fate is fate
 
 
-def test_the_cause_is_named_where_it_is_known() -> None:
+def test_diagnosis_includes_known_connection_error() -> None:
     found = outlook(ServerId("id-a"), OWN, 1, [seen("b", ALIVE, HUNG_UP)], hears_most=True)
     assert found.cause == HUNG_UP.why
     assert HUNG_UP.why in found.text
 
 
-def test_a_server_without_the_beginning_of_its_store_asks_for_it() -> None:
+def test_server_without_membership_advises_restoring_snapshot_file() -> None:
     assert "raft/snapshot" in outlook(ServerId("id-a"), OWN, 1, [], hears_most=False).text
 
 
-def test_of_several_that_are_left_the_one_that_has_most_goes_on() -> None:
+def test_recovery_is_rejected_if_a_survivor_may_have_a_newer_log() -> None:
     end = (3, 10)
     assert further(end, [seen("b", ALIVE, WELL)]) is None
     assert "b has a newer log" in (
@@ -101,13 +101,13 @@ def test_of_several_that_are_left_the_one_that_has_most_goes_on() -> None:
 
 
 @pytest.mark.parametrize("voters", [["former"], ["former", "id-b"]])
-async def test_a_server_that_has_lost_its_node_id_says_which_it_was(
+async def test_server_that_lost_its_node_id_reports_the_former_id(
     tmp_path: Path, voters: list[str]
 ) -> None:
     places = [{"id": id_, "name": id_[-1], "address": ["10.0.0.1", 8300]} for id_ in voters]
     (tmp_path / "servers.json").write_text(json.dumps(places))
     raft = SimpleNamespace(own_id="new", charter=OWN, members=Membership.of(set(voters)))
-    us = KnownServer("new", "r", ("10.0.0.1", 8300), 1, ALIVE)
-    consensus, nobody_asked = cast("Consensus", SimpleNamespace(raft=raft)), cast("RpcPool", None)
-    found = await PeerDiscovery(consensus, nobody_asked, lambda: [us], folder=tmp_path).look()
+    local = KnownServer("new", "r", ("10.0.0.1", 8300), 1, ALIVE)
+    consensus, unused_pool = cast("Consensus", SimpleNamespace(raft=raft)), cast("RpcPool", None)
+    found = await PeerDiscovery(consensus, unused_pool, lambda: [local], folder=tmp_path).look()
     assert "a Raft member: former. Write that ID to the node-id file" in found.text

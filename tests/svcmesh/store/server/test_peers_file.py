@@ -28,7 +28,7 @@ def found(folder: Path, content: object) -> PeersFile:
     return file
 
 
-def test_servers_are_listed_by_id_or_as_older_files_have_it_by_address(tmp_path: Path) -> None:
+def test_servers_are_listed_by_id_or_legacy_address(tmp_path: Path) -> None:
     by_id = found(tmp_path, [{"id": "a", "address": "10.0.0.1:8300", "non_voter": False}])
     assert by_id.lists(known("a", "10.9.9.9"))
     assert not by_id.lists(known("b", "10.0.0.1"))
@@ -39,7 +39,7 @@ def test_servers_are_listed_by_id_or_as_older_files_have_it_by_address(tmp_path:
     assert PeersFile.find(tmp_path) is None
 
 
-def test_a_file_that_lists_all_voters_gives_nobody_up(tmp_path: Path) -> None:
+def test_lists_all_requires_every_voter(tmp_path: Path) -> None:
     file = found(tmp_path, [{"id": "a"}, "10.0.0.2:8300"])
     servers = {"b": known("b", "10.0.0.2")}
     assert file.lists_all(Membership.of({A, B}), servers)
@@ -47,7 +47,7 @@ def test_a_file_that_lists_all_voters_gives_nobody_up(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", ["", "{}", "[]", "[{}]", "[7]", '[{"address": "x"}]'])
-def test_what_lists_nobody_is_refused_with_an_example(tmp_path: Path, content: str) -> None:
+def test_file_without_servers_is_rejected_with_an_example(tmp_path: Path, content: str) -> None:
     (tmp_path / "peers.json").write_text(content)
     with pytest.raises(StorageError, match="Expected a list of the surviving servers, as in"):
         PeersFile.find(tmp_path)
@@ -80,11 +80,11 @@ def left(
     return ServerStatus(end is not None, charter, end or (0, 0), has_peers_file=has_file)
 
 
-def test_alone_a_server_goes_on() -> None:
+def test_only_survivor_recovers() -> None:
     assert verdict(A, (3, 10), OLD, {}) is Verdict.GO_ON
 
 
-def test_of_several_the_one_whose_log_goes_furthest_goes_on_and_the_others_follow_it() -> None:
+def test_survivor_with_newest_log_recovers_and_others_rejoin() -> None:
     assert verdict(A, (3, 10), OLD, {B: left((2, 90))}) is Verdict.GO_ON
     assert verdict(A, (3, 10), OLD, {B: left((3, 11))}) is Verdict.WAIT
     # The server ID breaks ties.
@@ -93,11 +93,11 @@ def test_of_several_the_one_whose_log_goes_furthest_goes_on_and_the_others_follo
     assert verdict(A, (3, 10), OLD, {B: left((4, 12), NEW, has_file=False)}) is Verdict.START_OVER
 
 
-def test_a_group_from_before_names_follows_the_one_that_has_one_now() -> None:
+def test_server_without_cluster_id_rejoins_recovered_cluster() -> None:
     assert verdict(A, (3, 10), NAMELESS, {B: left((4, 12), NEW)}) is Verdict.START_OVER
 
 
-def test_nobody_goes_on_before_all_have_said_how_far_they_are() -> None:
+def test_recovery_waits_until_all_listed_servers_are_ready() -> None:
     assert verdict(A, (3, 10), OLD, {B: None}) is Verdict.WAIT
     assert verdict(A, (3, 10), OLD, {B: left((1, 1), has_file=False)}) is Verdict.WAIT
     assert verdict(A, (3, 10), OLD, {B: left(None, NAMELESS, has_file=False)}) is Verdict.GO_ON

@@ -38,16 +38,16 @@ def entry(index: int, term: int) -> LogEntry:
 
 def logged(proposals: Proposals, *commands: bytes) -> list[list[object]]:
     """Append commands from index 10 in term 3, and return each one's list of results."""
-    told: list[list[object]] = [[] for _ in commands]
-    for command, mine in zip(commands, told, strict=True):
-        proposals.add(command, mine.append)
+    results: list[list[object]] = [[] for _ in commands]
+    for command, received in zip(commands, results, strict=True):
+        proposals.add(command, received.append)
     taken = proposals.take_new()
     assert [one.command for one in taken] == list(commands)
     proposals.note_logged(taken, first=LogIndex(10), term=Term(3))
-    return told
+    return results
 
 
-def test_only_the_first_of_a_turn_has_to_see_to_the_log() -> None:
+def test_add_returns_true_only_for_first_proposal_of_a_batch() -> None:
     async def scenario(proposals: Proposals) -> None:
         assert [proposals.add(b"a", ignore), proposals.add(b"b", ignore)] == [True, False]
         assert [one.command for one in proposals.take_new()] == [b"a", b"b"]
@@ -57,42 +57,42 @@ def test_only_the_first_of_a_turn_has_to_see_to_the_log() -> None:
     run(scenario)
 
 
-def test_the_result_is_of_the_own_entry() -> None:
+def test_result_goes_to_the_proposal_at_the_applied_index() -> None:
     async def scenario(proposals: Proposals) -> None:
-        told = logged(proposals, b"a", b"b")
+        results = logged(proposals, b"a", b"b")
         proposals.note_applied(entry(11, 3), "of b")
-        assert told == [[], ["of b"]]
+        assert results == [[], ["of b"]]
 
     run(scenario)
 
 
-def test_a_place_that_another_leader_has_taken_is_no_result() -> None:
+def test_overwritten_proposal_fails_with_no_leader() -> None:
     async def scenario(proposals: Proposals) -> None:
-        (told,) = logged(proposals, b"a")
+        (results,) = logged(proposals, b"a")
         proposals.note_applied(entry(10, 4), "of another")
-        assert list(map(type, told)) == [NoLeaderError]
+        assert list(map(type, results)) == [NoLeaderError]
 
     run(scenario)
 
 
-def test_somebody_who_fails_with_a_result_keeps_it_from_nobody_else() -> None:
+def test_failing_callback_does_not_affect_other_proposals() -> None:
     async def scenario(proposals: Proposals) -> None:
         def fail(_: object) -> None:
             raise ValueError("simulated bug")
 
-        told: list[object] = []
+        results: list[object] = []
         proposals.add(b"a", fail)
-        proposals.add(b"b", told.append)
+        proposals.add(b"b", results.append)
         proposals.note_logged(proposals.take_new(), first=LogIndex(10), term=Term(3))
         proposals.fail_logged("lost")
-        assert list(map(str, told)) == [
+        assert list(map(str, results)) == [
             "lost before the write was confirmed; it may still be applied"
         ]
 
     run(scenario)
 
 
-def test_what_is_committed_when_leadership_is_lost_is_answered_when_it_is_applied() -> None:
+def test_committed_proposal_gets_its_result_after_leadership_is_lost() -> None:
     async def scenario(proposals: Proposals) -> None:
         certain, lost = logged(proposals, b"a", b"b")
         proposals.fail_logged("leadership was lost", after=LogIndex(10))
@@ -103,7 +103,7 @@ def test_what_is_committed_when_leadership_is_lost_is_answered_when_it_is_applie
     run(scenario)
 
 
-def test_a_command_is_measured_when_it_is_applied() -> None:
+def test_latency_is_sampled_when_command_is_applied() -> None:
     async def scenario(proposals: Proposals) -> None:
         samples.clear()
         proposals.add(b"a", ignore, "kvs.apply")
@@ -117,7 +117,7 @@ def test_a_command_is_measured_when_it_is_applied() -> None:
     run(scenario)
 
 
-def test_when_it_is_over_who_was_not_logged_knows_that_nothing_happened() -> None:
+def test_close_distinguishes_appended_from_queued_proposals() -> None:
     async def scenario(proposals: Proposals) -> None:
         (unknown,) = logged(proposals, b"a")
         refused: list[object] = []
@@ -128,15 +128,15 @@ def test_when_it_is_over_who_was_not_logged_knows_that_nothing_happened() -> Non
     run(scenario)
 
 
-def test_one_that_waits_too_long_is_answered_and_later_ones_in_their_turn(
+def test_successive_proposals_each_time_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(module, "PROPOSAL_TIMEOUT_S", 0.01)
 
     async def scenario(proposals: Proposals) -> None:
         for command in (b"a", b"b"):
-            (told,) = logged(proposals, command)
-            await until(lambda told=told: told)
-            assert "waiting for a quorum" in str(told[0])
+            (results,) = logged(proposals, command)
+            await until(lambda told=results: told)
+            assert "waiting for a quorum" in str(results[0])
 
     run(scenario)

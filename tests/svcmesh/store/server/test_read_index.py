@@ -33,7 +33,7 @@ async def turns(count: int = 5) -> None:
         await asyncio.sleep(0)
 
 
-def test_reads_of_one_turn_share_a_round() -> None:
+def test_reads_in_one_loop_iteration_share_a_round() -> None:
     async def scenario() -> None:
         rounds = Rounds()
         waiting = [rounds.reads.join() for _ in range(3)]
@@ -45,7 +45,7 @@ def test_reads_of_one_turn_share_a_round() -> None:
     run(scenario)
 
 
-def test_a_read_that_comes_during_a_round_waits_for_the_next() -> None:
+def test_read_during_a_round_waits_for_the_next_round() -> None:
     async def scenario() -> None:
         rounds = Rounds()
         first = rounds.reads.join()
@@ -63,7 +63,7 @@ def test_a_read_that_comes_during_a_round_waits_for_the_next() -> None:
     run(scenario)
 
 
-def test_a_round_that_fails_fails_its_reads_and_not_the_next_ones() -> None:
+def test_failed_round_fails_only_its_own_reads() -> None:
     async def scenario() -> None:
         rounds = Rounds()
         first = rounds.reads.join()
@@ -82,7 +82,7 @@ def test_a_round_that_fails_fails_its_reads_and_not_the_next_ones() -> None:
     run(scenario)
 
 
-def test_a_follower_does_not_wait_long(monkeypatch: Any) -> None:
+def test_follower_round_times_out(monkeypatch: Any) -> None:
     monkeypatch.setattr(read_index, "FOLLOWER_TIMEOUT_S", 0.01)
 
     async def scenario() -> None:

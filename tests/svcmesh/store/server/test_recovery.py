@@ -33,7 +33,7 @@ class Ports:
         raise RpcRefusedError(f"cannot reach {to[0]}", listens=self.listens)
 
 
-class Left:
+class Survivor:
     """The first of three servers, after the other two have stopped."""
 
     def __init__(self, consensus: Consensus, folder: Path) -> None:
@@ -54,12 +54,14 @@ class Left:
 
     def recovery(self) -> Recovery:
         pool = cast("RpcPool", self.ports)
-        lookout = PeerDiscovery(self.consensus, pool, self.servers)
+        discovery = PeerDiscovery(self.consensus, pool, self.servers)
         file = PeersFile.find(self._folder)
-        return Recovery(self.consensus, pool, file, lookout, has_searched=lambda: self.has_searched)
+        return Recovery(
+            self.consensus, pool, file, discovery, has_searched=lambda: self.has_searched
+        )
 
 
-def run(folder: Path, scenario: Callable[[Left], Awaitable[None]]) -> None:
+def run(folder: Path, scenario: Callable[[Survivor], Awaitable[None]]) -> None:
     async def main() -> None:
         servers = Group(None, QUICK)
         try:
@@ -68,7 +70,7 @@ def run(folder: Path, scenario: Callable[[Left], Awaitable[None]]) -> None:
             for other in OTHERS:
                 await servers.stop(other)
             await until(lambda: first.leader is None)
-            await scenario(Left(first, folder))
+            await scenario(Survivor(first, folder))
         finally:
             for id_ in list(servers.network.servers):
                 await servers.stop(id_)
@@ -76,8 +78,8 @@ def run(folder: Path, scenario: Callable[[Left], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-def test_when_the_others_are_gone_a_server_goes_on_alone(tmp_path: Path) -> None:
-    async def scenario(left: Left) -> None:
+def test_server_recovers_alone_when_others_are_down(tmp_path: Path) -> None:
+    async def scenario(left: Survivor) -> None:
         group = await left.recovery().go_on_alone(left.servers())
         await until(lambda: left.consensus.is_leader)
         assert left.consensus.raft.charter.group == group
@@ -93,10 +95,10 @@ def test_when_the_others_are_gone_a_server_goes_on_alone(tmp_path: Path) -> None
         (ServerLiveness.FAILED, None, "raft/peers.json"),
     ],
 )
-def test_while_they_may_be_alive_it_refuses_and_says_what_it_sees(
+def test_recovery_is_rejected_while_others_may_be_alive(
     tmp_path: Path, presence: ServerLiveness, listens: bool | None, expected: str
 ) -> None:
-    async def scenario(left: Left) -> None:
+    async def scenario(left: Survivor) -> None:
         left.presence, left.ports.listens = presence, listens
         with pytest.raises(StoreError, match=expected):
             await left.recovery().go_on_alone(left.servers())
@@ -105,12 +107,12 @@ def test_while_they_may_be_alive_it_refuses_and_says_what_it_sees(
     run(tmp_path, scenario)
 
 
-def test_a_file_that_gives_up_who_is_alive_waits(
+def test_peers_file_is_not_applied_while_it_omits_live_servers(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (tmp_path / "peers.json").write_text(json.dumps([{"id": OWN}]))
 
-    async def scenario(left: Left) -> None:
+    async def scenario(left: Survivor) -> None:
         left.presence, left.ports.listens = ServerLiveness.ALIVE, None
         recovery = left.recovery()
         await recovery.go_by_file(left.servers())

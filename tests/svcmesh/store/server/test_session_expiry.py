@@ -89,7 +89,7 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
     asyncio.run(scenario)
 
 
-def test_a_session_ends_after_twice_its_ttl_and_a_renewal_gives_it_all_again(
+def test_session_expires_twice_its_ttl_after_last_renewal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -110,7 +110,7 @@ def test_a_session_ends_after_twice_its_ttl_and_a_renewal_gives_it_all_again(
     run(scenario())
 
 
-def test_sessions_that_nobody_has_changed_are_looked_at_when_the_first_may_be_late(
+def test_unchanged_sessions_are_scanned_only_at_the_next_deadline(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -133,7 +133,7 @@ def test_sessions_that_nobody_has_changed_are_looked_at_when_the_first_may_be_la
     asyncio.run(scenario())
 
 
-def test_nobody_renews_what_is_about_to_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_session_being_invalidated_cannot_be_renewed(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         leader = Leader(monkeypatch)
         leader.nodes["n1"] = Checked()
@@ -155,7 +155,7 @@ def test_nobody_renews_what_is_about_to_end(monkeypatch: pytest.MonkeyPatch) -> 
     run(scenario())
 
 
-def test_what_an_earlier_leadership_counted_does_not_end_a_session(
+def test_ttl_restarts_in_a_new_term(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -172,7 +172,7 @@ def test_what_an_earlier_leadership_counted_does_not_end_a_session(
     run(scenario())
 
 
-def test_a_leader_that_is_replaced_meanwhile_asks_nobody_else_to_end_sessions(
+def test_deposed_leader_does_not_forward_invalidation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -196,7 +196,7 @@ def test_a_leader_that_is_replaced_meanwhile_asks_nobody_else_to_end_sessions(
 
 
 @pytest.mark.parametrize("ttl", ["", "10s"])
-def test_a_node_that_has_not_been_seen_yet_ends_no_session(
+def test_session_survives_while_its_node_is_not_yet_in_catalog(
     monkeypatch: pytest.MonkeyPatch, ttl: str
 ) -> None:
     async def scenario() -> None:
@@ -220,7 +220,7 @@ def test_a_node_that_has_not_been_seen_yet_ends_no_session(
     run(scenario())
 
 
-def test_a_node_that_is_there_when_a_session_is_made_is_missed_at_once_when_it_goes(
+def test_check_removed_right_after_session_creation_invalidates_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -239,7 +239,7 @@ def test_a_node_that_is_there_when_a_session_is_made_is_missed_at_once_when_it_g
 AGENT = {"serfHealth": "passing", "pg": "passing"}
 
 
-def test_sessions_outlive_an_agent_that_is_back_soon_and_no_other(
+def test_sessions_survive_only_a_short_agent_failure(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -275,7 +275,7 @@ def test_sessions_outlive_an_agent_that_is_back_soon_and_no_other(
     run(scenario())
 
 
-def test_what_else_is_critical_on_a_node_whose_agent_is_away_ends_sessions_at_once(
+def test_grace_period_does_not_cover_external_nodes_or_other_critical_checks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -294,7 +294,9 @@ def test_what_else_is_critical_on_a_node_whose_agent_is_away_ends_sessions_at_on
     run(scenario())
 
 
-def test_a_critical_check_ends_the_sessions_that_name_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_critical_check_invalidates_only_sessions_bound_to_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def scenario() -> None:
         leader = Leader(monkeypatch)
         leader.nodes["n1"] = Checked({"c": "passing"})
@@ -308,7 +310,7 @@ def test_a_critical_check_ends_the_sessions_that_name_it(monkeypatch: pytest.Mon
     run(scenario())
 
 
-def test_without_a_ttl_a_node_that_never_shows_ends_a_session_in_the_end(
+def test_session_without_ttl_expires_if_its_node_never_appears(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -323,7 +325,7 @@ def test_without_a_ttl_a_node_that_never_shows_ends_a_session_in_the_end(
     run(scenario())
 
 
-def test_a_session_from_a_snapshot_waits_for_its_node_and_costs_no_key(
+def test_imported_session_waits_for_its_node_and_keeps_its_keys(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -355,7 +357,7 @@ def test_a_session_from_a_snapshot_waits_for_its_node_and_costs_no_key(
 
 
 @pytest.mark.parametrize("between", [None, Checked({"serfHealth": "critical"}, is_own=False)])
-def test_a_session_from_another_store_outlives_its_nodes_change_of_agents(
+def test_imported_session_survives_agent_replacement(
     monkeypatch: pytest.MonkeyPatch, between: Checked | None
 ) -> None:
     async def scenario() -> None:
@@ -366,8 +368,8 @@ def test_a_session_from_another_store_outlives_its_nodes_change_of_agents(
         leader._apply(CommandKind.RESTORE_BEGIN, ["r"])
         leader._apply(CommandKind.RESTORE_PART, ["r", b"".join(other.freeze())])
         leader._apply(CommandKind.RESTORE_ABOVE, ["r"])
-        ours = Checked({"serfHealth": "passing"})
-        for node, later_s in ((ours, 0.0), (between, 1.0), (ours, 11.0), (between, 20.0)):
+        healthy = Checked({"serfHealth": "passing"})
+        for node, later_s in ((healthy, 0.0), (between, 1.0), (healthy, 11.0), (between, 20.0)):
             leader.nodes = {} if node is None else {"n1": node}
             leader.catalog_index += 1
             leader.now += later_s
@@ -380,7 +382,7 @@ def test_a_session_from_another_store_outlives_its_nodes_change_of_agents(
     run(scenario())
 
 
-def test_sessions_that_are_restored_are_judged_though_the_catalog_is_as_it_was(
+def test_restored_sessions_are_evaluated_without_a_catalog_change(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -396,7 +398,7 @@ def test_sessions_that_are_restored_are_judged_though_the_catalog_is_as_it_was(
     run(scenario())
 
 
-def test_all_sessions_of_a_node_that_has_gone_have_ended_when_it_is_settled(
+def test_settle_invalidates_all_sessions_of_a_removed_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:

@@ -56,12 +56,12 @@ class World:
         self.store.apply(self.store.index + 1, deleted)
 
 
-def test_the_configured_token_is_made_once_and_stays_deleted() -> None:
+def test_configured_token_is_created_once_and_stays_deleted() -> None:
     world = World("root")
     world.run_until(lambda: world.store.part(InitialTokensComponent).has("root"))
-    rights = world.part.rights_of("root", wall_ms=0)
-    assert rights is not None
-    assert rights.allows(Resource.ACL, AccessLevel.WRITE)
+    authorizer = world.part.rights_of("root", wall_ms=0)
+    assert authorizer is not None
+    assert authorizer.allows(Resource.ACL, AccessLevel.WRITE)
     world.delete_configured()
     # All servers restart from their persisted state.
     again = World("root")
@@ -74,7 +74,7 @@ def test_the_configured_token_is_made_once_and_stays_deleted() -> None:
     other.run_until(lambda: other.part.token("rotated", wall_ms=0) is not None)
 
 
-def test_while_a_server_cannot_remember_it_the_token_is_made_once_in_each_leadership() -> None:
+def test_token_is_recreated_each_term_at_old_cluster_version() -> None:
     world = World("root", level=LARGE_VALUES)
     world.run_until(lambda: world.part.is_bootstrapped)
     world.delete_configured()
@@ -84,7 +84,7 @@ def test_while_a_server_cannot_remember_it_the_token_is_made_once_in_each_leader
     assert world.proposed == [CommandKind.ACCESS_BOOTSTRAP, CommandKind.ACCESS_SET]
 
 
-def test_the_leader_ends_tokens_that_are_over() -> None:
+def test_leader_deletes_expired_tokens() -> None:
     world = World()
     now_ns = time.time_ns()
     for name, expires_ns in (("late", now_ns - 1), ("soon", now_ns + 10**9), ("never", 0)):
