@@ -76,7 +76,7 @@ class RaftCluster:
             has_searched: Returns True once the initial join has succeeded or been abandoned.
             announce: Publishes this server's cluster ID as a gossip tag.
             hears_most: Returns True if enough agents are reachable to trust gossip's failures.
-            directory: The Raft data directory, or None if the state is in memory.
+            folder: The Raft data directory, or None if the state is in memory.
 
         Raises:
             StorageError: `peers.json` exists but is unreadable or invalid.

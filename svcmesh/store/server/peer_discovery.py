@@ -58,7 +58,7 @@ class PeerDiscovery:
             pool: RPC connections to other servers.
             servers: Returns all servers known through gossip, including this one.
             hears_most: Returns True if enough agents are reachable to trust gossip's failures.
-            directory: Where to persist peer addresses, or None to keep them in memory.
+            folder: Where to persist peer addresses, or None to keep them in memory.
         """
         self._consensus, self._pool, self._servers = consensus, pool, servers
         self._hears_most = hears_most

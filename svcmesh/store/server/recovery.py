@@ -129,8 +129,9 @@ class Recovery:
         unlisted = [peer.server.name for peer in diagnosis.rest if peer.server.id not in listed]
         if unlisted:
             self._warn_once(
-                f"not applying raft/peers.json: it omits live servers "
-                f"({', '.join(sorted(unlisted))}). List them too, or remove the file. {diagnosis.text}"
+                "not applying raft/peers.json: it omits live servers "
+                f"({', '.join(sorted(unlisted))}). List them too, or remove the file. "
+                f"{diagnosis.text}"
             )
             return
         if diagnosis.fate is not NoLeaderCause.DOWN and not self._has_searched():

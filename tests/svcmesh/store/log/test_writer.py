@@ -114,7 +114,7 @@ def test_later_entries_in_a_batch_replace_earlier_ones(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("patient")
-def test_a_save_is_told_in_the_turn_in_which_a_quick_disk_has_it(tmp_path: Path) -> None:
+def test_fast_write_is_reported_in_the_same_loop_iteration(tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         for number in range(1, 4):
             bench.writer.save(save(number))
@@ -161,7 +161,7 @@ def test_stalled_disk_is_reported_as_failing(
 
 
 @pytest.mark.usefixtures("patient")
-def test_nothing_is_told_before_it_is_on_disk(
+def test_save_is_not_reported_before_it_is_durable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced: list[int] = []
@@ -186,9 +186,7 @@ def test_nothing_is_told_before_it_is_on_disk(
 
 @pytest.mark.usefixtures("patient")
 @pytest.mark.parametrize("in_order", [False, True])
-def test_the_loop_goes_on_while_the_disk_is_busy_with_something_else(
-    tmp_path: Path, in_order: bool
-) -> None:
+def test_event_loop_runs_during_another_disk_job(tmp_path: Path, in_order: bool) -> None:
     async def scenario(bench: Bench) -> None:
         entered, may_go_on = threading.Event(), threading.Event()
 
@@ -252,9 +250,7 @@ def test_reports_added_during_a_drain_are_not_lost() -> None:
 
 @pytest.mark.usefixtures("quick_retries")
 @pytest.mark.parametrize("room_bytes", [0, 10, 30])
-def test_what_a_full_disk_has_refused_is_written_when_there_is_room(
-    tmp_path: Path, room_bytes: int
-) -> None:
+def test_failed_write_is_retried_when_space_is_freed(tmp_path: Path, room_bytes: int) -> None:
     async def scenario(bench: Bench) -> None:
         await bench.save(1)
         bench.disk.room_bytes = room_bytes
@@ -272,7 +268,7 @@ def test_what_a_full_disk_has_refused_is_written_when_there_is_room(
 
 
 @pytest.mark.usefixtures("quick_retries")
-def test_a_log_that_could_not_be_written_anew_is_when_there_is_room(
+def test_failed_rewrite_is_retried_when_space_is_freed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(bench: Bench) -> None:

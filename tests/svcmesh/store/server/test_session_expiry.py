@@ -404,7 +404,7 @@ def test_settle_invalidates_all_sessions_of_a_removed_node(
     async def scenario() -> None:
         leader = Leader(monkeypatch)
         leader.nodes["n1"] = Checked()
-        for number in range(sessions_module.ENDING_MAX + 1):
+        for number in range(sessions_module.INVALIDATE_BATCH_MAX + 1):
             leader.create(str(number))
         leader.nodes.clear()
         leader.catalog_index += 1
