@@ -32,7 +32,7 @@ class Accepted(Struct, frozen=True):
 
 
 class FollowerState:
-    """What a follower knows of the leader's log in one term."""
+    """A follower's match index and view of the leader's commit index in one term."""
 
     def __init__(self, term: Term, log: RaftLog) -> None:
         self._term, self._log = term, log

@@ -35,7 +35,7 @@ from svcmesh.store.state.cluster_version import LATEST
 logger = logging.getLogger("raft")
 
 RECONCILE_INTERVAL_S: Final = 0.25
-"""Interval between reconciliation rounds while there is no leader or changes are under way."""
+"""Interval between reconciliation rounds without a leader or during changes."""
 IDLE_RECONCILE_INTERVAL_S: Final = 0.5
 """Interval between reconciliation rounds in a stable cluster. These dominate idle CPU use."""
 DISK_ERROR_RETRY_S: Final = 5.0
