@@ -185,7 +185,7 @@ def _names(servers: Iterable[PeerObservation]) -> str:
 
 
 def _silent(names: Sequence[str]) -> str:
-    return f"{', '.join(sorted(names))} {'are' if len(names) > 1 else 'is'} not responding"
+    return f"{', '.join(sorted(names))} {'do' if len(names) > 1 else 'does'} not answer"
 
 
 def _alive(servers: Sequence[PeerObservation]) -> str:

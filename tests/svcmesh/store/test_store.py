@@ -164,7 +164,7 @@ class Closed:
     ("status", "cause"),
     [
         (MemberStatus.ALIVE, "our certificate has expired"),
-        (MemberStatus.FAILED, "s1 is not responding"),
+        (MemberStatus.FAILED, "s1 does not answer"),
     ],
 )
 def test_agent_that_reaches_no_server_reports_the_cause(status: MemberStatus, cause: str) -> None:
