@@ -1,5 +1,4 @@
-"""The `svcmesh` command: parses, calls the HTTP API, prints. One module per command group.
+"""The `svcmesh` command line, with one module per command group.
 
-A command imports what it needs and nothing else: starting, printing and ending takes less than a
-quarter of a second.
+Commands import only what they need, so that a simple one runs in under a quarter of a second.
 """

@@ -1,4 +1,4 @@
-"""`python -m cli`: the same as the console script `svcmesh`."""
+"""Entry point for `python -m cli`, equivalent to the `svcmesh` console script."""
 
 import sys
 

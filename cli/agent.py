@@ -1,4 +1,4 @@
-"""`svcmesh agent`: runs an agent. Its flags come from the table of settings."""
+"""`svcmesh agent`: runs an agent. Most flags are generated from the settings table."""
 
 from typing import Final
 
@@ -18,7 +18,7 @@ _KINDS: Final[dict[Kind, FlagKind]] = {
     Kind.STRINGS: "list",
     Kind.STRING_MAP: "list",
 }
-"""Numbers and durations are text here: the parser of settings names the setting in errors."""
+"""Flag type by setting type. Other settings stay strings, so the config parser reports errors."""
 
 _METAVARS: Final = {Kind.INTEGER: "int", Kind.DURATION: "duration", Kind.STRING_MAP: "key:value"}
 
@@ -28,25 +28,26 @@ _PROCESS_FLAGS: Final = (
         "config-dir",
         kind="list",
         metavar="path",
-        help="File in JSON or HCL, or folder whose .json and .hcl files are read in alphabetical "
-        "order. Can be repeated; later ones win, lists add up.",
+        help="JSON or HCL configuration file, or a directory whose .json and .hcl files are read "
+        "in alphabetical order. Can be repeated: later values take precedence, and lists are "
+        "appended.",
     ),
     Flag(
         "config-format",
         kind="text",
         metavar="json|hcl",
-        help="Read configuration files in this language whatever their extensions.",
+        help="Format of the configuration files, regardless of their extensions.",
     ),
     Flag(
         "hcl",
         kind="list",
         metavar="fragment",
-        help="Configuration in HCL, read after everything else. Can be repeated.",
+        help="HCL configuration fragment, applied after files and flags. Can be repeated.",
     ),
     Flag(
         "dev",
         kind="bool",
-        help="Development: a server on loopback that needs nothing else and keeps everything in "
+        help="Development mode: run a standalone server on loopback that keeps all state in "
         "memory.",
     ),
 )
@@ -68,7 +69,7 @@ def _setting_flags() -> list[Flag]:
 
 
 def _foreign_flags() -> list[Flag]:
-    """Consul's flags of features that are not built: understood, and warned of or refused."""
+    """Return hidden flags for unsupported Consul features, which cause a warning or an error."""
     return [
         Flag(
             foreign.flag,
@@ -84,7 +85,7 @@ def _foreign_flags() -> list[Flag]:
 def _waits_for_consul(config: AgentConfig) -> bool:
     if config.consul.data_dir is None:
         return False
-    # Imported here: few agents ever need it.
+    # Lazy import: only agents that migrate from Consul need it.
     from svcmesh.migration.host.standby import takes_over
 
     return takes_over(config)
@@ -100,13 +101,13 @@ def _run(args: tuple[str, ...], **values: object) -> int:
     try:
         config = load_config(flags, files)
     except ConfigError as error:
-        # Imported here: mostly there is none.
+        # Lazy import: only needed if the configuration is invalid.
         from svcmesh.agent.startup_error import refusal_status, refusal_text
 
         raise CommandError(refusal_text(str(error)), status=refusal_status(error)) from None
     if not _waits_for_consul(config):
         listen_early(http_listeners(config))
-    # Imported here: a mistake in the configuration is told at once.
+    # Lazy import: configuration errors are reported without waiting for it.
     with paused():
         from svcmesh.agent.process import run
 
@@ -117,15 +118,15 @@ agent: Final = GoCommand(
     "agent",
     params=[*_PROCESS_FLAGS, *_setting_flags(), *_foreign_flags()],
     callback=_run,
-    help="""Start an agent and run it until it is told to end.
+    help="""Start an agent and run it until it receives a signal to stop.
 
-    SIGINT and SIGTERM end it, a second one at once; whether it leaves the cluster first is up to
-    skip_leave_on_interrupt and leave_on_terminate. SIGHUP reads its configuration again, as
-    `svcmesh reload` does.
+    SIGINT and SIGTERM stop the agent gracefully, and a second signal stops it immediately. The
+    settings skip_leave_on_interrupt and leave_on_terminate control whether it leaves the cluster
+    first. SIGHUP reloads the configuration, like `svcmesh reload`.
 
-    Flags win over configuration files, -hcl fragments over flags; lists of all of them add up.
-    docs/configuration.md has every setting, flag or not.
+    Flags override configuration files, and -hcl fragments override flags. Lists from all sources
+    are appended. docs/configuration.md lists every setting, including those without a flag.
 
-    Consul's flags of features that are not built are known: harmless ones are warned of, the
-    others refused.""",
+    Consul flags for unsupported features are recognized: harmless ones cause a warning, and the
+    others are rejected.""",
 )

@@ -42,7 +42,7 @@ class Manifest(Struct, frozen=True):
     """The backups of one cluster that retention may delete, oldest first."""
 
     writer: str = ""
-    """Identifies the snapshot agent that saved the last one."""
+    """Identifies the snapshot agent that saved the latest backup."""
     backups: tuple[Backup, ...] = ()
 
 

@@ -1,4 +1,4 @@
-"""`svcmesh catalog`: data centers, nodes and services of the whole cluster."""
+"""`svcmesh catalog`: lists datacenters, nodes and services."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -15,31 +15,31 @@ SHORT_ID_LETTERS: Final = 8
 TAGS_GAP: Final = 6
 """Spaces between the longest service name and the tags."""
 
-catalog: Final = LazyGroup("catalog", purpose="Ask about the cluster's nodes and services.")
+catalog: Final = LazyGroup("catalog", purpose="Query the catalog of nodes and services.")
 
 
-@catalog.subcommand("List the data centers")
+@catalog.subcommand("List all known datacenters")
 def datacenters(client: Client = READER, as_json: bool = FORMAT) -> None:
-    """List the data centers that the agent knows."""
+    """List the datacenters known to the agent."""
     found = _ask(client, "/v1/catalog/datacenters", what="datacenters")
     show(found, lambda found: say("\n".join(found)), as_json=as_json)
 
 
-@catalog.subcommand("List the nodes of a data center")
+@catalog.subcommand("List the nodes in a datacenter")
 def nodes(
     client: Client = READER,
-    detailed: bool = flag("Show full ids, tagged addresses and metadata."),
+    detailed: bool = flag("Show full IDs, tagged addresses and metadata."),
     near: str | None = flag(
-        "Sort by the estimated round-trip time from this node; `_agent`: the agent's."
+        "Sort by estimated round-trip time from this node. Use `_agent` for the agent's node."
     ),
     node_meta: tuple[str, ...] = flag(
-        "Show nodes with this metadata only. Can be repeated.", "key=value"
+        "List only nodes with this metadata. Can be repeated.", "key=value"
     ),
-    service: str | None = flag("Show nodes with an instance of this service only.", "name"),
-    filter: str | None = flag("Show what this expression selects only."),
+    service: str | None = flag("List only nodes that provide this service.", "name"),
+    filter: str | None = flag("List only nodes that match this filter expression."),
     as_json: bool = FORMAT,
 ) -> None:
-    """List the nodes of a data center."""
+    """List the nodes in a datacenter."""
     query = _node_meta_query(node_meta)
     if near:
         query.append(("near", near))
@@ -64,21 +64,21 @@ def nodes(
         print_table(("Node", "ID", "Address", "DC"), short)
 
 
-@catalog.subcommand("List the services of a data center")
+@catalog.subcommand("List the services in a datacenter")
 def services(
     client: Client = READER,
-    node: str | None = flag("Show services of this node only.", "id or name"),
+    node: str | None = flag("List only the services on this node.", "id or name"),
     node_meta: tuple[str, ...] = flag(
-        "Show services of nodes with this metadata only. Can be repeated.", "key=value"
+        "List only services on nodes with this metadata. Can be repeated.", "key=value"
     ),
-    tags: bool = flag("Show tags as well."),
-    global_: bool = flag("Show the services of all data centers, and where they are."),
+    tags: bool = flag("Show each service's tags."),
+    global_: bool = flag("List the services in all datacenters."),
     as_json: bool = FORMAT,
 ) -> None:
-    """List the services of a data center.
+    """List the services in a datacenter.
 
-    With -global those of all data centers, by what these gossip to each other: each with its
-    healthy instances and all of them in every data center, the nearest first.
+    With -global, list the services in all datacenters, based on the summaries that they exchange by
+    gossip. Each service shows its healthy and total instances per datacenter, nearest first.
     """
     query = _node_meta_query(node_meta)
     if global_:
@@ -110,7 +110,7 @@ def services(
 def _global_services(client: Client, *, as_json: bool) -> None:
     found = _ask(client, "/v1/catalog/services", [("global", "1")], what="services")
     if not isinstance(found, list):
-        raise CommandError("Error listing services: Consul's agents do not know -global")
+        raise CommandError("Error listing services: Consul agents do not support -global")
     show(found, _print_global, as_json=as_json)
 
 
@@ -148,7 +148,7 @@ def _pairs(mapping: Mapping[str, str] | None) -> str:
 
 
 def _tags_by_name(answer: dict[str, Json] | None) -> dict[str, list[str]]:
-    """Tags of a node's services, those of several instances of one name together."""
+    """Return a node's tags by service name, merging instances of the same service."""
     found: dict[str, list[str]] = {}
     for service in ((answer or {}).get("Services") or {}).values():
         tags = found.setdefault(service["Service"], [])

@@ -1,4 +1,4 @@
-"""`svcmesh connect cert`: the certificate of a service in files, kept current."""
+"""`svcmesh connect cert`: writes a service's leaf certificate to files and renews it."""
 
 import json
 import subprocess
@@ -19,7 +19,7 @@ from svcmesh.lib.golang.formats import os_reason
 from svcmesh.lib.golang.urls import path_segment
 
 WAIT_S: Final = 10
-"""So often roots are looked at, too."""
+"""Timeout of the blocking query for the leaf certificate. CA roots are polled at this interval."""
 RETRY_S: Final = 5.0
 LEAF, KEY, ROOTS, GRPC = "leaf.pem", "key.pem", "roots.pem", "grpc.json"
 
@@ -27,10 +27,12 @@ LEAF, KEY, ROOTS, GRPC = "leaf.pem", "key.pem", "roots.pem", "grpc.json"
 def keep_files(
     client: Client, service: str, folder: Path, command: Sequence[str], *, is_once: bool
 ) -> None:
-    """Write them, and again after each change; `command` runs then.
+    """Write the leaf certificate, key and CA roots, and rewrite them whenever they change.
+
+    `command` runs after each change. With `is_once`, return after the first write.
 
     Raises:
-        CommandError: The first certificate cannot be had, or the folder refuses.
+        CommandError: The first certificate cannot be fetched, or `directory` is not writable.
     """
     index, written = 0, dict[str, bytes]()
     needs_reload = False
@@ -44,10 +46,10 @@ def keep_files(
         except ApiError as error:
             if not written:
                 raise CommandError(
-                    f"Error asking for the certificate of {service}: {error}"
+                    f"Error fetching the certificate for {service}: {error}"
                 ) from None
-            # What is there goes on to be valid for a while.
-            say(f"the certificate of {service} is not renewed: {error}", err=True)
+            # The existing certificate remains valid for a while.
+            say(f"Error renewing the certificate for {service}: {error}", err=True)
             time.sleep(RETRY_S)
             continue
         index = leaf.index
@@ -56,8 +58,8 @@ def keep_files(
                 folder, {GRPC: json.dumps(_grpc_file(service, folder.absolute(), agent)).encode()}
             )
         files = {
-            # The key first: whoever reads in between finds the old certificate with a key that is
-            # refused, and tries again, and never a new one that looks right.
+            # Write the key first. A concurrent reader then gets the old certificate with a
+            # mismatched key and retries. It never gets a new certificate with the old key.
             KEY: _pkcs8(leaf.value["PrivateKeyPEM"]),
             LEAF: leaf.value["CertPEM"].encode(),
             ROOTS: "".join(root["RootCert"].rstrip() + "\n" for root in roots).encode(),
@@ -83,7 +85,7 @@ def _pkcs8(key_pem: str) -> bytes:
 
 
 def _grpc_file(service: str, folder: Path, agent: str) -> Json:
-    """What gRPC programs are started with (`GRPC_XDS_BOOTSTRAP`), for `xds:///NAME.connect`."""
+    """Return the `GRPC_XDS_BOOTSTRAP` file that lets gRPC clients use `xds:///NAME.connect`."""
     files = {
         "certificate_file": str(folder / LEAF),
         "private_key_file": str(folder / KEY),
@@ -109,7 +111,7 @@ def _write(folder: Path, files: dict[str, bytes]) -> None:
         for name, content in files.items():
             publish_file(folder / name, content, new_mode=0o600 if name == KEY else 0o644)
     except OSError as error:
-        raise CommandError(f"cannot write below {folder}: {os_reason(error)}") from None
+        raise CommandError(f"cannot write to {folder}: {os_reason(error)}") from None
 
 
 def _run(command: Sequence[str]) -> bool:
@@ -117,7 +119,7 @@ def _run(command: Sequence[str]) -> bool:
     if not command:
         return True
     try:
-        done = subprocess.run(command, check=False)  # noqa: S603 -- its user wants it
+        done = subprocess.run(command, check=False)  # noqa: S603 -- the user chose the command
     except OSError as error:
         raise CommandError(start_failure(command, error)) from None
     if done.returncode:

@@ -1,4 +1,4 @@
-"""`svcmesh changes`: what is different since yesterday, and all that has changed."""
+"""`svcmesh changes`: shows the net difference over a period, followed by each change."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
@@ -18,23 +18,22 @@ _UNITS: Final = ((86_400, "d"), (3600, "h"), (60, "min"))
 @command()
 def changes(
     client: Client = READER,
-    since: str = flag("From then on: 30m, 24h, 7d, or an instant.", "time", default="24h"),
-    until: str | None = flag("Up to then. Default: now.", "time"),
+    since: str = flag("Start of the period: 30m, 24h, 7d or a timestamp.", "time", default="24h"),
+    until: str | None = flag("End of the period. Default: now.", "time"),
     about: str | None = flag(
-        "List only changes of these: health, versions, registrations, nodes, keys and agent, with "
-        "commas between them.",
+        "Comma-separated subjects to list: health, versions, registrations, nodes, keys, agent.",
         "subjects",
     ),
-    limit: str = flag("List so many lines, up to 2000.", "number", default="200"),
+    limit: str = flag("Maximum number of changes to list, up to 2000.", "number", default="200"),
     as_json: bool = FORMAT,
 ) -> int:
-    """Show what is different since yesterday: versions, what is new or gone, keys, what was out.
+    """Show recent changes to versions, services, nodes, keys and health.
 
-    Below it is everything that has changed, the latest first, as the agent that is asked has seen
-    it. It remembers 7 days, and says when it was away itself.
+    A summary is followed by the individual changes that the queried agent observed, latest first.
+    The agent retains 7 days of history and reports its own downtime.
     """
     given = {"since": since, "until": until, "about": about, "limit": limit}
-    with failing("Error asking what has changed"):
+    with failing("Error retrieving changes"):
         answer: Json = client.get(
             "/v1/agent/history", [(name, text) for name, text in given.items() if text]
         )
@@ -43,21 +42,21 @@ def changes(
         return 0
     say("\n".join(story(answer)))
     if answer["Missing"]:
-        say(f"Not known of {answer['Missing']}", err=True)
+        say(f"No history available for {answer['Missing']}", err=True)
     return 0
 
 
 def story(answer: dict[str, Json]) -> Iterator[str]:
-    """The difference, then all changes by day."""
+    """Yield the output lines: a summary of the net difference, then the changes by day."""
     known = read_instant(answer["KnownSince"])
     if known > read_instant(answer["Since"]):
-        yield f"This agent remembers what has changed since {known:%Y-%m-%d %H:%M:%S}."
+        yield f"This agent's history starts at {known:%Y-%m-%d %H:%M:%S}."
         yield ""
     difference = list(_difference(answer["Difference"]))
     for label, text in difference:
         yield f"{label:<{_LABEL}}{text}"
     if not difference:
-        yield "Nothing is different."
+        yield "No differences."
     day = ""
     for one in answer["Changes"]:
         at = read_instant(one["At"])
@@ -111,8 +110,8 @@ def _new(one: dict[str, Json]) -> str:
 
 def _out(one: dict[str, Json]) -> str:
     name = f"node {one['Name']}" if one["IsNode"] else one["Name"]
-    where = f" at one of {one['Instances']} instances" if one["Instances"] > 1 else ""
-    return f"{name} {span(one['Seconds'])}{where}{', and still is' if one['IsOut'] else ''}"
+    where = f" on one of {one['Instances']} instances" if one["Instances"] > 1 else ""
+    return f"{name} {span(one['Seconds'])}{where}{', ongoing' if one['IsOut'] else ''}"
 
 
 def _keys(one: dict[str, Json]) -> str:
@@ -122,16 +121,16 @@ def _keys(one: dict[str, Json]) -> str:
 
 
 def told(one: dict[str, Json]) -> str:
-    """One line of changes."""
+    """Return a one-line description of a change from `/v1/agent/history`."""
     if one["About"] == "keys":
         return _keys(one)
     nodes, services = (_names(one, what) for what in ("Node", "Service"))
     where = f" on {nodes}" if nodes else ""
-    away = " while this agent was away" if one["WhileAway"] else ""
+    away = " while this agent was down" if one["WhileAway"] else ""
     match one["About"], one["What"]:
         case "agent", _:
             began, ended = (read_instant(one[when]) for when in ("Began", "At"))
-            return f"this agent was away from {began:%H:%M:%S} to {ended:%H:%M:%S}"
+            return f"this agent was down from {began:%H:%M:%S} to {ended:%H:%M:%S}"
         case "versions", _:
             return f"{services} {one['From'] or 'none'} → {one['To'] or 'none'}{where}{away}"
         case "nodes", what:
@@ -147,7 +146,7 @@ def told(one: dict[str, Json]) -> str:
 
 def _health(one: dict[str, Json]) -> str:
     if one["Maintenance"]:
-        what = "in maintenance" if one["To"] == "critical" else "maintenance over"
+        what = "in maintenance" if one["To"] == "critical" else "maintenance ended"
     elif one["What"] != "health":
         what = one["What"].removeprefix("node ")
     elif one["Count"] > max(one["NodeCount"], one["ServiceCount"]):
@@ -160,13 +159,13 @@ def _health(one: dict[str, Json]) -> str:
 
 
 def _names(one: dict[str, Json], what: str) -> str:
-    """Some names, or how many there are."""
+    """Return a change's node or service names, or only their count if there are many."""
     names, count = one[f"{what}s"], one[f"{what}Count"]
     return ", ".join(names) if count <= NAMED_MAX else f"{count} {what.lower()}s"
 
 
 def span(seconds: float) -> str:
-    """`4 min`, `20 s`."""
+    """Format a duration in its largest unit, such as `4 min` or `20 s`."""
     for unit_s, name in _UNITS:
         if seconds >= unit_s:
             return f"{seconds / unit_s:.0f} {name}"

@@ -1,6 +1,6 @@
-"""The agent's HTTP API, as a command needs it: one request, JSON in and out, errors in Go's words.
+"""A minimal HTTP API client for CLI commands, with error messages that match Consul's.
 
-Kept apart from the client that applications import: this one is small and quick to start.
+It is separate from `svcmesh.client` because it must be fast to import.
 """
 
 import http.client
@@ -30,18 +30,18 @@ from svcmesh.net.api_connection import (
     agent_access,
 )
 
-Json: TypeAlias = Any  # an answer of the API, of the shape that its caller expects
+Json: TypeAlias = Any  # a decoded API response; the caller knows its shape
 
 TIMEOUT_S: Final = 60.0
-"""For connecting, and between two pieces of an answer: joining and leaving take seconds."""
+"""Timeout for connecting and for each read. Joining and leaving can take several seconds."""
 
 LONG_TIMEOUT_S: Final = 600.0
-"""Where the agent works on something large before it answers."""
+"""Timeout for snapshot transfers, where the agent may work for minutes before it responds."""
 
 PIECE_BYTES: Final = 256 * 1024
 
 SHOWN_BYTES: Final = 100
-"""Of what somebody else has answered."""
+"""How much of an unexpected response body an error message quotes."""
 
 INDEX_HEADER: Final = "X-Consul-Index"
 
@@ -49,17 +49,17 @@ NAMESPACED: Final = (
     "/v1/acl/", "/v1/agent/check", "/v1/agent/service", "/v1/catalog/node/", "/v1/catalog/service",
     "/v1/config", "/v1/discovery-chain/", "/v1/health/", "/v1/kv/", "/v1/session/",
 )  # fmt: skip
-"""Where Consul has namespaces: for anything else CONSUL_NAMESPACE means nothing."""
+"""Path prefixes that have namespaces in Consul. CONSUL_NAMESPACE applies only to these."""
 
 Parameters = Iterable[tuple[str, str]]
 
 
 class RefusedError(ApiError):
-    """The agent answers, but not with 200."""
+    """The agent responded with a status other than 200."""
 
 
 class NotFoundError(RefusedError):
-    """The agent answers that there is no such thing (404); `index` as for any answer."""
+    """The agent responded with 404. `index` is the response's `X-Consul-Index`, or 0."""
 
     def __init__(self, text: str, index: int) -> None:
         super().__init__(text)
@@ -67,46 +67,42 @@ class NotFoundError(RefusedError):
 
 
 class ForbiddenError(RefusedError):
-    """The agent answers that the token does not allow this, or is none (403)."""
+    """The agent responded with 403: the token is unknown or lacks a permission."""
 
 
 class NotBuiltError(RefusedError):
-    """The agent answers that it does not do this (501), now or later."""
+    """The agent responded with 501: the feature is unsupported, so retrying is pointless."""
 
 
 @dataclass(frozen=True, slots=True)
 class IndexedAnswer:
-    """An answer, and the index of what it shows."""
+    """A decoded response body with its `X-Consul-Index`."""
 
     value: Json
     index: int
 
 
 class Stream:
-    """An answer that goes on."""
+    """A streaming HTTP response that another thread can abort."""
 
     def __init__(self, response: http.client.HTTPResponse) -> None:
         self._response = response
-        # Without a second reference there is no way to a socket that somebody reads from.
+        # Duplicate the socket, because the response does not expose it for shutdown.
         self._socket = socket.socket(fileno=os.dup(response.fileno()))
 
     def read(self, bytes_max: int) -> bytes:
-        """What has come, at least one byte; none when the answer has ended or been aborted."""
+        """Block until data arrives and return it. Return `b""` at the end or after `abort`."""
         return self._response.read1(bytes_max)
 
     def abort(self) -> None:
-        """End a `read` that waits in another thread, now or later. Called once."""
+        """Unblock a current or future `read` in another thread. Call this only once."""
         with self._socket, suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
 
 @contextmanager
 def failing(what: str) -> Iterator[None]:
-    """End the command when the agent refuses or is not there; `what` begins the text.
-
-    Raises:
-        CommandError: It has.
-    """
+    """Convert an `ApiError` into a `CommandError` whose message starts with `prefix`."""
     try:
         yield
     except ApiError as error:
@@ -114,21 +110,21 @@ def failing(what: str) -> Iterator[None]:
 
 
 class Client:
-    """Calls one agent, with `query` added to each question.
+    """Sends HTTP requests to one agent, adding `query` to each.
 
-    Every request has a connection of its own, but within `one_connection`.
+    Each request opens its own connection, except inside `one_connection`.
     """
 
     def __init__(
         self, access: ApiConnection, query: Parameters = (), *, namespace: str = ""
     ) -> None:
-        """`namespace` is asked for where there are any."""
+        """Create the client. `namespace` is sent only to the endpoints in `NAMESPACED`."""
         self._access, self._query, self._namespace = access, query, namespace
         self._kept: http.client.HTTPConnection | None = None
 
     @contextmanager
     def one_connection(self) -> Iterator[None]:
-        """Send what follows over one connection, request after request."""
+        """Reuse a single connection for all requests inside this context."""
         self._kept = self._connection(TIMEOUT_S)
         try:
             yield
@@ -138,19 +134,21 @@ class Client:
 
     @property
     def host(self) -> str:
-        """Where the agent is reached; ourselves if by a Unix socket."""
+        """The agent's host, or 127.0.0.1 if it is reached through a Unix socket."""
         return self._access.host or "127.0.0.1"
 
     @property
     def datacenter(self) -> str:
-        """The one that is asked about; empty: the agent's."""
+        """The datacenter to query, or an empty string for the agent's own."""
         return dict(self._query).get("dc", "")
 
     def get(self, path: str, query: Parameters = (), shape: Shape = None) -> Json:
-        """GET a JSON answer; `shape` is its, where the path alone does not tell that.
+        """Send a GET request and return the decoded JSON body.
+
+        Pass `shape` if the expected response cannot be derived from `path` alone.
 
         Raises:
-            ApiError: No answer, or not 200.
+            ApiError: The request failed, or the status is not 200.
         """
         return self.read(path, query, shape).value
 
@@ -162,10 +160,10 @@ class Client:
         *,
         timeout_s: float = TIMEOUT_S,
     ) -> IndexedAnswer:
-        """GET a JSON answer with its index, as blocking queries need it; 0 when it has none.
+        """Send a GET request and return the JSON body with its index (0 if absent).
 
         Raises:
-            ApiError: No answer within `timeout_s`, or not 200.
+            ApiError: The request failed or timed out, or the status is not 200.
         """
         with self._exchange("GET", path, query, None, timeout_s) as response:
             content = response.read()
@@ -173,10 +171,10 @@ class Client:
         return IndexedAnswer(self._read_untrusted("GET", path, content, shape), index)
 
     def download(self, path: str, to: IO[bytes]) -> int:
-        """GET an answer into a file, of any size; its index.
+        """Stream a GET response of any size into `to`, and return its index.
 
         Raises:
-            ApiError: No answer, not 200, or it ends too early.
+            ApiError: The request failed, the status is not 200, or the body is truncated.
         """
         with self._exchange("GET", path, (), None, LONG_TIMEOUT_S) as response:
             self._refuse_json("GET", path, response)
@@ -186,10 +184,10 @@ class Client:
             return _index(response)
 
     def upload(self, path: str, content: IO[bytes], query: Parameters = ()) -> str:
-        """PUT a file of any size; the answer.
+        """Upload a file of any size with PUT, and return the response body.
 
         Raises:
-            ApiError: No answer, or not 200.
+            ApiError: The request failed, or the status is not 200.
         """
         size = {"Content-Length": str(os.fstat(content.fileno()).st_size)}
         with self._exchange("PUT", path, query, content, LONG_TIMEOUT_S, size) as response:
@@ -203,10 +201,12 @@ class Client:
         query: Parameters = (),
         body: Mapping[str, object] | str | bytes = "",
     ) -> Json:
-        """Send a JSON body, a text or bytes; the answer as JSON, None when it is empty.
+        """Send a request and return the decoded JSON response, or None if it is empty.
+
+        A mapping in `body` is encoded as JSON. Strings and bytes are sent unchanged.
 
         Raises:
-            ApiError: No answer, or not 200.
+            ApiError: The request failed, or the status is not 200.
         """
         encoded = body if isinstance(body, str | bytes) else json.dumps(body)
         with self._exchange(method, path, query, encoded, TIMEOUT_S) as response:
@@ -215,10 +215,10 @@ class Client:
 
     @contextmanager
     def stream(self, path: str, query: Parameters = (), *, timeout_s: float) -> Iterator["Stream"]:
-        """GET an answer that goes on, to be read as it comes.
+        """Send a GET request and yield the response as a stream.
 
         Raises:
-            ApiError: No answer, not 200, or nothing for `timeout_s`.
+            ApiError: The request failed, the status is not 200, or no data came for `timeout_s`.
         """
         with self._exchange("GET", path, query, None, timeout_s) as response:
             self._refuse_json("GET", path, response)
@@ -240,15 +240,15 @@ class Client:
         encoded = urlencode(sorted(query), errors="surrogateescape")
         target = f"{path}?{encoded}" if encoded else path
         connection = self._kept or self._connection(timeout_s)
-        # Of a file: the agent writes it piece by piece, too.
+        # File uploads are sent in chunks of this size.
         connection.blocksize = PIECE_BYTES
         is_whole = False
         try:
             try:
-                # The agent may have ended a kept one with its last answer.
+                # The agent may have closed a reused connection after its last response.
                 if connection.sock is None:
                     connection.connect()
-            except (OSError, ValueError) as error:  # of a -tls-server-name that is none
+            except (OSError, ValueError) as error:  # ValueError: invalid -tls-server-name
                 raise self._failure(method, target, self._dial_failure(error)) from error
             try:
                 own_headers = self._access.headers()
@@ -257,7 +257,7 @@ class Client:
                 )
                 can_repeat = response.status == http.client.FORBIDDEN and not hasattr(body, "read")
                 if can_repeat and (newer := self._access.headers()) != own_headers:
-                    # The file has got another token while this one waited, and was revoked.
+                    # The token file was rotated and the old token revoked during the request.
                     response.read()
                     response = self._ask(
                         connection, method, target, body, {**newer, **more_headers}
@@ -270,8 +270,8 @@ class Client:
                 why = str(error) or "EOF"
                 is_secure, has_own = self._access.scheme == "https", self._access.tls.client_cert
                 if isinstance(error, ConnectionError) and is_secure and not has_own:
-                    # All that is seen of a refusal with TLS 1.3.
-                    why += ": the agent may want a client certificate (-client-cert)"
+                    # With TLS 1.3, a rejected handshake shows up only as a connection error.
+                    why += ": the agent may require a client certificate (-client-cert)"
                 raise self._failure(method, target, why) from error
         finally:
             if connection is not self._kept or not is_whole:
@@ -286,7 +286,7 @@ class Client:
         headers: dict[str, str],
     ) -> http.client.HTTPResponse:
         encoded = {name: text.encode(errors="surrogateescape") for name, text in headers.items()}
-        # Names may be in it as they were given.
+        # The target may contain unescaped user input.
         url = escaped_query(f"{self._access.path}{target}")
         connection.request(method, url, body=body, headers=encoded)
         return connection.getresponse()
@@ -304,10 +304,10 @@ class Client:
         return _TlsConnection(access, context, timeout_s)
 
     def _read_untrusted(self, method: str, path: str, content: bytes, shape: Shape = None) -> Json:
-        """The value of an answer in JSON; None when it is empty.
+        """Decode a JSON response body. Return None if it is empty.
 
         Raises:
-            ApiError: Somebody else has answered, and no agent.
+            ApiError: The body does not have the shape that an agent would return.
         """
         shape = shape or shape_of(method, path)
         with suppress(ValueError, RecursionError):
@@ -317,22 +317,22 @@ class Client:
         raise self._foreign(method, path, content)
 
     def _refuse_json(self, method: str, path: str, response: http.client.HTTPResponse) -> None:
-        """Refuse what an agent answers otherwise: a snapshot, its log, or lines of text."""
+        """Raise `ApiError` for a JSON response where a snapshot, log or text is expected."""
         if response.headers.get_content_type() == "application/json":
             raise self._foreign(method, path, response.read(SHOWN_BYTES))
 
     def _foreign(self, method: str, path: str, content: bytes) -> ApiError:
         begin = content[:SHOWN_BYTES].decode(errors="replace").strip()
-        return self._failure(method, path, f"this is no answer of an agent: {begin or 'nothing'}")
+        return self._failure(method, path, f"response is not from an agent: {begin or 'empty'}")
 
     def _failure(self, method: str, target: str, why: str) -> ApiError:
         return ApiError(f'{method.capitalize()} "{self._access.base_url}{target}": {why}')
 
     def _dial_failure(self, error: OSError | ValueError) -> str:
         access = self._access
-        # A refused certificate is both.
+        # A certificate verification error is both an OSError and a ValueError.
         if not isinstance(error, OSError):
-            return f"tls: {access.tls.server_name} is no name of a server"
+            return f"tls: {access.tls.server_name} is not a valid server name"
         why = os_reason(error)
         if access.socket_path:
             return f"dial unix {access.socket_path}: connect: {why}"
@@ -360,7 +360,7 @@ class _UnixConnection(http.client.HTTPConnection):
 
 
 class _TlsConnection(http.client.HTTPSConnection):
-    """HTTPS, to a certificate that may have another name than the address."""
+    """An HTTPS connection whose TLS server name can differ from the host."""
 
     def __init__(self, access: ApiConnection, context: ssl.SSLContext, timeout_s: float) -> None:
         super().__init__(access.host, access.port, timeout=timeout_s, context=context)
@@ -403,10 +403,10 @@ def _index(response: http.client.HTTPResponse) -> int:
 
 
 def client_from_flags(flags: Mapping[str, object]) -> Client:
-    """Make the client that `HTTP_FLAGS` or `READ_FLAGS` describe.
+    """Create a client from the values of `HTTP_FLAGS` or `READ_FLAGS`.
 
     Raises:
-        CommandError: The address has no meaning, or a file cannot be read.
+        CommandError: The address is invalid, or a file cannot be read.
     """
     names = {"datacenter": "dc", "namespace": "ns"}
     query = [(short, str(flags[name])) for name, short in names.items() if flags.get(name)]
@@ -417,31 +417,31 @@ def client_from_flags(flags: Mapping[str, object]) -> Client:
 
 
 def agent_itself(client: Client) -> Json:
-    """Ask the agent about itself, before anything else is asked of it.
+    """Return `/v1/agent/self`. Commands also call this to check that the agent is reachable.
 
     Raises:
-        CommandError: It does not answer.
+        CommandError: The request failed.
     """
     with failing("Error querying Consul agent"):
         return client.get("/v1/agent/self")
 
 
 def refuse_elsewhere(client: Client) -> None:
-    """Refuse `-datacenter` for what an agent does on its own host, unless it is the agent's own.
+    """Reject a remote `-datacenter` for a command that acts on the queried agent itself.
 
     Raises:
-        CommandError: It is another one, or the agent does not answer.
+        CommandError: The datacenter is not the agent's own, or the agent is unreachable.
     """
     wanted = client.datacenter
     if wanted and wanted.lower() != agent_itself(client)["Config"]["Datacenter"].lower():
-        raise CommandError(f"-datacenter={wanted}: ask an agent there, by -http-addr")
+        raise CommandError(f"-datacenter={wanted}: use -http-addr with an agent in that datacenter")
 
 
 def access_from_flags(flags: Mapping[str, object]) -> ApiConnection:
-    """Give the agent that `HTTP_FLAGS` describe.
+    """Return the agent's address, token and TLS files from the values of `HTTP_FLAGS`.
 
     Raises:
-        CommandError: The address has no meaning, or a file cannot be read.
+        CommandError: The address is invalid, or a file cannot be read.
     """
 
     def text(name: str) -> str:
@@ -463,38 +463,49 @@ def access_from_flags(flags: Mapping[str, object]) -> ApiConnection:
 
 
 def _plain_access(flags: Mapping[str, object]) -> ApiConnection:
-    """The same for those who ask by the library, which knows no namespaces."""
+    """Call `access_from_flags`, but reject CONSUL_NAMESPACE, which `svcmesh.client` ignores."""
     if namespace := Variables(os.environ).text("NAMESPACE"):
-        raise CommandError(f"CONSUL_NAMESPACE={namespace}: there are no namespaces")
+        raise CommandError(f"CONSUL_NAMESPACE={namespace}: namespaces are not supported")
     return access_from_flags(flags)
 
 
 HTTP_FLAGS: Final = tuple(
     Flag(name, section=HTTP_OPTIONS, metavar=value, help=f"{text} Environment: CONSUL_{variable}.")
     for name, value, variable, text in (
-        ("ca-file", "path", "CACERT", "Certificates to check the agent's with."),
-        ("ca-path", "path", "CAPATH", "Folder of certificates to check the agent's with."),
+        ("ca-file", "path", "CACERT", "CA file for verifying the agent's certificate."),
+        (
+            "ca-path",
+            "path",
+            "CAPATH",
+            "Directory of CA files for verifying the agent's certificate.",
+        ),
         (
             "client-cert",
             "path",
             "CLIENT_CERT",
-            "Our own certificate, for an agent that asks for one.",
+            "Client certificate, for an agent that requires mutual TLS.",
         ),
-        ("client-key", "path", "CLIENT_KEY", "Key of our own certificate."),
+        ("client-key", "path", "CLIENT_KEY", "Private key of the client certificate."),
         (
             "tls-server-name",
             "name",
             "TLS_SERVER_NAME",
-            "Name to expect in the agent's certificate.",
+            "Server name to expect in the agent's certificate.",
         ),
-        ("token", "value", "HTTP_TOKEN", "Access token to send along."),
-        ("token-file", "path", "HTTP_TOKEN_FILE", "File with the token; wins over -token."),
+        ("token", "value", "HTTP_TOKEN", "ACL token to use for the request."),
+        (
+            "token-file",
+            "path",
+            "HTTP_TOKEN_FILE",
+            "File that contains the ACL token. Overrides -token.",
+        ),
         (
             "http-addr",
             "address",
-            "HTTP_ADDR; CONSUL_HTTP_SSL=true for https. All variables may also begin with "
-            f"SVCMESH_, which wins. Default: {DEFAULT_ADDRESS}",
-            "The agent's HTTP API: host:port, with http:// or https:// before it, or unix:///path.",
+            "HTTP_ADDR, and CONSUL_HTTP_SSL=true for HTTPS. Every variable also has a SVCMESH_ "
+            f"form, which takes precedence. Default: {DEFAULT_ADDRESS}",
+            "Address of the agent's HTTP API: host:port, optionally prefixed with http:// or "
+            "https://, or unix:///path.",
         ),
     )
 )
@@ -503,25 +514,25 @@ READ_FLAGS: Final = (
     Flag(
         "datacenter",
         section=HTTP_OPTIONS,
-        help="Data center to ask about. Default: the agent's own.",
+        help="Datacenter to query. Default: the agent's own.",
     ),
     Flag(
         "namespace",
         section=HTTP_OPTIONS,
-        help="Namespace to ask about. There are none, so agents refuse it. Environment: "
-        "CONSUL_NAMESPACE, for what has namespaces in Consul.",
+        help="Namespace to query. Namespaces are not supported, so agents reject this. "
+        "Environment: CONSUL_NAMESPACE, for endpoints that have namespaces in Consul.",
     ),
     Flag(
         "stale",
         kind="bool",
         section=HTTP_OPTIONS,
-        help="Accept an answer that may be stale. Reads of the catalog are always local.",
+        help="Allow a stale response. Catalog reads are always served locally.",
     ),
 )
 
 CLIENT: Final[Any] = FlagGroup(HTTP_FLAGS, client_from_flags)
-"""The default of a command's parameter that is to be a client."""
+"""Parameter default that gives a command the HTTP flags and a `Client` built from them."""
 READER: Final[Any] = FlagGroup(READ_FLAGS, client_from_flags)
-"""The same, where it can be said of whom to ask, and how."""
+"""Like `CLIENT`, with the additional flags `-datacenter`, `-namespace` and `-stale`."""
 ACCESS: Final[Any] = FlagGroup(HTTP_FLAGS, _plain_access)
-"""The default of a parameter that is to say how the agent is reached."""
+"""Like `CLIENT`, but the command receives an `ApiConnection`."""

@@ -1,7 +1,7 @@
-"""Completion in the shell, the way Consul's tool has it: `svcmesh -autocomplete-install`.
+"""Shell completion, installed as in Consul with `svcmesh -autocomplete-install`.
 
-Bash (and zsh, by its bashcompinit) runs the program itself with the line so far in `COMP_LINE`,
-and takes the lines that it prints. Nothing is asked of an agent: it has to be quick.
+Bash (and zsh, through bashcompinit) runs svcmesh with the partial command line in `COMP_LINE` and
+reads the candidates from its output. Completion must be fast, so it never queries an agent.
 """
 
 import os
@@ -25,12 +25,12 @@ SHELL_FILES: Final = {
     ".zshrc": "autoload -U +X bashcompinit && bashcompinit; "
     "complete -o default -C {program} svcmesh",
 }
-"""`-o default`: where the program names nothing, the shell completes the names of files."""
+"""The line added to each shell's rc file. `-o default` falls back to completing file names."""
 _MARK: Final = " # svcmesh -autocomplete-install"
 
 
 def print_completions(root: LazyGroup, environment: Mapping[str, str]) -> None:
-    """Print what the word at the end of the line may become."""
+    """Print the completions of the word at the cursor in `COMP_LINE`."""
     line = environment["COMP_LINE"]
     point = environment.get("COMP_POINT", "")
     if point.isdecimal():
@@ -42,7 +42,10 @@ def print_completions(root: LazyGroup, environment: Mapping[str, str]) -> None:
 
 
 def candidates(root: LazyGroup, words: Sequence[str], begun: str) -> list[str]:
-    """What `begun` may become after `words`, the program's name not among them."""
+    """Return the commands or flags that start with `prefix` and can follow `words`.
+
+    `words` does not include the program name.
+    """
     context = click.Context(root, info_name="svcmesh")
     command: click.Command = root
     for word in words:
@@ -63,16 +66,16 @@ def candidates(root: LazyGroup, words: Sequence[str], begun: str) -> list[str]:
             for name in one.names
         )
         if not begun.startswith("-"):
-            # What follows flags is files, mostly: the shell's own completion is better at those.
+            # Positional arguments are mostly file names, which the shell completes itself.
             return []
     return [name for name in names if name.startswith(begun)]
 
 
 def install(home: Path) -> list[Path]:
-    """Have the user's shells complete from their next start; the files that were changed.
+    """Add the completion line to the user's shell rc files, and return their paths.
 
     Raises:
-        CommandError: There is no shell's file, or it cannot be written.
+        CommandError: No rc file exists, or one cannot be written.
     """
     program = shutil.which("svcmesh") or os.path.abspath(sys.argv[0])
     files = [home / name for name in SHELL_FILES if (home / name).exists()]
@@ -86,7 +89,7 @@ def install(home: Path) -> list[Path]:
 
 
 def uninstall(home: Path) -> list[Path]:
-    """Take back what `install` has written; the files that were changed.
+    """Remove the line added by `install`, and return the files that changed.
 
     Raises:
         CommandError: A file cannot be written.

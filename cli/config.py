@@ -1,4 +1,4 @@
-"""`svcmesh config`: settings that many proxies of the service mesh share."""
+"""`svcmesh config`: manages service mesh configuration entries."""
 
 from typing import Final
 
@@ -14,17 +14,19 @@ from svcmesh.lib.text_decoding import decoded
 
 PATH: Final = "/v1/config"
 
-config: Final = LazyGroup("config", purpose="Look after settings that many proxies share.")
+config: Final = LazyGroup("config", purpose="Manage service mesh configuration entries.")
 
 
-@config.subcommand("Write an entry", arguments="FILE")
+@config.subcommand("Create or update a config entry", arguments="FILE")
 def write(
     args: tuple[str, ...],
     client: Client = READER,
-    cas: bool = flag("Write it only if it still has the index of -modify-index."),
-    modify_index: int | None = flag("For -cas. 0: it must not be there yet.", "int"),
+    cas: bool = flag("Check-and-set: write only if the entry's index equals -modify-index."),
+    modify_index: int | None = flag(
+        "Index expected by -cas. 0 means the entry must not exist.", "int"
+    ),
 ) -> None:
-    """Write a config entry from a file in HCL or JSON, or from standard input (`-`)."""
+    """Create or update a config entry from an HCL or JSON file, or from stdin (`-`)."""
     if len(args) != 1:
         raise CommandError("Must provide exactly one positional argument to specify the file")
     if modify_index is not None and not cas:
@@ -40,30 +42,33 @@ def write(
     say(f"Config entry written: {name}")
 
 
-@config.subcommand("Show an entry")
+@config.subcommand("Show a config entry")
 def read(
     client: Client = READER,
-    kind: str | None = flag("Its kind.", required=True),
-    name: str | None = flag("Its name.", required=True),
+    kind: str | None = flag("Kind of the config entry.", required=True),
+    name: str | None = flag("Name of the config entry.", required=True),
 ) -> None:
     """Show a config entry."""
     with failing(f"Error reading config entry {kind}/{name}"):
         print_json(client.get(f"{PATH}/{kind}/{name}"))
 
 
-@config.subcommand("List the entries of a kind")
-def list_(client: Client = READER, kind: str | None = flag("The kind.", required=True)) -> None:
+@config.subcommand("List the config entries of a kind")
+def list_(
+    client: Client = READER,
+    kind: str | None = flag("Kind of config entries to list.", required=True),
+) -> None:
     """List the names of all config entries of a kind."""
     with failing(f"Error listing config entries for kind {kind}"):
         for one in client.get(f"{PATH}/{kind}") or ():
             say(one["Name"])
 
 
-@config.subcommand("Delete an entry")
+@config.subcommand("Delete a config entry")
 def delete(
     client: Client = READER,
-    kind: str | None = flag("Its kind.", required=True),
-    name: str | None = flag("Its name.", required=True),
+    kind: str | None = flag("Kind of the config entry.", required=True),
+    name: str | None = flag("Name of the config entry.", required=True),
 ) -> None:
     """Delete a config entry."""
     with failing(f"Error deleting config entry {kind}/{name}"):
@@ -72,10 +77,10 @@ def delete(
 
 
 def _parse(raw: bytes) -> dict[str, object]:
-    """An entry in HCL or JSON.
+    """Parse a config entry in HCL or JSON.
 
     Raises:
-        CommandError: It is none.
+        CommandError: The input is invalid.
     """
     from svcmesh.config.files import decode_entry
 

@@ -1,4 +1,4 @@
-"""`svcmesh connect`: the certificate authority of the service mesh, and sidecars."""
+"""`svcmesh connect`: manages the service mesh CA, sidecars and leaf certificates."""
 
 import os
 from pathlib import Path
@@ -19,14 +19,14 @@ from svcmesh.net.api_connection import ApiConnection, Variables
 PATH: Final = "/v1/connect/ca/configuration"
 PROXY_KIND: Final = "connect-proxy"
 SHARED_S: Final = 2.0
-"""So long a sidecar's start waits for the settings of all."""
+"""How long a starting sidecar waits for the `proxy-defaults` config entry."""
 
-ca: Final = LazyGroup("ca", purpose="Look after the authority that signs certificates.")
+ca: Final = LazyGroup("ca", purpose="Manage the service mesh certificate authority (CA).")
 
 connect: Final = LazyGroup(
     "connect",
-    {"ca": Lazy("cli.connect", "ca", "Look after the authority that signs certificates")},
-    purpose="Look after the service mesh.",
+    {"ca": Lazy("cli.connect", "ca", "Manage the certificate authority (CA)")},
+    purpose="Manage the service mesh.",
 )
 
 
@@ -35,25 +35,27 @@ def envoy(
     args: tuple[str, ...],
     access: ApiConnection = ACCESS,
     sidecar_for: str | None = flag(
-        "The ID of the service whose sidecar to run. Default: CONNECT_SIDECAR_FOR.", "id"
+        "ID of the service whose sidecar to run. Default: CONNECT_SIDECAR_FOR.", "id"
     ),
     proxy_id: str | None = flag(
-        "The ID of the proxy, instead of -sidecar-for. Default: CONNECT_PROXY_ID.", "id"
+        "ID of the proxy, instead of -sidecar-for. Default: CONNECT_PROXY_ID.", "id"
     ),
     admin_bind: str | None = flag(
-        "Where Envoy shows how it does. It lets everybody in who reaches that.",
+        "Address of Envoy's admin interface, which has no authentication.",
         "host:port",
         default="127.0.0.1:19000",
     ),
     address: str | None = flag(
-        "Where Envoy answers /ready, for health checks from other hosts.", "host:port"
+        "Address at which Envoy serves /ready, for health checks from other hosts.", "host:port"
     ),
     grpc_addr: str | None = flag(
-        "Where the agent answers by gRPC. Default: CONSUL_GRPC_ADDR, or its port on this host.",
+        "The agent's gRPC address. Default: CONSUL_GRPC_ADDR, or the address the agent reports.",
         "host:port",
     ),
-    envoy_binary: str | None = flag("The program. Default: envoy, from the PATH.", "path"),
-    bootstrap: bool = flag("Print what Envoy would be started with, and end."),
+    envoy_binary: str | None = flag(
+        "Path to the Envoy binary. Default: envoy, from the PATH.", "path"
+    ),
+    bootstrap: bool = flag("Print the bootstrap configuration and exit."),
     admin_access_log_path: str | None = flag("Log requests to -admin-bind to this file.", "path"),
     no_central_config: bool = flag("Ignore the envoy_* settings of proxy-defaults."),
     prometheus_scrape_path: str | None = flag(
@@ -67,12 +69,12 @@ def envoy(
     envoy_ready_bind_port: int | None = flag("The port of -address, given separately.", "port"),
     envoy_version: str | None = flag("Warn if this version of Envoy is untested.", "version"),
     ignore_envoy_compatibility: bool = flag("Do not warn about -envoy-version."),
-    gateway: str | None = flag("Gateways are not built."),
+    gateway: str | None = flag("Not supported: svcmesh has no gateways."),
 ) -> None:
-    """Become an Envoy that the agent configures as the sidecar of a service.
+    """Run Envoy as the sidecar proxy of a service, configured by the agent.
 
-    What it is told changes while it runs. A connection that is denied ends within seconds, also if
-    it was open before.
+    The agent updates Envoy's configuration while it runs. When an intention denies a connection,
+    existing connections are also closed within seconds.
 
     Arguments after `--` are passed to Envoy, for example `-- -l debug`.
     """
@@ -81,7 +83,7 @@ def envoy(
     from cli.envoy_settings import EnvoySettings
 
     if gateway:
-        raise CommandError("-gateway: gateways are not built")
+        raise CommandError("-gateway: gateways are not supported")
     if envoy_version and not ignore_envoy_compatibility:
         check_version(envoy_version)
     if envoy_ready_bind_address or envoy_ready_bind_port:
@@ -96,10 +98,10 @@ def envoy(
         sidecar_for, proxy_id = os.getenv("CONNECT_SIDECAR_FOR"), os.getenv("CONNECT_PROXY_ID")
     proxy = _find_proxy(client, sidecar_for or "", proxy_id or "")
     if not (at := grpc_addr or Variables(os.environ).text("GRPC_ADDR")):
-        with failing("Error looking for the port of gRPC"):
+        with failing("Error looking up the agent's gRPC port"):
             at = grpc_address(client, proxy["Proxy"]["DestinationServiceName"])
     if not at:
-        raise CommandError("the agent answers nobody by gRPC: set ports.grpc, usually to 8502")
+        raise CommandError("gRPC is disabled on the agent: set ports.grpc, usually to 8502")
     defaults = {} if no_central_config else _proxy_defaults(client)
     settings = EnvoySettings(defaults | (proxy["Proxy"].get("Config") or {}), os.environ)
     listeners = settings.metrics_listeners(
@@ -127,18 +129,19 @@ def envoy(
         run_envoy(envoy_binary or "envoy", found, args)
 
 
-@connect.subcommand("Keep the certificate of a service in files", arguments="[-- COMMAND...]")
+@connect.subcommand("Write and renew a service's certificate files", arguments="[-- COMMAND...]")
 def cert(
     args: tuple[str, ...],
     client: Client = READER,
-    service: str | None = flag("The service.", "name", required=True),
-    dir: str | None = flag("Where the files are written.", "folder", required=True),
-    once: bool = flag("Write them once and end."),
+    service: str | None = flag("Name of the service.", "name", required=True),
+    dir: str | None = flag("Directory to write the files to.", "directory", required=True),
+    once: bool = flag("Write the files once and exit."),
 ) -> None:
-    """Write leaf.pem, key.pem and roots.pem, and again whenever one is another.
+    """Write leaf.pem, key.pem and roots.pem for a service, and update them when they change.
 
-    For programs that speak TLS themselves. COMMAND runs after each change, so that they read the
-    files again. They have to ask who calls: a certificate of the mesh alone lets in every service.
+    This is for applications that terminate TLS themselves. COMMAND runs after each change, so that
+    the application can reload the files. The application must authorize its callers: every service
+    in the mesh has a valid certificate.
 
     A renewal keeps the owner, group and permissions of each file. A failed COMMAND is retried.
     """
@@ -148,12 +151,12 @@ def cert(
 
 
 def _find_proxy(client: Client, service_id: str, proxy_id: str) -> Json:
-    """The registration of a sidecar.
+    """Return the sidecar registration with the ID `proxy_id`, or else the one for `service_id`.
 
     Raises:
-        CommandError: There is none.
+        CommandError: No sidecar matches, or several do.
     """
-    with failing("Error looking for the sidecar"):
+    with failing("Error looking up the sidecar"):
         services = client.get("/v1/agent/services")
     if proxy_id:
         if proxy_id not in services:
@@ -162,7 +165,7 @@ def _find_proxy(client: Client, service_id: str, proxy_id: str) -> Json:
             raise CommandError(f"{proxy_id}: service is not a Connect proxy or gateway")
         return services[proxy_id]
     if not service_id:
-        raise CommandError("One of -sidecar-for or -proxy-id is needed")
+        raise CommandError("One of -sidecar-for or -proxy-id is required")
     found = [
         one
         for one in services.values()
@@ -173,7 +176,7 @@ def _find_proxy(client: Client, service_id: str, proxy_id: str) -> Json:
         raise CommandError(f"==> No sidecar proxy registered for {service_id}")
     if len(found) > 1:
         ids = ", ".join(sorted(one["ID"] for one in found))
-        raise CommandError(f"{service_id} has several sidecars: choose one by -proxy-id: {ids}")
+        raise CommandError(f"{service_id} has several sidecars: select one with -proxy-id: {ids}")
     return found[0]
 
 
@@ -186,32 +189,33 @@ def _proxy_defaults(client: Client) -> Json:
     except ApiError as error:
         say(f"Warning: starting without the envoy_* settings of proxy-defaults: {error}", err=True)
         return {}
-    return entry.get("Config") or {}  # Consul's servers say null.
+    return entry.get("Config") or {}  # Consul servers return null.
 
 
-@ca.subcommand("Show what the authority works by")
+@ca.subcommand("Show the CA configuration")
 def get_config(client: Client = READER) -> None:
-    """Show what the certificate authority works by. Nobody is shown its key."""
+    """Show the CA configuration. The private key is never included."""
     with failing("Error querying CA configuration"):
         print_json(client.get(PATH))
 
 
-@ca.subcommand("Change it, or have another root")
+@ca.subcommand("Update the CA configuration or rotate the root")
 def set_config(
     client: Client = READER,
-    config_file: str | None = flag("A file in JSON, as get-config shows it."),
-    distrust_old: bool = flag("Trust no root but the next one from now on."),
+    config_file: str | None = flag("JSON file in the format that get-config prints."),
+    distrust_old: bool = flag("Rotate the root and immediately stop trusting previous roots."),
 ) -> None:
-    """Change what the certificate authority works by.
+    """Update the CA configuration, or rotate the root certificate.
 
-    With a `PrivateKey` in `Config`, and a company's `RootCert` if it has one, another root signs
-    from now on. The former one stays trusted until its last certificate has ended.
+    To rotate the root, set `PrivateKey` in `Config`, and optionally `RootCert` to use your own
+    certificate. The previous root stays trusted until its last leaf certificate expires.
 
-    Was a key stolen? `-distrust-old` ends that trust at once, and makes the next root itself if the
-    file has none. Calls fail until both ends have new certificates.
+    If a CA key is compromised, pass `-distrust-old` to stop trusting previous roots immediately. A
+    new root is generated unless the file provides one. Connections fail until both sides have new
+    certificates.
     """
     if config_file is None and not distrust_old:
-        raise CommandError("One of -config-file or -distrust-old is needed")
+        raise CommandError("One of -config-file or -distrust-old is required")
     try:
         body = parse_json(read_file(config_file)) if config_file is not None else {}
     except ValueError as error:

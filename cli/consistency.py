@@ -1,4 +1,4 @@
-"""`svcmesh consistency`: whether an agent's catalog is its peers', since when, and where not."""
+"""`svcmesh consistency`: shows how an agent's catalog replica differs from those of its peers."""
 
 from typing import Final
 
@@ -11,7 +11,7 @@ from svcmesh.lib.phrases import counted
 
 DISAGREES_STATUS: Final = 2
 UNDER_WAY_S: Final = 10.0
-"""A difference that is younger is a write on its way, and no disagreement."""
+"""A difference younger than this counts as a write that is still propagating."""
 
 _ANSWERS: Final = {True: "yes", False: "no", None: "-"}
 _HEADER: Final = ("Peer", "Agrees", "For", "Compared", "Differs in")
@@ -19,20 +19,20 @@ _HEADER: Final = ("Peer", "Agrees", "For", "Compared", "Differs in")
 
 @command()
 def consistency(client: Client = CLIENT, as_json: bool = FORMAT) -> int:
-    """Show whether the agents agree on the catalog, as one of them knows from comparing.
+    """Show whether the agent's catalog matches the catalogs of its peers.
 
-    Each agent compares itself with another one about once a second, and every three seconds while
-    nothing changes. The exit status is 2 when a difference is older than ten seconds, or nothing
-    has been compared yet.
+    Each agent compares its catalog with one peer about once a second, or every three seconds while
+    nothing changes. The exit code is 2 if a difference is older than ten seconds, or if no
+    comparison has been made yet.
     """
-    with failing("Error asking for consistency"):
+    with failing("Error retrieving catalog consistency"):
         found: dict[str, Json] = client.get("/v1/agent/consistency")
     show(found, _print, as_json=as_json)
     return 0 if found["Agrees"] or _is_under_way(found) else DISAGREES_STATUS
 
 
 def _is_under_way(found: dict[str, Json]) -> bool:
-    """Whether all that differs has been written a moment ago."""
+    """Return whether there are differences and all are younger than `PROPAGATION_S`."""
     differing = [peer for peer in found["Peers"] if peer["Agrees"] is False]
     began = [one["Since"] for peer in differing for one in peer["Differences"] or [peer]]
     return bool(began) and all(age_s(text) < UNDER_WAY_S for text in began)
@@ -61,8 +61,8 @@ def _summary(found: dict[str, Json]) -> str:
         )
     differing = sum(not peer["Agrees"] for peer in compared)
     lag_s = found["LagSeconds"]
-    lag = f"it has lacked something for {lag_s:g} s" if lag_s else "it lacks nothing itself"
-    recently = " by what was written just now" if _is_under_way(found) else ""
+    lag = f"it has been missing changes for {lag_s:g} s" if lag_s else "it is not missing changes"
+    recently = " only in recent writes" if _is_under_way(found) else ""
     return f"{node} differs from {differing} of {others}{recently}{waiting}; {lag}"
 
 
@@ -71,7 +71,7 @@ def _row(peer: dict[str, Json]) -> tuple[str, ...]:
         return peer["Node"], _ANSWERS[None], "-", "never", "-"
     differences = [_difference(peer["Node"], one) for one in peer["Differences"]]
     if not differences and not peer["Agrees"]:
-        differences = [f"{peer['DifferingBuckets']} of 128 parts"]
+        differences = [f"{peer['DifferingBuckets']} of 128 buckets"]
     return (
         peer["Node"],
         _ANSWERS[peer["Agrees"]],
@@ -85,9 +85,9 @@ def _difference(peer: str, one: dict[str, Json]) -> str:
     ours, theirs = one["Ours"], one["Theirs"]
     whose = f"external records by {one['Node']}" if one["External"] else f"records of {one['Node']}"
     if ours == theirs:
-        return f"{whose}: other content"
-    who = "we lack" if one["WeLack"] else f"{peer} lacks"
+        return f"{whose}: different content"
+    who = "this agent is missing" if one["WeLack"] else f"{peer} is missing"
     if ours["Epoch"] == theirs["Epoch"]:
         count = abs(ours["Sequence"] - theirs["Sequence"])
         return f"{whose}: {who} {counted(count, 'change')}, {since(one['Since'])}"
-    return f"{whose}: {who} the latest run, {since(one['Since'])}"
+    return f"{whose}: {who} the latest epoch, {since(one['Since'])}"

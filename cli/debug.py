@@ -1,6 +1,6 @@
-"""`svcmesh debug`: what an agent says about itself over some minutes, in one archive to pass on.
+"""`svcmesh debug`: records an agent's state, metrics and logs in an archive.
 
-The layout is that of Consul's command, so that tools and people that know it find their way:
+The layout matches that of `consul debug`, so that existing tools can read it:
 
     agent.json cluster.json host.json index.json      once, at the start
     UNIX-TIME/metrics.json UNIX-TIME/svcmesh.log      in every interval
@@ -27,12 +27,12 @@ from svcmesh import __version__
 from svcmesh.lib.golang.formats import duration_string
 
 TARGETS: Final = ("metrics", "logs", "host", "agent", "cluster")
-NOT_OURS: Final = {"pprof": "profiles of Go programs; a svcmesh agent has none"}
+NOT_OURS: Final = {"pprof": "Go profiles are not available from a svcmesh agent"}
 DURATION_S_MIN: Final = 10.0
 INTERVAL_S_MIN: Final = 5.0
 FORMAT_VERSION: Final = 1
 LOG_BYTES_MAX: Final = 64 * 1024 * 1024
-"""How much of the log is kept for one interval."""
+"""Maximum amount of log output captured per interval."""
 
 LOG_PIECE_BYTES: Final = 64 * 1024
 
@@ -41,18 +41,18 @@ LOG_PIECE_BYTES: Final = 64 * 1024
 def debug(
     args: tuple[str, ...],
     client: Client = CLIENT,
-    archive: bool = flag("Make a .tar.gz of what was captured.", default="true"),
+    archive: bool = flag("Compress the captured files into a .tar.gz archive.", default="true"),
     capture: tuple[str, ...] = flag(
-        f"What to capture: {', '.join(TARGETS)}. Can be repeated. Default: all.", "target"
+        f"Data to capture: {', '.join(TARGETS)}. Can be repeated. Default: all.", "target"
     ),
     duration: float = flag("How long to capture.", default="2m0s"),
-    interval: float = flag("Time between two looks at metrics.", default="30s"),
-    output: str | None = flag("Where to write. Default: svcmesh-debug-UNIX-TIME.", "path"),
+    interval: float = flag("Interval between metrics captures.", default="30s"),
+    output: str | None = flag("Output path. Default: svcmesh-debug-UNIX-TIME.", "path"),
 ) -> None:
-    """Record what an agent says about itself for a while: configuration, members, metrics, log.
+    """Record an agent's configuration, members, metrics and logs for troubleshooting.
 
-    Keys and tokens are left out by the agent, but names and addresses are not: look through the
-    files before passing them on.
+    The agent omits encryption keys and tokens, but not names and addresses. Review the files before
+    you share them.
     """
     if args:
         raise CommandError("==> debug: Too many arguments provided, expected 0")
@@ -123,13 +123,13 @@ def _make_folder(folder: Path, *, wants_archive: bool) -> None:
 
 
 class Capture:
-    """One capture into one folder. What fails is told, and the rest goes on."""
+    """Captures debug data into a directory. A failed request is reported and skipped."""
 
     def __init__(self, client: Client, folder: Path, targets: Sequence[str]) -> None:
         self._client, self._folder, self._targets = client, folder, targets
 
     def write_static(self, about: Json, *, interval_s: float, duration_s: float) -> None:
-        """Write what is the same in all intervals."""
+        """Write the files that are captured only once: agent, host, cluster and index."""
         if "agent" in self._targets:
             _write(self._folder / "agent.json", about)
         for target, path, query in (
@@ -149,7 +149,7 @@ class Capture:
         _write(self._folder / "index.json", index)
 
     def run(self, *, duration_s: float, interval_s: float) -> None:
-        """Write what changes, a folder for every interval."""
+        """Capture metrics and logs for `duration_s`, into one subdirectory per interval."""
         start = datetime.now(UTC)
         say(f"==> Beginning capture interval {start:%Y-%m-%d %H:%M:%S.%f} +0000 UTC (0)")
         ends_at = time.monotonic() + duration_s
@@ -177,7 +177,7 @@ class Capture:
 
     @contextmanager
     def _log(self, path: Path, length_s: float) -> Iterator[None]:
-        """Write the log as long as the context lasts."""
+        """Stream the agent's log to `path` while the context is active."""
         if "logs" not in self._targets:
             yield
             return
@@ -213,7 +213,7 @@ def _write(path: Path, value: Json) -> None:
 
 
 def _archive(folder: Path) -> Path:
-    """Pack the folder into an archive, and remove it."""
+    """Replace `directory` with a .tar.gz archive of it, and return the archive's path."""
     archive = folder.with_name(f"{folder.name}.tar.gz")
     unfinished = folder.with_name(f".{folder.name}.tar.gz.unfinished")
     with tarfile.open(unfinished, "x:gz") as tar:

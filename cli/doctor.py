@@ -1,4 +1,4 @@
-"""`svcmesh doctor`: what is wrong, and what works from one agent to every other member."""
+"""`svcmesh doctor`: lists cluster problems and tests connectivity to every member."""
 
 from typing import Final
 
@@ -11,35 +11,35 @@ from cli.tables import FORMAT, print_table, show
 from svcmesh.lib.phrases import counted
 
 SICK_STATUS: Final = 2
-"""Something is wrong; 1 is that nobody could tell."""
+"""Exit code if problems were found. Exit code 1 means that the agent could not be queried."""
 TIMEOUT_S: Final = 600.0
-"""A pool of thousands with many silent members takes minutes."""
+"""Probing thousands of members takes minutes if many are unresponsive."""
 _HEADER: Final = ("Node", "Address", "UDP", "TCP", "Datagram", "Encryption", "Problem")
 
 
 @command()
 def doctor(client: Client = CLIENT, as_json: bool = FORMAT) -> int:
-    """List what is wrong, the worst first, and how an agent reaches every other one.
+    """List problems, most severe first, and test connectivity to every other agent.
 
-    It knows of services, nodes and servers, and of the agent that is asked and its host. Without an
-    agent it says who has its ports.
+    The report covers services, nodes and servers, and the queried agent and its host. If no agent
+    responds, it lists the processes that use the agent's default ports.
 
-    The exit code is 2 if something is wrong with the cluster or this agent, and 0 if nothing is,
-    whatever checks say of services and nodes. It is 1 if the agent could not be asked.
+    The exit code is 2 if the cluster or this agent has a problem, and otherwise 0, even if health
+    checks of services or nodes fail. It is 1 if the agent could not be queried.
     """
     try:
         report: dict[str, Json] = client.read("/v1/agent/doctor", timeout_s=TIMEOUT_S).value
     except ApiError as error:
-        # One that refuses is there.
+        # An HTTP error means that an agent is running, so a port conflict is not the cause.
         takers = _takers() if isinstance(error.__cause__, OSError) else ()
-        raise CommandError("\n".join([f"Error examining the pool: {error}", *takers])) from None
+        raise CommandError("\n".join([f"Error diagnosing the cluster: {error}", *takers])) from None
     show(report, _print, as_json=as_json)
     return 0 if report["Healthy"] else SICK_STATUS
 
 
 def _takers() -> list[str]:
-    """Who has the ports that an agent on this host would have: it may be why there is none."""
-    # Imported here: with an agent it is not needed.
+    """Describe the agent's default ports that are in use, which may be why no agent is running."""
+    # Lazy import: only needed if no agent responds.
     from svcmesh.config import load_config
     from svcmesh.diagnostics.ports import port_uses, taken_ports
 
@@ -59,7 +59,7 @@ def _print(report: dict[str, Json]) -> None:
         f"health score {report['HealthScore']}, gossip sent as {_sealed(report['Encryption'])}"
     )
     found, members = report["Problems"], report["Members"]
-    # Earlier agents have sentences only.
+    # Older agents send only one string per problem.
     lines = problem_lines(report["Details"]) if "Details" in report else (f"  {p}" for p in found)
     if found:
         say()
@@ -75,13 +75,13 @@ def _print(report: dict[str, Json]) -> None:
 def _summary(count: int, members: list[dict[str, Json]], hidden: int) -> str:
     sick = sum(bool(member["Problems"]) for member in members)
     others = counted(len(members), "other agent")
-    said = [counted(count, "problem")] if count else [] if sick else ["Nothing is wrong"]
+    said = [counted(count, "problem")] if count else [] if sick else ["No problems found"]
     if sick:
-        said.append(f"{sick} of {others} cannot be reached as it should")
+        said.append(f"{sick} of {others} had connectivity problems")
     elif members:
-        said.append(f"{others} answered")
+        said.append(f"{others} responded")
     if hidden:
-        said.append(f"{counted(hidden, 'agent')} that you may not see")
+        said.append(f"{counted(hidden, 'agent')} hidden by ACLs")
     elif not members:
         said.append("there are no other agents")
     return ", ".join(said)

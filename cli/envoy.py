@@ -46,7 +46,7 @@ def bootstrap_of(
         CommandError: An address is invalid.
     """
     if agent.startswith("https://"):
-        text = f"{agent!r}: a sidecar is told by plain gRPC: see ports.grpc of the agent"
+        text = f"{agent!r}: sidecars require plaintext gRPC: use the agent's ports.grpc"
         raise CommandError(text)
     by_agent = {"ads": {}, "resource_api_version": "V3"}
     service: dict[str, object] = {"envoy_grpc": {"cluster_name": AGENT, "retry_policy": RECONNECT}}
@@ -129,7 +129,7 @@ def envoy_address(text: str, origin: str) -> Json:
     if not (host and port.isdecimal()) or int(port) > PORT_MAX or "/" in host:
         raise CommandError(f"{origin}: invalid address {text!r}: expected HOST:PORT")
     try:
-        # Envoy takes no names here. Of several addresses IPv4 is the one that agents listen at.
+        # Envoy requires an IP address here. Prefer IPv4, which agents listen on by default.
         found = sorted(socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM))
     except (OSError, UnicodeError):
         raise CommandError(f"{origin}: {text!r}: no such host") from None

@@ -83,7 +83,7 @@ def run_envoy(program: str, bootstrap: Json, arguments: Sequence[str]) -> NoRetu
     except OSError as error:
         # Release the child that is waiting to write.
         read_limited(pipe, CONFIG_FILE)
-        text = f"{program}: {os_reason(error)}. Install Envoy, or name it by -envoy-binary"
+        text = f"{program}: {os_reason(error)}. Install Envoy, or set its path with -envoy-binary"
         raise CommandError(text) from None
 
 

@@ -1,10 +1,10 @@
-"""How a command fails: what is printed where, and with which exit status."""
+"""Exceptions raised by CLI commands."""
 
 from collections.abc import Iterable
 
 
 class CommandError(Exception):
-    """A command ends without success; `text` goes to standard error."""
+    """A command failed. `text` is printed to standard error, and `status` is the exit code."""
 
     def __init__(self, text: str, *, status: int = 1) -> None:
         super().__init__(text)
@@ -12,16 +12,16 @@ class CommandError(Exception):
 
 
 class FlagError(CommandError):
-    """The command line is wrong. After the text it says how to get help."""
+    """The command line is invalid. The message is followed by the usage line."""
 
 
 class ApiError(Exception):
-    """The agent cannot be reached or has refused. The text says why, as Consul's client does."""
+    """An HTTP API request failed. The message follows the format of Consul's client."""
 
 
 def did_you_mean(given: str, known: Iterable[str], *, dash: str = "") -> str:
-    """What to add to a complaint about an unknown name: the known one that is most like it."""
-    # Imported here: few commands fail so.
+    """Return an error suffix that suggests the closest known name, or "" if none is close."""
+    # Lazy import: only needed after a typo.
     from difflib import get_close_matches
 
     like = get_close_matches(given, known, n=1)

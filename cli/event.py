@@ -13,17 +13,18 @@ def event(
     args: tuple[str, ...],
     client: Client = CLIENT,
     datacenter: str | None = flag(
-        "Data center to ask. Default: the agent's own.", section=HTTP_OPTIONS
+        "Datacenter to send the event to. Default: the agent's own.", section=HTTP_OPTIONS
     ),
     name: str | None = flag("Name of the event. Required."),
-    node: str | None = flag("Only for nodes whose name matches this regular expression."),
-    service: str | None = flag("Only for nodes with a service whose name matches."),
-    tag: str | None = flag("Only where that service has a tag that matches. Needs -service."),
+    node: str | None = flag("Regular expression to filter on node names."),
+    service: str | None = flag("Regular expression to filter on service names."),
+    tag: str | None = flag("Regular expression to filter on service tags. Requires -service."),
 ) -> None:
-    """Send a user event to all nodes, or to those that the filters let in.
+    """Send a user event to all nodes, or to the nodes that match the filters.
 
-    Agents keep the last 256 events; `svcmesh watch -type=event` acts on them. They travel by
-    gossip: once to each node, within a second or so, but with no promise that a node is reached.
+    Agents retain the last 256 events, and `svcmesh watch -type=event` can react to them. Events
+    propagate by gossip, usually within about a second. Each node receives an event at most once,
+    and delivery is not guaranteed.
     """
     if not name:
         raise FlagError("Event name must be specified")

@@ -1,4 +1,4 @@
-"""`svcmesh find`: anything, by whatever is known of it."""
+"""`svcmesh find`: searches the catalog and the KV store."""
 
 import shlex
 from typing import Final
@@ -18,23 +18,23 @@ _ACTION: Final = "action"
 def find(
     args: tuple[str, ...],
     client: Client = READER,
-    values: bool = flag("Look into the values of keys as well."),
-    limit: str = flag("Show so many of each kind, up to 200.", "number", default="20"),
+    values: bool = flag("Also search the values in the KV store."),
+    limit: str = flag("Maximum results of each kind, up to 200.", "number", default="20"),
     as_json: bool = FORMAT,
 ) -> int:
-    """Find nodes, services, instances, keys and all else by whatever an alert has of them.
+    """Search for nodes, services, instances, keys and other objects.
 
-    TEXT is a part of a name, an address, a port, a URL, a DNS name, an id, a tag, metadata such as
-    team=shop, what a failing check says, or a part of a key. What is found has all words of it.
+    TEXT can be part of a name, an address, a port, a URL, a DNS name, an ID, a tag, metadata such
+    as team=shop, the output of a failing check, or part of a key. Results match all words in TEXT.
 
-    Without servers there is everything but keys, sessions and access control. The exit code is 1 if
-    nothing was found, and 2 if the agent could not be asked.
+    If no server is reachable, keys, sessions and ACL objects are not searched. The exit code is 1
+    if nothing was found, and 2 if the agent could not be queried.
     """
     text = " ".join(args).strip()
     if not text:
-        raise CommandError("Expected one argument: what to look for")
+        raise CommandError("Expected one argument: the text to search for")
     places = "catalog,store,values" if values else "catalog,store"
-    with failing("Error looking for it"):
+    with failing("Error searching"):
         answer: Json = client.get(
             "/v1/agent/find", [("text", text), ("limit", limit), ("in", places)]
         )
@@ -52,15 +52,15 @@ def find(
         if total > shown[kind]:
             say(f"and {total - shown[kind]} more of kind {kind}", err=True)
     if answer["Missing"]:
-        say(f"Not looked for among {answer['Missing']}", err=True)
+        say(f"Not searched: {answer['Missing']}", err=True)
     if not (found or actions):
-        say(f"Nothing has {text!r}", err=True)
+        say(f"No matches for {text!r}", err=True)
         return NOTHING_STATUS
     return 0
 
 
 def _command(action: dict[str, str]) -> str:
-    """What starts or ends a maintenance."""
+    """Return the `svcmesh maint` command line for a suggested maintenance action."""
     verb = "disable" if action["Name"].startswith("End") else "enable"
     service = f" -service={shlex.quote(action['ID'])}" if action["Service"] else ""
     return f"svcmesh maint -{verb} -node={shlex.quote(action['Node'])}{service}"

@@ -1,7 +1,7 @@
-"""Flags as Go programs take them: `-flag`, `--flag`, `-flag=value`, `-flag value`, `-flag=false`.
+"""Go-style flags: `-flag`, `--flag`, `-flag=value`, `-flag value` and `-flag=false`.
 
-`GoCommand` is a click command that reads them: it rewrites the arguments to click's own form
-first. Flags end at the first argument that is none, or at `--`.
+`GoCommand` rewrites the arguments to click's syntax before click parses them. Flag parsing stops at
+the first positional argument or at `--`.
 """
 
 import inspect
@@ -22,22 +22,23 @@ HELP_FLAGS: Final = frozenset({"h", "help"})
 COMMAND_OPTIONS: Final = "Command Options"
 HTTP_OPTIONS: Final = "HTTP API Options"
 HIDDEN: Final = ""
-"""Section of flags that help does not show."""
+"""The `section` of flags that are omitted from the help."""
 
 _WIDTH: Final = 72
 
 EXPECTED: Final = {
-    "duration": ", expected a time such as 30s or 5m",
-    "int": ", expected a whole number",
+    "duration": ", expected a duration such as 30s or 5m",
+    "int": ", expected an integer",
 }
-"""By a flag's metavar, what follows Go's words about a value that cannot be read."""
+"""Hints appended to Go's "parse error" message, by the flag's metavar."""
 
 
 class Flag(click.Option):
-    """One flag. `names` are spellings that fill the same parameter: the first one's, or `fills`.
+    """A Go-style flag. All `names` set one parameter: `fills`, or else the first name.
 
-    `parse` makes what the command gets from a text, or raises a ValueError. It gets no empty text:
-    that is as good as no flag. One that is not given and has no default is None, or an empty tuple.
+    `parse` converts the string value and raises ValueError if it is invalid. It is never called
+    with an empty string, which counts as an omitted flag. An omitted flag without a default is
+    None, or an empty tuple if it is a list.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class Flag(click.Option):
     ) -> None:
         declarations = [f"--{name}" for name in names]
         if kind == "bool":
-            # Only ever seen by click: `-flag=false` is rewritten to it.
+            # Internal to click: `-flag=false` is rewritten to `--no-flag`.
             declarations = [f"--{names[0]}/--no-{names[0]}"]
         super().__init__(
             [*declarations, fills or names[0].replace("-", "_")],
@@ -68,7 +69,7 @@ class Flag(click.Option):
         self.kind, self.section, self.placeholder = kind, section, metavar
 
     def type_cast_value(self, ctx: click.Context, value: object) -> object:
-        """Parse the text that was given."""
+        """Convert the flag's value with `parse`. An empty string selects the default."""
         given = super().type_cast_value(ctx, value)
         if given == "":
             given = self.default or given
@@ -82,11 +83,11 @@ class Flag(click.Option):
             raise FlagError(text) from None
 
     def value_is_missing(self, value: object) -> bool:
-        """Whether there is none: an empty text is as good as that."""
+        """Treat an empty string as a missing value."""
         return value in (None, "") or super().value_is_missing(value)
 
     def usage(self) -> str:
-        """Lines of help for this flag."""
+        """Return this flag's entry in the `-help` output."""
         value = "" if self.kind == "bool" else f"=<{self.placeholder}>"
         spellings = [f"  -{name}{value}" for name in self.names]
         text = textwrap.fill(
@@ -104,11 +105,11 @@ def flag(
     section: str = COMMAND_OPTIONS,
     required: bool = False,
     default: str | None = None,
-) -> Any:  # noqa: ANN401  # stands where a value of the parameter's type will
-    """Declare a flag, as the default of the parameter that it fills: see `Flag`.
+) -> Any:  # noqa: ANN401 -- the default of a parameter of any type
+    """Declare a `Flag` as the default value of a command's parameter.
 
-    It is called as the parameter unless it has `names`, and takes what that is annotated with: a
-    float is a duration in seconds.
+    The flag is named after the parameter unless `names` is given. Its type comes from the
+    parameter's annotation, where `float` means a duration in seconds.
     """
 
     def declare(parameter: inspect.Parameter) -> Flag:
@@ -134,17 +135,18 @@ def flag(
 
 
 class FlagGroup(NamedTuple):
-    """The default of a parameter that is made from several flags, which many commands have."""
+    """A parameter default that adds several shared flags and builds one value from them."""
 
     flags: Sequence[Flag]
     make: Callable[[Mapping[str, object]], object]
 
 
 class GoCommand(click.Command):
-    """A command with Go-style flags. `arguments` describes what follows them in the usage line.
+    """A command with Go-style flags. `arguments` describes positional arguments in the usage.
 
-    Its callback gets every flag by name, and what follows the flags as `args`. If it has no
-    parameter of that name, arguments are refused; one that has it and ignores them does as Consul.
+    The callback receives each flag by name and the positional arguments as `args`. Without an
+    `args` parameter, positional arguments are rejected. Some callbacks ignore `args` because the
+    Consul command does.
     """
 
     def __init__(
@@ -157,7 +159,10 @@ class GoCommand(click.Command):
         arguments: str = "",
         failure_status: int = 1,
     ) -> None:
-        """`failure_status` is the least that a failure ends with: 2 where 1 is an answer."""
+        """Create the command from the parameters of `callback`.
+
+        `failure_status` is the lowest exit code for errors. Use 2 if 1 is a regular result.
+        """
         self._failure_status = failure_status
         parameters = inspect.signature(callback).parameters
         self._made: dict[str, FlagGroup] = {}
@@ -181,7 +186,7 @@ class GoCommand(click.Command):
         self._takes_args = "args" in parameters
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Take Go-style arguments; the rest of the work is click's."""
+        """Rewrite Go-style arguments to click's syntax, then let click parse them."""
         try:
             return super().parse_args(ctx, self._canonical(ctx, args))
         except click.MissingParameter as error:
@@ -192,7 +197,7 @@ class GoCommand(click.Command):
             raise self._with_usage(ctx, error) from None
 
     def invoke(self, ctx: click.Context) -> object:
-        """Run the command; a flag that it finds wrong is reported with the usage."""
+        """Run the command, appending the usage line to any `FlagError` that it raises."""
         args = ctx.params["args"]
         try:
             if not self._takes_args:
@@ -207,11 +212,11 @@ class GoCommand(click.Command):
         except CommandError as error:
             error.status = max(error.status, self._failure_status)
             if late := self._late_flag(args):
-                error.text += f"\n({late} was taken for an argument: flags come before arguments)"
+                error.text += f"\n({late} was treated as an argument: put flags before arguments)"
             raise
 
     def get_help(self, ctx: click.Context) -> str:
-        """Usage, purpose and flags, by section."""
+        """Return the usage line, the description and the flags grouped by section."""
         parts = [self._usage_line(ctx)]
         parts += [
             textwrap.fill(paragraph, _WIDTH, initial_indent="  ", subsequent_indent="  ")
@@ -229,15 +234,15 @@ class GoCommand(click.Command):
         return f"Usage: {' '.join(usage)}"
 
     def _with_usage(self, ctx: click.Context, error: FlagError) -> CommandError:
-        # Not all of the help: what is wrong would be off the screen.
+        # The full help would push the error message off the screen.
         more = f"All options: {ctx.command_path} -help"
         text = f"{error.text}\n\n{self._usage_line(ctx)}\n{more}"
         return CommandError(text, status=max(error.status, self._failure_status))
 
     def _late_flag(self, args: Sequence[str]) -> str:
-        """The first of the arguments that would have been a flag of ours before them.
+        """Return the first flag that was misplaced among the positional arguments, or "".
 
-        Without its value, which may be a secret.
+        The flag's value is omitted, because it may be a secret.
         """
         names = {name for one in self.params if isinstance(one, Flag) for name in one.names}
         spelled = {f"{dashes}{name}" for name in names for dashes in ("-", "--")}
@@ -278,10 +283,11 @@ class GoCommand(click.Command):
 def command(
     name: str = "", *, arguments: str = "", flags: Sequence[Flag] = (), failure_status: int = 1
 ) -> Callable[[Callable[..., int | None]], GoCommand]:
-    """Make a command of a function: called as that is, with its docstring for help.
+    """Return a decorator that turns a function into a command, with its docstring as help.
 
-    What it gives is the exit status, None for 0. `flags` are those that it gets by `**`, and
-    `failure_status` is for failures, as in `GoCommand`.
+    The command is named after the function unless `name` is given. The function returns the exit
+    code, or None for 0. It receives `flags` as extra keyword arguments. See `GoCommand` for
+    `failure_status`.
     """
 
     def make(callback: Callable[..., int | None]) -> GoCommand:
@@ -305,10 +311,10 @@ def _bool(name: str, value: str) -> bool:
 
 
 def key_value_pairs(name: str, items: Iterable[str]) -> list[tuple[str, str]]:
-    """Split `key=value` arguments of a flag.
+    """Split the `key=value` values of the flag `name` into pairs.
 
     Raises:
-        FlagError: One has no `=`.
+        FlagError: A value has no `=`.
     """
     pairs = []
     for item in items:
@@ -322,10 +328,10 @@ def key_value_pairs(name: str, items: Iterable[str]) -> list[tuple[str, str]]:
 
 
 def only_argument(args: Sequence[str], name: str) -> str:
-    """The one argument after the flags.
+    """Return the only positional argument. `name` identifies it in the error message.
 
     Raises:
-        CommandError: There is none, which `name` says, or more.
+        CommandError: There is not exactly one argument.
     """
     if not args:
         raise CommandError(f"Missing {name} argument")
@@ -334,11 +340,7 @@ def only_argument(args: Sequence[str], name: str) -> str:
 
 
 def check_arguments(args: Sequence[str], *, most: int) -> None:
-    """Refuse more than so many arguments after the flags.
-
-    Raises:
-        CommandError: There are more.
-    """
+    """Raise `CommandError` if there are more than `most` positional arguments."""
     if len(args) > most:
         raise CommandError(f"Too many arguments (expected {most}, got {len(args)})")
 

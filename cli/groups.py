@@ -1,4 +1,4 @@
-"""Groups of commands, each imported only when it is called."""
+"""Command groups that import a command's module only when the command is used."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -15,20 +15,20 @@ from svcmesh.lib.loop.gc_tuning import paused
 
 @dataclass(frozen=True, slots=True)
 class Lazy:
-    """Where a command is, and what a listing says of it."""
+    """The location of a command that is not imported yet, and its summary for the help."""
 
     module: str
     attribute: str
-    """The command, or with `about` what makes it, called with that."""
+    """Name of the command in `module`. If `about` is set, a factory that is called with `about`."""
     summary: str
     about: object = None
 
 
 class LazyGroup(click.Group):
-    """A group that imports the command it is asked for.
+    """A command group that imports its subcommands on demand.
 
-    Without a command, or with one that it does not have, it prints its usage to standard error and
-    ends with `no_command_status`.
+    If the subcommand is missing or unknown, the group prints its usage to standard error and exits
+    with `no_command_status`.
     """
 
     def __init__(
@@ -40,7 +40,7 @@ class LazyGroup(click.Group):
         no_command_status: int = 1,
         unbuilt: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
-        """`unbuilt` are commands of Consul's that we do not have, and what to say to them."""
+        """Create the group. `unsupported` maps unsupported Consul commands to error messages."""
         super().__init__(name, add_help_option=False)
         self.entries = dict(entries)
         self._unbuilt = unbuilt
@@ -55,7 +55,7 @@ class LazyGroup(click.Group):
         flags: Sequence[Flag] = (),
         failure_status: int = 1,
     ) -> Callable[[Callable[..., int | None]], GoCommand]:
-        """Make a command of a function, as `cli.flags.command` does, and list it here."""
+        """Return a decorator like `cli.flags.command` that also adds the command to this group."""
 
         def add(callback: Callable[..., int | None]) -> GoCommand:
             made = command(name, arguments=arguments, flags=flags, failure_status=failure_status)(
@@ -67,7 +67,6 @@ class LazyGroup(click.Group):
         return add
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Names, sorted."""
         return sorted(self.entries)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
@@ -75,7 +74,8 @@ class LazyGroup(click.Group):
         entry = self.entries.get(cmd_name)
         if entry is None:
             return None
-        # What a module makes is there to stay; the collector would go over it a tenth of the time.
+        # Imports create long-lived objects, so garbage collection would only add about 10% to the
+        # time.
         with paused():
             found = getattr(import_module(entry.module), entry.attribute)
             if entry.about is not None:
@@ -84,7 +84,7 @@ class LazyGroup(click.Group):
         return found
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Look at the first argument only; the others are the command's."""
+        """Handle help and unknown commands, then pass the arguments on to the subcommand."""
         if args and args[0].lstrip("-") in HELP_FLAGS and args[0].startswith("-"):
             say(self.get_help(ctx))
             ctx.exit()
@@ -93,14 +93,14 @@ class LazyGroup(click.Group):
         if not args or args[0] not in self.entries:
             text = self.get_help(ctx)
             if args and args[0] != "help":
-                # Last, where it is seen: the list is longer than many a terminal.
+                # Put the error last, because the list of commands is taller than many terminals.
                 like = did_you_mean(args[0], self.entries)
                 text += f"\n\n{ctx.command_path} has no command {args[0]}{like}"
             raise CommandError(text, status=self._no_command_status)
         return super().parse_args(ctx, args)
 
     def get_help(self, ctx: click.Context) -> str:
-        """Usage and the list of commands."""
+        """Return the usage line and the list of subcommands."""
         width = max(len(name) for name in self.entries)
         listing = [
             f"    {name:<{width}}    {self.entries[name].summary}"

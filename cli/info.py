@@ -1,4 +1,4 @@
-"""`svcmesh info`: an agent's counters and gauges, in groups."""
+"""`svcmesh info`: prints an agent's statistics by subsystem."""
 
 from contextlib import suppress
 
@@ -19,7 +19,7 @@ def info(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORMAT)
         for group, values in sorted((about.get("Stats") or {}).items())
     }
     if "consul" in groups and not groups["consul"].get("leader_addr"):
-        # Only servers know; any other agent asks one.
+        # Only servers report the leader here. A client agent forwards this request to a server.
         with suppress(ApiError):
             groups["consul"]["leader_addr"] = client.get("/v1/status/leader")
     show(groups, _print, as_json=as_json)

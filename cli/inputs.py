@@ -1,4 +1,4 @@
-"""Values on the command line that may be in a file or come by standard input."""
+"""Reads command-line values that can also come from a file or from standard input."""
 
 import sys
 from pathlib import Path
@@ -9,10 +9,10 @@ from svcmesh.lib.golang.formats import os_reason
 
 
 def read_input(text: str, *, failure: str, limit: FileLimit = CONFIG_FILE) -> bytes:
-    """The data itself, that of a file (`@FILE`), or standard input (`-`).
+    """Return `text` itself, the content of a file (`@FILE`), or standard input (`-`).
 
     Raises:
-        CommandError: The input cannot be read or exceeds `limit`; `failure` begins the text.
+        CommandError: The input cannot be read or exceeds `limit`. File errors start with `failure`.
     """
     if text == "-":
         return read_stdin(limit)
@@ -22,10 +22,10 @@ def read_input(text: str, *, failure: str, limit: FileLimit = CONFIG_FILE) -> by
 
 
 def read_stdin(limit: FileLimit = CONFIG_FILE) -> bytes:
-    """Everything that comes by standard input.
+    """Read all of standard input.
 
     Raises:
-        CommandError: It is closed, cannot be read, or exceeds `limit`.
+        CommandError: Standard input is closed, cannot be read, or exceeds `limit`.
     """
     if sys.stdin is None:
         raise CommandError("standard input is closed")
@@ -36,10 +36,10 @@ def read_stdin(limit: FileLimit = CONFIG_FILE) -> bytes:
 
 
 def read_file(path: str | Path, *, failure: str = "", limit: FileLimit = CONFIG_FILE) -> bytes:
-    """What a file holds.
+    """Return a file's content.
 
     Raises:
-        CommandError: It cannot be read or exceeds `limit`; `failure` begins the text.
+        CommandError: The file cannot be read or exceeds `limit`. The message starts with `failure`.
     """
     try:
         return read_limited(path, limit)

@@ -1,4 +1,4 @@
-"""`svcmesh intention`: which services may call which."""
+"""`svcmesh intention`: manages intentions, which allow or deny connections between services."""
 
 from typing import Final
 from urllib.parse import urlencode
@@ -15,20 +15,25 @@ from svcmesh.lib.phrases import counted
 
 PATH: Final = "/v1/connect/intentions"
 
-intention: Final = LazyGroup("intention", purpose="Say which services may call which.")
+intention: Final = LazyGroup(
+    "intention", purpose="Manage intentions, which allow or deny connections between services."
+)
 
 
-@intention.subcommand("Say whether one service may call another", arguments="SRC DST")
+@intention.subcommand("Create an intention", arguments="SRC DST")
 def create(
     args: tuple[str, ...],
     client: Client = READER,
-    allow: bool = flag("Let the first one call the second. That is so without -deny, too."),
-    deny: bool = flag("Refuse its calls."),
-    description: str | None = flag("For whoever reads it."),
-    meta: tuple[str, ...] = flag("Data about it. Repeatable.", "key=value"),
-    replace: bool = flag("Take the place of one that there is for the two."),
+    allow: bool = flag("Allow connections from SRC to DST. This is the default."),
+    deny: bool = flag("Deny connections from SRC to DST."),
+    description: str | None = flag("Description of the intention."),
+    meta: tuple[str, ...] = flag("Metadata for the intention. Can be repeated.", "key=value"),
+    replace: bool = flag("Replace an existing intention for SRC and DST."),
 ) -> None:
-    """Allow or deny the calls of one service to another. `*` stands for every service."""
+    """Create an intention that allows or denies connections from SRC to DST.
+
+    `*` matches every service.
+    """
     source, destination = _pair(args)
     action = _action(allow=allow, deny=deny)
     body: dict[str, Json] = {"Action": action, "Description": description or ""}
@@ -44,11 +49,13 @@ def create(
         say(f"Created: {source} => {destination} ({action})")
 
 
-@intention.subcommand("Say whether a call would be allowed", arguments="SRC DST", failure_status=2)
+@intention.subcommand(
+    "Check whether a connection is allowed", arguments="SRC DST", failure_status=2
+)
 def check(args: tuple[str, ...], client: Client = READER) -> int:
-    """Say whether one service may call another.
+    """Check whether the service SRC is allowed to connect to DST.
 
-    The exit status is 0 if it may, 1 if it may not, and 2 if the agent could not be asked.
+    The exit code is 0 if it is allowed, 1 if it is denied, and 2 if the agent could not be queried.
     """
     source, destination = _pair(args)
     with failing("Error checking the connection"):
@@ -57,14 +64,14 @@ def check(args: tuple[str, ...], client: Client = READER) -> int:
     return 0 if found["Allowed"] else 1
 
 
-@intention.subcommand("Show what decides about the calls of a service", arguments="NAME")
+@intention.subcommand("List the intentions that match a service", arguments="NAME")
 def match(
     args: tuple[str, ...],
     client: Client = READER,
-    destination: bool = flag("Calls to the service. That is so without -source, too."),
-    source: bool = flag("Calls of the service."),
+    destination: bool = flag("Match NAME as the destination. This is the default."),
+    source: bool = flag("Match NAME as the source."),
 ) -> None:
-    """List the intentions about a service, the one that decides first."""
+    """List the intentions that match a service, highest precedence first."""
     if len(args) != 1:
         raise CommandError("Error: command requires exactly one argument: source or destination")
     if source and destination:
@@ -76,9 +83,9 @@ def match(
         say(_line(one))
 
 
-@intention.subcommand("Show one", arguments="SRC DST | ID")
+@intention.subcommand("Show an intention", arguments="SRC DST | ID")
 def get(args: tuple[str, ...], client: Client = READER) -> None:
-    """Show the intention for two services, or the one with an id."""
+    """Show an intention, selected by source and destination or by ID."""
     one = _find(client, args)
     rows = [
         ("Source", one["SourceName"]),
@@ -93,51 +100,51 @@ def get(args: tuple[str, ...], client: Client = READER) -> None:
             say(f"{label + ':':<14}{value}")
 
 
-@intention.subcommand("List all")
+@intention.subcommand("List all intentions")
 def list_(client: Client = READER, as_json: bool = FORMAT) -> None:
-    """List all intentions, the one that decides first."""
+    """List all intentions, highest precedence first."""
     with failing("Failed to retrieve the intentions list"):
         show(client.get(PATH), _print, as_json=as_json)
 
 
-@intention.subcommand("Take one back", arguments="SRC DST | ID")
+@intention.subcommand("Delete an intention", arguments="SRC DST | ID")
 def delete(args: tuple[str, ...], client: Client = READER) -> None:
-    """Delete the intention for two services, or the one with an id."""
+    """Delete an intention, selected by source and destination or by ID."""
     one = _find(client, args)
     with failing("Error deleting the intention"):
         client.send("DELETE", f"{PATH}/{one['ID']}")
     say("Intention deleted.")
 
 
-@intention.subcommand("Show who calls whom")
+@intention.subcommand("List observed connections between services")
 def seen(client: Client = READER, as_json: bool = FORMAT) -> None:
-    """List who has called whom in the last 7 days, and who was refused, as sidecars tell it."""
-    with failing("Error asking who calls whom"):
+    """List the allowed and denied connections that sidecars reported in the last 7 days."""
+    with failing("Error retrieving observed connections"):
         show(client.get(f"{PATH}/seen"), _print_seen, as_json=as_json)
 
 
 @intention.subcommand(
-    "Name the calls that a new intention would end", name="try", arguments="SRC DST"
+    "Preview which connections an intention would deny", name="try", arguments="SRC DST"
 )
 def try_(
     args: tuple[str, ...],
     client: Client = READER,
-    allow: bool = flag("Try to allow. That is so without -deny, too."),
-    deny: bool = flag("Try to deny."),
+    allow: bool = flag("Preview an allow intention. This is the default."),
+    deny: bool = flag("Preview a deny intention."),
 ) -> int:
-    """Change nothing, and name the calls of the last 7 days that an intention would end.
+    """List the connections observed in the last 7 days that a new intention would deny.
 
-    The exit status is 2 if there are any.
+    Nothing is changed. The exit code is 2 if any connection would be denied.
     """
     source, destination = _pair(args)
     asked = [("source", source), ("destination", destination)]
     asked.append(("action", _action(allow=allow, deny=deny)))
-    with failing("Error trying the intention"):
+    with failing("Error previewing the intention"):
         found = client.get(f"{PATH}/seen", asked)
     if not found:
-        say("This would end no call that was seen in the last 7 days")
+        say("This would deny no connection observed in the last 7 days")
         return 0
-    say("This would end:")
+    say("This would deny:")
     _print_seen(found)
     return 2
 
@@ -154,7 +161,7 @@ def _print_seen(found: Json) -> None:
 
 
 def _say_seen(one: Json) -> None:
-    line = f"{one['Source'] or 'somebody'} => {one['Destination']}"
+    line = f"{one['Source'] or '(unknown)'} => {one['Destination']}"
     if one["Calls"]:
         line += f"  {counted(one['Calls'], 'connection')}, last {age(one['Last'])} ago"
     say(line)
@@ -163,17 +170,17 @@ def _say_seen(one: Json) -> None:
 
 
 def refused(refusal: Json) -> str:
-    """Say how often somebody was refused, and why."""
+    """Return a line that says how many connections were denied, by which node, when and why."""
     reason = refusal["Why"]
     why = f"intention {reason}" if is_id(reason) else reason or "no intention allows it"
     return (
-        f"{counted(refusal['Count'], 'connection')} refused by {refusal['By']}, last "
+        f"{counted(refusal['Count'], 'connection')} denied by {refusal['By']}, last "
         f"{age(refusal['Last'])} ago, from {refusal['From']}: {why}"
     )
 
 
 def is_id(text: str) -> bool:
-    """Whether a reason is the id of an intention."""
+    """Return whether a denial reason is an intention ID (a canonical UUID)."""
     try:
         return str(UUID(text)) == text
     except ValueError:
@@ -181,10 +188,10 @@ def is_id(text: str) -> bool:
 
 
 def _find(client: Client, args: tuple[str, ...]) -> Json:
-    """The intention for two services, or with an id.
+    """Return the intention that `args` selects: an ID, or a source and a destination.
 
     Raises:
-        CommandError: There is none.
+        CommandError: The arguments are invalid, or no intention matches.
     """
     if len(args) not in (1, 2):
         raise CommandError(
@@ -193,7 +200,7 @@ def _find(client: Client, args: tuple[str, ...]) -> Json:
     wanted = args[0].lower() if len(args) == 1 else _pair(args)
     with failing("Error"):
         found = client.get(PATH)
-    # Names are case-insensitive, but if two spellings are stored, the exact one is meant.
+    # Names are case-insensitive, but an exact match takes precedence.
     for spell in str, str.lower:
         for one in found:
             names = [spell(one["SourceName"]), spell(one["DestinationName"])]

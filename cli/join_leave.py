@@ -13,9 +13,9 @@ from svcmesh.lib.golang.urls import path_segment
 def join(
     args: tuple[str, ...],
     client: Client = CLIENT,
-    wan: bool = flag("Join a server of another data center."),
+    wan: bool = flag("Join a server in a different datacenter over the WAN."),
 ) -> None:
-    """Tell a running agent to join a cluster, by the address of at least one of its members."""
+    """Join the agent to a cluster, given the address of at least one existing member."""
     if not args:
         raise FlagError("At least one address to join must be specified.")
     query = [("wan", "1")] if wan else []
@@ -34,7 +34,7 @@ def join(
 
 @command()
 def leave(args: tuple[str, ...], client: Client = CLIENT) -> None:
-    """Tell an agent to leave the cluster gracefully and to end."""
+    """Make the agent leave the cluster gracefully and shut down."""
     if args:
         say(click.get_current_context().get_help())
         raise CommandError(f"Error found unexpected args: [{' '.join(args)}]")
@@ -43,19 +43,16 @@ def leave(args: tuple[str, ...], client: Client = CLIENT) -> None:
     say("Graceful leave complete")
 
 
-# `svcmesh force-leave`.
-
-
 @command(arguments="name")
 def force_leave(
     args: tuple[str, ...],
     client: Client = CLIENT,
-    prune: bool = flag("Have the member forgotten, as if it had never been there."),
+    prune: bool = flag("Remove the member from the member list entirely."),
 ) -> None:
-    """Have a failed member listed as left, on all members.
+    """Force a failed member into the "left" state on all agents.
 
-    It is not reconnected to any more, and its services are gone. One that is still alive denies it
-    and stays.
+    Agents stop reconnecting to the member, and its services are removed. A member that is still
+    alive refutes this and stays in the cluster.
     """
     if len(args) != 1:
         raise FlagError("A single node name must be specified to force leave.")

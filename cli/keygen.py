@@ -1,4 +1,4 @@
-"""`svcmesh keygen`: a new gossip encryption key."""
+"""`svcmesh keygen`: generates a gossip encryption key."""
 
 import base64
 import secrets
@@ -13,5 +13,5 @@ KEY_BYTES: Final = 32
 
 @command()
 def keygen(args: tuple[str, ...]) -> None:
-    """Print a new random encryption key for gossip: 32 bytes in base64, as `encrypt` takes it."""
+    """Generate a random 32-byte gossip encryption key, in base64 for the `encrypt` setting."""
     click.echo(base64.b64encode(secrets.token_bytes(KEY_BYTES)))

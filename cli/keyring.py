@@ -1,4 +1,4 @@
-"""`svcmesh keyring`: the gossip keys of all members."""
+"""`svcmesh keyring`: manages the gossip encryption keys of all members."""
 
 from typing import Final
 
@@ -22,23 +22,23 @@ _CHANGES: Final = {
 def keyring(
     args: tuple[str, ...],
     client: Client = CLIENT,
-    install: str | None = flag("Give all members a new key.", "key"),
-    use: str | None = flag("Have all members encrypt with this key, which they have.", "key"),
-    remove: str | None = flag("Take from all members a key that they do not encrypt with.", "key"),
-    list: bool = flag("Show how many members have each key."),
-    list_primary: bool = flag("Show how many members encrypt with each key."),
-    wan: bool = flag("The keys of the WAN pool only, where they are not the LAN's."),
-    local_only: bool = flag("With -list: ask no other data center."),
+    install: str | None = flag("Install a new key on all members.", "key"),
+    use: str | None = flag("Make an installed key the primary key on all members.", "key"),
+    remove: str | None = flag("Remove a non-primary key from all members.", "key"),
+    list: bool = flag("List the installed keys and how many members have each."),
+    list_primary: bool = flag("List the primary keys and how many members use each."),
+    wan: bool = flag("Act only on the WAN pool, if its keys differ from the LAN keys."),
+    local_only: bool = flag("With -list, query only the local datacenter."),
     relay_factor: int | None = flag(
-        "Have every answer sent by this many detours too, 0 to 5, where packets get lost."
+        "Also relay each response through this many other members (0 to 5), for lossy networks."
     ),
 ) -> None:
-    """Show or change the keys that encrypt gossip, on all members at once.
+    """List or change the gossip encryption keys on all members.
 
-    To rotate: -install the new key, -use it when -list shows that all have it, -remove the old one
-    when -list-primary shows that all use the new one.
+    To rotate the key, -install the new key, -use it once -list shows it on all members, and -remove
+    the old key once -list-primary shows that all members use the new one.
 
-    Ends with 0 only if every member has answered and done it.
+    The exit code is 0 only if every member responded successfully.
     """
     changes = {
         action: key

@@ -1,4 +1,4 @@
-"""`svcmesh kv`: reads and writes keys of the consistent store."""
+"""`svcmesh kv`: reads and writes the KV store."""
 
 import base64
 import binascii
@@ -22,22 +22,22 @@ F = TypeVar("F", bound=Callable[..., object])
 
 FLAGS_MAX: Final = 2**64 - 1
 EXACT: Final = ("exact", "")
-"""Asks for names with the bytes in them that are no UTF-8."""
+"""Query parameter that preserves key bytes that are not valid UTF-8."""
 
-kv: Final = LazyGroup("kv", purpose="Read and write the keys of the consistent store.")
+kv: Final = LazyGroup("kv", purpose="Read and write the KV store.")
 
 
-@kv.subcommand("Show a key, or what is below a prefix", arguments="[KEY or PREFIX]")
+@kv.subcommand("Read a key, or the keys under a prefix", arguments="[KEY or PREFIX]")
 def get(
     args: tuple[str, ...],
     client: Client = READER,
-    base64: bool = flag("Show values in base 64."),
-    detailed: bool = flag("Show indexes, flags and the session as well."),
-    keys: bool = flag("List the keys that begin so, without their values."),
-    recurse: bool = flag("Show all keys that begin so."),
-    separator: str | None = flag("With -keys: list keys up to this only. Default: /."),
+    base64: bool = flag("Print values in base64."),
+    detailed: bool = flag("Also show indexes, flags and the session."),
+    keys: bool = flag("List the keys under the prefix, without their values."),
+    recurse: bool = flag("Show all keys under the prefix, with their values."),
+    separator: str | None = flag("With -keys, list keys only up to this separator. Default: /."),
 ) -> None:
-    """Show the value of a key, or what is below a prefix."""
+    """Read the value of a key, or the keys under a prefix."""
     check_arguments(args, most=1)
     key = _without_slash(args[0] if args else "")
     if not key and not (recurse or keys):
@@ -71,15 +71,17 @@ def get(
 def put(
     args: tuple[str, ...],
     client: Client = READER,
-    acquire: bool = flag("Lock the key with the session of -session."),
-    base64: bool = flag("The data is in base 64."),
-    cas: bool = flag("Write only if the key's index still is -modify-index."),
-    flags: str | None = flag("A number to keep with the key, for your use. Default: 0.", "uint"),
+    acquire: bool = flag("Acquire a lock on the key. Requires -session."),
+    base64: bool = flag("Decode DATA from base64."),
+    cas: bool = flag("Check-and-set: write only if the key's index equals -modify-index."),
+    flags: str | None = flag(
+        "Application-defined integer to store with the key. Default: 0.", "uint"
+    ),
     modify_index: str | None = flag("The index that -cas expects.", "uint"),
-    release: bool = flag("Let go of the lock that the session of -session has."),
-    session: str | None = flag("The session of -acquire and -release.", "id"),
+    release: bool = flag("Release the lock on the key. Requires -session."),
+    session: str | None = flag("Session ID for -acquire and -release.", "id"),
 ) -> None:
-    """Write a key. DATA is the value, `@FILE` a file with it, or `-` for standard input."""
+    """Write a key. DATA is the value, `@FILE` to read a file, or `-` to read standard input."""
     number, expected = _unsigned("flags", flags), _unsigned("modify-index", modify_index)
     if not args:
         raise CommandError("Error! Missing KEY argument")
@@ -110,15 +112,15 @@ def put(
     say(f"Success! {done}: {key}")
 
 
-@kv.subcommand("Delete a key, or all below a prefix", arguments="KEY or PREFIX")
+@kv.subcommand("Delete a key, or the keys under a prefix", arguments="KEY or PREFIX")
 def delete(
     args: tuple[str, ...],
     client: Client = READER,
-    cas: bool = flag("Delete only if the key's index still is -modify-index."),
+    cas: bool = flag("Check-and-set: delete only if the key's index equals -modify-index."),
     modify_index: str | None = flag("The index that -cas expects.", "uint"),
-    recurse: bool = flag("Delete all keys that begin so."),
+    recurse: bool = flag("Delete all keys under the prefix."),
 ) -> None:
-    """Delete a key, or all below a prefix. One that is not there is no error.
+    """Delete a key, or all keys under a prefix. Deleting a missing key is not an error.
 
     An empty prefix is rejected. To delete all keys, use `-recurse /`.
     """
@@ -146,9 +148,9 @@ def delete(
     say(f"Success! Deleted {'keys with prefix' if recurse else 'key'}: {key}")
 
 
-@kv.subcommand("Print what is below a prefix as JSON", arguments="[KEY or PREFIX]")
+@kv.subcommand("Export the keys under a prefix as JSON", arguments="[KEY or PREFIX]")
 def export(args: tuple[str, ...], client: Client = READER) -> None:
-    """Print what is below a prefix as JSON that `kv import` reads."""
+    """Export the keys under a prefix as JSON, in the format that `kv import` reads."""
     check_arguments(args, most=1)
     key = _without_slash(args[0] if args else "")
     found: Json = []
@@ -158,9 +160,12 @@ def export(args: tuple[str, ...], client: Client = READER) -> None:
     print_json(rows, indent="\t")
 
 
-@kv.subcommand("Write what `kv export` has printed", arguments="[DATA]")
+@kv.subcommand("Import keys from JSON", arguments="[DATA]")
 def import_(args: tuple[str, ...], client: Client = READER) -> None:
-    """Write what `kv export` has printed. DATA is that, `@FILE` or `-` for standard input."""
+    """Import keys from the JSON output of `kv export`.
+
+    DATA is the JSON itself, `@FILE` to read a file, or `-` to read standard input.
+    """
     if not args:
         raise CommandError("Error! Missing DATA argument")
     if len(args) > 1:
@@ -181,12 +186,12 @@ def import_(args: tuple[str, ...], client: Client = READER) -> None:
 
 
 def _exported(text: bytes) -> list[tuple[str, int, str]]:
-    """Key, flags and value of each entry, read as strictly as the API reads a body.
+    """Parse `kv export` output into (key, flags, value) tuples, as strictly as the API would.
 
     Raises:
-        ValueError: It is not JSON, or something in it has another type.
+        ValueError: `text` is not JSON, or a field has the wrong type.
     """
-    # Imported here: the other commands do without.
+    # Lazy import: only `kv import` needs it.
     from svcmesh.lib.golang.json_fields import JsonFields, json_kind
 
     entries = parse_json(text)
@@ -211,7 +216,7 @@ def _write(
 
 
 def _without_slash(key: str) -> str:
-    """Drop a slash that begins a key, as in Consul. One that does begin so is asked for by two."""
+    """Strip one leading slash, as Consul does. Use two for a key that starts with a slash."""
     return key.removeprefix("/")
 
 

@@ -1,4 +1,4 @@
-"""`svcmesh lock`: a program that runs only while a lock is held."""
+"""`svcmesh lock`: runs a child process while holding a lock or semaphore."""
 
 import asyncio
 import os
@@ -43,33 +43,33 @@ class _Job:
 def lock(
     args: tuple[str, ...],
     access: ApiConnection = ACCESS,
-    child_exit_code: bool = flag("Exit with 2 when the child has failed."),
+    child_exit_code: bool = flag("Exit with code 2 if the child process fails."),
     monitor_retry: int = flag(
-        "How many more times to look at the lock, a second apart, when the agent fails to say "
-        "whether it is still ours. The end of the session's time is not waited for.",
+        "Number of retries, one second apart, if the agent returns an error while the lock is "
+        "being monitored. Retries never extend past the session's TTL.",
         "int",
         default="3",
     ),
     n: int = flag(
-        "How many may hold the lock at a time: with more than one, it is a semaphore.",
+        "Maximum number of lock holders. A value above 1 uses a semaphore.",
         "int",
         default="1",
     ),
-    name: str | None = flag("Name of the session. Default: made of the child and the prefix."),
-    pass_stdin: bool = flag("Give our standard input to the child."),
-    shell: bool = flag("Run the child by the shell of SHELL.", default="true"),
+    name: str | None = flag("Name of the session. Default: based on the command and the prefix."),
+    pass_stdin: bool = flag("Pass standard input to the child process."),
+    shell: bool = flag("Run the command through the shell in SHELL.", default="true"),
     timeout: float | None = flag(
-        "How long to wait for the lock. Default: as long as it takes.",
+        "How long to wait for the lock. Default: no limit.",
         "duration",
         names=("timeout", "try"),
     ),
-    verbose: bool = flag("Say what happens."),
+    verbose: bool = flag("Print progress messages."),
 ) -> int:
-    """Run a program while holding a lock, which keeps others with the same prefix waiting.
+    """Run a command while holding a lock. Other holders of the same prefix must wait.
 
-    When the lock is lost, or cannot be said to be held any more, the child gets SIGTERM, with all
-    that it has started, and five seconds later SIGKILL; the exit status is 1. The lock is lost
-    before anybody else can have it, also when no agent answers.
+    If the lock is lost or can no longer be confirmed, the child and its descendants receive
+    SIGTERM, then SIGKILL after five seconds, and the exit code is 1. The lock is treated as lost
+    before another client can acquire it, even if no agent responds.
     """
     if len(args) < 2:
         raise CommandError("Key prefix and child command must be specified")
@@ -100,16 +100,16 @@ def lock(
 
 
 async def _run(job: _Job, access: ApiConnection) -> bool:
-    """Whether the child has failed.
+    """Acquire the lock, run the child and release the lock. Return True if the child failed.
 
     Raises:
-        CommandError: The lock was not to be had, or was lost.
+        CommandError: The lock could not be acquired, or was lost.
     """
     ended = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in ENDING_SIGNALS:
         loop.add_signal_handler(number, ended.set)
-    # Stopped by the terminal, we would lose the lock, and the child would go on.
+    # Ignore Ctrl-Z: a suspended process would lose the lock while the child keeps running.
     loop.add_signal_handler(signal.SIGTSTP, lambda: None)
     async with AsyncClient(access) as client:
         key = f"{job.prefix}/.lock"
@@ -159,10 +159,9 @@ async def _acquire(job: _Job, held: Lock, ended: asyncio.Event) -> None:
 
 
 async def _run_child(job: _Job, held: Lock, ended: asyncio.Event) -> bool:
-    """Whether the child has failed.
+    """Run the child until it exits, the lock is lost or a shutdown is requested.
 
-    Raises:
-        CommandError: It was not started.
+    Return True if the child failed or could not be started.
     """
     job.say("Starting handler")
     shares_terminal = job.passes_stdin and os.isatty(0)
@@ -171,8 +170,8 @@ async def _run_child(job: _Job, held: Lock, ended: asyncio.Event) -> bool:
             *job.child,
             env={**os.environ, "CONSUL_LOCK_HELD": "true"},
             stdin=None if job.passes_stdin else DEVNULL,
-            # In a group of its own, so that what it starts can be ended with it. One that reads
-            # from the terminal has to stay in ours.
+            # A separate process group lets us signal the child's descendants too. A child that
+            # reads from the terminal must stay in this process's group.
             start_new_session=not shares_terminal,
         )
     except OSError as error:
@@ -199,7 +198,7 @@ async def _run_child(job: _Job, held: Lock, ended: asyncio.Event) -> bool:
 
 
 async def _end_child(job: _Job, child: Process, target: int) -> None:
-    """End a child, and what it has started unless that shares our terminal (see kill(2))."""
+    """Send SIGTERM and then SIGKILL to `target`: the child's PID, or its negated group ID."""
 
     def send(number: signal.Signals) -> None:
         with suppress(ProcessLookupError):
@@ -211,7 +210,7 @@ async def _end_child(job: _Job, child: Process, target: int) -> None:
         async with asyncio.timeout(GRACE_S):
             await child.wait()
     if child.returncode is None:
-        job.say(f"Child {child.pid} does not end: killing it")
-    # Also when the child itself is gone: one that it started may have ignored the request.
+        job.say(f"Child {child.pid} did not exit: killing it")
+    # Send it even if the child has exited, because a descendant may have ignored SIGTERM.
     send(signal.SIGKILL)
     await child.wait()

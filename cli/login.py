@@ -1,4 +1,4 @@
-"""`svcmesh login` and `svcmesh logout`: a JWT is traded for a token."""
+"""`svcmesh login` and `svcmesh logout`: exchange a JWT for an ACL token, and destroy it."""
 
 from pathlib import Path
 
@@ -15,12 +15,17 @@ from svcmesh.lib.text_decoding import decoded
 @command()
 def login(
     client: Client = READER,
-    bearer_token_file: str = flag("File with the JWT.", "path", required=True),
-    meta: tuple[str, ...] = flag("For the token's description. Repeatable.", "key=value"),
-    method: str = flag("The auth method that takes the JWT.", required=True),
-    token_sink_file: str = flag("Where the secret is written to.", "path", required=True),
+    bearer_token_file: str = flag("File that contains the JWT.", "path", required=True),
+    meta: tuple[str, ...] = flag(
+        "Metadata for the token's description. Can be repeated.", "key=value"
+    ),
+    method: str = flag("Name of the auth method to log in with.", required=True),
+    token_sink_file: str = flag("File to write the token's secret ID to.", "path", required=True),
 ) -> None:
-    """Trade a JWT for a token, whose secret ends up in a file that only you can read."""
+    """Exchange a JWT for an ACL token, and write its secret ID to a file.
+
+    A new file is readable only by its owner.
+    """
     shown = decoded(read_file(bearer_token_file, limit=CREDENTIAL_FILE), "replace").strip()
     if not shown:
         raise CommandError(f"No bearer token found in {bearer_token_file}")
@@ -39,6 +44,6 @@ def login(
 
 @command()
 def logout(client: Client = READER) -> None:
-    """End the token that this command uses; it must be one that a login has made."""
+    """Destroy the ACL token used for this request. It must have been created by a login."""
     with failing("Error destroying token"):
         client.send("POST", "/v1/acl/logout")

@@ -1,4 +1,4 @@
-"""Entry point of `svcmesh`: finds the command, turns its result or failure into an exit status."""
+"""Entry point of `svcmesh`: dispatches to a command and returns its exit code."""
 
 import os
 import sys
@@ -23,57 +23,55 @@ AUTOCOMPLETE_FLAGS: Final = (
 )
 
 COMMANDS: Final = {
-    "acl": Lazy("cli.acl", "acl", "Look after tokens, and what they may do"),
+    "acl": Lazy("cli.acl", "acl", "Manage ACL tokens, policies and roles"),
     "agent": Lazy("cli.agent", "agent", "Run an agent"),
-    "catalog": Lazy("cli.catalog", "catalog", "List nodes, services and data centers"),
-    "changes": Lazy("cli.changes", "changes", "Show what is different since yesterday"),
-    "config": Lazy("cli.config", "config", "Look after settings that many proxies share"),
-    "connect": Lazy("cli.connect", "connect", "Look after the service mesh"),
+    "catalog": Lazy("cli.catalog", "catalog", "List nodes, services and datacenters"),
+    "changes": Lazy("cli.changes", "changes", "Show recent changes in the cluster"),
+    "config": Lazy("cli.config", "config", "Manage service mesh configuration entries"),
+    "connect": Lazy("cli.connect", "connect", "Manage the service mesh"),
     "consistency": Lazy(
         "cli.consistency", "consistency", "Show whether the agents agree on the catalog"
     ),
     "debug": Lazy("cli.debug", "debug", "Record a debugging archive for operators"),
-    "doctor": Lazy("cli.doctor", "doctor", "List what is wrong in the cluster"),
+    "doctor": Lazy("cli.doctor", "doctor", "Diagnose problems in the cluster"),
     "event": Lazy("cli.event", "event", "Send a user event"),
-    "find": Lazy("cli.find", "find", "Find anything by what is known of it"),
-    "force-leave": Lazy("cli.join_leave", "force_leave", "Have a failed member listed as left"),
+    "find": Lazy("cli.find", "find", "Search nodes, services and keys"),
+    "force-leave": Lazy("cli.join_leave", "force_leave", "Mark a failed member as left"),
     "info": Lazy("cli.info", "info", "Print debugging information for operators"),
-    "intention": Lazy("cli.intention", "intention", "Say which services may call which"),
-    "join": Lazy("cli.join_leave", "join", "Tell an agent to join a cluster"),
-    "keygen": Lazy("cli.keygen", "keygen", "Make a gossip encryption key"),
-    "keyring": Lazy("cli.keyring", "keyring", "Show and change the gossip encryption keys"),
-    "kv": Lazy("cli.kv", "kv", "Read and write keys"),
-    "leave": Lazy("cli.join_leave", "leave", "Tell an agent to leave the cluster and end"),
-    "lock": Lazy("cli.lock", "lock", "Run a program while holding a lock"),
-    "login": Lazy("cli.login", "login", "Trade a JWT for a token"),
-    "logout": Lazy("cli.login", "logout", "End a token that a login has made"),
-    "maint": Lazy("cli.maint", "maint", "Put a node or service into maintenance"),
+    "intention": Lazy("cli.intention", "intention", "Manage service mesh intentions"),
+    "join": Lazy("cli.join_leave", "join", "Join the agent to a cluster"),
+    "keygen": Lazy("cli.keygen", "keygen", "Generate a gossip encryption key"),
+    "keyring": Lazy("cli.keyring", "keyring", "Manage gossip encryption keys"),
+    "kv": Lazy("cli.kv", "kv", "Read and write the KV store"),
+    "leave": Lazy("cli.join_leave", "leave", "Leave the cluster gracefully and shut down"),
+    "lock": Lazy("cli.lock", "lock", "Run a command while holding a lock"),
+    "login": Lazy("cli.login", "login", "Exchange a JWT for an ACL token"),
+    "logout": Lazy("cli.login", "logout", "Destroy an ACL token created by login"),
+    "maint": Lazy("cli.maint", "maint", "Control node or service maintenance mode"),
     "members": Lazy("cli.members", "members", "List the members of the cluster"),
-    "migrate": Lazy(
-        "cli.migrate", "migrate", "Make a running cluster of Consul's one of svcmesh's"
-    ),
-    "monitor": Lazy("cli.monitor", "monitor", "Show the log of a running agent"),
-    "operator": Lazy("cli.operator", "operator", "Look after the servers of the consistent store"),
-    "reload": Lazy("cli.reload", "reload", "Tell an agent to read its configuration again"),
-    "resolve": Lazy("cli.resolve", "resolve", "Show what an agent answers over DNS, and why"),
-    "rtt": Lazy("cli.rtt", "rtt", "Estimate the round trip between two nodes"),
+    "migrate": Lazy("cli.migrate", "migrate", "Migrate a running Consul cluster to svcmesh"),
+    "monitor": Lazy("cli.monitor", "monitor", "Stream logs from a running agent"),
+    "operator": Lazy("cli.operator", "operator", "Manage Raft peers and autopilot"),
+    "reload": Lazy("cli.reload", "reload", "Reload the agent's configuration"),
+    "resolve": Lazy("cli.resolve", "resolve", "Query the agent's DNS and explain the answer"),
+    "rtt": Lazy("cli.rtt", "rtt", "Estimate the round-trip time between two nodes"),
     "services": Lazy("cli.services", "services", "Register and deregister services"),
-    "session": Lazy("cli.session", "session", "Begin, keep and end sessions"),
+    "session": Lazy("cli.session", "session", "Manage sessions"),
     "simulate": Lazy("cli.simulate", "simulate", "Simulate a cluster under faults"),
-    "snapshot": Lazy("cli.snapshot", "snapshot", "Save, restore and inspect the consistent store"),
-    "template": Lazy("cli.template", "template", "Keep files that are made from discovery"),
-    "tls": Lazy("cli.tls", "tls", "Make certificate authorities and certificates"),
-    "validate": Lazy("cli.validate", "validate", "Check configuration files"),
+    "snapshot": Lazy("cli.snapshot", "snapshot", "Save, restore and inspect server snapshots"),
+    "template": Lazy("cli.template", "template", "Render files from services and keys"),
+    "tls": Lazy("cli.tls", "tls", "Create certificate authorities and certificates"),
+    "validate": Lazy("cli.validate", "validate", "Validate configuration files"),
     "version": Lazy("cli.version", "version", "Print the version"),
-    "why": Lazy("cli.why", "why", "Show why a node or a service has the state it has"),
-    "watch": Lazy("cli.watch", "watch", "Print something, or run a program when it changes"),
+    "why": Lazy("cli.why", "why", "Explain the state of a node or service"),
+    "watch": Lazy("cli.watch", "watch", "Watch for changes and run a command"),
 }
 
 UNBUILT: Final = {
-    "exec": "svcmesh runs no commands on other hosts. Have them wait for an event, with "
-    "`svcmesh watch -type=event -name=NAME COMMAND`, and send it with `svcmesh event -name=NAME`.",
+    "exec": "svcmesh does not support remote execution. Instead, run `svcmesh watch -type=event "
+    "-name=NAME COMMAND` on each host, and trigger it with `svcmesh event -name=NAME`.",
 }
-"""Consul's commands that are not built, and what to do instead."""
+"""Unsupported Consul commands, with an error message that suggests an alternative."""
 
 ROOT: Final = LazyGroup(
     "svcmesh",
@@ -88,11 +86,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run one command line and return its exit status."""
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:
-            # Whoever started us has closed it.
+            # The parent process closed this stream.
             setattr(sys, name, os.fdopen(os.open(os.devnull, os.O_WRONLY), "w"))
     args = list(sys.argv[1:] if argv is None else argv)
     if "COMP_LINE" in os.environ:
-        # A shell that asks how the line may go on.
+        # The shell is requesting completions.
         from cli.completion import print_completions
 
         print_completions(ROOT, os.environ)
@@ -113,9 +111,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     except click.exceptions.Abort:
         return INTERRUPTED_STATUS
     except OSError as error:
-        if not isinstance(error, BrokenPipeError):  # else whoever read our output has gone
+        if not isinstance(error, BrokenPipeError):  # a closed pipe needs no message
             say(f"Error: {error}", err=True)
-        # What is left to flush at exit goes nowhere.
+        # Discard any output that would be flushed at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 1
     return status if isinstance(status, int) else 0

@@ -1,4 +1,4 @@
-"""`svcmesh maint`: takes a node or a service out of answers for a while, or shows what is out."""
+"""`svcmesh maint`: enables, disables and lists maintenance mode for nodes and services."""
 
 from typing import Final
 
@@ -17,19 +17,22 @@ SERVICE_CHECK_PREFIX: Final = "_service_maintenance:"
 def maint(
     args: tuple[str, ...],
     client: Client = CLIENT,
-    enable: bool = flag("Begin maintenance."),
-    disable: bool = flag("End maintenance."),
-    reason: str | None = flag("Why; shown as the notes of the check. With -enable only."),
-    service: str | None = flag("This service of the agent instead of the whole node.", "id"),
-    node: str | None = flag("Another node than that of the agent.", "name"),
-    datacenter: str | None = flag("With -node: the data center that it is in.", "name"),
-    for_: float | None = flag("End it by itself after so long, such as 2h. With -enable only."),
+    enable: bool = flag("Enable maintenance mode."),
+    disable: bool = flag("Disable maintenance mode."),
+    reason: str | None = flag("Reason, stored in the check's notes. Requires -enable."),
+    service: str | None = flag("Act on this service instead of the whole node.", "id"),
+    node: str | None = flag("Act on this node instead of the agent's own.", "name"),
+    datacenter: str | None = flag("Datacenter of the node. Requires -node.", "name"),
+    for_: float | None = flag(
+        "Disable automatically after this time, such as 2h. Requires -enable."
+    ),
     as_json: bool = FORMAT,
 ) -> None:
-    """Put a node or one of its services into maintenance, which keeps it out of every answer.
+    """Enable or disable maintenance mode for a node or service.
 
-    It is a critical check, which is kept over restarts of the agent until it is taken away. Without
-    -enable or -disable, list what is in maintenance.
+    Maintenance mode registers a critical check, which excludes the node or service from DNS and
+    from queries for healthy instances. It persists across agent restarts. Without -enable or
+    -disable, list the current maintenance status.
     """
     if enable or disable:
         reject_empty(service=service, node=node)
@@ -57,7 +60,7 @@ def maint(
     if enable:
         query.append(("reason", reason or ""))
     if node or for_ is not None:
-        # Consul has no such endpoint: it knows neither other nodes nor an end.
+        # Consul has no such endpoint: it supports neither remote nodes nor a duration.
         name = node or agent_itself(client)["Config"]["NodeName"]
         path = f"node/maintenance/{path_segment(name)}"
         query += [("service", service)] if service else []

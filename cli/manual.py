@@ -1,4 +1,4 @@
-"""Where the manual's pages are on this host: help texts call them `docs/NAME.md`."""
+"""Locates the installed manual, which help texts refer to as `docs/NAME.md`."""
 
 import re
 import sys
@@ -8,17 +8,17 @@ from typing import Final
 
 INSTALLED: Final = "share/doc/svcmesh/docs"
 PAGE: Final = re.compile(r"\bdocs/(?=[\w-]+\.md)")
-"""The folder, where a text names a page."""
+"""Matches the `docs/` prefix of a reference to a manual page."""
 
 
 @cache
 def folder() -> Path | None:
-    """The checkout's, or the one that came with the package; None if it was left out."""
+    """Return the manual's directory in the checkout or installation, or None if it is missing."""
     places = (Path(__file__).parents[1] / "docs", Path(sys.prefix, INSTALLED))
     return next((place for place in places if (place / "configuration.md").exists()), None)
 
 
 def with_places(text: str) -> str:
-    """Name pages by where they are."""
+    """Replace `docs/NAME.md` in `text` with the page's path on this host, if it is installed."""
     found = folder()
     return text if found is None else PAGE.sub(lambda _: f"{found}/", text)

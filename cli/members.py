@@ -1,4 +1,4 @@
-"""`svcmesh members`: who is in the cluster, as one agent sees it."""
+"""`svcmesh members`: lists the cluster members known to an agent."""
 
 from typing import Final
 
@@ -23,13 +23,13 @@ def members(
     args: tuple[str, ...],
     client: Client = CLIENT,
     detailed: bool = flag("Show every member's tags."),
-    filter: str | None = flag("Show what this expression selects only."),
-    segment: str | None = flag("Show the members of one network segment only."),
-    status: str | None = flag("Show members whose status matches this regular expression only."),
-    wan: bool = flag("Show the servers of all data centers."),
+    filter: str | None = flag("List only members that match this filter expression."),
+    segment: str | None = flag("List only the members of this network segment."),
+    status: str | None = flag("List only members whose status matches this regular expression."),
+    wan: bool = flag("List the WAN pool: the servers of all datacenters."),
     as_json: bool = FORMAT,
 ) -> int:
-    """List the members of the cluster that an agent knows."""
+    """List the cluster members known to the agent."""
     try:
         is_wanted = compile_go_regex(status) if status else lambda _: True
     except ValueError as error:
@@ -81,10 +81,10 @@ def _standard_row(member: Member) -> tuple[str, ...]:
     start = member["Name"], _address(member), _status(member)
     kind = _TYPES.get(tags.get("role", ""))
     if kind is None:
-        # A member of another program: its tags mean something else.
+        # Not a Consul or svcmesh agent, so its tags have different meanings.
         return *start, "unknown", "", "", "", ""
     if "svcmesh_server" in tags:
-        # One of ours, which says so to us only: Consul's servers would make it a voter.
+        # A svcmesh server that hides its role, because Consul servers would make it a voter.
         kind = "server"
     build = tags.get("build", "").partition(":")[0]
     return *start, kind, build, tags.get("vsn", ""), tags.get("dc", ""), tags["segment"]

@@ -9,21 +9,19 @@ from cli.flags import command, flag
 
 CHUNK_BYTES: Final = 65_536
 SILENCE_S_MAX: Final = 365.0 * 86_400
-"""A log may be silent for long; an agent that ends closes the connection."""
+"""Read timeout, effectively unlimited. An agent that exits closes the connection."""
 
 
 @command()
 def monitor(
     args: tuple[str, ...],
     client: Client = CLIENT,
-    log_level: str = flag(
-        "Least severe lines to show: trace, debug, info, warn or err.", default="info"
-    ),
-    log_json: bool = flag("Show each line as a JSON object."),
+    log_level: str = flag("Minimum log level: trace, debug, info, warn or err.", default="info"),
+    log_json: bool = flag("Print each line as a JSON object."),
 ) -> None:
-    """Show the log of a running agent from now on, until interrupted.
+    """Stream the logs of a running agent until interrupted.
 
-    The level need not be the agent's own: its log stays as it is.
+    The log level can differ from the agent's own, and does not affect the agent's log.
     """
     query = [("loglevel", log_level)]
     if log_json:

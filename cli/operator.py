@@ -1,4 +1,4 @@
-"""`svcmesh operator`: the group of servers and how it is looked after."""
+"""`svcmesh operator`: manages Raft peers and autopilot."""
 
 from collections.abc import Callable
 from typing import Final
@@ -13,11 +13,11 @@ from svcmesh.lib.golang.formats import parse_bool, parse_duration, parse_uint
 
 AUTOPILOT: Final = "/v1/operator/autopilot/configuration"
 NO_LEADER: Final = "No cluster leader"
-ENTERPRISE: Final = "Kept and shown for tools that set it, as in Consul; it has no effect."
+ENTERPRISE: Final = "Stored for compatibility with Consul tools. It has no effect."
 
 
 def _duration(text: str) -> str:
-    """As it is, if it is one."""
+    """Return `text` unchanged. Raise ValueError if it is not a duration."""
     parse_duration(text)
     return text
 
@@ -40,31 +40,31 @@ SETTINGS: Final = {
         "cleanup-dead-servers",
         "true|false",
         parse_bool,
-        "Take dead servers out of the group, as long as fewer than half are dead.",
+        "Remove dead servers automatically, as long as fewer than half are dead.",
     ),
     "LastContactThreshold": _setting(
         "last-contact-threshold",
         "duration",
         _duration,
-        "Without a word from the leader for so long, a server counts as unhealthy.",
+        "Time without contact from the leader after which a server is unhealthy.",
     ),
     "MaxTrailingLogs": _setting(
         "max-trailing-logs",
         "uint",
         parse_uint,
-        "As many entries behind the leader, a server counts as unhealthy.",
+        "Number of log entries a server can lag behind the leader before it is unhealthy.",
     ),
     "MinQuorum": _setting(
         "min-quorum",
         "uint",
         parse_uint,
-        "Take no dead server out below so many. 0: as few as it be.",
+        "Do not remove dead servers if fewer than this many would remain. 0 means no minimum.",
     ),
     "ServerStabilizationTime": _setting(
         "server-stabilization-time",
         "duration",
         _duration,
-        "A new server votes after it was healthy for so long.",
+        "How long a new server must be healthy before it is promoted to voter.",
     ),
     "RedundancyZoneTag": Flag("redundancy-zone-tag", help=ENTERPRISE),
     "DisableUpgradeMigration": _setting(
@@ -72,36 +72,32 @@ SETTINGS: Final = {
     ),
     "UpgradeVersionTag": Flag("upgrade-version-tag", help=ENTERPRISE),
 }
-"""Those of autopilot, with the flags that change them."""
+"""The flag for each autopilot setting, by API field name."""
 
 operator: Final = LazyGroup(
     "operator",
     {
-        "autopilot": Lazy(
-            "cli.operator", "autopilot", "Show and change how the servers are looked after"
-        ),
-        "raft": Lazy("cli.operator", "raft", "Show and change the group of servers"),
+        "autopilot": Lazy("cli.operator", "autopilot", "Show and configure autopilot"),
+        "raft": Lazy("cli.operator", "raft", "Manage Raft peers"),
     },
-    purpose="Look after the servers that carry the consistent store.",
+    purpose="Manage the servers of the Raft cluster.",
 )
 
-raft: Final = LazyGroup(
-    "raft", purpose="Show and change the group of servers that carry the consistent store."
-)
+raft: Final = LazyGroup("raft", purpose="Manage the peers of the Raft cluster.")
 
 autopilot: Final = LazyGroup(
-    "autopilot", purpose="Show and change how the group of servers is looked after."
+    "autopilot", purpose="Show and configure autopilot, which promotes and removes servers."
 )
 
 
-@raft.subcommand("List the servers of the group")
+@raft.subcommand("List the Raft peers")
 def list_peers(args: tuple[str, ...], client: Client = READER) -> None:
-    """List the servers of the group, as the leader has them, or with -stale any server."""
+    """List the Raft peers, as reported by the leader or, with -stale, by any server."""
     try:
         found = client.get("/v1/operator/raft/configuration")
     except ApiError as error:
         text = f"Error getting peers: Failed to retrieve raft configuration: {error}"
-        more = ". With -stale any server answers" if NO_LEADER in str(error) else ""
+        more = ". Use -stale to query any server" if NO_LEADER in str(error) else ""
         raise CommandError(text + (more or _open_leader(client))) from None
     rows = [
         (
@@ -118,25 +114,25 @@ def list_peers(args: tuple[str, ...], client: Client = READER) -> None:
 
 
 def _open_leader(client: Client) -> str:
-    """What to add for somebody who is refused: this is told to everybody."""
+    """Return an error suffix with the leader's address, which needs no token, or "" if unknown."""
     try:
         leader = client.get("/v1/status/leader")
     except ApiError:
         return ""
-    return f". The leader is {leader}, as /v1/status/leader says without a token" if leader else ""
+    return f". The leader is {leader} (/v1/status/leader needs no token)" if leader else ""
 
 
-@raft.subcommand("Take a server out of the group")
+@raft.subcommand("Remove a server from the Raft configuration")
 def remove_peer(
     args: tuple[str, ...],
     client: Client = READER,
-    address: str | None = flag("Address and port of the server's calls, as list-peers shows it."),
-    id: str | None = flag("Id of the server, as list-peers shows it."),
+    address: str | None = flag("RPC address and port of the server, as shown by list-peers."),
+    id: str | None = flag("ID of the server, as shown by list-peers."),
 ) -> None:
-    """Take a server out of the group that is gone for good.
+    """Remove a permanently lost server from the Raft configuration.
 
-    One that members still lists as failed is better let go with force-leave. One that is alive is
-    taken in again.
+    If `svcmesh members` still lists the server as failed, use force-leave instead. A server that is
+    still alive is added again automatically.
     """
     if not address and not id:
         raise CommandError(
@@ -150,13 +146,13 @@ def remove_peer(
     say(f'Removed peer with {name} "{value}"')
 
 
-@raft.subcommand("Hand leadership to another server")
+@raft.subcommand("Transfer leadership to another server")
 def transfer_leader(
     args: tuple[str, ...],
     client: Client = READER,
-    id: str | None = flag("Id of the server that is to lead. Default: the one that is furthest."),
+    id: str | None = flag("ID of the new leader. Default: the most up-to-date server."),
 ) -> None:
-    """Hand leadership to another server, without a time in which nobody leads."""
+    """Transfer Raft leadership to another server, without waiting for an election timeout."""
     failure = "Error transfering leadership: Failed to transfer leadership"
     query = [("id", id)] if id else []
     with failing(failure):
@@ -166,30 +162,30 @@ def transfer_leader(
     say("Success")
 
 
-@raft.subcommand("Go on with one server after a majority was lost for good")
+@raft.subcommand("Recover from a permanent loss of quorum")
 def recover(args: tuple[str, ...], client: Client = CLIENT) -> None:
-    """Go on with the server that is asked, after a majority was lost for good.
+    """Recover the queried server as a single-server cluster after a permanent loss of quorum.
 
-    It keeps everything that it has, and leads a group of its own: other servers are taken in when
-    they start with an empty folder raft. What only the lost servers had is lost. Refused while
-    other servers show signs of life, or have more: the answer says what was seen, and what to do.
+    The server keeps all its data. Other servers join it when they start with an empty raft
+    directory. Writes that only the lost servers had are lost. Recovery is rejected if other servers
+    appear to be alive or have newer data; the error says what was found and what to do.
     """
     with failing("Error recovering the store"):
         client.send("PUT", "/v1/operator/raft/recover")
-    say("This server goes on alone. Start others with an empty folder raft, and they join it.")
+    say("Recovered as a single-server cluster. Start other servers with an empty raft directory.")
 
 
-@autopilot.subcommand("Show the settings")
+@autopilot.subcommand("Show the autopilot configuration")
 def get_config(args: tuple[str, ...], client: Client = READER) -> None:
-    """Show the settings of autopilot."""
+    """Show the autopilot configuration."""
     settings = _settings(client)
     for name in SETTINGS:
         say(f"{name} = {_go_text(name, settings[name])}")
 
 
-@autopilot.subcommand("Change the settings", flags=[*SETTINGS.values()])
+@autopilot.subcommand("Update the autopilot configuration", flags=[*SETTINGS.values()])
 def set_config(args: tuple[str, ...], client: Client = READER, **flags: object) -> None:
-    """Change settings of autopilot; what is not given stays as it is."""
+    """Update the autopilot configuration. Omitted settings are unchanged."""
     given = {name: flags[str(one.name)] for name, one in SETTINGS.items()}
     settings = _settings(client) | {k: v for k, v in given.items() if v is not None}
     index = settings.pop("ModifyIndex")
@@ -201,9 +197,9 @@ def set_config(args: tuple[str, ...], client: Client = READER, **flags: object) 
     say("Configuration updated!")
 
 
-@autopilot.subcommand("Show how each server does")
+@autopilot.subcommand("Show the health of each server")
 def state(args: tuple[str, ...], client: Client = READER, as_json: bool = FORMAT) -> None:
-    """Show how each server does, as the leader sees it."""
+    """Show the health of each server, as reported by the leader."""
     with failing("Error querying Autopilot state"):
         try:
             found = client.get("/v1/operator/autopilot/state")
@@ -229,7 +225,7 @@ def _go_text(name: str, value: Json) -> str:
 
 
 def _show_state(found: dict[str, Json]) -> None:
-    """Print the state of autopilot, as later versions of Consul do."""
+    """Print the autopilot state in the format of Consul 1.9 and later."""
     say(f"Healthy:                      {_go_text('', found['Healthy'])}")
     say(f"Failure Tolerance:            {found['FailureTolerance']}")
     say(f"Optimistic Failure Tolerance: {found['OptimisticFailureTolerance']}")

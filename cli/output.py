@@ -1,8 +1,8 @@
-"""What commands print: texts for people, and what programs read.
+"""Prints sanitized text for users and raw data for programs.
 
-Names, outputs of checks and errors come from whoever can register something or join the pool. To
-people what would steer a terminal is shown as `?`, also through a pipe: there may be a terminal
-behind it, as with `ssh`, `grep` or `watch`. Programs get everything as it is.
+Names, check output and errors can come from any client or gossip member. In text for users,
+terminal control characters are replaced with `?`. This also applies to pipes, which may lead to a
+terminal (`ssh`, `grep`, `watch`). Data for programs is printed unchanged.
 """
 
 import sys
@@ -13,12 +13,12 @@ from svcmesh.lib.phrases import harmless
 
 
 def say(text: str = "", *, err: bool = False) -> None:
-    """Print lines for people, to standard output or standard error."""
+    """Print text with control characters replaced, to standard output or standard error."""
     click.echo(harmless(text.replace("\r\n", "\n")).encode(), err=err)
 
 
 def hand_over(content: bytes) -> None:
-    """Print what programs read, byte for byte; on a terminal it is for people, too."""
+    """Print `content` unchanged, or sanitized if standard output is a terminal."""
     if sys.stdout.isatty():
         say(content.decode(errors="surrogateescape"))
     else:

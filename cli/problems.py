@@ -1,4 +1,4 @@
-"""How the commands show the agent's list of problems."""
+"""Formats the agent's problem list for `doctor` and `why`."""
 
 from collections.abc import Iterator, Sequence
 
@@ -8,9 +8,9 @@ from svcmesh.diagnostics.problems import called
 
 
 def problem_lines(problems: Sequence[dict[str, Json]]) -> Iterator[str]:
-    """Each problem with its causes and what to do; below it, further in, what it brings about."""
+    """Yield lines for each problem, its causes and advice. Consequent problems are indented."""
     for one in problems:
-        # Earlier agents say neither this nor how many causes are the same.
+        # Older agents send neither `Under` nor a cause's `Count`.
         indent = "  " if one.get("Under") else ""
         yield f"{one['Severity'].upper():<12} {indent}{_headline(one)}"
         if one.get("Repeats"):

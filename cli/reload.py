@@ -8,20 +8,20 @@ from cli.output import say
 
 _SECTIONS: Final = (
     ("Changed:", "Applied"),
-    ("Not changed before a restart:", "NeedsRestart"),
+    ("Requires a restart:", "NeedsRestart"),
     ("Warnings:", "Warnings"),
 )
 
 
 @command()
 def reload(args: tuple[str, ...], client: Client = CLIENT) -> None:
-    """Tell a running agent to read its configuration again, as SIGHUP does.
+    """Reload the agent's configuration, like SIGHUP.
 
-    Says setting by setting what has changed, and what cannot before a restart. When a file is
-    wrong, nothing changes.
+    The output lists the settings that changed and those that require a restart. If the
+    configuration is invalid, nothing changes.
     """
     with failing("Error reloading"):
-        # A Consul agent answers without a report.
+        # A Consul agent responds without a report.
         report = client.send("PUT", "/v1/agent/reload", [("report", "1")]) or {}
     say("Configuration reload triggered")
     for title, key in _SECTIONS:

@@ -1,4 +1,4 @@
-"""`svcmesh resolve`: what an agent answers over DNS, and which instances it leaves out for what."""
+"""`svcmesh resolve`: queries the agent's DNS and explains why instances are excluded."""
 
 import socket
 from collections.abc import Iterator, Sequence
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
     from dnslib import DNSRecord
 
 TIMEOUT_S: Final = 10.0
-"""An answer from another data center may take a while."""
+"""DNS timeout, long enough for a lookup in a remote datacenter."""
 TYPES: Final = ("A", "AAAA", "ANY", "CNAME", "NS", "PTR", "SOA", "SRV", "TXT")
 
 
 @dataclass(frozen=True, slots=True)
 class Instance:
-    """An instance of the service that was asked for; without `reasons` it is answered."""
+    """An instance of the queried service. `reasons` says why DNS excludes it, if it does."""
 
     node: str
     service_id: str
@@ -43,15 +43,15 @@ class Instance:
 
 @command(arguments="NAME [TYPE]")
 def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORMAT) -> None:
-    """Show what the agent answers over DNS, and why.
+    """Query the agent's DNS server and explain the answer.
 
-    NAME is a domain name, an address, or just the name of a service. TYPE is A unless it is given.
-    Of a service it shows every instance, and what keeps it out of the answer.
+    NAME is a domain name, an IP address or a service name. TYPE defaults to A, or PTR for an
+    address. For a service, the output lists every instance and the reasons why any are excluded.
 
-    The agent is asked over TCP, where an answer has the most room.
+    The query uses TCP, which has the largest response size limit.
     """
     if not 1 <= len(args) <= 2:
-        raise CommandError("Expected a name, and perhaps the type of the records")
+        raise CommandError("Expected a name, optionally followed by a record type")
     agent = agent_itself(client)
     settings = agent["DebugConfig"]
     name, type_ = _question(args, settings["DNSDomain"])
@@ -60,7 +60,7 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     asked = _meaning(name, reply.q.qtype, settings)
     instances: list[Instance] = []
     if isinstance(asked, ServiceName):
-        with failing("Error asking for the instances"):
+        with failing("Error retrieving service instances"):
             instances = _instances(client, asked, reply.q.qtype, settings["DNSOnlyPassing"])
     status = RCODE_NAMES.get(reply.header.rcode, str(reply.header.rcode))
     found = {
@@ -85,10 +85,10 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
 
 
 def _question(args: Sequence[str], domain: str) -> tuple[str, str]:
-    """The whole name and the type that are meant."""
+    """Return the fully qualified name and the record type to query for these arguments."""
     name, type_ = args[0], args[1].upper() if len(args) == 2 else ""
     if type_ and type_ not in TYPES:
-        raise CommandError(f"Unknown type: {args[1]}. Types are: {', '.join(TYPES)}")
+        raise CommandError(f"Unknown type: {args[1]}. Valid types are: {', '.join(TYPES)}")
     try:
         return f"{ip_address(name).reverse_pointer}.", type_ or "PTR"
     except ValueError:
@@ -101,7 +101,7 @@ def _question(args: Sequence[str], domain: str) -> tuple[str, str]:
 
 
 def _dns_address(urls: Sequence[str], api_host: str) -> tuple[str, int]:
-    """Where the agent answers DNS for us, who reach its API at `api_host`."""
+    """Return a DNS address of the agent that is reachable like its API at `api_host`."""
     for url in urls:
         parts = urlsplit(url)
         host, port = parts.hostname or "", parts.port or 0
@@ -111,8 +111,8 @@ def _dns_address(urls: Sequence[str], api_host: str) -> tuple[str, int]:
         if not address.is_loopback or _is_loopback(api_host):
             return host, port
     if not urls:
-        raise CommandError("The agent does not answer DNS: its DNS port is turned off")
-    raise CommandError(f"The agent answers DNS on its own host only ({urls[0]}): ask there")
+        raise CommandError("The agent does not serve DNS: its DNS port is disabled")
+    raise CommandError(f"The agent serves DNS only on loopback ({urls[0]}): run this on its host")
 
 
 def _is_loopback(host: str) -> bool:
@@ -123,12 +123,12 @@ def _is_loopback(host: str) -> bool:
 
 
 def _ask(host: str, port: int, name: str, type_: str) -> "DNSRecord":
-    # Loaded here, because completing a command line loads this module too.
+    # Lazy import: shell completion also loads this module.
     from dnslib import QTYPE, DNSError, DNSLabel, DNSQuestion, DNSRecord
 
     wire_name = encode_name(name)
     assert wire_name is not None, "it was checked"
-    # As labels: the library would write what is not ASCII in another way.
+    # Pass raw labels, because dnslib would encode non-ASCII names differently.
     question = DNSQuestion(DNSLabel(split_labels(wire_name)), getattr(QTYPE, type_))
     packet = DNSRecord(q=question).pack()
     try:
@@ -140,7 +140,7 @@ def _ask(host: str, port: int, name: str, type_: str) -> "DNSRecord":
             return DNSRecord.parse(stream.read(int.from_bytes(stream.read(2), "big")))
     except (OSError, DNSError) as error:
         where = join_host_port(host, port)
-        raise CommandError(f"Error asking {where} over DNS: {error}") from None
+        raise CommandError(f"Error querying {where} over DNS: {error}") from None
 
 
 def _type_name(number: int) -> str:
@@ -150,7 +150,7 @@ def _type_name(number: int) -> str:
 
 
 def _meaning(name: str, type_: int, settings: Json) -> Name | None:
-    """What the agent takes a name for; None if it is none of its own."""
+    """Parse `name` as the agent does. Return None if it is outside the agent's domains."""
     zones = Zones(DnsConfig(domain=settings["DNSDomain"], alt_domain=settings["DNSAltDomain"]))
     labels = split_labels((encode_name(name) or b"\0").lower())
     zone = zones.find(labels)
@@ -195,7 +195,7 @@ def _claim(check: Json) -> str:
 
 
 def _has_address(node: Json, service: Json, type_: int) -> bool:
-    """Whether the DNS server finds an address, or a host name, for this type."""
+    """Return whether the instance has an address or host name for the record type `type_`."""
     own = {key: one["Address"] for key, one in (service.get("TaggedAddresses") or {}).items()}
     of_node = node.get("TaggedAddresses") or {}
     answer = ServiceAnswer(
@@ -218,27 +218,27 @@ def _has_address(node: Json, service: Json, type_: int) -> bool:
 def _notes(
     asked: Name | None, instances: Sequence[Instance], status: str, settings: Json
 ) -> Iterator[str]:
-    """What else explains the answer, in sentences."""
+    """Yield additional explanations of the DNS response, such as why it is empty."""
     answered = sum(not one.reasons for one in instances)
     match asked:
         case None if status == "REFUSED":
-            yield "The name is in none of the agent's domains, and it has no recursors to ask."
+            yield "The name is outside the agent's domains, and no recursors are configured."
         case ServiceName(service) if not instances:
             mesh = " in the service mesh" if service.startswith(CONNECT) else ""
-            yield f"No instance of a service {service.removeprefix(CONNECT)} is registered{mesh}."
+            yield f"No instance of service {service.removeprefix(CONNECT)} is registered{mesh}."
         case NodeName(node) if status == "NXDOMAIN":
-            yield f"No node is called {node}."
+            yield f"No node is named {node}."
         case QueryName(query) if status == "NXDOMAIN":
-            yield f"No prepared query is called {query}, or it finds no instance."
+            yield f"No prepared query is named {query}, or it matches no instance."
         case QueryName(query):
             path = f"/v1/query/{path_segment(query)}/explain"
-            yield f"A prepared query chooses the instances: GET {path} shows it."
+            yield f"A prepared query selects the instances: see GET {path}."
         case _:
             pass
     if 0 < (most := settings["DNSARecordLimit"]) < answered:
-        yield f"An answer has {most} addresses at a time (a_record_limit)."
+        yield f"Each response is limited to {most} addresses (a_record_limit)."
     if (most := min(8, settings["DNSUDPAnswerLimit"])) < answered:
-        yield f"Over UDP a client without EDNS0 gets {most} at a time (udp_answer_limit)."
+        yield f"UDP responses without EDNS0 are limited to {most} records (udp_answer_limit)."
 
 
 def _story(found: Json) -> Iterator[str]:

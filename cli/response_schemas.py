@@ -1,20 +1,23 @@
-"""What an agent answers to the commands: enough of it to see that somebody else has answered.
+"""Minimal schemas of API responses, used to detect a response that is not from an agent.
 
-A wrong address, or a proxy's page of errors, is told by this, before a command reads the answer.
+A wrong address or a proxy's error page then produces a clear error before a command reads the body.
 """
 
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
 Shape: TypeAlias = Any
-"""A type or None; `[shape]`: a list of such; `{str: shape}`: such by name; `{"Name": shape}`: an
-object that has this, and perhaps more; a tuple: one of these. An empty object is just that."""
+"""A schema for a JSON value.
+
+It is a type, None, `[shape]` for a list, `{str: shape}` for a map, `{"Name": shape}` for an object
+with at least that field, or a tuple of alternatives. `{}` matches only an empty object.
+"""
 
 OBJECT: Final[Shape] = {str: object}
 NAMES: Final[Shape] = [str]
-"""Of keys, where they are asked for without their values."""
+"""A list of KV keys without their values."""
 DONE: Final[Shape] = None
-"""Nothing: that the request was taken is all there is to say."""
+"""An empty response body."""
 
 SHAPES: Final[dict[str, Shape]] = {
     "DELETE /v1/acl/": bool,
@@ -94,19 +97,19 @@ SHAPES: Final[dict[str, Shape]] = {
     "PUT /v1/session/destroy/": bool,
     "PUT /v1/session/renew/": [{"ID": str}],
 }
-"""By how the method and the path begin; the longest counts."""
+"""Schemas by method and path prefix. The longest matching prefix applies."""
 
 _MISSING: Final = object()
 
 
 def shape_of(method: str, path: str) -> Shape:
-    """What an agent answers, of svcmesh's or Consul's."""
+    """Return the schema of a svcmesh or Consul agent's response to this request."""
     asked = f"{method} {path}"
     return SHAPES[max((one for one in SHAPES if asked.startswith(one)), key=len)]
 
 
 def fits(value: object, shape: Shape) -> bool:
-    """Whether an answer has that shape. Of many values the first one stands for all."""
+    """Return whether `value` matches `shape`. Only the first item of a list or map is checked."""
     match shape:
         case tuple():
             return any(fits(value, one) for one in shape)

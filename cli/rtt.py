@@ -12,11 +12,11 @@ from gossip.wire.messages import Coordinate
 def rtt(
     args: tuple[str, ...],
     client: Client = CLIENT,
-    wan: bool = flag("Nodes are servers, given as NODE.DATACENTER."),
+    wan: bool = flag("Use WAN coordinates. Specify servers as NODE.DATACENTER."),
 ) -> None:
-    """Estimate the round trip between two nodes, or between one and the agent that is asked.
+    """Estimate the round-trip time between two nodes. node2 defaults to the agent's node.
 
-    The estimate comes from the nodes' network coordinates: neither of them is contacted.
+    The estimate is computed from network coordinates, without contacting either node.
     """
     if not 1 <= len(args) <= 2:
         raise FlagError("One or two node names must be specified")

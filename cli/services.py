@@ -1,4 +1,4 @@
-"""`svcmesh services`: register services at an agent, and withdraw them."""
+"""`svcmesh services`: registers and deregisters services with an agent."""
 
 import tempfile
 from contextlib import ExitStack
@@ -17,29 +17,30 @@ if TYPE_CHECKING:
     from svcmesh.services.definitions.services import ServiceDefinition
 
 STDIN: Final = "-"
-"""In place of a file: standard input, as JSON. Consul's tool has no such thing."""
+"""The file name that reads JSON from standard input. Consul's CLI does not support this."""
 
 services: Final = LazyGroup(
     "services",
-    purpose="Register services at the local agent. `svcmesh catalog` knows those of the cluster.",
+    purpose="Manage the local agent's services. To list all services, use `svcmesh catalog`.",
 )
 
 
-@services.subcommand("Register services at an agent", arguments="[FILE...]")
+@services.subcommand("Register services with an agent", arguments="[FILE...]")
 def register(
     args: tuple[str, ...],
     client: Client = READER,
-    address: str | None = flag("Address of the service. Default: the node's."),
-    id: str | None = flag("Id of the instance. Default: the name."),
+    address: str | None = flag("Address of the service. Default: the node's address."),
+    id: str | None = flag("ID of the instance. Default: the service name."),
     meta: tuple[str, ...] = flag("Metadata. Can be repeated.", "key=value"),
     name: str | None = flag("Name of the service."),
     port: int | None = flag("Port of the service.", "int"),
     tag: tuple[str, ...] = flag("Tag of the service. Can be repeated."),
     tagged_address: tuple[str, ...] = flag("Tagged address. Can be repeated.", "key=address:port"),
 ) -> None:
-    """Register services at an agent, by configuration files or by flags; `-` is standard input.
+    """Register services with an agent, from configuration files or flags.
 
-    The agent keeps them until they are deregistered.
+    A FILE of `-` reads JSON from standard input. The agent persists the services until they are
+    deregistered.
     """
     if not args and not name:
         raise CommandError("Service registration requires at least one argument or flags.")
@@ -70,14 +71,16 @@ def register(
         say(f"Registered service: {service}")
 
 
-@services.subcommand("Deregister services at an agent", arguments="[FILE...]")
+@services.subcommand("Deregister services from an agent", arguments="[FILE...]")
 def deregister(
     args: tuple[str, ...],
     client: Client = READER,
-    id: str | None = flag("Id of the instance to deregister."),
-    node: str | None = flag("With -id: the node that it is on, instead of the agent's.", "name"),
+    id: str | None = flag("ID of the instance to deregister."),
+    node: str | None = flag(
+        "Deregister from this node instead of the agent's. Requires -id.", "name"
+    ),
 ) -> None:
-    """Deregister services at an agent, by the files that registered them or by id."""
+    """Deregister services from an agent, by ID or by the files that define them."""
     reject_empty(node=node)
     if not args and not id:
         raise CommandError("Service deregistration requires at least one argument or -id.")
@@ -97,30 +100,31 @@ def deregister(
 
 
 def _deregister(client: Client, service_id: str) -> None:
-    # An id may be `..`, which would mean something in a path.
+    # Escape the ID, because a value such as `..` would change the path.
     escaped = path_segment(service_id)
     elsewhere = _elsewhere(client, escaped, service_id)
     with failing(f'Error deregistering service "{service_id}"'):
         client.send("PUT", f"/v1/agent/service/deregister/{escaped}")
     say(f"Deregistered service: {service_id}")
     if elsewhere:
-        # Consul's tool leaves it at that.
-        text = f"This agent had none. There is one on {', '.join(elsewhere)}: add -node=NAME."
+        # Consul's CLI reports success without this hint.
+        nodes = ", ".join(elsewhere)
+        text = f"This agent had no such service, but it exists on {nodes}: add -node=NAME."
         say(text, err=True)
 
 
 def _elsewhere(client: Client, escaped: str, service_id: str) -> list[str]:
-    """The nodes that have an instance of this id, if the agent that is asked has none."""
+    """Return the nodes that have this service ID, or [] if the queried agent has it."""
     try:
         found = client.get(f"/v1/agent/why/service/{escaped}")
     except ApiError:
-        return []  # there is none at all, or we may not know
+        return []  # the service does not exist, or the token cannot read it
     nodes = [one["Node"] for one in found["Instances"] if one["ServiceID"] == service_id]
     return [] if found["AskedOf"] in nodes else nodes
 
 
 def _load(files: tuple[str, ...]) -> "tuple[ServiceDefinition, ...]":
-    # Imported here: registering by flags does without.
+    # Lazy import: registering with flags does not need it.
     from svcmesh.config.loading import load_services
     from svcmesh.errors import ConfigError
 

@@ -1,6 +1,6 @@
-"""`svcmesh session`: sessions, which locks and ephemeral keys hang on.
+"""`svcmesh session`: manages the sessions that locks and ephemeral keys are bound to.
 
-Consul has no such command; flags are named as the fields of its API.
+Consul has no such command. The flags are named after the fields of its session API.
 """
 
 from typing import Final
@@ -17,31 +17,34 @@ from svcmesh.lib.golang.urls import path_segment
 NONE: Final = "-"
 
 session: Final = LazyGroup(
-    "session", purpose="Begin, keep and end the sessions that locks hang on."
+    "session", purpose="Manage sessions, which hold locks and ephemeral keys."
 )
 
 
-@session.subcommand("Begin a session")
+@session.subcommand("Create a session")
 def create(
     client: Client = READER,
-    behavior: str | None = flag("What becomes of its keys when it ends: release or delete."),
+    behavior: str | None = flag(
+        "What happens to locked keys when the session is invalidated: release or delete."
+    ),
     check: tuple[str, ...] = flag(
-        "A check of the node that ends it when critical. Can be repeated. Default: serfHealth, or "
-        "none with -ttl.",
+        "Node check that invalidates the session when critical. Can be repeated. Default: "
+        "serfHealth, or none with -ttl.",
         "id",
     ),
     lock_delay: str | None = flag(
-        "How long nobody gets a lock that it loses by its end. Default: 15s.", "duration"
+        "How long the session's locks cannot be acquired after invalidation. Default: 15s.",
+        "duration",
     ),
-    name: str | None = flag("For whoever looks at it."),
-    node: str | None = flag("The node it belongs to. Default: the agent's own."),
+    name: str | None = flag("Human-readable name of the session."),
+    node: str | None = flag("Node that the session belongs to. Default: the agent's own."),
     ttl: str | None = flag(
-        "It ends when it is not renewed for so long, at the latest after twice as long. "
-        "Default: time does not end it.",
+        "Invalidate the session if it is not renewed within this time. Invalidation can take up "
+        "to twice as long. Default: no TTL.",
         "duration",
     ),
 ) -> None:
-    """Begin a session, and print its id."""
+    """Create a session and print its ID."""
     body: dict[str, object] = {
         field: value
         for field, value in (
@@ -56,17 +59,17 @@ def create(
     say(made["ID"])
 
 
-@session.subcommand("End a session and let go of its locks", arguments="ID")
+@session.subcommand("Destroy a session and release its locks", arguments="ID")
 def destroy(args: tuple[str, ...], client: Client = READER) -> None:
-    """End a session: its keys are released or deleted. One that is not there is no error."""
+    """Destroy a session, releasing or deleting its keys. A missing session is not an error."""
     session_id = only_argument(args, "ID")
     _send(f"destroy/{path_segment(session_id)}", client, "destroying")
     say(f"Success! Destroyed session: {session_id}")
 
 
-@session.subcommand("Give a session its whole time again", arguments="ID")
+@session.subcommand("Renew a session's TTL", arguments="ID")
 def renew(args: tuple[str, ...], client: Client = READER) -> None:
-    """Give a session with a TTL its whole time again."""
+    """Renew a session, resetting its TTL."""
     session_id = only_argument(args, "ID")
     _send(f"renew/{path_segment(session_id)}", client, "renewing")
     say(f"Success! Renewed session: {session_id}")
@@ -86,7 +89,7 @@ def info(args: tuple[str, ...], client: Client = READER, as_json: bool = FORMAT)
 def list_(
     client: Client = READER,
     as_json: bool = FORMAT,
-    node: str | None = flag("Only the sessions of this node."),
+    node: str | None = flag("List only the sessions of this node."),
 ) -> None:
     """List sessions."""
     found = _get(f"node/{path_segment(node)}" if node else "list", client)

@@ -1,4 +1,4 @@
-"""`svcmesh simulate`: a pool of members in virtual time, under faults, before production."""
+"""`svcmesh simulate`: simulates a gossip pool under faults, in virtual time."""
 
 import os
 import sys
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from svcmesh.simulate.scenario import Scenario
 
 VIOLATED_STATUS: Final = 2
-"""The run ended and something that was expected did not come."""
+"""Exit code if an expectation of the scenario was not met."""
 
 OnProgress = Callable[[float, int], None]
 
@@ -28,21 +28,21 @@ OnProgress = Callable[[float, int], None]
 @command(arguments="SCENARIO")
 def simulate(
     args: tuple[str, ...],
-    list: bool = flag("List the scenarios that come with the program."),
-    seed: tuple[str, ...] = flag("Seed of a run; may be given more than once.", "number"),
-    members: int | None = flag("How many members the pool has.", "number"),
+    list: bool = flag("List the built-in scenarios."),
+    seed: tuple[str, ...] = flag("Random seed for a run. Can be repeated.", "number"),
+    members: int | None = flag("Number of members in the pool.", "number"),
     duration: int | None = flag("How many seconds to simulate.", "seconds"),
-    out: str | None = flag("Write results.json and the pictures (SVG) there.", "directory"),
+    out: str | None = flag("Write results.json and SVG charts to this directory.", "directory"),
     as_json: bool = FORMAT,
 ) -> int | None:
     """Run the real membership code on a simulated network and clock.
 
-    SCENARIO is a TOML or JSON file (docs/simulator.md), or the name of one that comes with the
-    program; flags take the place of what it says. Equal scenarios and seeds give equal results.
+    SCENARIO is a TOML or JSON file (docs/simulator.md), or the name of a built-in scenario. Flags
+    override the scenario's values. The same scenario and seed always give the same result.
 
-    The status is 2 if something that the scenario expects did not come.
+    The exit code is 2 if an expectation of the scenario is not met.
     """
-    # Imported here: with the flags wrong, it is not needed.
+    # Lazy import: not needed for the help or for flag errors.
     from svcmesh.errors import ConfigError
     from svcmesh.simulate.results import summarize, to_json
     from svcmesh.simulate.runner import run
@@ -54,7 +54,7 @@ def simulate(
         return None
     if len(args) != 1:
         raise CommandError(
-            "Give one scenario, after the flags: a file, or a name of `svcmesh simulate -list`"
+            "Specify one scenario after the flags: a file, or a name from `svcmesh simulate -list`"
         )
     folder = None if out is None else _new_folder(out)
     try:
@@ -79,7 +79,7 @@ def _changed(
     try:
         numbers = tuple(int(seed) for seed in seeds) or scenario.seeds
     except ValueError:
-        raise CommandError(f"-seed: an integer, got {' '.join(seeds)}") from None
+        raise CommandError(f"-seed: expected an integer, got {' '.join(seeds)}") from None
     return replace(
         scenario,
         seeds=numbers,
@@ -90,11 +90,11 @@ def _changed(
 
 @contextmanager
 def _progress(scenario: "Scenario") -> Iterator[Callable[[int], OnProgress | None]]:
-    """Show on a terminal how far each run is; gives what to call with a run's seed."""
+    """Show progress bars on a terminal. Yield a function that maps a seed to its callback."""
     if not sys.stderr.isatty() or os.environ.get("TERM") == "dumb":
         yield lambda _seed: None
         return
-    # Imported here: only a person waits for it.
+    # Lazy import: only needed on a terminal.
     from rich.console import Console
     from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
@@ -136,28 +136,28 @@ def _write(folder: Path, runs: "list[Run]") -> None:
 
 
 def _report(scenario: "Scenario", summary: "RunSummary") -> None:
-    say(f"{scenario.name}: {scenario.description or 'a scenario of your own'}")
+    say(f"{scenario.name}: {scenario.description or 'custom scenario'}")
     size = f"{scenario.members} members, {scenario.duration_s:g} s"
     say(f"{size}, {counted(len(scenario.seeds), 'run')}, {summary.handled:,} events\n")
     converged = [_seconds(after) for after in summary.converged_after_s]
     rows = [
-        ("failures told of members that had gone", str(summary.detections)),
-        ("failures told of unresponsive members", str(summary.unresponsive)),
+        ("failures reported for stopped members", str(summary.detections)),
+        ("failures reported for unresponsive members", str(summary.unresponsive)),
         ("false positives", str(summary.false_positives)),
         ("false positives at healthy members", str(summary.false_at_healthy)),
-        ("all views right after the last fault", ", ".join(converged)),
-        ("datagrams a member and second", f"{summary.packets_per_member_s:.2f}"),
-        ("bytes a member and second", f"{summary.bytes_per_member_s:.0f}"),
+        ("convergence after the last fault", ", ".join(converged)),
+        ("datagrams per member per second", f"{summary.packets_per_member_s:.2f}"),
+        ("bytes per member per second", f"{summary.bytes_per_member_s:.0f}"),
     ]
     catalog = summary.catalog
     if catalog is not None:
         agreed = [_seconds(after) for after in catalog.agreed_after_s]
         rows += [
-            ("changes of the catalog", str(catalog.changes)),
-            ("of these, not at all agents in the end", str(catalog.missed)),
-            ("all catalogs the same after the last change", ", ".join(agreed)),
-            ("packets a member, for all changes", f"{catalog.packets_per_member:.0f}"),
-            ("bytes a member, for all changes", f"{catalog.bytes_per_member:.0f}"),
+            ("catalog changes", str(catalog.changes)),
+            ("changes that did not reach every agent", str(catalog.missed)),
+            ("catalog convergence after the last change", ", ".join(agreed)),
+            ("packets per member, for all changes", f"{catalog.packets_per_member:.0f}"),
+            ("bytes per member, for all changes", f"{catalog.bytes_per_member:.0f}"),
         ]
     print_table(("Result", "Value"), rows)
     latencies = [
@@ -166,7 +166,7 @@ def _report(scenario: "Scenario", summary: "RunSummary") -> None:
         ("user event at 99.99 %", summary.events),
     ]
     if catalog is not None:
-        latencies.append(("change of the catalog at the last agent", catalog.last_agent))
+        latencies.append(("catalog change at the last agent", catalog.last_agent))
     measured = [(name, each) for name, each in latencies if each.count]
     if measured:
         say()
@@ -178,7 +178,7 @@ def _report(scenario: "Scenario", summary: "RunSummary") -> None:
             ],
         )
     if summary.violations:
-        say("\nExpected, and did not come:")
+        say("\nUnmet expectations:")
         for violation in summary.violations:
             say(f"  {violation}")
 

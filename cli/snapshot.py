@@ -1,4 +1,4 @@
-"""`svcmesh snapshot`: the whole consistent store as one file."""
+"""`svcmesh snapshot`: saves, restores and inspects snapshots of the Raft state store."""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -15,31 +15,31 @@ from svcmesh.lib.golang.formats import os_reason
 
 PATH: Final = "/v1/snapshot"
 UNVERIFIED: Final = ".unverified"
-"""What a file's name ends in until it is whole."""
+"""Suffix of a snapshot file until it has been downloaded and verified."""
 
 snapshot: Final = LazyGroup(
     "snapshot",
-    {"agent": Lazy("cli.snapshot_agent", "agent", "Save snapshots again and again")},
-    purpose="Save, restore and inspect the state of the consistent store.",
+    {"agent": Lazy("cli.snapshot_agent", "agent", "Save snapshots periodically")},
+    purpose="Save, restore and inspect snapshots of the servers' state.",
 )
 
 
-@snapshot.subcommand("Save the consistent store to a file", arguments="FILE")
+@snapshot.subcommand("Save a snapshot to a file", arguments="FILE")
 def save(args: tuple[str, ...], client: Client = READER) -> None:
-    """Save everything in the consistent store as it is at one moment.
+    """Save a point-in-time snapshot of the servers' state, including keys, sessions and ACLs.
 
-    The leader makes the snapshot; with -stale any server does, also when nobody leads. The file is
-    checked before it takes the place of an older one.
+    The leader takes the snapshot. With -stale, any server can, even if there is no leader. The
+    snapshot is verified before it replaces an existing file.
     """
     index = save_archive(client, only_argument(args, "FILE"))
     say(f"Saved and verified snapshot to index {index}")
 
 
 def save_archive(client: Client, name: str) -> int:
-    """Save a snapshot to a file, which has it whole or is as it was; the snapshot's index.
+    """Download and verify a snapshot, atomically replace the file `name`, and return the index.
 
     Raises:
-        CommandError: There is none to be had, or the disk refuses.
+        CommandError: The snapshot cannot be fetched, verified or written.
     """
     unverified = Path(name + UNVERIFIED)
     try:
@@ -54,7 +54,7 @@ def save_archive(client: Client, name: str) -> int:
             unverified.unlink()
         text = f"Error writing unverified snapshot file: open {unverified}: {os_reason(error)}"
         raise CommandError(text) from None
-    # Imported here: nothing else of the command line needs it.
+    # Lazy import: other commands do not need it.
     from svcmesh.store.forwarding.archive import ArchiveError, verify_archive_untrusted
 
     try:
@@ -70,28 +70,28 @@ def save_archive(client: Client, name: str) -> int:
     return index
 
 
-@snapshot.subcommand("Restore the consistent store from a file", arguments="FILE")
+@snapshot.subcommand("Restore a snapshot from a file", arguments="FILE")
 def restore(
     args: tuple[str, ...],
     client: Client = READER,
     skip: tuple[str, ...] = flag(
-        "Of a snapshot of Consul's, leave out what is refused of this kind. Can be repeated; the "
-        "refusal names the kinds.",
+        "For a Consul snapshot, omit unsupported records of this kind. The restore error lists "
+        "the kinds. Can be repeated.",
         "kind",
     ),
 ) -> None:
-    """Replace everything in the consistent store by what is in a file.
+    """Replace the servers' entire state with a snapshot.
 
-    All servers do so at one place in their log. Sessions and locks are those of the file as well.
-    So are tokens: those that were revoked since are listed, since they let somebody in again.
+    All servers restore at the same Raft index. Sessions, locks and ACL tokens are restored too.
+    Tokens revoked since the snapshot was saved become valid again, and are listed in the output.
 
-    FILE may also be what `consul snapshot save` wrote. `svcmesh snapshot inspect` says beforehand
-    what of it has no place here.
+    FILE can also come from `consul snapshot save`. Run `svcmesh snapshot inspect` first to see
+    which of its records svcmesh does not support.
     """
-    # Imported here: nothing else of the command line needs it.
+    # Lazy import: other commands do not need it.
     from svcmesh.store.forwarding.archive import is_consuls_untrusted
 
-    name, client = only_argument(args, "FILE"), client
+    name = only_argument(args, "FILE")
     try:
         with Path(name).open("rb") as file:
             if not Path(name).is_file():
@@ -99,7 +99,7 @@ def restore(
                 raise CommandError(f"Error opening snapshot file: {name} is not a regular file")
             is_consuls = is_consuls_untrusted(file)
             if skip and not is_consuls:
-                raise FlagError("-skip is for snapshots of Consul's, and this is none")
+                raise FlagError("-skip applies only to Consul snapshots, and this is not one")
             before = _tokens(client)
             file.seek(0)
             notes = client.upload(PATH, file, [("skip", kind) for kind in skip])
@@ -110,12 +110,12 @@ def restore(
     say(f"Restored snapshot\n{notes}".rstrip())
     if before is not None:
         after = _tokens(client)
-        # This store never had the tokens of another program: they were not revoked.
+        # The tokens in a Consul snapshot are new to this cluster, not revoked.
         _show_returned((after or {}) if is_consuls else before, after)
 
 
 def _tokens(client: Client) -> dict[str, str] | None:
-    """Descriptions of all tokens, by accessor; None if there are none, or not for us to see."""
+    """Return token descriptions by accessor ID, or None if the tokens cannot be listed."""
     try:
         return {one["AccessorID"]: one["Description"] for one in client.get("/v1/acl/tokens")}
     except ApiError:
@@ -125,18 +125,19 @@ def _tokens(client: Client) -> dict[str, str] | None:
 def _show_returned(before: Mapping[str, str], after: Mapping[str, str] | None) -> None:
     if after is None:
         say(
-            "Its tokens count now, and yours is none of them. Use a management token from when it "
-            "was saved; without one, `svcmesh acl bootstrap` says how to make another"
+            "The snapshot's tokens are now in effect, and yours is not among them. Use a "
+            "management token from when it was saved. If you have none, `svcmesh acl bootstrap` "
+            "explains how to create one"
         )
         return
     for accessor in sorted(after.keys() - before.keys()):
         description = f" ({after[accessor]})" if after[accessor] else ""
-        say(f"Token {accessor}{description} was revoked since, and lets somebody in again")
+        say(f"Token {accessor}{description} had been revoked and is now valid again")
 
 
-@snapshot.subcommand("Show what is in a snapshot file", arguments="FILE")
+@snapshot.subcommand("Show the contents of a snapshot file", arguments="FILE")
 def inspect(args: tuple[str, ...]) -> None:
-    """Show of when a snapshot file is, and what it holds. The file is checked whole."""
+    """Verify a snapshot file, and show its metadata and record counts."""
     from svcmesh.errors import DecodeError
     from svcmesh.store.forwarding.archive import ArchiveError, count_state, read_archive_untrusted
 
@@ -167,7 +168,7 @@ def inspect(args: tuple[str, ...]) -> None:
     if counts:
         _show_counts(counts)
     if left_out:
-        say(f"\nHas no place in svcmesh and is left out: {', '.join(left_out)}")
+        say(f"\nNot supported by svcmesh and omitted on restore: {', '.join(left_out)}")
     for note in notes:
         say(f"\n{note[0].upper()}{note[1:]}")
 
@@ -184,5 +185,5 @@ def _cannot_open(name: str, error: OSError) -> CommandError:
 
 
 def _for_its_owner(path: str, flags: int) -> int:
-    """Open a file that only its owner can read: every key of the store is in it."""
+    """Open a file, creating it with mode 0600 because a snapshot contains all KV data."""
     return os.open(path, flags, 0o600)

@@ -1,4 +1,4 @@
-"""`svcmesh snapshot agent`: backups in intervals, by one host at a time."""
+"""`svcmesh snapshot agent`: saves periodic backups, on one host at a time."""
 
 import asyncio
 import socket
@@ -31,23 +31,23 @@ from svcmesh.net.api_connection import ApiConnection
 
 LOCK_KEY: Final = "svcmesh-snapshot/lock"
 RETRY_S: Final = 10.0
-"""After a failure, unless the interval is shorter."""
+"""Delay before retrying after a failure, unless the interval is shorter."""
 COMMAND_TIMEOUT_S: Final = 3600.0
 """COMMAND is killed after this long, or after the interval if that is longer."""
 OVERDUE_S_MIN: Final = 10.0
 """An attempt is overdue after this long, or after the interval if that is longer."""
 TTL_S: Final = 300.0
-"""A host may start again in that time, and nobody is told."""
+"""TTL of the service's check, long enough for a host to reboot without an alert."""
 
 
 class Job(Struct, frozen=True):
-    """What to save, how often, and how much of it to keep."""
+    """The snapshot agent's settings: destination, interval, retention and follow-up command."""
 
     directory: BackupDirectory
     interval_s: float
     retained: int
     command: Sequence[str]
-    """Gets the name of each new file as its last argument; empty: there is none."""
+    """Runs with the path of each new backup as its last argument. Empty for no command."""
 
 
 @command(arguments="[COMMAND...]")
@@ -55,29 +55,31 @@ def agent(
     args: tuple[str, ...],
     access: ApiConnection = ACCESS,
     interval: float = flag("How often to save a snapshot.", default="1h"),
-    local_path: str | None = flag("Folder for the files. Default: the current one.", "folder"),
-    lock_key: str = flag("Key of the lock.", "key", default=LOCK_KEY),
+    local_path: str | None = flag("Backup directory. Default: the current directory.", "directory"),
+    lock_key: str = flag(
+        "KV key of the lock that selects the active host.", "key", default=LOCK_KEY
+    ),
     service: str = flag(
-        "Service that says by its check whether backups are saved; empty: none.",
+        "Service to register, whose check reports the backup status. Empty for none.",
         "name",
         default=SERVICE,
     ),
-    retain: int = flag("How many files to keep; 0 keeps all.", "int", default="30"),
+    retain: int = flag("Number of backups to retain. 0 retains all.", "int", default="30"),
 ) -> None:
-    """Save snapshots of the consistent store until told to end.
+    """Save snapshots periodically until stopped.
 
-    Run it on every server: whoever holds a lock in the store saves, and when that host fails
-    another goes on. A file is checked before it counts, and older ones go only after that.
+    Run this on every server. The instance that holds a lock in the KV store saves the backups, and
+    another takes over if its host fails. Old backups are deleted only after a new one is verified.
 
     -retain counts and deletes only backups that the snapshot agent saved from the current cluster
     with the same -lock-key. Other files, such as the backups of a lost cluster, are kept.
 
-    COMMAND is run after each with the file's name as its last argument, to bring it elsewhere.
-    Whatever fails is told on standard error, and tried again. COMMAND gets the same file until the
-    next one is due. It is killed after an hour, or after -interval if that is longer.
+    COMMAND runs after each backup with the file's path as its last argument, for example to upload
+    it. Failures are printed to standard error and retried. COMMAND gets the same file until the
+    next backup is due. It is killed after an hour, or after -interval if that is longer.
 
-    It registers itself as a service, whose check fails when a backup does, or when this is not run
-    any more: `svcmesh doctor`, the web page and alerts tell of it then.
+    The snapshot agent registers a service whose check fails if a backup fails or the snapshot agent
+    stops. `svcmesh doctor`, the web UI and alerts then report the problem.
     """
     if retain < 0:
         raise FlagError("-retain must not be negative")
@@ -85,7 +87,7 @@ def agent(
         raise FlagError("-interval must be at least 1s")
     folder = Path(local_path or ".").absolute()
     if not folder.is_dir():
-        raise CommandError(f"-local-path {folder}: there is no such folder")
+        raise CommandError(f"-local-path {folder}: no such directory")
     writer = f"{socket.gethostname()} {access.base_url}"
     job = Job(BackupDirectory(folder, lock_key=lock_key, writer=writer), interval, retain, args)
     with suppress(asyncio.CancelledError):
@@ -93,7 +95,7 @@ def agent(
 
 
 Tell = Callable[[str, bool], Awaitable[None]]
-"""Says how it goes, and whether that is well."""
+"""Updates the health check, given its output and whether it is passing."""
 
 
 async def _run(job: Job, key: str, service: str, access: ApiConnection) -> None:
@@ -127,13 +129,13 @@ async def _run(job: Job, key: str, service: str, access: ApiConnection) -> None:
 
 
 async def _tell_of_waiting(tell: Tell) -> None:
-    # A lock that cannot be had at all is refused sooner.
+    # Wait first, so that an error from acquiring the lock is reported instead.
     await asyncio.sleep(RETRY_S)
-    await tell("another host saves them", True)
+    await tell("standing by: another host saves the backups", True)
 
 
 async def _tell_nobody(text: str, is_well: bool) -> None:
-    """Do nothing: no service is registered that could show it."""
+    """Discard the status, because no service is registered."""
 
 
 async def _tell(health: ServiceRegistration, text: str, is_well: bool) -> None:
@@ -143,15 +145,15 @@ async def _tell(health: ServiceRegistration, text: str, is_well: bool) -> None:
 async def save_in_turn(
     job: Job, client: Client, lost: asyncio.Event, tell: Tell = _tell_nobody
 ) -> None:
-    """Save until the lock is lost."""
+    """Save a backup every interval until `lost` signals that the lock is lost."""
     job.directory.remove_partial_files()
     last = job.directory.last_backup()
     pause_s = 0.0 if last is None else max(0.0, job.interval_s - last.age_s)
     unsent: Path | None = None
     due_at = 0.0
     prune_error = ""
-    known = "" if last is None else f", the last one is {last.file}"
-    await tell(f"the next one is due in {pause_s:.0f} s{known}", True)
+    known = "" if last is None else f", the last backup is {last.file}"
+    await tell(f"the next backup is due in {pause_s:.0f} s{known}", True)
     while True:
         with suppress(TimeoutError):
             async with asyncio.timeout(pause_s):
@@ -159,7 +161,8 @@ async def save_in_turn(
                 return
         overdue = asyncio.create_task(_report_overdue(job, tell))
         try:
-            # A new file at each attempt to hand one on would soon have replaced all older ones.
+            # Retry the command with the same file. A new file per retry would soon push all older
+            # backups out of retention.
             if unsent is None or time.monotonic() >= due_at:
                 unsent = await asyncio.to_thread(_save, job, client)
                 due_at = time.monotonic() + job.interval_s
@@ -213,10 +216,10 @@ def _prune(job: Job, newest: Path) -> str:
 
 
 async def _hand_on(job: Job, file: Path) -> None:
-    """Run the command for a file.
+    """Run the job's command, if any, with `file` as its last argument.
 
     Raises:
-        CommandError: It failed.
+        CommandError: The command could not start, failed or timed out.
     """
     if job.command:
         timeout_s = max(job.interval_s, COMMAND_TIMEOUT_S)

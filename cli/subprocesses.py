@@ -1,4 +1,4 @@
-"""Programs that a command runs for its user: how they are called, and how their failures read."""
+"""Helpers for commands that run a user's program as a child process."""
 
 import os
 import signal
@@ -8,7 +8,7 @@ from typing import Final
 from svcmesh.lib.golang.formats import os_reason
 
 GRACE_S: Final = 5.0
-"""Between the request to end and the end of a child."""
+"""Time between SIGTERM and SIGKILL when terminating a child."""
 
 ENDING_SIGNALS: Final = (
     signal.SIGHUP,
@@ -19,23 +19,23 @@ ENDING_SIGNALS: Final = (
     signal.SIGALRM,
     signal.SIGTERM,
 )
-"""They would end a command at once, and leave its child to `lib/loop/child_reaper.py`."""
+"""Signals to handle. By default they kill the command, leaving its child to `child_reaper.py`."""
 
 
 def child_command(args: Sequence[str], *, by_shell: bool) -> list[str]:
-    """What to start: the arguments themselves, or the user's shell with them as one line."""
+    """Return the child's argv: `args` itself or, with `by_shell`, `$SHELL -c` and joined args."""
     return [os.environ.get("SHELL") or "/bin/sh", "-c", " ".join(args)] if by_shell else [*args]
 
 
 def start_failure(command: Sequence[str], error: OSError) -> str:
-    """Why a program was not started."""
+    """Return the error message for a child process that could not be started."""
     is_missing = isinstance(error, FileNotFoundError)
     why = "executable file not found in $PATH" if is_missing else os_reason(error)
     return f'Error starting handler: exec: "{command[0]}": {why}'
 
 
 def how_ended(status: int) -> str:
-    """How a program has failed, by its return code."""
+    """Format a return code as Go does: `exit status 1` or `signal: killed`."""
     if status >= 0:
         return f"exit status {status}"
     return f"signal: {(signal.strsignal(-status) or str(-status)).lower()}"

@@ -1,4 +1,4 @@
-"""Tables: plain columns for programs and `awk`, with colours where a person looks on."""
+"""Table and JSON output. Tables are plain columns in a pipe, and colored on a terminal."""
 
 import json
 import os
@@ -17,11 +17,11 @@ STYLES: Final = {
     "alive": "green", "passing": "green", "failed": "bold red", "critical": "bold red",
     "warning": "yellow", "leaving": "yellow", "left": "dim",
 }  # fmt: skip
-"""Colours of cells that are a state."""
+"""Styles for cells that contain a member or check status."""
 
 
 def table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """Lay out columns, two spaces apart; the last one is not padded."""
+    """Return columns separated by two spaces. The last column is not padded."""
     lines = [header, *([harmless(cell, keep="") for cell in row] for row in rows)]
     widths = [max(len(line[column]) for line in lines) for column in range(len(header) - 1)]
     return "\n".join(
@@ -31,11 +31,11 @@ def table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 def print_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """Print columns: in colours on a terminal, else as `table` lays them out."""
+    """Print a table, in color on a terminal and as plain columns otherwise."""
     if not sys.stdout.isatty() or os.environ.get("TERM") == "dumb":
         say(table(header, rows))
         return
-    # Imported here: it takes as long as everything else, and only a person waits for it.
+    # Lazy import: rich would double the startup time, and is only needed on a terminal.
     from rich.console import Console
     from rich.table import Table
     from rich.text import Text
@@ -64,22 +64,22 @@ FORMAT: Final[Any] = Flag(
     default=FORMATS[0],
     help="Output format.",
 )
-"""The default of a command's parameter `as_json`."""
+"""Parameter default that adds the `-format` flag and sets a command's `as_json`."""
 
 
 def pretty_json(value: object, *, indent: int | str = 4) -> str:
-    """JSON as the API's `?pretty` gives it."""
+    """Return indented JSON, like the API's `?pretty`."""
     return json.dumps(value, indent=indent, ensure_ascii=False)
 
 
 def print_json(value: object, *, indent: int | str = 4) -> None:
-    """Print JSON, for programs."""
-    # Bytes that are no UTF-8 are spelt as JSON spells anything: every reader takes that.
+    """Print `value` as indented JSON."""
+    # Bytes that are not valid UTF-8 become JSON escapes, which every parser accepts.
     hand_over(pretty_json(value, indent=indent).encode(errors="backslashreplace"))
 
 
 def show(found: object, tell: Callable[[Any], None], *, as_json: bool) -> None:
-    """Print what the agent answers: as JSON, or as `tell` says it to people."""
+    """Print a response as JSON if `as_json` is set, and otherwise with `print_pretty`."""
     if as_json:
         print_json(found)
     else:
@@ -87,5 +87,5 @@ def show(found: object, tell: Callable[[Any], None], *, as_json: bool) -> None:
 
 
 def compact_json(value: object) -> str:
-    """JSON on one line."""
+    """Return JSON on one line, without spaces."""
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False)

@@ -11,41 +11,41 @@ from cli.subprocesses import ENDING_SIGNALS
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.api_connection import ApiConnection
 
-INSTALL = "Templates need Jinja2: pip install Jinja2"
+INSTALL = "Templates require Jinja2: pip install Jinja2"
 
 
 @command()
 def template(
     access: ApiConnection = ACCESS,
     template: tuple[str, ...] = flag(
-        "Template to read, file to write, and command for the shell to run when the file has "
-        "changed. Can be repeated.",
+        "Template file, output file, and an optional shell command to run when the output "
+        "changes. Can be repeated.",
         "in:out[:command]",
     ),
-    once: bool = flag("Write the files once and end."),
+    once: bool = flag("Render the files once and exit."),
     wait: float = flag(
-        "Time to wait for more changes after one.",
+        "How long to wait for further changes before rendering.",
         default="200ms",
     ),
     check: str | None = flag(
-        "Command that must accept a new file, %s in it, before that replaces the old one.",
+        "Command that must succeed before a new file is installed. %s is the file's path.",
         "command",
     ),
     haproxy: str | None = flag(
-        "Admin socket of a running HAProxy. When only its servers have changed, they are changed "
-        "there, and the command is not run.",
+        "Admin socket of a running HAProxy. If only backend servers changed, they are updated "
+        "through the socket and the template's command is not run.",
         "socket",
     ),
 ) -> int | None:
-    """Write files from templates, and again whenever services or keys change.
+    """Render files from templates, and update them whenever services or keys change.
 
-    Templates are in Jinja2, with functions such as service("web") and key("config/web"). While the
-    agent does not answer, files stay as they are.
+    Templates use Jinja2, with functions such as service("web") and key("config/web"). Files are
+    left unchanged while the agent is unreachable.
     """
     if not template:
         raise FlagError("At least one -template must be specified")
     try:
-        import jinja2  # noqa: F401  # only to say what to install
+        import jinja2  # noqa: F401  # checks that it is installed
     except ModuleNotFoundError:
         raise CommandError(INSTALL) from None
     logging.basicConfig(format="%(asctime)s [%(levelname)s] %(message)s", level=logging.INFO)
@@ -60,7 +60,7 @@ def template(
     try:
         return asyncio.run(work)
     except asyncio.CancelledError:
-        # That is how it is meant to end.
+        # A signal cancels the task, which is the normal way to stop.
         return None
     except SvcmeshError as error:
         raise CommandError(str(error)) from None

@@ -1,4 +1,4 @@
-"""Instants for people: when it was by the clock on the wall, and how long ago."""
+"""Formats API timestamps as local times and ages."""
 
 from datetime import UTC, datetime, timedelta
 from typing import Final
@@ -7,17 +7,17 @@ _UNITS: Final = ((86400, "d"), (3600, "h"), (60, "m"), (1, "s"))
 
 
 def read_instant(text: str) -> datetime:
-    """An instant of the API, in local time."""
+    """Parse an RFC 3339 timestamp from the API, and convert it to local time."""
     return datetime.fromisoformat(text).astimezone()
 
 
 def age_s(text: str, *, now: datetime | None = None) -> float:
-    """How long ago that was, in seconds."""
+    """Return the seconds elapsed since the timestamp `text`."""
     return ((now or datetime.now(UTC)) - read_instant(text)) / timedelta(seconds=1)
 
 
 def age(text: str, *, now: datetime | None = None) -> str:
-    """A duration in its two largest units: `2m5s`, `3d`, `0s`."""
+    """Format the time since the timestamp `text` in at most two units: `2m5s`, `3d`, `0s`."""
     left_s = max(int(age_s(text, now=now)), 0)
     parts: list[str] = []
     for unit_s, letter in _UNITS:
@@ -28,7 +28,7 @@ def age(text: str, *, now: datetime | None = None) -> str:
 
 
 def since(text: str, *, now: datetime | None = None) -> str:
-    """`since 12:03:11, 2m5s ago`, with the date when that was another day."""
+    """Format a timestamp as `since 12:03:11, 2m5s ago`, adding the date unless it is today."""
     at = read_instant(text)
     today = (now or datetime.now(UTC)).astimezone(at.tzinfo).date()
     shown = f"{at:%H:%M:%S}" if at.date() == today else f"{at:%Y-%m-%d %H:%M:%S}"

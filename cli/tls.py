@@ -1,6 +1,6 @@
-"""`svcmesh tls`: makes a certificate authority, and certificates for agents and people.
+"""`svcmesh tls`: creates a CA and certificates for agents and API clients.
 
-Needs no agent. Files are named as Consul's are; private keys are readable by their owner only.
+No agent is required. File names match Consul's, and private keys are readable only by their owner.
 """
 
 import os
@@ -32,38 +32,38 @@ SERVER_WARNING: Final = """\
 tls: Final = LazyGroup(
     "tls",
     {
-        "ca": Lazy("cli.tls", "ca", "Make certificate authorities"),
-        "cert": Lazy("cli.tls", "cert", "Make certificates"),
+        "ca": Lazy("cli.tls", "ca", "Create certificate authorities"),
+        "cert": Lazy("cli.tls", "cert", "Create certificates"),
     },
-    purpose="Make certificates for TLS between agents and for HTTPS.",
+    purpose="Create certificates for TLS between agents and for HTTPS.",
 )
-ca: Final = LazyGroup("ca", purpose="Make a certificate authority.")
-cert: Final = LazyGroup("cert", purpose="Make certificates.")
+ca: Final = LazyGroup("ca", purpose="Create a certificate authority.")
+cert: Final = LazyGroup("cert", purpose="Create certificates.")
 
 
 def _days(text: str) -> int:
     days = int(text)
     if days < 1:
-        # Differs from Consul, which makes a CA that has expired.
+        # Differs from Consul, which creates a CA that has already expired.
         raise CommandError(f"-days must be at least 1, not {days}")
     return days
 
 
-@ca.subcommand("Make a certificate authority", "create")
+@ca.subcommand("Create a certificate authority", "create")
 def create_authority(
     additional_name_constraint: tuple[str, ...] = flag(
-        "With -name-constraint: one more domain that certificates may be for. Can be repeated."
+        "Additional domain to permit with -name-constraint. Can be repeated."
     ),
-    days: int = flag("Days that the CA is valid.", "int", parse=_days, default="1825"),
-    domain: str = flag("Domain of the cluster, in the file names.", default=DOMAIN),
+    days: int = flag("Number of days the CA is valid.", "int", parse=_days, default="1825"),
+    domain: str = flag("Domain of the cluster, used in the file names.", default=DOMAIN),
     name_constraint: bool = flag(
-        "Certificates of this CA are only good for names in -domain, localhost and those of "
-        "-additional-name-constraint. Cannot be added later."
+        "Restrict the CA to names under -domain, localhost and any -additional-name-constraint. "
+        "This cannot be added later."
     ),
 ) -> None:
-    """Make a certificate authority in this folder: DOMAIN-agent-ca.pem and -key.pem.
+    """Create a CA in the current directory: DOMAIN-agent-ca.pem and DOMAIN-agent-ca-key.pem.
 
-    Whoever has the key can make servers. Keep it off the hosts of the agents.
+    Anyone with the CA key can issue server certificates. Do not store it on hosts that run agents.
     """
     from svcmesh.net.tls.certificates import LOCALHOST, make_authority
 
@@ -76,27 +76,28 @@ def create_authority(
     _save(made, certificate, key)
 
 
-@cert.subcommand("Make a certificate", "create")
+@cert.subcommand("Create a certificate", "create")
 def create_certificate(
     additional_dnsname: tuple[str, ...] = flag(
-        "One more DNS name, besides localhost. Can be repeated."
+        "Additional DNS name, besides localhost. Can be repeated."
     ),
     additional_ipaddress: tuple[str, ...] = flag(
-        "One more IP address, besides 127.0.0.1. Can be repeated."
+        "Additional IP address, besides 127.0.0.1. Can be repeated."
     ),
     ca: str | None = flag("The CA's certificate. Default: DOMAIN-agent-ca.pem.", "path"),
-    cli: bool = flag("For people and programs that call the HTTP API."),
-    client: bool = flag("For agents that are no servers."),
-    days: int = flag("Days that it is valid.", "int", parse=_days, default="365"),
-    dc: str = flag("Data center; of a server, it is checked.", default="dc1"),
-    domain: str = flag("Domain of the cluster; of a server, it is checked.", default=DOMAIN),
+    cli: bool = flag("Create a certificate for the CLI and other HTTP API clients."),
+    client: bool = flag("Create a certificate for a client agent."),
+    days: int = flag("Number of days the certificate is valid.", "int", parse=_days, default="365"),
+    dc: str = flag("Datacenter. Agents verify it in server certificates.", default="dc1"),
+    domain: str = flag("Cluster domain. Agents verify it in server certificates.", default=DOMAIN),
     key: str | None = flag("The CA's key. Default: DOMAIN-agent-ca-key.pem.", "path"),
-    node: str | None = flag("With -server: also for the name NODE.server.DATACENTER.DOMAIN."),
-    server: bool = flag("For servers."),
+    node: str | None = flag("With -server, add the name NODE.server.DATACENTER.DOMAIN."),
+    server: bool = flag("Create a certificate for a server."),
 ) -> None:
-    """Make a certificate, signed by the CA in this folder: DC-server-DOMAIN-0.pem and -key.pem.
+    """Create a certificate and key signed by the CA, such as DC-server-DOMAIN-0.pem.
 
-    One of -server, -client and -cli says for whom. Numbers go up; nothing is overwritten.
+    Specify one of -server, -client or -cli. The files are written to the current directory with the
+    next free number, so existing files are never overwritten.
     """
     from svcmesh.net.tls.certificates import (
         CertificateError,
@@ -154,7 +155,7 @@ def _save(made: "Pair", certificate: Path, key: Path) -> None:
         (key, made.key, KEY_MODE),
     ):
         try:
-            # Never over an existing file, which may be the only copy of a key.
+            # Never overwrite a file, which may be the only copy of a key.
             with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
                 file.write(content)
         except OSError as error:

@@ -1,4 +1,4 @@
-"""`svcmesh validate`: whether an agent would take these configuration files."""
+"""`svcmesh validate`: validates agent configuration files."""
 
 from datetime import UTC, datetime
 from typing import Final
@@ -15,17 +15,17 @@ def validate(
     args: tuple[str, ...],
     quiet: bool = flag("Print nothing when the configuration is valid."),
     config_format: str | None = flag(
-        "Language of the files, whatever their extensions.", "json|hcl"
+        "Format of the files, regardless of their extensions.", "json|hcl"
     ),
 ) -> None:
-    """Read configuration files and folders as the agent would, without starting it.
+    """Validate configuration files and directories without starting an agent.
 
-    Give all files that the agent will get: parts of a configuration are not valid by themselves.
+    Pass the agent's complete configuration, because a fragment may not be valid on its own.
 
-    The exit code is 1 if it would not start, and 2 if it would, but with a certificate that has
-    expired, so that others refuse it.
+    The exit code is 1 if the agent would not start. It is 2 if the agent would start with an
+    expired certificate, which other agents reject.
     """
-    # Imported here: with the flags wrong, it is not needed.
+    # Lazy import: not needed for the help or for flag errors.
     from svcmesh.config import load_config
     from svcmesh.config.net_settings import tls_settings
     from svcmesh.errors import ConfigError
@@ -43,7 +43,7 @@ def validate(
         say(warning, err=True)
     now = datetime.now(UTC)
     if ended := [one.path for one in certificates if one.expires_utc <= now]:
-        text = f"The agent would start, but others refuse it: expired is {', '.join(ended)}"
+        text = f"The agent would start, but peers would reject it. Expired: {', '.join(ended)}"
         raise CommandError(text, status=EXPIRED_STATUS)
     if not quiet:
         say("Configuration is valid!")

@@ -12,7 +12,7 @@ def version(
     args: tuple[str, ...],
     format: str | None = flag("Output format.", "pretty|json", default="pretty"),
 ) -> None:
-    """Print the version of the program and of the protocol that it speaks."""
+    """Print the svcmesh version and the supported protocol versions."""
     if format not in (None, "", "pretty", "json"):
         raise CommandError(f"Unknown format: {format}")
     if format == "json":

@@ -1,4 +1,4 @@
-"""`svcmesh watch`: the current state of something, once, or a program for every change of it."""
+"""`svcmesh watch`: prints a query's current result, or runs a handler whenever it changes."""
 
 import os
 import signal
@@ -23,12 +23,12 @@ from svcmesh.services.definitions.watches import Parameters, WatchRequest, event
 
 RETRY_S: Final = 5.0
 RETRY_S_MAX: Final = 180.0
-"""Pauses grow with the square of the failures, as Consul's do."""
+"""Maximum retry delay. As in Consul, the delay grows with the square of the failure count."""
 
 POLL_S: Final = 1.0
 
 QUESTION_TIMEOUT_S: Final = 660.0
-"""Longer than an agent holds any question back: ten minutes and a sixteenth."""
+"""Longer than the longest blocking query: ten minutes plus one sixteenth for jitter."""
 
 Sleep = Callable[[float], None]
 
@@ -40,22 +40,24 @@ def watch(
     type: str | None = flag(
         "What to watch: services, service, nodes, checks, event, key or keyprefix."
     ),
-    service: str | None = flag("Name of the service. For `service`; optional for `checks`."),
-    tag: tuple[str, ...] = flag("Only instances with this tag. For `service`. Can be repeated."),
-    passingonly: str | None = flag("Only instances that pass. For `service`.", "true|false"),
-    state: str | None = flag("Only checks in this state. For `checks`."),
-    name: str | None = flag("Only events of this name. For `event`."),
-    key: str | None = flag("For `key`."),
-    prefix: str | None = flag("For `keyprefix`."),
-    shell: bool = flag(
-        "Run the child by the shell of the environment variable SHELL.", default="true"
+    service: str | None = flag(
+        "Service to watch. Required for type `service`, optional for `checks`."
     ),
+    tag: tuple[str, ...] = flag("Filter by tag, for type `service`. Can be repeated."),
+    passingonly: str | None = flag(
+        "Include only passing instances, for type `service`.", "true|false"
+    ),
+    state: str | None = flag("Filter by check status, for type `checks`."),
+    name: str | None = flag("Filter by event name, for type `event`."),
+    key: str | None = flag("Key to watch, for type `key`."),
+    prefix: str | None = flag("Key prefix to watch, for type `keyprefix`."),
+    shell: bool = flag("Run the command through the shell in SHELL.", default="true"),
 ) -> None:
-    """Print something as JSON, or run a program whenever it changes.
+    """Watch services, nodes, checks, events or keys, and run a command on every change.
 
-    Without a child, the current result is printed and the command ends. With one, the child is
-    started for every new result, which it gets as one line of JSON on its standard input, with the
-    index in the environment variable CONSUL_INDEX; when a child fails, so does the command.
+    Without a child command, print the current result as JSON and exit. Otherwise, run the child for
+    each new result. It receives the result as one line of JSON on standard input, and the index in
+    the environment variable CONSUL_INDEX. If the child fails, the watch exits with an error.
     """
     if not type:
         raise FlagError("Watch type must be specified")
@@ -75,8 +77,8 @@ def watch(
     def end(number: int, frame: FrameType | None) -> NoReturn:
         if child is not None:
             child.end()
-        # Ending it is how a watch with a child is meant to end: no failure. Not by an exception:
-        # one that is raised while some object is freed goes no further.
+        # A signal is the normal way to stop a watch, so exit with 0. Do not raise SystemExit:
+        # Python ignores exceptions that are raised while an object is being finalized.
         os._exit(0)
 
     for number in ENDING_SIGNALS:
@@ -93,9 +95,9 @@ def follow(
     kind: str,
     sleep: Sleep,
 ) -> None:
-    """Hand every new result to `handle`, until that returns false.
+    """Call `handle` with each new result and its index, until it returns False.
 
-    What fails is asked again after a pause; the failure goes to standard error.
+    Failed requests are logged to standard error and retried with backoff.
     """
     index, failures = 0, 0
     last: Json = None
@@ -110,13 +112,13 @@ def follow(
             pause_s = min(RETRY_S * failures**2, RETRY_S_MAX)
             _log_failure(kind, error, pause_s)
             sleep(pause_s)
-            # The agent may be another run, whose indexes say nothing about ours.
+            # The agent may have restarted, which makes the previous index meaningless.
             index = 0
             continue
         failures = 0
         if asked.is_event:
             result = events_after(result, index)
-        # An index that went back is of another run: begin anew. Those of events have no order.
+        # A lower index means that the agent restarted, so start over. Event indexes are unordered.
         is_anew = new_index < index and not asked.is_event
         index, old_index = (0 if is_anew else new_index), index
         if is_first or (new_index != old_index and result != last):
@@ -124,15 +126,15 @@ def follow(
             if not handle(result, new_index):
                 return
         if not index:
-            # Without an index, nothing holds the next question back.
+            # Without an index the next query would not block, so poll instead.
             sleep(POLL_S)
 
 
 def _ask(client: Client, asked: WatchRequest, index: int) -> tuple[Json, int]:
-    """Ask, blocking until there is something after `index`.
+    """Return the result and its index, blocking for a change if `index` is not 0.
 
     Raises:
-        ApiError: No answer, or a refusal.
+        ApiError: The request failed.
     """
     waiting = [("index", str(index))] if index else []
     try:
@@ -140,7 +142,7 @@ def _ask(client: Client, asked: WatchRequest, index: int) -> tuple[Json, int]:
     except NotFoundError as error:
         if not asked.path.startswith("/v1/kv/"):
             raise
-        # A key that is not there is an answer.
+        # A missing key is a valid result.
         return None, error.index
     return asked.shape(answer.value), answer.index
 
@@ -151,13 +153,12 @@ class _Child:
     def __init__(self, args: Sequence[str], *, by_shell: bool) -> None:
         self._command = child_command(args, by_shell=by_shell)
         self._group = 0
-        """Of the one that runs; 0: none does."""
+        """Process group ID of the running child, or 0 if none is running."""
 
     def __call__(self, result: Json, index: int) -> bool:
         environment = {**os.environ, "CONSUL_INDEX": str(index)}
         try:
-            # What the user asks for, by shell unless told otherwise.
-            child = subprocess.Popen(  # noqa: S603 -- what its user says
+            child = subprocess.Popen(  # noqa: S603 -- the user chose the command
                 self._command, stdin=subprocess.PIPE, env=environment, start_new_session=True
             )
         except OSError as error:
@@ -172,7 +173,7 @@ class _Child:
         return True
 
     def end(self) -> None:
-        """End the program, and what it has started. It interrupts whoever waits for it."""
+        """Terminate the running child and its process group. Called from a signal handler."""
         if not self._group:
             return
         ends_at = time.monotonic() + GRACE_S

@@ -1,4 +1,4 @@
-"""`svcmesh why`: the story behind a node's or a service's state, as one agent remembers it."""
+"""`svcmesh why`: explains the state of a node or service from one agent's history."""
 
 import textwrap
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ from svcmesh.lib.golang.urls import path_segment
 OUTPUT_LINES_MAX: Final = 4
 FLAPPING_S: Final = 600.0
 FLAPPING_CHANGES: Final = 4
-"""A check with so many changes in that time is unsteady."""
+"""A check is flapping if its status changed this many times within `FLAPPING_S`."""
 _BODY: Final = " " * 6
 
 
@@ -25,28 +25,29 @@ _BODY: Final = " " * 6
 def why(
     args: tuple[str, ...],
     client: Client = CLIENT,
-    node: bool = flag("NAME is a node."),
-    service: bool = flag("NAME is the id of a service instance, or a service."),
+    node: bool = flag("Treat NAME as a node."),
+    service: bool = flag("Treat NAME as a service name or instance ID."),
     as_json: bool = FORMAT,
     from_: str | None = flag(
-        "A service that calls NAME: show whether it may, and why it was refused. Exit status 2: it "
-        "may not.",
+        "Show whether this service is allowed to connect to NAME, and why connections were "
+        "denied. The exit code is 2 if it is not allowed.",
         "service",
         names=("from",),
     ),
 ) -> int | None:
-    """Show why a node is seen as it is, or why a service instance is, or is not, in answers.
+    """Explain a node's status, or why a service instance is included in or excluded from DNS.
 
-    NAME is the id of a service instance, the name of a service, or the name of a node, whichever
-    there is. Of a node: who suspected, confirmed, refuted and declared it, when and why. Of a
-    service: every check that has a say, since when, by whom, and whether DNS answers with it.
+    NAME is a service instance ID, a service name or a node name. For a node, the output shows which
+    members suspected it, confirmed or refuted the suspicion and declared it failed, when and why.
+    For a service, it shows each relevant check, when its status changed, which agent observed it,
+    and whether DNS returns the instance.
     """
     if len(args) != 1:
         raise CommandError("Expected one argument: the name of a node, or of a service")
     if node and service:
         raise CommandError("Only one of -node or -service may be provided")
     if from_ and node:
-        raise CommandError("-node may not be provided with -from: services call each other")
+        raise CommandError("-node may not be provided with -from: intentions apply to services")
     if from_:
         return _calls(client, from_, args[0], as_json=as_json)
     found = None if node else _ask(client, f"service/{path_segment(args[0])}", is_last=service)
@@ -62,10 +63,10 @@ def why(
 
 
 def _calls(client: Client, source: str, destination: str, *, as_json: bool) -> int:
-    """Show whether one service may call another."""
+    """Print whether `source` may connect to `destination` and why. Return the exit code."""
     from cli.intention import PATH, refused
 
-    with failing("Error asking why"):
+    with failing("Error retrieving the explanation"):
         asked = [("source", source), ("destination", destination)]
         found = client.get(f"{PATH}/why", asked)
     status = 0 if found["Allowed"] else 2
@@ -84,8 +85,8 @@ def _calls(client: Client, source: str, destination: str, *, as_json: bool) -> i
 
 
 def _ask(client: Client, path: str, *, is_last: bool) -> Json:
-    """The answer; None when there is no such thing, unless it is the last that can be asked for."""
-    with failing("Error asking why"):
+    """Return `/v1/agent/why/PATH`. On a 404, return None unless `is_required` is set."""
+    with failing("Error retrieving the explanation"):
         try:
             return client.get(f"/v1/agent/why/{path}")
         except NotFoundError:
@@ -95,12 +96,12 @@ def _ask(client: Client, path: str, *, is_last: bool) -> Json:
 
 
 def story(found: dict[str, Json]) -> list[str]:
-    """A member's standing as lines: what it is, then one line for each step."""
+    """Return output lines with a member's status, followed by its failure detection timeline."""
     where = f" ({found['Address']})" if found["Address"] else ""
     verb = "has" if found["Status"] in ("failed", "left") else "is"
     lines = [f"{found['Node']} {verb} {found['Status']}{where}"]
     if not found["Timeline"]:
-        return [*lines, "  nobody has doubted it as far as this agent remembers"]
+        return [*lines, "  this agent has no record of any suspicion"]
     return [*lines, *_timeline(found["Timeline"])]
 
 
@@ -115,7 +116,7 @@ def _timeline(steps: list[dict[str, Json]]) -> Iterator[str]:
 
 
 def service_story(found: dict[str, Json]) -> Iterator[str]:
-    """Each instance: whether DNS answers with it, what keeps it out, and its other checks."""
+    """Yield lines for each instance: whether DNS returns it, why not, and its other checks."""
     for number, instance in enumerate(found["Instances"]):
         if number:
             yield ""
@@ -136,8 +137,8 @@ def service_story(found: dict[str, Json]) -> Iterator[str]:
                 if flaps(check):
                     yield from _history(check)
         if not instance["Checks"]:
-            yield "  nothing checks it"
-        # Earlier agents do not say.
+            yield "  it has no health checks"
+        # Older agents do not send this field.
         if queries := instance.get("Queries"):
             more = ", and more" if instance.get("MoreQueries") else ""
             yield f"  prepared queries for it: {', '.join(one['Name'] for one in queries)}{more}"
@@ -148,7 +149,7 @@ def _headline(instance: dict[str, Json]) -> str:
     is_named = instance["ServiceID"] != instance["Service"]
     what = f"{instance['ServiceID']} ({instance['Service']})" if is_named else instance["Service"]
     node = f"{instance['Node']}, which has no agent," if instance["External"] else instance["Node"]
-    verdict = "DNS answers with it" if instance["Answered"] else "DNS leaves it out"
+    verdict = "included in DNS" if instance["Answered"] else "excluded from DNS"
     return f"{what} on {node} at {where}: {verdict}"
 
 
@@ -157,7 +158,7 @@ def _claim(check: dict[str, Json], found: dict[str, Json]) -> str:
     match check["Kind"]:
         case "member":
             state = "is alive" if status == "passing" else "has failed"
-            what = f"its node {state}, as {check['SeenBy']} sees it"
+            what = f"its node {state}, according to {check['SeenBy']}"
         case "maintenance":
             of_whom = "its node" if check["CheckID"] == "_node_maintenance" else "it"
             what = f"{of_whom} is in maintenance"
@@ -172,8 +173,8 @@ def _since(check: dict[str, Json], found: dict[str, Json]) -> str:
     if check["Since"] is not None:
         return since(check["Since"])
     if check["Status"] == "passing":
-        return ""  # it may be new: that a check passes from the start is not remembered
-    # What happened before that, nobody here has seen.
+        return ""  # it may be new: the history omits checks that pass from the start
+    # The status is older than this agent's history.
     return f"for at least {age(found['RemembersSince'])}"
 
 
@@ -184,13 +185,13 @@ def _output(check: dict[str, Json]) -> list[str]:
 
 
 def flaps(check: dict[str, Json]) -> bool:
-    """Whether it has changed again and again of late, however it is at this moment."""
+    """Return whether a check changed status at least `FLAPPING_CHANGES` times in `FLAPPING_S`."""
     of_late = [step for step in check["History"] if age_s(step["At"]) < FLAPPING_S]
     return len(of_late) >= FLAPPING_CHANGES
 
 
 def _history(check: dict[str, Json]) -> Iterator[str]:
-    """Earlier changes, when there were any: a check that flaps is another problem."""
+    """Yield a check's earlier status changes, which reveal flapping."""
     for entry in check["History"][1:]:
         at = read_instant(entry["At"])
         came = f"from {entry['From']} to" if entry["From"] else "first seen"

@@ -1,4 +1,4 @@
-"""Writes the manual's section 1 from the commands: `python packaging/manpages.py FOLDER`."""
+"""Generates man pages from the CLI help: `python packaging/manpages.py DIRECTORY`."""
 
 import inspect
 import re
@@ -15,8 +15,8 @@ from cli.manual import PAGE
 from svcmesh import __version__
 
 OPENING = """\
-svcmesh tells programs where services run and which instances are healthy. An agent runs on every
-host; the other commands ask one, by default that of the same host.
+svcmesh provides service discovery and health checking. An agent runs on every host. The other
+commands query an agent, by default the one on the local host.
 
 .SH FILES
 .TP
@@ -24,14 +24,14 @@ host; the other commands ask one, by default that of the same host.
 The agent's configuration: every file that ends in .hcl or .json.
 .TP
 .I /var/lib/svcmesh
-What the agent keeps.
+The agent's data directory.
 .TP
 .I /usr/share/doc/svcmesh
-The manual; docs/production.md is where to begin."""
+The manual. Start with docs/production.md."""
 
 
 def roff(text: str) -> str:
-    """As text that says the same: no line begins with a control character."""
+    """Escape backslashes, hyphens and leading control characters for roff."""
     escaped = text.replace("\\", r"\e").replace("-", r"\-")
     return re.sub(r"^([.'])", r"\\&\1", escaped, flags=re.MULTILINE)
 
@@ -53,7 +53,7 @@ def options(command: GoCommand) -> Iterator[str]:
 
 
 def describe(command: click.Command, path: str) -> Iterator[str]:
-    """What a command does, and those below it."""
+    """Yield the roff sections for a command, or for all subcommands of a group."""
     if isinstance(command, LazyGroup):
         for name in command.list_commands(click.Context(command)):
             below = command.get_command(click.Context(command), name)

@@ -1,4 +1,4 @@
-"""`svcmesh acl`: tokens, what they may do, and who gets them by logging in."""
+"""`svcmesh acl`: manages ACL tokens, policies, roles, auth methods and binding rules."""
 
 from typing import Final
 
@@ -7,24 +7,22 @@ from cli.groups import Lazy, LazyGroup
 acl: Final = LazyGroup(
     "acl",
     {
-        "auth-method": Lazy("cli.acl.kinds", "auth_method", "Look after who may log in"),
-        "binding-rule": Lazy("cli.acl.kinds", "binding_rule", "Look after what logins get"),
-        "bootstrap": Lazy("cli.acl.token", "bootstrap", "Make the first management token"),
-        "check": Lazy(
-            "cli.acl.check_denied", "check", "Say whether a token may do something, and why"
-        ),
+        "auth-method": Lazy("cli.acl.kinds", "auth_method", "Manage auth methods"),
+        "binding-rule": Lazy("cli.acl.kinds", "binding_rule", "Manage binding rules"),
+        "bootstrap": Lazy("cli.acl.token", "bootstrap", "Create the first management token"),
+        "check": Lazy("cli.acl.check_denied", "check", "Check a token's permissions"),
         "denied": Lazy(
-            "cli.acl.check_denied", "denied", "List what would be refused, and the rules"
+            "cli.acl.check_denied", "denied", "List denied requests and the missing rules"
         ),
-        "policy": Lazy("cli.acl.kinds", "policy", "Look after rules under a name"),
-        "role": Lazy("cli.acl.kinds", "role", "Look after policies and identities under a name"),
+        "policy": Lazy("cli.acl.kinds", "policy", "Manage policies"),
+        "role": Lazy("cli.acl.kinds", "role", "Manage roles"),
         "set-agent-token": Lazy(
-            "cli.acl.agent_token", "set_agent_token", "Give an agent one of its own tokens"
+            "cli.acl.agent_token", "set_agent_token", "Set one of the agent's tokens"
         ),
-        "token": Lazy("cli.acl.kinds", "token", "Look after tokens"),
+        "token": Lazy("cli.acl.kinds", "token", "Manage tokens"),
         "translate-rules": Lazy(
-            "cli.acl.commands", "translate", "Rewrite rules from before Consul 1.4"
+            "cli.acl.commands", "translate", "Translate legacy (pre-1.4) Consul rules"
         ),
     },
-    purpose="Look after tokens, and what they may do.",
+    purpose="Manage ACL tokens, policies, roles, auth methods and binding rules.",
 )

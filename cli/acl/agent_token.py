@@ -13,16 +13,19 @@ KINDS: Final = {
     "master": "agent_master",
     "replication": "replication",
 }
-"""With the names that the API has for them."""
+"""Maps the TYPE argument to the token's name in the API."""
 
 
 @command(arguments="TYPE TOKEN")
 def set_agent_token(args: tuple[str, ...], client: Client = CLIENT) -> None:
-    """Give the agent that is asked one of its own tokens, until it ends.
+    """Set one of the agent's tokens at runtime.
 
-    TYPE is `default` (for requests without a token, and DNS), `agent` (for what the agent does by
-    itself) or `master` (reads and writes this agent only, also while no server can be asked). An
-    empty TOKEN takes it away. With acl.enable_token_persistence it outlives a restart.
+    TYPE is `default` (for DNS and requests without a token), `agent` (for the agent's internal
+    operations), `master` (for access to this agent only, even if no server is reachable) or
+    `replication` (for replication from the primary datacenter).
+
+    An empty TOKEN clears the token. The change is lost on restart unless
+    acl.enable_token_persistence is set.
     """
     if not args:
         raise CommandError("Error! Missing TYPE and TOKEN arguments")

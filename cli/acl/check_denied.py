@@ -1,4 +1,4 @@
-"""`svcmesh acl check` and `svcmesh acl denied`: what tokens may do, and what they miss."""
+"""`svcmesh acl check` and `svcmesh acl denied`: inspect granted and missing permissions."""
 
 import json
 from collections.abc import Iterator
@@ -13,32 +13,34 @@ from cli.tables import FORMAT, show
 from svcmesh.lib.phrases import counted, first_of
 
 NAMES_MAX: Final = 10
-"""Nodes that are listed."""
+"""Maximum number of node names to print in a list."""
 
 DENIED_STATUS: Final = 2
 
 
 @command(arguments="RESOURCE:ACCESS[:NAME]...")
 def check(args: tuple[str, ...], client: Client = CLIENT) -> int:
-    """Say whether a token may do something, and which rule decides.
+    """Check whether a token has the given permissions, and show the deciding rule.
 
-    Such as `svcmesh acl check -token=SECRET key:write:config/web operator:read`. The exit code is 0
-    if everything is allowed, 2 if something is not, and 1 if the agent could not be asked.
+    Example: `svcmesh acl check -token=SECRET key:write:config/web operator:read`. The exit code is
+    0 if all are allowed, 2 if any is denied, and 1 if the agent could not be queried.
     """
     if not args:
-        raise CommandError("Missing what to check, such as key:write:config/web")
+        raise CommandError("Missing the permission to check, such as key:write:config/web")
     asked = []
     for text in args:
         resource, _, rest = text.partition(":")
         access, _, name = rest.partition(":")
         if not access:
-            raise CommandError(f"{text}: expected RESOURCE:ACCESS[:NAME], as key:write:config/web")
+            raise CommandError(
+                f"{text}: expected RESOURCE:ACCESS[:NAME], e.g. key:write:config/web"
+            )
         asked.append({"Resource": resource, "Access": access, "Segment": name})
     with failing("Error checking the token"):
         answers: Json = client.send("POST", "/v1/internal/acl/authorize", (), json.dumps(asked))
     if len(answers) != len(args):
         raise CommandError(
-            f"Error checking the token: {len(answers)} answers to {len(args)} questions"
+            f"Error checking the token: got {len(answers)} results for {len(args)} permissions"
         )
     for text, answer in zip(args, answers, strict=True):
         say(f"{'yes' if answer['Allow'] else 'no '}  {text}  ({_why(answer)})")
@@ -47,7 +49,7 @@ def check(args: tuple[str, ...], client: Client = CLIENT) -> int:
 
 def _why(answer: dict[str, Json]) -> str:
     if "Rule" not in answer:
-        return "no rule of the token is about it: acl.default_policy decides"
+        return "no matching rule: acl.default_policy applies"
     return f"policy {answer['Policy']}: {answer['Rule']}" if answer["Policy"] else answer["Rule"]
 
 
@@ -56,17 +58,17 @@ def denied(
     client: Client = CLIENT,
     as_json: bool = FORMAT,
     since: float | None = flag(
-        "Only what was missing within that time, such as 24h. Give it some minutes more than you "
-        "need: what is asked all the time is noted every ten.",
+        "List only permissions that were missing within this time, such as 24h. Add a margin: "
+        "repeated denials are recorded only every ten minutes.",
     ),
 ) -> int:
-    """List what was refused, or would be if `acl.enforce` were on, and the rules that it takes.
+    """List requests that ACLs denied, or would deny if `acl.enforce` were enabled.
 
-    By token, with the smallest rules that allow what it did; they can be put into a policy as they
-    are. What a token has been allowed since is not listed any more. The exit code is 0 if there is
-    nothing, 2 if there is something, and 1 if nobody knows.
+    For each token, the output shows the minimal rules that would allow its requests, ready to paste
+    into a policy. Permissions that have since been granted are omitted. The exit code is 0 if
+    nothing was denied, 2 if something was, and 1 if the query failed.
     """
-    with failing("Error asking what was refused"):
+    with failing("Error retrieving denied requests"):
         found: dict[str, Json] = client.read("/v1/acl/denied").value
     if since is not None:
         found["Tokens"] = list(
@@ -77,7 +79,7 @@ def denied(
 
 
 def _latest(tokens: list[Json], begin: datetime) -> Iterator[Json]:
-    """What tokens have lacked since then."""
+    """Yield the tokens denied at or after `begin`, with only the rules missing since then."""
     for token in tokens:
         missing = [row for row in _rows(token) if datetime.fromisoformat(row["Last"]) >= begin]
         if missing:
@@ -86,7 +88,7 @@ def _latest(tokens: list[Json], begin: datetime) -> Iterator[Json]:
 
 
 def _rows(token: Json) -> list[Json]:
-    """Each missing rule; servers of earlier releases say of the token alone when."""
+    """Return a token's missing rules. Older servers report only one timestamp per token."""
     found: list[Json] = token.get("Missing") or [
         {"Rule": rule, "Last": token["Last"]} for rule in token["Rules"]
     ]
@@ -108,9 +110,9 @@ def _print(found: dict[str, Json]) -> None:
             say(line.rstrip())
         say()
     if not found["Tokens"]:
-        say("Nothing was refused, or would have been")
+        say("No requests were denied, or would have been")
     if found["Enforced"]:
-        say(f"Enforced already by {first_of(found['Enforced'], NAMES_MAX)}")
+        say(f"Already enforced by {first_of(found['Enforced'], NAMES_MAX)}")
     if found["Unknown"]:
-        why = "older, cut off, or without a token for their node"
-        say(f"Not known of {first_of(found['Unknown'], NAMES_MAX)}: {why}")
+        why = "older version, unreachable, or no token for their node"
+        say(f"No report from {first_of(found['Unknown'], NAMES_MAX)}: {why}")

@@ -1,4 +1,4 @@
-"""The commands that every kind of records has, each made from the kind's row in `kinds.py`."""
+"""Builds the create, read, list, update and delete commands from a `RecordKind`."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -34,11 +34,11 @@ FIELDS: Final = {
     "type": "Type",
     "valid_datacenter": "Datacenters",
 }
-"""Flags whose value is that of a field, and the API's names for them."""
+"""The API field for each flag whose value is sent unchanged."""
 
 
 def create_command(kind: RecordKind) -> click.Command:
-    """Make the command that makes a record."""
+    """Build the `create` subcommand for a kind of ACL record."""
 
     def run(records: Records = SHOWN, **flags: object) -> None:
         if kind is RULE and not flags["bind_name"]:
@@ -60,7 +60,7 @@ def create_command(kind: RecordKind) -> click.Command:
 
 
 def read_command(kind: RecordKind) -> click.Command:
-    """Make the command that shows a record."""
+    """Build the `read` subcommand for a kind of ACL record."""
 
     def run(records: Records = SHOWN, **flags: object) -> None:
         id_ = "self" if flags.get("self") else records.find(kind, flags)
@@ -70,7 +70,7 @@ def read_command(kind: RecordKind) -> click.Command:
 
 
 def list_command(kind: RecordKind) -> click.Command:
-    """Make the command that shows all records."""
+    """Build the `list` subcommand for a kind of ACL record."""
 
     def run(records: Records = SHOWN, method: str | None = None) -> None:
         with failing(f"Failed to retrieve the {kind.name} list"):
@@ -81,7 +81,7 @@ def list_command(kind: RecordKind) -> click.Command:
 
 
 def update_command(kind: RecordKind) -> click.Command:
-    """Make the command that changes a record."""
+    """Build the `update` subcommand for a kind of ACL record."""
 
     def run(records: Records = SHOWN, **flags: object) -> None:
         id_ = records.find(kind, flags)
@@ -98,7 +98,7 @@ def update_command(kind: RecordKind) -> click.Command:
 
 
 def delete_command(kind: RecordKind) -> click.Command:
-    """Make the command that deletes a record."""
+    """Build the `delete` subcommand for a kind of ACL record."""
 
     def run(records: Records = CHANGED, **flags: object) -> None:
         id_ = records.find(kind, flags)
@@ -110,7 +110,7 @@ def delete_command(kind: RecordKind) -> click.Command:
 
 
 def read_role_command(kind: RecordKind) -> click.Command:
-    """Make `acl role read`, which asks by name, with one request."""
+    """Build `acl role read`, which fetches a role by name in a single request."""
 
     def run(id: str | None, name: str | None, records: Records = SHOWN) -> None:
         if not id and not name:
@@ -145,7 +145,7 @@ def _read(records: Records, kind: RecordKind, id_: str, doing: str) -> Json:
 
 
 def _given(records: Records, flags: Mapping[str, object]) -> dict[str, Json]:
-    """What the flags say, by the API's names."""
+    """Return the record fields that the flags set, keyed by API field name."""
     given: dict[str, Json] = {name: flags.get(flag) for flag, name in FIELDS.items()}
     given["Name"] = given["Name"] or None
     if isinstance(rules := flags.get("rules"), str):
@@ -165,7 +165,7 @@ def _read_config(text: str) -> Json:
 
 
 def _kept(kind: RecordKind, before: Json, flags: Mapping[str, object]) -> dict[str, Json]:
-    """What an update leaves of a record, but for what is given anew."""
+    """Return the fields of the existing record that an update keeps unless flags override them."""
     if kind is TOKEN:
         merged = [
             name for name in HOLDINGS if flags[f"merge_{name.replace('Iden', '_iden').lower()}"]
@@ -180,15 +180,15 @@ def _show_changed(records: Records, kind: RecordKind, changed: Json) -> None:
     records.show(kind, changed)
 
 
-# What roles and tokens get, as flags say it.
+# Policies, roles and identities attached to roles and tokens.
 
 
 def read_holdings(records: Records, flags: Mapping[str, object]) -> dict[str, list[Json]]:
-    """What the flags of a command on roles or tokens say that these get, by the API's names.
+    """Return the policies, roles and identities that the flags specify, by API field name.
 
     Raises:
-        FlagError: An identity is written in another way.
-        CommandError: An id that was shortened is that of none, or of several.
+        FlagError: An identity is malformed.
+        CommandError: An ID prefix matches no record, or several.
     """
     return {
         "Policies": _links(records, POLICY, flags),
@@ -199,7 +199,7 @@ def read_holdings(records: Records, flags: Mapping[str, object]) -> dict[str, li
 
 
 def joined(before: Sequence[Json] | None, more: Iterable[Json]) -> list[Json]:
-    """What was there, and what of `more` was not."""
+    """Return `before`, followed by the items of `more` that it does not already contain."""
     found = list(before or ())
     known = {_identity(one) for one in found}
     return [*found, *(one for one in more if _identity(one) not in known)]
@@ -208,7 +208,7 @@ def joined(before: Sequence[Json] | None, more: Iterable[Json]) -> list[Json]:
 def _links(records: Records, kind: RecordKind, flags: Mapping[str, object]) -> list[Json]:
     ids = [records.find_id(kind, one) for one in _texts(flags, f"{kind.name}_id")]
     names = _texts(flags, f"{kind.name}_name")
-    # In this order they are shown afterwards, as by Consul's tool.
+    # Names come before IDs, so that the output has the same order as Consul's.
     return [*({"Name": one} for one in names), *({"ID": one} for one in ids)]
 
 
@@ -234,19 +234,19 @@ def _node(text: str) -> Json:
 
 
 def _identity(one: Json) -> tuple[object, ...]:
-    """What makes two the same: a link has an id and a name, of which one may be missing."""
+    """Return the key by which duplicate links and identities are detected when merging."""
     name = one.get("Name") or one.get("ServiceName") or (one.get("NodeName"), one.get("Datacenter"))
     return (name, *one.get("Datacenters", ()))
 
 
-# Rules of policies on the command line, and `svcmesh acl translate-rules`.
+# Policy rules on the command line, and `svcmesh acl translate-rules`.
 
 
 def read_rules(text: str) -> str:
-    """Rules that a flag has, or the file or standard input that it names.
+    """Return the rules in `text`, or read them from `@FILE` or standard input (`-`).
 
     Raises:
-        CommandError: The file cannot be read.
+        CommandError: The input cannot be read.
     """
     rules = decoded(read_input(text, failure="Error loading rules:"), "replace")
     # A lone CR does not end an HCL comment, which would then swallow the rules after it.
@@ -254,17 +254,17 @@ def read_rules(text: str) -> str:
 
 
 def name_unknown(made: Json) -> None:
-    """Say which rules have no effect: Consul takes them, and they may be misspelled."""
+    """Warn about rules for unknown resources. Consul accepts them, but they may be typos."""
     with suppress(RulesError):
         if unknown := parse_policy(made.get("Rules") or "").unknown:
-            say(f"Rules about {', '.join(unknown)} have no effect", err=True)
+            say(f"Rules for {', '.join(unknown)} have no effect", err=True)
 
 
 @command("translate-rules", arguments="RULES")
 def translate(args: tuple[str, ...]) -> None:
-    """Print rules of a token from before Consul 1.4 as a policy has them. No agent is asked.
+    """Translate legacy (pre-1.4) Consul token rules to policy syntax. No agent is required.
 
-    RULES are the rules, `@FILE` for a file with them, or `-` for standard input.
+    RULES is the rules themselves, `@FILE` to read a file, or `-` to read standard input.
     """
     rules = read_rules(only_argument(args, "RULES"))
     try:

@@ -1,6 +1,6 @@
-"""The kinds of records that access control has: one row each, with what its commands take and show.
+"""Describes each kind of ACL record: its flags, help text and output fields.
 
-`commands.py` makes from a row what every kind has: create, delete, list, read and update.
+`commands.py` builds the create, delete, list, read and update commands from these descriptions.
 """
 
 import json
@@ -13,76 +13,76 @@ from cli.flags import Flag, FlagKind
 from cli.groups import Lazy, LazyGroup
 
 Lines = Iterable[tuple[str, str]]
-"""Labels and values."""
+"""Output lines as (label, value) pairs."""
 Flags = tuple[Flag, ...]
 
 HOLDINGS: Final = ("Policies", "Roles", "ServiceIdentities", "NodeIdentities")
-"""Lists of what a role or token gets."""
+"""The fields that list the policies, roles and identities of a role or token."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True, eq=False)
 class RecordKind:
-    """A kind of records."""
+    """A kind of ACL record, such as policy or token, as the CLI presents it."""
 
     name: str
-    """In errors and, with hyphens, in paths of the API."""
+    """Singular name, used in messages and, with hyphens, in API paths."""
     many: str
     purpose: str
-    """Of its group of commands, in its help."""
+    """Completes the sentence "Manage ..." in the help of the command group."""
     lines: Callable[[Json], Lines]
-    """What is shown of a record, but for what all kinds may have."""
+    """Returns a record's output lines, except for its metadata, links and identities."""
     below: Callable[[Json], str] = lambda _: ""
-    """Text below these lines."""
+    """Returns text to print after those lines, such as a policy's rules."""
     width: int = 14
-    """How wide the column of labels is."""
+    """Width of the label column."""
     title: str = "Name"
-    """The label that stands above the others in a list; without one, lists show all as `read`."""
+    """The field that heads each record in `list`. If empty, `list` uses the format of `read`."""
     key: str = "ID"
-    """The field by which the API knows a record."""
+    """The field that identifies a record in API paths."""
     kept: tuple[str, ...] = ("ID", "Name")
-    """Fields that no update takes away."""
+    """Fields that an update keeps even with `-no-merge`."""
     one: Flags
-    """By which `read` and `delete` find one."""
+    """Flags that select a record for `read` and `delete`."""
     create: Flags
     update: Flags
     read: Flags = ()
-    """Besides `one`."""
+    """Flags of `read` in addition to `selectors`."""
     list: Flags = ()
     deletes: str = "Delete"
-    """What deleting one is called."""
+    """The verb in the help of `delete`."""
     more: Mapping[str, str] = field(default_factory=dict)
-    """By command, how its help goes on after the summary."""
+    """Text appended to the summary in a subcommand's help, by subcommand."""
 
     @property
     def path(self) -> str:
-        """Where the API has them, below `/v1/acl/`."""
+        """The API path of a single record, relative to `/v1/acl/` and without the ID."""
         return self.name.replace(" ", "-")
 
     def summary(self, command: str) -> str:
-        """What a command does, in a few words."""
+        """Return the one-line help summary of a subcommand."""
         if command == "list":
             return f"List the {self.many.replace('-', ' ')}"
-        verbs = {"create": "Make", "delete": self.deletes, "read": "Show", "update": "Change"}
+        verbs = {"create": "Create", "delete": self.deletes, "read": "Show", "update": "Update"}
         return f"{verbs[command]} {'an' if self.name.startswith('a') else 'a'} {self.name}"
 
     def group(self, **others: Lazy) -> LazyGroup:
-        """The group of commands on this kind, with `others` that only it has."""
+        """Return the command group for this kind. `others` adds or replaces subcommands."""
         common = {
             name: Lazy("cli.acl.commands", f"{name}_command", self.summary(name), about=self)
             for name in ("create", "delete", "list", "read", "update")
         }
-        return LazyGroup(self.path, common | others, purpose=f"Look after {self.purpose}")
+        return LazyGroup(self.path, common | others, purpose=f"Manage {self.purpose}")
 
 
 def _text_flags(*rows: tuple[str, str, str], kind: FlagKind = "text") -> Flags:
-    """Flags by name, with what stands for their value in the help, and the help."""
+    """Build flags from (name, metavar, help) rows."""
     return tuple(Flag(name, kind=kind, metavar=value, help=text) for name, value, text in rows)
 
 
 def _holding_flags(holder: str, *linked: str) -> Flags:
-    """Flags that say what a role or token gets."""
+    """Return the flags that attach identities and the `linked` kinds to a role or token."""
     rows = [
-        (f"{name}-{what.lower()}", "value", f"{what} of a {name} that the {holder} gets.")
+        (f"{name}-{what.lower()}", "value", f"{what} of a {name} to attach to the {holder}.")
         for name in linked
         for what in ("ID", "Name")
     ]
@@ -90,9 +90,9 @@ def _holding_flags(holder: str, *linked: str) -> Flags:
         (
             "service-identity",
             "service[:datacenter,...]",
-            f"A service that the {holder} may publish.",
+            f"Service identity to attach to the {holder}.",
         ),
-        ("node-identity", "node:datacenter", f"A node that the {holder} may publish."),
+        ("node-identity", "node:datacenter", f"Node identity to attach to the {holder}."),
     )
     return _text_flags(
         *((name, value, f"{text} Can be repeated.") for name, value, text in (*rows, *identities)),
@@ -139,32 +139,32 @@ def _token_lines(found: Json) -> Lines:
 
 
 def _instant(text: str) -> str:
-    """As Go prints a time in UTC."""
+    """Reformat an RFC 3339 UTC timestamp the way Go prints it."""
     return text.replace("T", " ").replace("Z", " +0000 UTC")
 
 
-ID: Final = Flag("id", help="Its ID, or how only this one begins.")
-ID_REQUIRED: Final = Flag("id", required=True, help="Its ID, or how only this one begins.")
+ID: Final = Flag("id", help="The ID, or a unique prefix of it.")
+ID_REQUIRED: Final = Flag("id", required=True, help="The ID, or a unique prefix of it.")
 TOKEN_ID: Final = Flag(
-    "id", help="Its accessor, or how only this one begins; `anonymous` for that of who has none."
+    "id", help="The accessor ID, a unique prefix of it, or `anonymous` for the anonymous token."
 )
-NAME: Final = Flag("name", help="Its name.")
-NAME_REQUIRED: Final = Flag("name", required=True, help="Its name.")
-NEW_NAME: Final = Flag("name", required=True, help="Letters, digits, - and _.")
-OTHER_NAME: Final = Flag("name", help="Its name; with -id a new one.")
-DESCRIPTION: Final = Flag("description", help="For whoever looks at it.")
+NAME: Final = Flag("name", help="The name, as an alternative to -id.")
+NAME_REQUIRED: Final = Flag("name", required=True, help="Name of the auth method.")
+NEW_NAME: Final = Flag("name", required=True, help="A name made of letters, digits, - and _.")
+OTHER_NAME: Final = Flag("name", help="The current name or, with -id, a new name.")
+DESCRIPTION: Final = Flag("description", help="Human-readable description.")
 NO_MERGE: Final = Flag(
-    "no-merge", kind="bool", help="Take away what is not given. Default: it stays."
+    "no-merge", kind="bool", help="Clear the fields that are not specified instead of keeping them."
 )
 RULES: Final = Flag(
-    "rules", help="The rules, `@FILE` for a file with them, or `-` for standard input."
+    "rules", help="The rules, `@FILE` to read a file, or `-` to read standard input."
 )
-DATACENTER_HELP: Final = "A data center where it counts. Can be repeated."
+DATACENTER_HELP: Final = "Datacenter in which the policy is valid. Can be repeated."
 
 POLICY: Final = RecordKind(
     name="policy",
     many="policies",
-    purpose="policies: rules under a name, which roles and tokens refer to.",
+    purpose="policies: named sets of rules that are attached to roles and tokens.",
     one=(ID, NAME),
     create=(
         DESCRIPTION,
@@ -181,7 +181,7 @@ POLICY: Final = RecordKind(
         Flag("valid-datacenter", kind="list", help=DATACENTER_HELP),
     ),
     more={
-        "delete": ". Roles and tokens that have it go on without it.",
+        "delete": ". Roles and tokens that use it lose its permissions.",
         "list": ", without their rules.",
     },
     lines=_policy_lines,
@@ -190,7 +190,7 @@ POLICY: Final = RecordKind(
 ROLE: Final = RecordKind(
     name="role",
     many="roles",
-    purpose="roles: policies and identities under a name, which tokens refer to.",
+    purpose="roles: named sets of policies and identities that are attached to tokens.",
     one=(ID, NAME),
     create=(*_holding_flags("role", "policy"), DESCRIPTION, NEW_NAME),
     update=(
@@ -198,93 +198,100 @@ ROLE: Final = RecordKind(
         DESCRIPTION,
         ID,
         OTHER_NAME,
-        Flag("no-merge", kind="bool", help="Take away what is not given. Default: it is added to."),
+        Flag(
+            "no-merge", kind="bool", help="Replace the role's contents instead of adding to them."
+        ),
     ),
     more={
-        "delete": ". Tokens that have it go on without it.",
-        "update": "; what is given is added to what it has.",
+        "delete": ". Tokens that use it lose its permissions.",
+        "update": ". The specified policies and identities are added to the existing ones.",
     },
     lines=_labels("ID", "Name", "Description"),
 )
 TOKEN: Final = RecordKind(
     name="token",
     many="tokens",
-    purpose="tokens: what somebody shows to be let in.",
+    purpose="tokens, which authenticate requests.",
     key="AccessorID",
     one=(TOKEN_ID,),
-    read=(Flag("self", kind="bool", help="The token that this command uses."),),
+    read=(Flag("self", kind="bool", help="Show the token used for this request."),),
     create=(
         *_holding_flags("token", "policy", "role"),
         *_text_flags(
-            ("accessor", "uuid", "Its accessor. Default: a random one."),
-            ("description", "value", "For whoever looks at it."),
-            ("expires-ttl", "duration", "It ends after so long: 1m to 24h. Default: never."),
-            ("secret", "uuid", "Its secret. Default: a random one."),
+            ("accessor", "uuid", "Accessor ID. Default: a random UUID."),
+            ("description", "value", "Human-readable description."),
+            ("expires-ttl", "duration", "Time until the token expires, 1m to 24h. Default: never."),
+            ("secret", "uuid", "Secret ID. Default: a random UUID."),
         ),
-        Flag("local", kind="bool", help="It counts in this data center only."),
+        Flag("local", kind="bool", help="Make the token valid only in this datacenter."),
     ),
     update=(
         *_holding_flags("token", "policy", "role"),
-        Flag("description", help="For whoever looks at it. Default: as it was."),
+        Flag("description", help="Human-readable description. Default: the current one."),
         TOKEN_ID,
         *(
-            Flag(f"merge-{held.replace(' ', '-')}", kind="bool", help=f"Add to its {held}.")
+            Flag(
+                f"merge-{held.replace(' ', '-')}",
+                kind="bool",
+                help=f"Add to the token's {held} instead of replacing them.",
+            )
             for held in ("node identities", "policies", "roles", "service identities")
         ),
     ),
     deletes="Revoke",
     more={
-        "delete": ": from now on nobody is let in with it.",
-        "list": ", without their secrets.",
-        "update": ". What it has is replaced, and taken away if not given again.",
+        "delete": ". Requests that use it are denied from then on.",
+        "list": ", without their secret IDs.",
+        "update": ". Its policies, roles and identities are replaced by those specified, unless "
+        "the corresponding -merge flag is set.",
     },
     lines=_token_lines,
     width=18,
     title="",
 )
 RULE_FLAGS: Final = _text_flags(
-    ("bind-name", "name", "The role, service or node; `${value.NAME}` is what a claim says."),
-    ("bind-type", "service|node|role", "What that is a name of. Default: service."),
-    ("description", "value", "For whoever looks at it."),
-    ("selector", "expression", "Whom it is for, as 'value.team == ops'. Default: everybody."),
+    ("bind-name", "name", "Name of the role, service or node. `${value.NAME}` inserts a claim."),
+    ("bind-type", "service|node|role", "Type of -bind-name. Default: service."),
+    ("description", "value", "Human-readable description."),
+    ("selector", "expression", "Logins to match, such as 'value.team == ops'. Default: all."),
 )
 RULE: Final = RecordKind(
     name="binding rule",
     many="binding-rules",
-    purpose="binding rules: what somebody gets who has logged in.",
+    purpose="binding rules, which assign roles and identities to logins.",
     one=(ID_REQUIRED,),
     create=(
         *RULE_FLAGS,
-        Flag("method", required=True, help="The auth method whose logins it is for."),
+        Flag("method", required=True, help="Auth method that the rule applies to."),
     ),
     update=(*RULE_FLAGS, ID_REQUIRED, NO_MERGE),
-    list=(Flag("method", help="Only those of this auth method."),),
-    more={"delete": ". Tokens of earlier logins stay."},
+    list=(Flag("method", help="List only the rules of this auth method."),),
+    more={"delete": ". Tokens from earlier logins remain valid."},
     lines=_labels("ID", "AuthMethod", "Description", "BindType", "BindName", "Selector"),
     title="ID",
     kept=("AuthMethod",),
 )
 METHOD_FLAGS: Final = _text_flags(
-    ("config", "json", "Whose JWTs it takes, as JSON; `@FILE` for a file, `-` for standard input."),
-    ("description", "value", "For whoever looks at it."),
-    ("display-name", "value", "What a page shows in place of its name."),
-    ("max-token-ttl", "duration", "Tokens of its logins end after so long. Default: never."),
-    ("token-locality", "local|global", "Where these count: here, or in every data center."),
+    ("config", "json", "JWT validation settings: JSON, `@FILE`, or `-` for standard input."),
+    ("description", "value", "Human-readable description."),
+    ("display-name", "value", "Name to display in user interfaces."),
+    ("max-token-ttl", "duration", "Time until tokens from a login expire. Default: never."),
+    ("token-locality", "local|global", "Whether tokens are valid in this datacenter or in all."),
 )
 METHOD: Final = RecordKind(
     name="auth method",
     many="auth-methods",
-    purpose="auth methods: whose JWTs are traded for a token.",
+    purpose="auth methods, which exchange JWTs for tokens.",
     key="Name",
     one=(NAME_REQUIRED,),
     create=(
         *METHOD_FLAGS,
         NEW_NAME,
-        Flag("type", required=True, help="`jwt` is the only one that is built."),
+        Flag("type", required=True, help="Type of the auth method. Only `jwt` is supported."),
     ),
     update=(*METHOD_FLAGS, NAME_REQUIRED, NO_MERGE),
     more={
-        "delete": ", its binding rules, and all tokens of its logins.",
+        "delete": ", its binding rules, and all tokens created through it.",
         "update": ". Its configuration is replaced as a whole.",
     },
     lines=_method_lines,
@@ -298,7 +305,7 @@ role: Final = ROLE.group(
     read=Lazy("cli.acl.commands", "read_role_command", ROLE.summary("read"), ROLE)
 )
 token: Final = TOKEN.group(
-    clone=Lazy("cli.acl.token", "clone", "Make another token with the same rights")
+    clone=Lazy("cli.acl.token", "clone", "Create a token with the same permissions")
 )
 binding_rule: Final = RULE.group()
 auth_method: Final = METHOD.group()

@@ -1,4 +1,4 @@
-"""What the commands on all kinds of records share: finding one, changing it, showing it."""
+"""API access and output formatting shared by all `svcmesh acl` record commands."""
 
 from base64 import b64decode
 from collections.abc import Iterable, Mapping, Sequence
@@ -16,49 +16,49 @@ UUID_LENGTH: Final = 36
 
 
 class Records:
-    """Access control on one agent, and how to show it, as the flags of a command say."""
+    """Reads, writes and prints ACL records, configured by a command's flags."""
 
     def __init__(self, flags: Mapping[str, object]) -> None:
         self._client = client_from_flags(flags)
         self.as_json, self._with_meta = bool(flags.get("as_json")), bool(flags.get("meta"))
 
     def list(self, kind: RecordKind, query: Iterable[tuple[str, str]] = ()) -> list[Json]:
-        """All records of a kind.
+        """Return all records of a kind.
 
         Raises:
-            ApiError: The agent refuses.
+            ApiError: The request failed.
         """
         found: list[Json] = self._client.get(f"/v1/acl/{kind.many}", query)
         return found
 
     def get(self, path: str) -> Json:
-        """What is at a path below `/v1/acl/`.
+        """Return the response to a GET request for `path` under `/v1/acl/`.
 
         Raises:
-            ApiError: The agent refuses.
+            ApiError: The request failed.
         """
         return self._client.get(f"/v1/acl/{path}")
 
     def send(self, method: str, path: str, body: Mapping[str, object] | str = "") -> Json:
-        """Change what is at a path below `/v1/acl/`.
+        """Send a write request to `path` under `/v1/acl/`, and return the response.
 
         Raises:
-            ApiError: The agent refuses.
+            ApiError: The request failed.
         """
         return self._client.send(method, f"/v1/acl/{path}", body=body)
 
     def leader(self) -> str:
-        """The address of the server that leads, which is no secret; empty: nobody says."""
+        """Return the leader's address, or "" if it is unknown. This needs no token."""
         try:
             return str(self._client.get("/v1/status/leader"))
         except ApiError:
             return ""
 
     def find(self, kind: RecordKind, flags: Mapping[str, object]) -> str:
-        """How the API knows the record that a command's flags `-id` or `-name` mean.
+        """Return the API key (ID or name) of the record that `-id` or `-name` selects.
 
         Raises:
-            CommandError: There is none, or more than one, or neither flag is given.
+            CommandError: Neither flag is set, or they do not match exactly one record.
         """
         id_, name = (str(flags.get(one) or "") for one in ("id", "name"))
         if kind.key == "Name":
@@ -69,10 +69,10 @@ class Records:
         return self.find_id(kind, id_, name)
 
     def find_id(self, kind: RecordKind, id_: str, name: str = "") -> str:
-        """The id of the record whose id begins so or, without `id_`, that has a name.
+        """Return the full ID of the record with the ID prefix `id_`, or else with `name`.
 
         Raises:
-            CommandError: There is none, or more than one.
+            CommandError: No record matches, or several do.
         """
         if kind is TOKEN and id_ == "anonymous":
             return ANONYMOUS
@@ -84,7 +84,7 @@ class Records:
                 found = [one for one in ids if one.lower().startswith(id_.lower())]
                 problem = f"No such {kind.name} ID with prefix: {id_}"
                 if len(found) > 1:
-                    problem = f"{id_} is how the IDs of {len(found)} of them begin"
+                    problem = f"ID prefix {id_} is ambiguous: it has {len(found)} matches"
             else:
                 found = [one[kind.key] for one in self.list(kind) if one["Name"] == name]
                 problem = f"No such {kind.name} with name {name}"
@@ -93,7 +93,7 @@ class Records:
         return str(found[0])
 
     def show(self, kind: RecordKind, found: Json) -> None:
-        """Print a record as JSON or for people."""
+        """Print a record in the format selected by `-format`."""
         if self.as_json:
             print_json(found)
             return
@@ -102,7 +102,7 @@ class Records:
             say(below)
 
     def show_all(self, kind: RecordKind, found: Sequence[Json]) -> None:
-        """Print records as JSON or for people."""
+        """Print a list of records in the format selected by `-format`."""
         if self.as_json:
             print_json(found)
             return
@@ -117,7 +117,7 @@ class Records:
             self.show(kind, one)
 
     def _print(self, found: Json, lines: Lines, *, indent: int = 0, width: int = 14) -> None:
-        """Print labels and values in two columns, the second from `width` on."""
+        """Print labels padded to `width` with their values, then any links and identities."""
         margin = " " * indent
         for label, value in [*lines, *(_meta_lines(found) if self._with_meta else ())]:
             say(f"{margin}{f'{label}:':<{width}}{value}")
@@ -129,7 +129,7 @@ class Records:
 
 
 def _meta_lines(found: Json) -> Lines:
-    """The hash and the indexes."""
+    """Yield the output lines added by `-meta`: the hash and the Raft indexes."""
     if "Hash" in found:
         yield "Hash", b64decode(found["Hash"]).hex()
     yield "Create Index", str(found["CreateIndex"])
@@ -145,8 +145,8 @@ def _held_text(one: Json) -> str:
     return f"{one['ID']} - {one['Name']}"
 
 
-_META: Final = Flag("meta", kind="bool", help="Show the hash and the indexes as well.")
+_META: Final = Flag("meta", kind="bool", help="Also show the hash and the Raft indexes.")
 SHOWN: Final[Any] = FlagGroup((*READ_FLAGS, FORMAT, _META), Records)
-"""The default of a command's parameter that is to be `Records` and to show some."""
+"""Parameter default that gives a command a `Records`, with the `-format` and `-meta` flags."""
 CHANGED: Final[Any] = FlagGroup(READ_FLAGS, Records)
-"""The same for one that shows none."""
+"""Parameter default that gives a `Records` to a command that prints no records."""

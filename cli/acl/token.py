@@ -11,10 +11,10 @@ from cli.flags import command, flag
 
 @command()
 def bootstrap(records: Records = SHOWN) -> None:
-    """Make the first token, which may do everything. That can be done once.
+    """Create the initial management token. This can be done only once.
 
-    When it was lost, the refusal says what to write into the file acl-bootstrap-reset, in the data
-    directory of which server.
+    If that token is lost, run this command again: the error explains how to reset the bootstrap
+    with the file acl-bootstrap-reset in the leader's data directory.
     """
     try:
         made = records.send("PUT", "bootstrap")
@@ -25,7 +25,7 @@ def bootstrap(records: Records = SHOWN) -> None:
 
 
 def _way_out(records: Records, refusal: ApiError) -> str:
-    """What to do about a refusal with a reset index, also for who has no token any more."""
+    """Return instructions to reset the bootstrap if `error` has a reset index, or else ""."""
     found = re.search(r"reset index: (\d+)", str(refusal))
     if found is None:
         return ""
@@ -39,10 +39,12 @@ def _way_out(records: Records, refusal: ApiError) -> str:
 @command(flags=[TOKEN_ID])
 def clone(
     records: Records = SHOWN,
-    description: str | None = flag("For whoever looks at it. Default: that of the other."),
+    description: str | None = flag(
+        "Description of the new token. Default: the original's description."
+    ),
     **flags: object,
 ) -> None:
-    """Make another token with the same rights."""
+    """Create a token with the same policies, roles and identities as an existing one."""
     id_ = records.find(TOKEN, flags)
     with failing(f'Error cloning token "{id_}"'):
         made = records.send("PUT", f"token/{id_}/clone", {"Description": description or ""})

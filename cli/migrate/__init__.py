@@ -1,4 +1,4 @@
-"""`svcmesh migrate`: a running cluster of Consul's becomes one of svcmesh's, host by host."""
+"""`svcmesh migrate`: migrates a running Consul cluster to svcmesh, one host at a time."""
 
 from typing import Final
 
@@ -7,10 +7,10 @@ from cli.groups import Lazy, LazyGroup
 migrate: Final = LazyGroup(
     "migrate",
     {
-        "check": Lazy("cli.migrate.check", "check", "Say what of a host of Consul's comes along"),
-        "host": Lazy("cli.migrate.host", "host", "Put svcmesh's agent in the place of Consul's"),
-        "status": Lazy("cli.migrate.status", "status", "Show which hosts are over"),
-        "store": Lazy("cli.migrate.store", "store", "Put svcmesh's store in the place of Consul's"),
+        "check": Lazy("cli.migrate.check", "check", "Check whether this host can be migrated"),
+        "host": Lazy("cli.migrate.host", "host", "Replace this host's Consul agent with svcmesh"),
+        "status": Lazy("cli.migrate.status", "status", "Show the progress of the migration"),
+        "store": Lazy("cli.migrate.store", "store", "Cut over from Consul's store to svcmesh's"),
     },
-    purpose="Make a running cluster of Consul's one of svcmesh's.",
+    purpose="Migrate a running Consul cluster to svcmesh.",
 )

@@ -1,4 +1,4 @@
-"""`svcmesh migrate check`: what of one host of Consul's comes along, and what does not."""
+"""`svcmesh migrate check`: reports what a host's migration preserves, and what blocks it."""
 
 import json
 import platform
@@ -55,18 +55,19 @@ HTTPS_PORT: Final = 8501
 @command(flags=HTTP_FLAGS)
 def check(
     config_dir: tuple[str, ...] = flag(
-        f"Configuration of Consul's agent on this host. Can be repeated. Default: {DEFAULT_FILES}.",
+        f"Configuration of this host's Consul agent. Can be repeated. Default: {DEFAULT_FILES}.",
         "path",
         names=["config-dir", "config-file"],
     ),
     **http: object,
 ) -> int:
-    """Say what of this host comes along to svcmesh, what does not, and what to write instead.
+    """Report what can be migrated from this host's Consul agent, and what must change first.
 
-    It reads Consul's files, and asks Consul's agent if that answers where these have the HTTP API,
-    or at -http-addr. Nothing is changed.
+    The command reads Consul's files and queries the Consul agent, at the HTTP address in those
+    files or at -http-addr. It changes nothing.
 
-    The exit code is 1 if something has to be done first, or svcmesh's agent would not start.
+    The exit code is 1 if action is required before migrating, or if the svcmesh agent would not
+    start.
     """
     paths = [Path(one) for one in config_dir or (DEFAULT_FILES,)]
     files = _examine(paths, DEFAULT_DATA_DIR, ())
@@ -88,10 +89,10 @@ def check(
     servers = {} if agent is None else _servers(agent, tls_files(config))
     notes = [one for one in found.warnings if _IGNORED.search(one)]
     changes = [*found.problems, *(one for one in found.warnings if one not in notes)]
-    to_do = [f"{one}: this host stays with Consul as long as it is there" for one in kept.refusals]
+    to_do = [f"{one}: this host cannot be migrated until that is resolved" for one in kept.refusals]
     to_do += [f"{where}: {why}" for where, why in servers.items() if why]
     if any(servers.values()) and not (config is not None and config.server):
-        to_do.append(f"Consul's servers have to answer this host. {OPEN_HTTP}")
+        to_do.append(f"The Consul servers must be reachable from this host. {OPEN_HTTP}")
     services = _services(agent, kept)
     if config is not None:
         to_do += [*advice(config), *_expired(config)]
@@ -101,26 +102,26 @@ def check(
     notes += _overridden(services)
     if agent is not None:
         notes += [*_mesh(agent), *_auth_methods(agent)]
-    _list("Consul's agent was not asked: see -http-addr and CONSUL_HTTP_TOKEN", unasked)
-    _list("Has to be done first", to_do)
-    _list("Write differently in svcmesh's configuration", changes)
-    _list("Write into svcmesh's configuration, as Consul's agent has it on its command line", flags)
+    _list("Could not query the Consul agent: check -http-addr and CONSUL_HTTP_TOKEN", unasked)
+    _list("Required before migrating", to_do)
+    _list("Change in the svcmesh configuration", changes)
+    _list("Add to the svcmesh configuration (from the Consul agent's command line)", flags)
     if config is not None:
         _list("May fail in svcmesh's systemd sandbox", sandbox_risks(config, kept.checks))
         _list("Security settings to carry over", security_advice(config))
     _list("Has no effect in svcmesh", notes)
-    _list("Has to be done afterwards", to_start_anew(services.values()))
-    _list("Comes along", [*_taken(config, files.given), _registered(kept, unread)])
-    say("The other settings stay the same, but for these in place of Consul's data_dir:")
+    _list("Required after migrating", to_start_anew(services.values()))
+    _list("Will be migrated", [*_taken(config, files.given), _registered(kept, unread)])
+    say("Keep the other settings, but replace Consul's data_dir with:")
     say("".join(f"\n  {line}" for line in own_settings(folder, [*servers]).split("\n")))
     return 1 if to_do or found.problems else 0
 
 
 def _examine(paths: Sequence[Path], data_dir: object, flags: Iterable[str]) -> ValidationReport:
-    """Examine Consul's files, with what its agent has besides; `flags` are in HCL.
+    """Validate Consul's configuration files, with `data_dir` and the HCL `flags` as a base.
 
     Raises:
-        CommandError: One cannot be read.
+        CommandError: A file cannot be read.
     """
     try:
         before = "\n".join([f"data_dir = {json.dumps(str(data_dir))}", *flags])
@@ -153,13 +154,13 @@ def _taken(config: AgentConfig | None, given: Iterable[str]) -> Iterator[str]:
 
 def _registered(kept: ConsulState, unread: str) -> str:
     if unread:
-        return f"what was registered while the agent ran, unless `migrate host` says no: {unread}"
+        return f"runtime registrations, if `migrate host` can read them: {unread}"
     count = f"services={len(kept.services)} checks={len(kept.checks)}"
-    return f"registered while the agent ran: {count}"
+    return f"registered at runtime: {count}"
 
 
 def _services(agent: Client | None, kept: ConsulState) -> dict[str, Json]:
-    """Those of this host, as Consul's agent shows them, or else what it has on disk."""
+    """Return this host's services from the Consul agent, or else from its data directory."""
     if agent is not None:
         with suppress(ApiError):
             found: dict[str, Json] = agent.get("/v1/agent/services")
@@ -168,10 +169,11 @@ def _services(agent: Client | None, kept: ConsulState) -> dict[str, Json]:
 
 
 def _agent(config: AgentConfig | None, http: Mapping[str, object]) -> tuple[Client, Json]:
-    """Consul's agent on this host, and its `DebugConfig`.
+    """Return a client for this host's Consul agent, and the agent's `DebugConfig`.
 
     Raises:
-        ApiError, CommandError: It does not answer, or not to this token, or ours has its place.
+        ApiError: The agent is unreachable or denies the token.
+        CommandError: The flags are invalid, or the agent is already a svcmesh agent.
     """
     address = http.get("http_addr")
     if not address and config is not None:
@@ -179,12 +181,12 @@ def _agent(config: AgentConfig | None, http: Mapping[str, object]) -> tuple[Clie
     agent = Client(access_from_flags({**http, "http_addr": address}))
     itself = agent.read("/v1/agent/self", timeout_s=SERVER_S).value
     if "svcmesh" in itself.get("Member", {}).get("Tags", {}):
-        raise CommandError("An agent of svcmesh answers on this host already")
+        raise CommandError("A svcmesh agent is already running on this host")
     return agent, itself.get("DebugConfig") or {}
 
 
 def _servers(agent: Client, tls: TlsFiles) -> dict[str, str]:
-    """Where Consul's servers answer this host, by HTTPS if they can, and why one does not."""
+    """Map each Consul server's API address (HTTPS if possible) to an error, or "" if reachable."""
     found = {}
     try:
         servers = agent.get("/v1/catalog/service/consul")
@@ -198,40 +200,40 @@ def _servers(agent: Client, tls: TlsFiles) -> dict[str, str]:
         elif (why := refusal(plain, tls)) is None:
             found[plain] = ""
         else:
-            found[plain] = f"a Consul server that does not answer this host by HTTP: {why}"
+            found[plain] = f"cannot reach this Consul server's HTTP API: {why}"
     return found
 
 
 def _overridden(services: Mapping[str, Json]) -> Iterator[str]:
-    """Services whose tags somebody else may have changed, which only Consul has."""
+    """Yield a warning for each service with `EnableTagOverride`, whose tags will be reset."""
     for name, one in services.items():
         if one.get("EnableTagOverride"):
             yield (
-                f'service "{name}": EnableTagOverride. Once the store has moved, it has the tags '
-                "again that it was registered with"
+                f'service "{name}": EnableTagOverride. After the store cutover, its tags revert '
+                "to those it was registered with"
             )
 
 
 def _auth_methods(agent: Client) -> Iterator[str]:
-    """Ways to log in that will not be as they were, as far as the token may see them."""
+    """Yield a warning for each readable auth method that svcmesh does not fully support."""
     with suppress(ApiError):
         for one in agent.get("/v1/acl/auth-methods"):
             about = f'auth method "{one["Name"]}"'
             if one["Type"] == OIDC:
                 yield (
-                    f"{about}: the login by browser. Once the store has moved, `svcmesh login` "
-                    "takes an ID token of the same provider for the same client"
+                    f"{about}: browser login. After the store cutover, `svcmesh login` "
+                    "accepts an ID token from the same provider for the same client"
                 )
             elif one["Type"] != JWT:
                 yield (
-                    f"{about}: type {one['Type']} is not built. Its tokens end when the store "
-                    "moves, which takes `migrate store -skip=auth-methods`"
+                    f"{about}: type {one['Type']} is not supported. The store cutover requires "
+                    "`migrate store -skip=auth-methods`, and invalidates its tokens"
                 )
 
 
 def _mesh(agent: Client) -> Iterator[str]:
-    """What the whole cluster has of the service mesh, and svcmesh has not."""
+    """Yield a warning for each unsupported kind of config entry that the cluster uses."""
     for kind in NOT_BUILT:
         with suppress(ApiError):
             if count := len(agent.get(f"/v1/config/{kind}") or ()):
-                yield f"config entries {kind}: the {count} of this cluster do not come along"
+                yield f"config entries {kind}: {count} in this cluster will not be migrated"

@@ -1,4 +1,4 @@
-"""`svcmesh migrate host`: one host changes its agent."""
+"""`svcmesh migrate host`: replaces one host's Consul agent with svcmesh, or rolls that back."""
 
 from cli.client import HTTP_FLAGS
 from cli.errors import CommandError
@@ -26,36 +26,40 @@ from svcmesh.store.state.cutover_component import CONSULS, CutoverPhase
 @command(flags=HTTP_FLAGS)
 def host(
     config_file: tuple[str, ...] = flag(
-        "Configuration of svcmesh's agent on this host. Can be repeated. Default: /etc/svcmesh.d.",
+        "Configuration of this host's svcmesh agent. Can be repeated. Default: /etc/svcmesh.d.",
         "path",
         names=["config-file", "config-dir"],
     ),
     stop: str | None = flag(
-        "Ends Consul's agent without leaving, as kill -9 does. Default: systemd does it.", "command"
-    ),
-    start: str | None = flag(
-        "Starts Consul's agent, for the way back, and returns at once. Default: systemd does it.",
+        "Command that kills the Consul agent without a graceful leave, like kill -9. "
+        "Default: use systemd.",
         "command",
     ),
-    unit: str | None = flag("That of Consul's agent in systemd. Default: consul.", "name"),
-    back: bool = flag("Give this host back to Consul's agent."),
+    start: str | None = flag(
+        "Command that starts the Consul agent for a rollback and returns immediately. "
+        "Default: use systemd.",
+        "command",
+    ),
+    unit: str | None = flag("Name of the Consul agent's systemd unit. Default: consul.", "name"),
+    back: bool = flag("Roll this host back to its Consul agent."),
     **http: object,
 ) -> int:
-    """Put svcmesh's agent in the place of Consul's on this host. Run it as root.
+    """Replace the Consul agent on this host with a svcmesh agent. Run this as root.
 
-    svcmesh's agent has to be ready beside Consul's; under systemd it is started. If anything would
-    be lost, nothing is ended. If a service or check is missing afterwards, or a check is worse than
-    it was under Consul, the host is rolled back automatically and the exit code is 1.
+    The svcmesh agent must be on standby next to the Consul agent; with systemd, it is started
+    automatically. If anything would be lost, Consul is left running. If a service or check is
+    missing afterwards, or a check is worse than it was under Consul, the host is rolled back
+    automatically and the exit code is 1.
 
-    On the host of a Consul server it waits for `svcmesh migrate store`, and goes over with that;
-    at once where svcmesh's configuration has bootstrap_expect.
+    On a Consul server, the command waits for `svcmesh migrate store` and migrates the host during
+    the store cutover. If the svcmesh configuration sets bootstrap_expect, it migrates immediately.
 
-    The agent of this host is asked where that configuration has the HTTP API, whatever
-    CONSUL_HTTP_ADDR says, unless there is -http-addr.
+    The command queries this host's agent at the HTTP address in the svcmesh configuration, or at
+    -http-addr. It ignores CONSUL_HTTP_ADDR.
 
-    With -back Consul's agent gets its host back, with all that was registered or removed since.
-    When the store has moved, `svcmesh migrate store -back` comes first: on the hosts that had
-    Consul's servers this command waits for that one.
+    With -back, the host is rolled back to Consul, including all registration changes made since the
+    migration. After the store cutover, a rollback requires `svcmesh migrate store -back`. On former
+    Consul servers, run this command first: it waits for the store rollback.
     """
     site, consul = site_from_flags(config_file, http), consul_program(stop, start, unit)
     try:
@@ -68,7 +72,7 @@ def host(
 
 def _go_over(site: HostContext, consul: ConsulProgram) -> int:
     if not site.handover.is_over:
-        site.consul_on_disk()  # Without it our agent does not start, and only its log says why.
+        site.consul_on_disk()  # Fail early: the svcmesh agent would only log this error.
         if isinstance(consul, SystemdUnit):
             warn_of_sandbox(site)
     await_own(site, consul)
@@ -80,34 +84,34 @@ def _go_over(site: HostContext, consul: ConsulProgram) -> int:
     elif judge(site).is_server and not (site.config.bootstrap or site.config.bootstrap_expect):
         is_healthy = go_with_store(site, consul)
     else:
-        # What Consul refuses to take of its own agent it will not take of ours.
+        # Services that Consul's catalog rejected from the Consul agent will be rejected again.
         seen = site.in_catalog()
         before = change_agents(site, consul)
         compare(site, consul, before if seen is None else before.within(seen), can_return=True)
     settle(site, consul)
     if (raft := RaftDir(site.consul_dir)).is_given:
-        # Of the last time when the store went back.
+        # Clean up after the previous store rollback.
         raft.take_back()
     return 0 if is_healthy else 1
 
 
 def _go_back(site: HostContext, consul: ConsulProgram) -> int:
     if not site.handover.is_over:
-        raise CommandError("This host has not gone over")
+        raise CommandError("This host has not been migrated")
     phase, raft = site.word().phase, RaftDir(site.consul_dir)
     if phase in (CutoverPhase.SVCMESH, CutoverPhase.RETURNING) and raft.is_there:
         go_back_with_store(site, consul)
         return 0
     if phase not in CONSULS:
         raise CommandError(
-            "Consul's store does not count any more, and has nothing of what was written since: "
+            "Consul's store is no longer authoritative and lacks all writes since the cutover: "
             "first run `svcmesh migrate store -back`"
         )
     site.check_operator()
     if phase is CutoverPhase.RETURNED and raft.is_given:
         raft.settle()
     elif phase is CutoverPhase.RETURNED and raft.is_there:
-        # It has missed that, and would take itself for one of a majority.
+        # This server missed the store rollback, and would still consider itself a voter.
         raft.leave_out()
     go_back(site, consul)
     return 0

@@ -1,4 +1,4 @@
-"""The host that changes its agent: our configuration for it, and whichever agent answers there."""
+"""The host being migrated: its svcmesh configuration and the state of its current agent."""
 
 import os
 import signal
@@ -31,7 +31,7 @@ DEFAULT_FILES: Final = ("/etc/svcmesh.d",)
 
 ANSWER_S: Final = 5.0
 SERVER_S: Final = 2.0
-"""So long a Consul server gets for an answer."""
+"""Timeout for checking whether a Consul server or agent is reachable."""
 
 _BADNESS: Final = {
     HealthStatus.PASSING: 0,
@@ -42,10 +42,10 @@ _WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 -- compa
 
 
 class HostContext:
-    """Everything that both ways over need to know of this host."""
+    """Access to this host's agent, configuration and files, for migration and rollback."""
 
     def __init__(self, config: AgentConfig, access: ApiConnection) -> None:
-        """`access` is to the agent of this host, of whichever kind, as the operator."""
+        """Create the context. `access` reaches the local agent with the operator's token."""
         assert config.data_dir is not None
         assert config.consul.data_dir is not None
         self.config, self._access = config, access
@@ -55,14 +55,14 @@ class HostContext:
         self.handover = Handover(config.data_dir)
 
     def agent_as(self, token: str) -> Client:
-        """The same agent, asked by another token than the operator's."""
+        """Return a client for the local agent that uses `token` instead of the operator's."""
         return Client(replace(self._access, token=token, token_file=None))
 
     def consul_on_disk(self) -> ConsulState:
-        """What Consul's agent has kept.
+        """Read the state that the Consul agent persisted in its data directory.
 
         Raises:
-            CommandError: It cannot be read.
+            CommandError: The directory cannot be read.
         """
         try:
             return read_consul_dir(self.consul_dir)
@@ -70,27 +70,27 @@ class HostContext:
             raise unusable(error) from None
 
     def check_operator(self) -> None:
-        """See to it, before anything is ended, that the operator's token is good for it.
+        """Check that the agent accepts the operator's token, before any agent is stopped.
 
         Raises:
-            CommandError: The agent refuses it.
+            CommandError: The agent denies the token.
         """
         try:
             self.agent.read("/v1/agent/self", timeout_s=ANSWER_S)
         except ForbiddenError as error:
             raise CommandError(
-                "This takes a token of Consul's that may do everything, in CONSUL_HTTP_TOKEN. "
-                f"Without Consul's servers its agent knows none: {error}. Has the store moved "
-                "without this host? Then stop Consul's agent first"
+                "This requires a Consul management token in CONSUL_HTTP_TOKEN. The Consul agent "
+                f"cannot resolve tokens without Consul servers: {error}. If the store cutover "
+                "happened without this host, stop the Consul agent first"
             ) from None
         except ApiError:
-            return  # whoever needs the answer says so
+            return  # later requests report an unreachable agent
 
     def check_servers(self) -> None:
-        """See to it, before anything is ended, that our agent will reach a server of Consul's.
+        """Check that at least one of `consul.servers` is reachable, if any are configured.
 
         Raises:
-            CommandError: None answers this host.
+            CommandError: No server responds.
         """
         tls, silent = tls_files(self.config), []
         for one in self.config.consul.servers:
@@ -100,35 +100,35 @@ class HostContext:
             silent.append(f"\n  {one}: {why}")
         if silent:
             raise CommandError(
-                "This host stays with Consul, as none of consul.servers answers it. See "
+                "This host was not migrated, because none of consul.servers is reachable. See "
                 f"`svcmesh migrate check`:{''.join(silent)}"
             )
 
     def running_consul(self) -> RunningConsul:
-        """Ask Consul's agent about itself.
+        """Return the running Consul agent's configuration, services and checks.
 
         Raises:
-            CommandError: It does not answer, or another agent does.
+            CommandError: The agent does not respond, or it is a svcmesh agent.
         """
         try:
             return self._running(self.agent)
         except ApiError as error:
-            # Without servers it knows the tokens only that it has used last.
+            # Without servers, the Consul agent can resolve only the tokens that it has cached.
             if own := self.config.acl.tokens.agent:
                 with suppress(ApiError):
                     return self._running(self.agent_as(own))
-            raise CommandError(f"Consul's agent does not answer: {error}") from None
+            raise CommandError(f"Cannot query the Consul agent: {error}") from None
 
     def _running(self, agent: Client) -> RunningConsul:
         itself = agent.get("/v1/agent/self")
         if "svcmesh" in itself["Member"]["Tags"]:
-            raise CommandError("An agent of svcmesh answers on this host already")
+            raise CommandError("A svcmesh agent is already running on this host")
         services = agent.get("/v1/agent/services")
         checks = agent.get("/v1/agent/checks")
         return RunningConsul(itself, services, checks, chains_of(agent, services))
 
     def picture(self) -> "NodeState | None":
-        """This node as its agent and the catalog have it; None: nobody can say now."""
+        """Return the node's checks and its services in the catalog, or None if a request fails."""
         try:
             services = self.agent.read("/v1/agent/services", timeout_s=ANSWER_S).value
             checks = self.agent.read("/v1/agent/checks", timeout_s=ANSWER_S).value
@@ -150,20 +150,20 @@ class HostContext:
         return dict(answer.value)
 
     def in_catalog(self) -> frozenset[str] | None:
-        """Ids of this node's services in the catalog that counts; None: nobody can say now."""
+        """Return the IDs of this node's services in the catalog, or None if the request fails."""
         path = f"/v1/catalog/node/{path_segment(self.config.node_name)}"
         try:
-            # While the store moves nobody may lead Consul's servers, and they would wait for that.
+            # Use a stale read, because Consul may have no leader during the store cutover.
             node = self.agent.read(path, [("stale", "")], timeout_s=ANSWER_S).value
         except ApiError:
             return None
         return frozenset((node or {}).get("Services") or ())
 
     def word(self) -> CutoverState:
-        """Whose store counts, as far as our agent here knows, or knew last if it does not say.
+        """Return the cutover state from the local agent, or from disk if it does not respond.
 
         Raises:
-            CommandError: That cannot be read.
+            CommandError: The state file cannot be read.
         """
         try:
             tags = self.agent.read("/v1/agent/self", timeout_s=ANSWER_S).value["Member"]["Tags"]
@@ -181,39 +181,39 @@ class HostContext:
             raise CommandError(f"cannot read {path}: {error}") from None
 
     def is_vacant(self) -> bool:
-        """Whether no agent has the ports of this host."""
+        """Return whether all the ports that an agent needs on this host are free."""
         return are_free(needed_ports(self.config))
 
     def has_agent(self) -> bool:
-        """Whether an agent of ours runs here, or waits."""
+        """Return whether a svcmesh agent is running on this host, active or on standby."""
         return lock_holder(self.data_dir) is not None
 
     def renew_agent(self) -> None:
-        """Have an agent of ours that waits read its configuration again."""
+        """Make a svcmesh agent that is on standby reload its configuration."""
         if self.is_agent_ready() and (pid := lock_holder(self.data_dir)) is not None:
             self.handover.begin()
             os.kill(pid, signal.SIGHUP)
 
     def is_agent_ready(self) -> bool:
-        """Whether an agent of ours waits for the end of Consul's."""
+        """Return whether a svcmesh agent is on standby, waiting for Consul to stop."""
         waiting = self.handover.waiting
         return waiting is not None and waiting.pid == lock_holder(self.data_dir)
 
 
 def unusable(error: StorageError) -> CommandError:
-    """What to tell when the disk refuses."""
+    """Convert a storage error to a `CommandError`, suggesting root if permission was denied."""
     is_forbidden = isinstance(error.__cause__, PermissionError)
     return CommandError(f"{error}{': run it as root' if is_forbidden else ''}")
 
 
 class NodeState(NamedTuple):
-    """What a node has."""
+    """A node's services and checks at one moment, for comparison across a migration."""
 
     services: frozenset[str]
-    """Their ids."""
+    """Service IDs."""
     checks: Mapping[str, HealthStatus]
     outputs: Mapping[str, str]
-    """By check ID."""
+    """Check output by check ID."""
     unprobed: frozenset[str] = frozenset()
     """IDs of checks that svcmesh has not run yet. Their status is still the one from Consul."""
 
@@ -235,18 +235,18 @@ class NodeState(NamedTuple):
         ]
 
     def within(self, services: frozenset[str]) -> "NodeState":
-        """The same with no other services than these."""
+        """Return a copy that has only the services whose IDs are in `services`."""
         return self._replace(services=self.services & services)
 
     def missing_in(self, later: "NodeState") -> list[str]:
-        """What a later picture has no more."""
+        """Describe the services and checks that are missing from `later`."""
         services = [f'service "{one}"' for one in sorted(self.services - later.services)]
         return services + [
             f'check "{one}"' for one in sorted(self.checks.keys() - later.checks.keys())
         ]
 
     def worse_in(self, later: "NodeState") -> list[str]:
-        """Checks that have a worse state in a later picture."""
+        """Describe the checks whose status is worse in `later`."""
         return [
             f'check "{name}" is {later.checks[name]}, and was {status}'
             + self._new_output(later, name)
@@ -260,7 +260,7 @@ class NodeState(NamedTuple):
 
 
 def chains_of(agent: Client, services: Mapping[str, Json]) -> dict[str, Json]:
-    """How Consul finds what sidecars call, as far as it says so: without a server it does not."""
+    """Return the discovery chains of the sidecars' upstreams, omitting any that fail to load."""
     chains = {}
     for name in called_by_sidecars(services.values()):
         path = f"/v1/discovery-chain/{path_segment(name)}"
@@ -270,7 +270,7 @@ def chains_of(agent: Client, services: Mapping[str, Json]) -> dict[str, Json]:
 
 
 def tls_files(config: AgentConfig | None) -> TlsFiles:
-    """What our agent would ask Consul's servers with, but for names: no secret is told to them."""
+    """Return TLS settings for probing Consul servers. No secret is sent, so they are unverified."""
     if config is None:
         return TlsFiles(is_verified=False)
     tls = config.tls.internal_rpc
@@ -278,9 +278,9 @@ def tls_files(config: AgentConfig | None) -> TlsFiles:
 
 
 def refusal(address: str, tls: TlsFiles) -> Exception | None:
-    """Why a server does not answer; None: it does."""
+    """Query a Consul server's HTTP API. Return the error, or None on success."""
     try:
-        # Without the environment, which is about this host's agent and has the operator's token.
+        # Ignore the environment, which describes the local agent and has the operator's token.
         server = Client(agent_access(address, tls=tls, environ={}))
         server.read("/v1/status/leader", timeout_s=SERVER_S)
     except (ApiError, CommandError, AccessError) as error:
@@ -289,26 +289,26 @@ def refusal(address: str, tls: TlsFiles) -> Exception | None:
 
 
 def picture_of(services: Iterable[str], checks: Mapping[str, Json]) -> NodeState:
-    """What an agent says it has, by `/v1/agent/services` and `/v1/agent/checks`."""
+    """Build a `NodeState` from the responses of `/v1/agent/services` and `/v1/agent/checks`."""
     statuses = {name: HealthStatus(one["Status"]) for name, one in checks.items()}
     outputs = {name: one.get("Output", "") for name, one in checks.items()}
     return NodeState(frozenset(services), statuses, outputs)
 
 
 def site_from_flags(files: Sequence[str], http: Mapping[str, object]) -> HostContext:
-    """Read our configuration for this host; `http` are the flags of `client_flags`.
+    """Load the svcmesh configuration into a `HostContext`. `http` has the `HTTP_FLAGS` values.
 
     Raises:
-        CommandError: It is wrong, or names no agent of Consul's.
+        CommandError: The configuration is invalid, or lacks `data_dir` or `consul.data_dir`.
     """
     try:
         config = load_config({}, files or DEFAULT_FILES)
     except ConfigError as error:
-        raise CommandError(f"svcmesh's own configuration is wrong: {error}") from None
+        raise CommandError(f"The svcmesh configuration is invalid: {error}") from None
     if config.consul.data_dir is None or config.data_dir is None:
         raise CommandError(
-            "svcmesh's own configuration names no agent of Consul's: set consul.data_dir to the "
-            "data_dir of that, and consul.servers"
+            "The svcmesh configuration does not refer to a Consul agent: set consul.data_dir to "
+            "the Consul agent's data_dir, and set consul.servers"
         )
     access = access_from_flags(
         {**http, "http_addr": http.get("http_addr") or agent_address(config)}
@@ -317,17 +317,17 @@ def site_from_flags(files: Sequence[str], http: Mapping[str, object]) -> HostCon
 
 
 def agent_address(config: AgentConfig) -> str:
-    """Where the agent of this host answers, whose ever it is.
+    """Return the local agent's HTTP API address according to `config`.
 
     Raises:
-        CommandError: It has no HTTP API.
+        CommandError: The HTTP API is disabled.
     """
     found = http_listeners(config)
     for one in found:
         if isinstance(one, TcpAddress):
             where = join_host_port(_WILDCARDS.get(one.host, one.host), one.port)
-            # With the scheme: CONSUL_HTTP_SSL says it for addresses that have none.
+            # Include the scheme, so that CONSUL_HTTP_SSL cannot override it.
             return f"{'https' if one.is_tls else 'http'}://{where}"
     if found:
         return str(found[0])
-    raise CommandError("The agent of this host has no HTTP API, by which it could be asked")
+    raise CommandError("Cannot query this host's agent: its HTTP API is disabled")

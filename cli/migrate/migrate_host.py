@@ -1,4 +1,4 @@
-"""A host goes over: Consul's agent is ended, ours goes on, and all has to be as it was before."""
+"""Migrates a host: stops Consul, activates svcmesh, and verifies the services and checks."""
 
 import time
 from contextlib import suppress
@@ -21,28 +21,30 @@ from svcmesh.migration.host.sidecars import to_start_anew
 from svcmesh.net.tls.contexts import TlsMaterial
 
 STARTS_S: Final = 10.0
-"""So long an agent may take that is just being started, until it has its data directory ..."""
+"""How long a starting svcmesh agent may take to lock its data directory."""
 READY_S: Final = 60.0
-"""... and until it is ready."""
+"""How long a starting svcmesh agent may take to reach standby."""
 COMPLETE_S: Final = 30.0
-"""So long everything may take to be there again."""
+"""How long to wait for svcmesh to take over, and then for all services and checks to reappear."""
 FIRST_PROBE_S: Final = 120.0
 """How long to wait for the first probe of every check, which may have to time out."""
 LOOK_S: Final = 0.05
 QUICK_LOOK_S: Final = 0.005
-"""While nobody has the ports."""
+"""Poll interval while neither agent is serving."""
 
 
 def await_own(site: HostContext, consul: ConsulProgram) -> None:
-    """Return when an agent of ours is ready on this host, or has it already.
+    """Wait until a svcmesh agent is on standby or has already taken over this host.
+
+    With systemd, start the agent if it is not running.
 
     Raises:
-        CommandError: There is none, and systemd cannot start it; or it does not get ready.
+        CommandError: No agent is running and none can be started, or it does not become ready.
     """
-    # One that begins anew is gone for a moment, and on a busy host for long.
+    # A reloading agent briefly releases its lock, and for longer on a busy host.
     had_agent = site.has_agent()
     if had_agent:
-        # Whoever runs this again has mended the configuration, perhaps.
+        # The operator may have fixed the configuration since the last attempt.
         site.renew_agent()
     elif isinstance(consul, SystemdUnit):
         SystemdUnit(SVCMESH_UNIT).start()
@@ -51,30 +53,30 @@ def await_own(site: HostContext, consul: ConsulProgram) -> None:
         waited_s = time.monotonic() - began_at
         if waited_s > STARTS_S and not (had_agent or site.has_agent()):
             raise CommandError(
-                "No agent of svcmesh runs on this host. Start it with this configuration: beside "
-                "Consul's it says that it is ready"
+                "No svcmesh agent is running on this host. Start one with this configuration: it "
+                "waits on standby next to the Consul agent"
             )
         if waited_s > READY_S:
-            raise CommandError("svcmesh's agent does not get ready: its log says why")
+            raise CommandError("The svcmesh agent did not become ready: see its log")
         time.sleep(LOOK_S)
 
 
 def judge(site: HostContext) -> RunningConsul:
-    """See to it that nothing would be lost. Nothing is ended yet.
+    """Check that migrating would lose nothing, and return the running Consul agent's state.
 
     Raises:
-        CommandError: Something would.
+        CommandError: Something would be lost, or a token, certificate or server is unusable.
     """
     site.check_operator()
     running, kept = site.running_consul(), site.consul_on_disk()
     if hidden := {one.id for one in kept.services} - running.services.keys():
         raise CommandError(
-            "This takes a token of Consul's that may do everything, in CONSUL_HTTP_TOKEN. With "
-            f"this one Consul's agent does not show {', '.join(sorted(hidden))}"
+            "This requires a Consul management token in CONSUL_HTTP_TOKEN. With the current "
+            f"token, the Consul agent does not show {', '.join(sorted(hidden))}"
         )
     if found := [*losses(site.config, running, kept)]:
         lines = "".join(f"\n  {one}" for one in found)
-        raise CommandError(f"This host stays with Consul, as something would be lost:{lines}")
+        raise CommandError(f"This host was not migrated, because something would be lost:{lines}")
     _check_certificates(site)
     site.check_servers()
     return running
@@ -84,9 +86,9 @@ def _check_certificates(site: HostContext) -> None:
     try:
         expired = expired_certificates(TlsMaterial(tls_settings(site.config)).certificates)
     except ConfigError as error:
-        raise CommandError(f"This host stays with Consul: {error}") from None
+        raise CommandError(f"This host was not migrated: {error}") from None
     if expired:
-        raise CommandError(f"This host stays with Consul: {'; '.join(expired)}")
+        raise CommandError(f"This host was not migrated: {'; '.join(expired)}")
 
 
 def warn_of_sandbox(site: HostContext) -> None:
@@ -98,10 +100,11 @@ def warn_of_sandbox(site: HostContext) -> None:
 
 @undisturbed()
 def change_agents(site: HostContext, consul: ConsulProgram) -> NodeState:
-    """End Consul's agent, and return when ours has this host; what Consul's had in the end.
+    """Stop the Consul agent and wait for svcmesh to take over. Return Consul's last state.
 
     Raises:
-        CommandError: Consul's agent runs on; or it has this host again, as ours does not go on.
+        CommandError: Consul could not be stopped, or svcmesh did not take over and the host was
+            rolled back.
     """
     running = site.running_consul()
     said = {
@@ -116,21 +119,18 @@ def change_agents(site: HostContext, consul: ConsulProgram) -> NodeState:
         site.handover.say_go(None)
         raise
     try:
-        why = "" if _goes_on(site) else "svcmesh's agent does not go on: its log says why"
+        why = "" if _goes_on(site) else "the svcmesh agent did not take over: see its log"
     except StorageError as error:
         why = str(error)
     if why and _runs_on(site):
         site.handover.say_go(None)
-        raise CommandError(
-            "This host has stayed with Consul, whose agent runs on: -stop has not ended it"
-        )
+        raise CommandError("This host was not migrated: -stop did not stop the Consul agent")
     if why:
         _return(site, consul, why)
     return picture_of(running.services, running.checks)
 
 
 def _runs_on(site: HostContext) -> bool:
-    """Whether Consul's agent still answers here."""
     try:
         site.running_consul()
     except CommandError:
@@ -139,21 +139,23 @@ def _runs_on(site: HostContext) -> bool:
 
 
 def take_vacant(site: HostContext) -> None:
-    """Have our agent go on where Consul's does not run, with what that has left.
+    """Activate the svcmesh agent on a host where Consul is not running, using Consul's files.
 
     Raises:
-        CommandError: It does not.
+        CommandError: The agent does not take over.
     """
     site.handover.say_go(Go(time.time()))
     if not _goes_on(site):
-        raise CommandError("svcmesh's agent does not go on: its log says why")
+        raise CommandError("The svcmesh agent did not take over: see its log")
 
 
 def _goes_on(site: HostContext) -> bool:
-    """Give our agent what it needs now that it may have the ports; whether it has this host.
+    """Pass Consul's files to the svcmesh agent on request. Return True once it has taken over.
+
+    Return False if the agent exits or times out.
 
     Raises:
-        StorageError: It cannot be given Consul's files.
+        StorageError: Consul's files cannot be copied.
     """
     over_by = time.monotonic() + COMPLETE_S
     has_copied = False
@@ -176,13 +178,13 @@ def compare(
     Return False if a check got worse and the host cannot be rolled back.
 
     Raises:
-        CommandError: Something is missing, or a check got worse. If `can_return`, the host has been
-            rolled back to Consul.
+        CommandError: Something is missing, or a check got worse. If `can_roll_back`, the host has
+            been rolled back to Consul.
     """
     began_at = time.monotonic()
     while True:
         now = site.picture()
-        missing = ["an answer of svcmesh's agent"] if now is None else before.missing_in(now)
+        missing = ["a response from the svcmesh agent"] if now is None else before.missing_in(now)
         worse = [] if now is None else before.worse_in(now)
         unconfirmed = [] if now is None else before.unconfirmed_in(now)
         if not (missing or worse or unconfirmed):
@@ -199,22 +201,22 @@ def compare(
         _return(site, consul, why)
     if missing:
         raise CommandError(why)
-    say(f"{why}. The store has moved, so this host is not rolled back", err=True)
+    say(f"{why}. The store cutover is complete, so this host is not rolled back", err=True)
     return False
 
 
 def settle(site: HostContext, consul: ConsulProgram) -> None:
-    """Have this host stay with our agent, also when it is started anew."""
+    """Make the migration survive reboots: block Consul's unit and enable svcmesh's, if any."""
     consul.keep_away(site.handover.over_file)
     if isinstance(consul, SystemdUnit):
         SystemdUnit(SVCMESH_UNIT).enable()
-    say(f"{site.config.node_name} is svcmesh's now")
+    say(f"{site.config.node_name} has been migrated to svcmesh")
     with suppress(ApiError):
         for line in to_start_anew(site.agent.get("/v1/agent/services").values()):
             say(line)
 
 
 def _return(site: HostContext, consul: ConsulProgram, why: str) -> NoReturn:
-    say(f"{why}: going back", err=True)
+    say(f"{why}: rolling back", err=True)
     go_back(site, consul)
-    raise CommandError(f"This host has stayed with Consul: {why}")
+    raise CommandError(f"This host was rolled back to Consul: {why}")

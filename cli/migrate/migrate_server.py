@@ -1,4 +1,7 @@
-"""The host of a Consul server goes over with the store (`svcmesh/migration/host/events.py`)."""
+"""Migrates a Consul server's host during the store cutover.
+
+The events that coordinate this are defined in `svcmesh/migration/host/events.py`.
+"""
 
 import base64
 import time
@@ -25,33 +28,33 @@ from svcmesh.migration.host.events import (
 from svcmesh.store.state.cutover_component import HELD, CutoverPhase
 
 WAIT_S: Final = 60
-"""Of one question for events; it is answered at once when there is one."""
+"""Timeout of the blocking query for user events."""
 RETRY_S: Final = 0.5
 LOOK_S: Final = 0.1
 OUTCOME_S: Final = 120.0
-"""An attempt to move the store ends within a fraction of this."""
+"""How long to wait for the outcome of a cutover attempt, which normally takes far less."""
 
 
 def go_with_store(site: HostContext, consul: ConsulProgram) -> bool:
     """Wait for the store cutover, and migrate this host with it. Return False if a check got worse.
 
     Raises:
-        CommandError: The store has not moved, and this host is Consul's again; or something is
+        CommandError: The cutover failed and this host was rolled back, or a service or check is
             missing afterwards.
     """
     node = site.config.node_name
-    say(f"{node} has a Consul server, and goes over with `svcmesh migrate store`: waiting for that")
+    say(f"{node} is a Consul server: waiting for `svcmesh migrate store` to migrate it")
     word = next(word for word in store_words(site) if _ends_us(site, word))
     before = change_agents(site, consul)
     if word.say is StoreEventType.MOVED or _has_moved(site, word.attempt):
         return compare(site, consul, before, can_return=False)
     go_back(site, consul)
-    first = "" if isinstance(consul, SystemdUnit) else "start svcmesh's agent, and "
-    raise CommandError(f"The store has not moved. For another attempt {first}run this again")
+    first = "" if isinstance(consul, SystemdUnit) else "start the svcmesh agent and "
+    raise CommandError(f"The store cutover failed. To retry, {first}run this again")
 
 
 def _ends_us(site: HostContext, word: StoreEvent) -> bool:
-    """Answer if somebody asks; whether Consul's server on this host has to end now."""
+    """Reply to a roll call. Return True if `event` requires stopping the local Consul server."""
     node = site.config.node_name
     if word.say is StoreEventType.WHO:
         _answer(site, HostEvent(HostEventType.WAITS, node))
@@ -61,21 +64,21 @@ def _ends_us(site: HostContext, word: StoreEvent) -> bool:
 
 
 def store_words(site: HostContext) -> Iterator[StoreEvent]:
-    """What is said from now on, by way of Consul's agent.
+    """Yield the cutover events that the Consul agent receives from now on.
 
     Raises:
-        CommandError: Our own agent does not wait any more.
+        CommandError: The svcmesh agent is no longer on standby.
     """
     seen: set[str] = set()
     index = 0
     while True:
         if not site.is_agent_ready():
-            raise CommandError("svcmesh's agent on this host has ended: its log says why")
+            raise CommandError("The svcmesh agent on this host has exited: see its log")
         query = [("name", STORE_EVENT), ("index", str(index)), ("wait", f"{WAIT_S}s")]
         try:
             answer = site.agent.read("/v1/event/list", query, timeout_s=WAIT_S + 10.0)
         except ApiError:
-            # A Consul server that is started again goes on being one.
+            # The Consul server may be restarting.
             time.sleep(RETRY_S)
             continue
         is_news, before = index > 0, seen
@@ -85,30 +88,30 @@ def store_words(site: HostContext) -> Iterator[StoreEvent]:
                 try:
                     yield unpack_untrusted(base64.b64decode(event["Payload"] or ""), StoreEvent)
                 except DecodeError as error:
-                    say(f"an event {STORE_EVENT} is not understood: {error}", err=True)
+                    say(f"cannot decode a {STORE_EVENT} event: {error}", err=True)
 
 
 def _answer(site: HostContext, word: HostEvent) -> None:
     try:
         site.agent.send("PUT", f"/v1/event/fire/{HOST_EVENT}", body=pack(word))
     except ApiError as error:
-        say(f"cannot say that this host waits: {error}", err=True)
+        say(f"cannot announce that this host is waiting: {error}", err=True)
 
 
 def _has_moved(site: HostContext, attempt: int) -> bool:
-    """What came of the attempt for which Consul's server was ended.
+    """Wait for the outcome of cutover `attempt`, and return True if it succeeded.
 
-    Our agent may know at first only how an earlier one has ended.
+    At first, the svcmesh agent may know only the outcome of an earlier attempt.
 
     Raises:
-        CommandError: Nobody says.
+        CommandError: The outcome is still unknown after `OUTCOME_S`.
     """
     known_by = time.monotonic() + OUTCOME_S
     while (word := site.word()).phase in HELD or word.edition <= attempt:
         if time.monotonic() > known_by:
             raise CommandError(
-                "Nobody says whether the store has moved: `svcmesh migrate status` tells what is "
-                "missing. Consul's server on this host stays ended until then"
+                "The outcome of the store cutover is unknown: run `svcmesh migrate status` to see "
+                "what is missing. The Consul server on this host stays stopped until it is known"
             )
         time.sleep(LOOK_S)
     return word.phase is CutoverPhase.SVCMESH

@@ -1,8 +1,8 @@
-"""The two agents of a host as programs: how they are ended, without leaving, and started.
+"""Starts and kills the Consul and svcmesh agents on a host.
 
-Consul's agent leaves its cluster when it is asked to end, and its node, services and sessions go
-with it: so both are killed. systemd would start them again, and so do Puppet and Ansible, which
-find Consul's stopped.
+An agent that shuts down gracefully may leave the cluster, which removes its node, services and
+sessions, so both agents are stopped with SIGKILL. This module also prevents systemd, Puppet and
+Ansible from restarting the stopped agent.
 """
 
 import os
@@ -20,13 +20,13 @@ from svcmesh.lib.disk.data_dir import lock_holder
 from svcmesh.lib.loop.sandbox import SANDBOX_VARIABLE
 
 RUNTIME_UNITS: Final = Path("/run/systemd/system")
-"""Also says, by being there, that systemd runs this host."""
+"""Directory for runtime unit files. It exists only if systemd manages this host."""
 LOCAL_UNITS: Final = Path("/etc/systemd/system")
 SERVICE: Final = ".service"
 SVCMESH_UNIT: Final = "svcmesh.service"
 ENDED_S: Final = 20.0
 RETURNS_S: Final = 120.0
-"""So long a command may take that ends or starts an agent. systemd itself waits for 90 s."""
+"""Timeout for a command that stops or starts an agent. systemd's own timeout is 90 s."""
 
 _DISTURBING: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 
@@ -36,66 +36,66 @@ ExecStop=
 ExecStopPost=
 KillSignal=SIGKILL
 Restart=no
-# It has not failed, and monitoring need not hear of it.
+# Do not report the kill as a failure.
 SuccessExitStatus=SIGKILL
 """
 _CONDITION: Final = """\
-# Written by `svcmesh migrate host`, which removes it when this host goes back to Consul.
+# Written by `svcmesh migrate host`, which removes it when this host is rolled back to Consul.
 [Unit]
 ConditionPathExists=!{}
 """
 
 
 class ConsulProgram(Protocol):
-    """Consul's agent on this host."""
+    """Controls the Consul agent process on this host."""
 
     def end(self) -> None:
-        """Kill it.
+        """Kill the Consul agent, so that it does not leave the cluster.
 
         Raises:
-            CommandError: It runs on.
+            CommandError: The agent could not be stopped.
         """
 
     def keep_away(self, over: Path) -> None:
-        """Have nobody start it as long as the file `over` is there."""
+        """Prevent the Consul agent from starting while the marker file `over` exists."""
 
     def admit(self) -> None:
-        """Have it started when that file has gone."""
+        """Allow the Consul agent to start again once the marker file is removed."""
 
     def start(self) -> None:
-        """Start it.
+        """Start the Consul agent.
 
         Raises:
-            CommandError: It does not start.
+            CommandError: The agent could not be started.
         """
 
 
 class CommandController:
-    """Ended and started by lines of shell that the operator gives."""
+    """Controls the Consul agent with the operator's `-stop` and `-start` shell commands."""
 
     def __init__(self, stop: str, start: str) -> None:
         self._stop, self._start = stop, start
 
     def end(self) -> None:
-        """Run the line for it."""
+        """Run the `-stop` command."""
         _shell(self._stop, "-stop")
 
     def keep_away(self, over: Path) -> None:
-        """Leave that to whoever has given the lines."""
+        """Do nothing: without systemd, the operator must prevent restarts."""
 
     def admit(self) -> None:
-        """Likewise."""
+        """Do nothing, because `block_start` changed nothing."""
 
     def start(self) -> None:
-        """Run the line for it."""
+        """Run the `-start` command."""
         _shell(self._start, "-start")
 
 
 class SystemdUnit:
-    """A unit of systemd.
+    """Controls an agent through its systemd unit.
 
-    systemd reads all its files anew whenever one has changed, which takes a second on a large host.
-    So nothing is tidied up between the end of one agent and the start of the other.
+    Changing a unit file requires a daemon reload, which takes a second on a large host. Cleanup is
+    therefore postponed until the other agent has started.
     """
 
     def __init__(
@@ -106,15 +106,15 @@ class SystemdUnit:
         self._kept_away = local / f"{name}.d" / "svcmesh-migrate.conf"
 
     def end(self) -> None:
-        """Stop it by SIGKILL; `start`, `disable` or `keep_away` has to follow.
+        """Stop the unit with SIGKILL. Call `start`, `disable` or `block_start` afterwards.
 
         Raises:
-            CommandError: It does not run, or it runs on.
+            CommandError: The unit is not running, or could not be stopped.
         """
         if not self.main_pid():
             raise CommandError(
-                f"{self._name} does not run, so something else has started the agent of this host: "
-                "give the -unit of that, or -stop and -start"
+                f"{self._name} is not running, so something else started this host's agent: "
+                "specify its -unit, or -stop and -start"
             )
         self._put(self._killed, _KILLED)
         try:
@@ -124,23 +124,24 @@ class SystemdUnit:
             raise
 
     def start(self) -> None:
-        """Start it."""
+        """Start the unit, and remove the drop-ins that the migration added."""
         _systemctl("start", self._name)
         self._take(self._killed, self._kept_away)
 
     def enable(self) -> None:
-        """Have it started with the host."""
+        """Enable the unit at boot."""
         _systemctl("enable", self._name)
 
     def disable(self) -> None:
-        """Have it not started with the host any more."""
+        """Disable the unit at boot, and remove the drop-in added by `kill`."""
         self._take(self._killed)
         _systemctl("disable", self._name)
 
     def keep_away(self, over: Path) -> None:
-        """Mask it, so that who starts it is told, and give it a condition.
+        """Mask the unit, and add a condition that stops it from starting while `over` exists.
 
-        Puppet unmasks what it starts, and a unit whose file is in /etc cannot be masked.
+        Masking makes a manual start fail visibly. It is not enough alone: Puppet unmasks units, and
+        a unit whose file is in /etc cannot be masked.
         """
         self._take(self._killed)
         self._put(self._kept_away, _CONDITION.format(over))
@@ -148,11 +149,11 @@ class SystemdUnit:
             _systemctl("mask", self._name)
 
     def admit(self) -> None:
-        """Unmask it; the condition holds until it is met."""
+        """Unmask the unit. Its condition still blocks it until the marker file is removed."""
         _systemctl("unmask", self._name)
 
     def main_pid(self) -> int:
-        """Its process; 0: it does not run."""
+        """Return the unit's main process ID, or 0 if it is not running."""
         return int(_systemctl("show", "--property=MainPID", "--value", self._name).strip() or 0)
 
     def is_sandboxed(self) -> bool:
@@ -178,30 +179,30 @@ class SystemdUnit:
 
 
 def consul_program(stop: str | None, start: str | None, unit: str | None) -> ConsulProgram:
-    """How Consul's agent is ended and started on this host.
+    """Return the controller for the Consul agent that `-stop`, `-start` and `-unit` select.
 
     Raises:
-        CommandError: Nobody says how, or that is said twice.
+        CommandError: The flags conflict, or they are required because there is no systemd.
     """
     if bool(stop) != bool(start):
-        raise CommandError("Give both -stop and -start: one is needed to go over, one to go back")
+        raise CommandError("Specify both -stop (to migrate) and -start (to roll back)")
     if stop and start:
         if unit:
-            raise CommandError("Give either -unit, or -stop and -start")
+            raise CommandError("Specify either -unit, or -stop and -start")
         return CommandController(stop, start)
     if not RUNTIME_UNITS.is_dir():
-        raise CommandError("This host has no systemd: give -stop=COMMAND and -start=COMMAND")
+        raise CommandError("This host has no systemd: specify -stop=COMMAND and -start=COMMAND")
     return SystemdUnit((unit or "consul").removesuffix(SERVICE) + SERVICE)
 
 
 @contextmanager
 def svcmesh_ended(data_dir: Path) -> Iterator[None]:
-    """Kill the agent of ours that has this data directory, if there is one.
+    """Kill the svcmesh agent that uses `data_dir`, if any, before entering the context.
 
-    Afterwards systemd does not start it any more.
+    If systemd ran the agent, its unit is disabled when the context exits.
 
     Raises:
-        CommandError: It runs on.
+        CommandError: The agent could not be stopped.
     """
     pid, unit = lock_holder(data_dir), SystemdUnit(SVCMESH_UNIT)
     if pid is None:
@@ -216,20 +217,20 @@ def svcmesh_ended(data_dir: Path) -> Iterator[None]:
         try:
             os.kill(pid, signal.SIGKILL)
         except OSError as error:
-            raise CommandError(f"cannot end svcmesh (process {pid}): {error.strerror}") from None
+            raise CommandError(f"cannot kill svcmesh (process {pid}): {error.strerror}") from None
         ended_by = time.monotonic() + ENDED_S
         while lock_holder(data_dir) is not None:
             if time.monotonic() > ended_by:
-                raise CommandError(f"svcmesh (process {pid}) does not end")
+                raise CommandError(f"svcmesh (process {pid}) did not exit")
             time.sleep(0.01)
         yield
 
 
 @contextmanager
 def undisturbed() -> Iterator[None]:
-    """Go on whatever the terminal says: the host would be left without an agent, or with two."""
+    """Ignore SIGHUP, SIGINT and SIGTERM, which could leave the host with no agent, or two."""
 
-    # Not ignored, or Consul's agent would inherit that and never reload.
+    # Use a handler instead of SIG_IGN, which Consul would inherit and then never reload.
     def go_on(*_: object) -> None:
         pass
 
@@ -243,8 +244,8 @@ def undisturbed() -> Iterator[None]:
 
 def _systemctl(*args: str) -> str:
     try:
-        done = subprocess.run(  # noqa: S603 -- units by name
-            ["systemctl", *args],  # noqa: S607 -- wherever this host has it
+        done = subprocess.run(  # noqa: S603 -- the arguments are unit names
+            ["systemctl", *args],  # noqa: S607 -- its location varies by host
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -262,9 +263,9 @@ def _systemctl(*args: str) -> str:
 
 
 def _shell(line: str, flag: str) -> None:
-    # What it starts keeps our output, and would keep a pipe open.
+    # Do not capture the output: a daemon started by the command would keep the pipe open.
     try:
-        status = subprocess.run(  # noqa: S603 -- what its user says
+        status = subprocess.run(  # noqa: S603 -- the user chose the command
             ["/bin/sh", "-c", line],
             stdin=subprocess.DEVNULL,
             check=False,
@@ -278,4 +279,4 @@ def _shell(line: str, flag: str) -> None:
 
 
 def _late(what: str) -> CommandError:
-    return CommandError(f"{what}: it has not returned after {RETURNS_S:.0f} s")
+    return CommandError(f"{what}: timed out after {RETURNS_S:.0f} s")

@@ -1,4 +1,4 @@
-"""A host goes back: our agent is ended, Consul's is started again and told what it has missed."""
+"""Rolls back a host: stops svcmesh, starts Consul, and replays the registration changes."""
 
 import time
 from typing import Final
@@ -17,20 +17,20 @@ from svcmesh.services.persistence import REGISTRATIONS, KeptState, load_kept
 STARTED_S: Final = 60.0
 LOOK_S: Final = 0.05
 SERVERS_S: Final = 15.0
-"""So long after its start Consul's agent may need to find a server."""
+"""How long a newly started Consul agent may take to find a server."""
 
 
 @undisturbed()
 def go_back(site: HostContext, consul: ConsulProgram) -> None:
-    """Give the host back to Consul's agent.
+    """Replace the svcmesh agent with the Consul agent, and replay registration changes.
 
     Raises:
-        CommandError: That one does not start, or did not take something.
+        CommandError: Consul does not start, or some changes could not be replayed.
     """
     consul.admit()
     kept, unread = None, ""
     with svcmesh_ended(site.data_dir):
-        # An agent of ours that never had this host knows less than Consul's does.
+        # A svcmesh agent that never took over has no changes to replay.
         if site.handover.is_over:
             try:
                 kept = _kept(site)
@@ -40,23 +40,23 @@ def go_back(site: HostContext, consul: ConsulProgram) -> None:
         try:
             consul.start()
         except CommandError as error:
-            raise CommandError(f"No agent runs on this host now, start Consul's: {error}") from None
+            raise CommandError(f"No agent is running on this host; start Consul: {error}") from None
     _await_consul(site)
     if unread:
         raise CommandError(
-            "This host is Consul's again, without what was registered or removed since: that "
-            f"cannot be read: {unread}"
+            "This host was rolled back to Consul, but without the registration changes made since "
+            f"the migration, which cannot be read: {unread}"
         )
     if kept is not None:
         _tell_changes(site, kept)
-    say(f"{site.config.node_name} is Consul's again")
+    say(f"{site.config.node_name} has been rolled back to Consul")
 
 
 def _tell_changes(site: HostContext, kept: KeptState) -> None:
-    """Tell Consul's agent what it has missed.
+    """Apply the registration changes made under svcmesh to the Consul agent.
 
     Raises:
-        CommandError: It did not take something.
+        CommandError: The Consul agent rejected a required change.
     """
     refused, started_at = list[str](), time.monotonic()
     for one in changes_since(site.consul_on_disk(), kept, now_utc=time.time()):
@@ -66,14 +66,14 @@ def _tell_changes(site: HostContext, kept: KeptState) -> None:
             refused.append(f"\n  {one}: {why}")
     if refused:
         raise CommandError(
-            f"This host is Consul's again, but its agent did not take{''.join(refused)}"
+            f"This host was rolled back, but the Consul agent rejected:{''.join(refused)}"
         )
 
 
 def _refusal(agent: Client, one: ReplayRequest, *, ends_at: float) -> ApiError | None:
-    """Why Consul's agent does not take something; None: it has.
+    """Send a request to Consul, retrying until `ends_at`. Return the error, or None on success.
 
-    Before it has found a server it knows nobody's token, and refuses everything.
+    Until the Consul agent has found a server, it cannot resolve tokens and denies every request.
     """
     while True:
         try:
@@ -88,10 +88,10 @@ def _refusal(agent: Client, one: ReplayRequest, *, ends_at: float) -> ApiError |
 
 
 def _kept(site: HostContext) -> KeptState:
-    """What was registered with our agent, which has ended.
+    """Read the registrations that the stopped svcmesh agent persisted.
 
     Raises:
-        StorageError: It cannot be read.
+        StorageError: The data directory cannot be read.
     """
     with as_owner_of(site.data_dir):
         data_dir = DataDir(site.data_dir, journaled=REGISTRATIONS)
@@ -107,12 +107,12 @@ def _await_consul(site: HostContext) -> None:
         try:
             site.agent.read("/v1/agent/self")
         except RefusedError:
-            return  # it runs, and does not know the operator yet
+            return  # the agent is running, but may not resolve tokens yet
         except ApiError as error:
             if time.monotonic() > started_by:
                 raise CommandError(
-                    "Consul's agent was started, and does not answer. Its log says why: mend that, "
-                    f"and start it again. {error}"
+                    "The Consul agent was started but does not respond. Fix the cause shown in "
+                    f"its log, and start it again. {error}"
                 ) from None
             time.sleep(LOOK_S)
         else:

@@ -1,4 +1,7 @@
-"""The host of a Consul server goes back with the store (`svcmesh/migration/cutover/rollback.py`)."""
+"""Rolls back a former Consul server's host during the store rollback.
+
+The servers' side is in `svcmesh/migration/cutover/rollback.py`.
+"""
 
 import time
 from collections.abc import Iterator
@@ -19,46 +22,45 @@ PATH: Final = "/v1/agent/store-return"
 ANSWER_S: Final = 10.0
 RETRY_S: Final = 0.2
 HEARD_S: Final = 5.0
-"""So long all others may take to hear that Consul's store counts, before an agent of ours ends that
-may be one of those who tell them."""
+"""How long to let the rollback propagate before stopping this agent, which helps to gossip it."""
 LOOK_S: Final = 0.05
 ALIVE: Final = 1
-"""As the API has the status of a member."""
+"""The `Status` of an alive member in `/v1/agent/members`."""
 
 
 def go_back_with_store(site: HostContext, consul: ConsulProgram) -> None:
-    """Wait until Consul's store counts again, and give this host back, with a server that has all.
+    """Wait for the store rollback, then restart this host's Consul server with the exported state.
 
     Raises:
-        CommandError: It cannot; or our agent here has ended.
+        CommandError: The host cannot be rolled back, or the svcmesh agent has exited.
     """
     raft = RaftDir(site.consul_dir)
     if (refusal := raft.refusal) is not None:
         raise CommandError(refusal)
     say(
-        f"{site.config.node_name} had a Consul server, which starts again with `svcmesh migrate "
-        "store -back`: waiting for that"
+        f"{site.config.node_name} was a Consul server: waiting for `svcmesh migrate store -back` "
+        "to restart it"
     )
     if site.word().phase is CutoverPhase.SVCMESH:
-        # An earlier attempt may have left something.
+        # An earlier attempt may have left files behind.
         raft.take_back()
     has, complaint = 0, ""
     while True:
         if not site.has_agent():
-            raise CommandError("svcmesh's agent on this host has ended: its log says why")
+            raise CommandError("The svcmesh agent on this host has exited: see its log")
         word = site.word()
         if word.phase in CONSULS and word.edition > has > 0:
             break
         if word.phase is CutoverPhase.SVCMESH and word.edition > has > 0:
             raft.take_back()
             has = 0
-            say("The store stays with svcmesh for now: waiting for another attempt")
+            say("The store was not rolled back: waiting for another attempt")
         try:
             has = _take_offer(site, raft, has)
         except ApiError as error:
             if str(error) != complaint:
                 complaint = str(error)
-                say(f"svcmesh does not say whether there is something to do: {error}", err=True)
+                say(f"cannot fetch the rollback state from svcmesh: {error}", err=True)
             time.sleep(RETRY_S)
     raft.settle()
     _await_others(site, word)
@@ -66,7 +68,7 @@ def go_back_with_store(site: HostContext, consul: ConsulProgram) -> None:
 
 
 def _take_offer(site: HostContext, raft: RaftDir, has: int) -> int:
-    """Put what there is onto the disk of Consul's server; the edition of what is there now."""
+    """Write any newer exported state to Consul's Raft directory. Return the version now on disk."""
     query = [("node", site.config.node_name), ("has", str(has))]
     offer = site.agent.read(f"{PATH}/offer", query, timeout_s=ANSWER_S).value
     edition: int = offer["Edition"]
@@ -88,16 +90,16 @@ def _pieces(site: HostContext, edition: int, size_bytes: int) -> Iterator[bytes]
         piece = BytesIO()
         site.agent.download(f"{PATH}/state?edition={edition}&offset={offset}", piece)
         if not piece.tell():
-            raise ApiError("svcmesh's servers gave less than they have")
+            raise ApiError("the svcmesh servers returned a truncated state export")
         yield piece.getvalue()
         offset += piece.tell()
 
 
 def _await_others(site: HostContext, word: CutoverState) -> None:
-    """Return when all others have heard it, or it takes too long.
+    """Wait until all svcmesh agents have learned of the rollback, or until the timeout.
 
-    They have to be guests before a server of Consul's is there, which would make our servers its
-    own.
+    They must be in coexistence mode before a Consul server starts. Otherwise it would add the
+    svcmesh servers to its own Raft cluster.
     """
     heard_by = time.monotonic() + HEARD_S
     while time.monotonic() < heard_by:

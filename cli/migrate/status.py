@@ -1,4 +1,4 @@
-"""`svcmesh migrate status`: which hosts are over, and whether the store can move."""
+"""`svcmesh migrate status`: shows which hosts are migrated and what blocks the store cutover."""
 
 import base64
 import time
@@ -34,25 +34,25 @@ from svcmesh.store.state.cutover_component import CONSULS, HELD, CutoverPhase
 ANSWER_S: Final = 3.0
 LOOK_S: Final = 0.1
 SAFE_SERVERS: Final = 3
-"""With fewer, the store does not go on when one fails."""
+"""The fewest servers that keep quorum when one fails."""
 
 _STATUSES: Final = (*MemberStatus,)
 _WHOSE: Final = {
-    CutoverPhase.UNSAID: "Consul's store counts.",
-    CutoverPhase.CONSUL: "Consul's store counts. It was to move, and that was given up.",
-    CutoverPhase.MOVING: "The store moves in this moment: nobody's counts, and requests wait.",
-    CutoverPhase.SVCMESH: "svcmesh's store counts.",
-    CutoverPhase.RETURNING: "The store goes back in this moment: nobody's counts, and requests wait.",
-    CutoverPhase.RETURNED: "Consul's store counts again.",
-    CutoverPhase.FORCED: "Consul's store counts, as somebody has said with `migrate store -back -force`.",
+    CutoverPhase.UNSAID: "Consul's store is authoritative.",
+    CutoverPhase.CONSUL: "Consul's store is authoritative. A cutover attempt was aborted.",
+    CutoverPhase.MOVING: "The store cutover is in progress: requests are paused.",
+    CutoverPhase.SVCMESH: "svcmesh's store is authoritative.",
+    CutoverPhase.RETURNING: "The store rollback is in progress: requests are paused.",
+    CutoverPhase.RETURNED: "Consul's store is authoritative again.",
+    CutoverPhase.FORCED: "Consul's store is authoritative, forced by `migrate store -back -force`.",
 }
 
 
 @command()
 def status(client: Client = CLIENT) -> None:
-    """Show which hosts are over, which are not, and what is missing before the store can move.
+    """Show which hosts have been migrated, and what is missing before the store cutover.
 
-    Any agent can be asked, also one of Consul's.
+    You can query any agent, including a Consul agent.
     """
     with failing("Error retrieving members"):
         found = [_member(one) for one in client.get("/v1/agent/members")]
@@ -60,7 +60,7 @@ def status(client: Client = CLIENT) -> None:
     if any(not _is_ours(one) or COUNTS_TAG in one.tags for one in members):
         phase = max(CutoverState.of(one.tags) for one in members).phase
     else:
-        phase = CutoverPhase.SVCMESH  # nobody is of Consul's or its guest
+        phase = CutoverPhase.SVCMESH  # no Consul agents, and none in coexistence mode
     consuls = consul_servers(members)
     waiting = _who_waits(client, consuls)
     say(f"{_WHOSE[phase]}\n")
@@ -76,7 +76,7 @@ def status(client: Client = CLIENT) -> None:
     elif missing := [*_missing(members, phase, consuls, waiting)]:
         say("\nMissing:" + "".join(f"\n  {one}" for one in missing))
     elif phase is not CutoverPhase.SVCMESH:
-        say("\nNothing is missing on the hosts: `svcmesh migrate store -dry-run` tries the rest.")
+        say("\nAll hosts are ready. Run `svcmesh migrate store -dry-run` to test the cutover.")
 
 
 def _member(shown: Json) -> Member:
@@ -103,9 +103,11 @@ def _next_step(member: Member, phase: CutoverPhase, waiting: Collection[str]) ->
     if _is_ours(member):
         return "-"
     if member.name in waiting:
-        return "waits for the store"
+        return "waiting for the store cutover"
     is_late = phase is CutoverPhase.SVCMESH or not is_consul_server(member.tags)
-    return "svcmesh migrate host" if is_late else "svcmesh migrate host, which waits for the store"
+    return (
+        "svcmesh migrate host" if is_late else "svcmesh migrate host, which waits for the cutover"
+    )
 
 
 def _missing(
@@ -119,34 +121,37 @@ def _missing(
         yield why
     elif servers < SAFE_SERVERS:
         few = f"svcmesh has {servers} of {SAFE_SERVERS} servers: its store stops if one fails"
-        # Nobody knows before what these will be.
-        yield f"{few}, unless the hosts of Consul's become servers, too" if consuls else few
+        # It is not known yet whether those hosts will run svcmesh servers.
+        yield f"{few}, unless the Consul servers become svcmesh servers" if consuls else few
 
 
 def _lost_servers(members: Sequence[Member], phase: CutoverPhase) -> str | None:
-    """What to do if keys cannot be used, for want of servers; None: they can, or for a moment."""
+    """Return recovery advice if the servers that `phase` depends on have lost quorum, or None."""
     if phase in HELD:
         return _lost_ours(members, phase)
     return _lost_consuls(members, phase) if phase in CONSULS else None
 
 
 def _lost_ours(members: Sequence[Member], phase: CutoverPhase) -> str | None:
-    """The store was moving, and svcmesh's servers cannot say any more whose counts."""
+    """Return advice if the svcmesh servers lost quorum during a cutover or rollback, or None."""
     servers = [one for one in members if _is_ours(one) and is_server(one.tags)]
     left, down = _left_and_down(servers)
     if len(left) > len(down):
         return None
     start = (
-        "Requests for keys fail, as svcmesh's servers have lost their majority. Start svcmesh on "
-        f"{', '.join(down)}: then it goes on by itself."
+        "KV requests fail because the svcmesh servers have lost quorum. Start svcmesh on "
+        f"{', '.join(down)}, and the operation resumes automatically."
     )
     if left:
-        return f"{start} Are they lost for good? `svcmesh operator raft recover` on {left[0]}"
+        return (
+            f"{start} If they are permanently lost, run `svcmesh operator raft recover` on "
+            f"{left[0]}"
+        )
     if phase is CutoverPhase.RETURNING:
         return start
     return (
-        f"{start} Are they lost for good? `svcmesh migrate store -back -force` has Consul's store "
-        "count again"
+        f"{start} If they are permanently lost, run `svcmesh migrate store -back -force` to make "
+        "Consul's store authoritative again"
     )
 
 
@@ -155,12 +160,13 @@ def _lost_consuls(members: Sequence[Member], phase: CutoverPhase) -> str | None:
     if len(left) > len(down):
         return None
     start = (
-        "Requests for keys fail, as Consul's servers have no majority. Start Consul on "
-        f"{', '.join(down) or 'their hosts'}: the log there says why it does not run"
+        "KV requests fail because the Consul servers have lost quorum. Start Consul on "
+        f"{', '.join(down) or 'their hosts'}, and check its log if it does not start"
     )
     if phase is CutoverPhase.RETURNED:
         return (
-            f"{start}. Can it not? `svcmesh migrate store -force` has svcmesh's store count again"
+            f"{start}. If it cannot be started, run `svcmesh migrate store -force` to make "
+            "svcmesh's store authoritative again"
         )
     return start
 
@@ -171,7 +177,7 @@ def _left_and_down(servers: Sequence[Member]) -> tuple[list[str], list[str]]:
 
 
 def _who_waits(client: Client, consuls: Sequence[str]) -> set[str]:
-    """On which hosts of Consul's servers `svcmesh migrate host` waits."""
+    """Return the Consul server hosts on which `svcmesh migrate host` is waiting for the cutover."""
     waiting: set[str] = set()
     try:
         before = {event["ID"] for event in _host_events(client)} if consuls else set()
@@ -184,7 +190,7 @@ def _who_waits(client: Client, consuls: Sequence[str]) -> set[str]:
             new = (one for one in _host_events(client) if one["ID"] not in before)
             waiting |= {speaker_untrusted(base64.b64decode(one["Payload"] or "")) for one in new}
     except ApiError as error:
-        say(f"Nobody knows where `svcmesh migrate host` waits: {error}", err=True)
+        say(f"Cannot determine where `svcmesh migrate host` is waiting: {error}", err=True)
     return waiting
 
 

@@ -1,4 +1,4 @@
-"""`svcmesh migrate store`: Consul's store becomes svcmesh's for all at one moment, or goes back."""
+"""`svcmesh migrate store`: runs the cluster-wide store cutover, or rolls it back."""
 
 import time
 from collections.abc import Sequence
@@ -12,7 +12,7 @@ from cli.output import say
 PATH: Final = "/v1/agent/store-move"
 BACK_PATH: Final = "/v1/agent/store-return"
 LOST_S: Final = 15.0
-"""So long nobody may say how it goes: there may be a new leader."""
+"""How long progress requests may keep failing, for example during a leader election."""
 AGAIN_S: Final = 0.5
 
 
@@ -20,41 +20,44 @@ AGAIN_S: Final = 0.5
 def store(
     client: Client = CLIENT,
     dry_run: bool = flag(
-        "Copy everything, move nothing, and say how long requests would wait.", names=["dry-run"]
+        "Copy all data without cutting over, and report how long requests would be paused.",
+        names=["dry-run"],
     ),
     without: tuple[str, ...] = flag(
-        "The host of this node is off, and nothing there writes to Consul. Can be repeated.", "node"
+        "Proceed without this node. Its host must be down, so that nothing on it writes to "
+        "Consul. Can be repeated.",
+        "node",
     ),
     skip: tuple[str, ...] = flag(
-        "Leave out what is refused of this kind. Can be repeated; the refusal names the kinds.",
+        "Omit unsupported records of this kind. The error lists the kinds. Can be repeated.",
         "kind",
     ),
     yes: bool = flag("Continue despite the reported losses, faults or weaker security settings."),
-    back: bool = flag("Have Consul's store count again."),
+    back: bool = flag("Roll back, making Consul's store authoritative again."),
     force: bool = flag(
-        "With -back: svcmesh's servers were lost while requests waited for the store to move to "
-        "them, and you know that nothing was written there. Without: the store has gone back, and "
-        "Consul's servers do not start."
+        "With -back, force a return to Consul's store after the svcmesh servers were lost during "
+        "the cutover. Use it only if nothing was written to them. Without -back, undo a rollback "
+        "after which the Consul servers do not start."
     ),
 ) -> int:
-    """Have svcmesh's servers take the place of Consul's store, or with -back give it back.
+    """Cut over from Consul's store to the svcmesh servers, or roll back with -back.
 
-    Ask any agent that has gone over, with a token that may do everything. Whatever is missing is
-    named, and nothing has happened then. Keys, sessions with their locks, access control, queries
-    and nodes without an agent come along, in both directions. Requests wait for some seconds; none
-    is refused.
+    Run this against any migrated agent, with a management token. If a precondition is not met, it
+    is reported and nothing changes. Keys, sessions and their locks, ACLs, prepared queries and
+    external nodes are preserved in both directions. Requests are paused for a few seconds, but none
+    is rejected.
 
-    On the hosts of Consul's servers `svcmesh migrate host` has to wait, or `svcmesh migrate host
-    -back`: it ends and starts them in time. Start none yourself, for two stores would hold one
-    lock.
+    First start `svcmesh migrate host` (or `svcmesh migrate host -back`) on each Consul server's
+    host. It waits, and stops or starts the Consul server at the right moment. Do not start a Consul
+    server yourself: two active stores could grant the same lock twice.
     """
     given = {"dry-run": dry_run, "without": without, "skip": skip, "yes": yes and back}
     if force and (other := next((name for name, value in given.items() if value), None)):
-        raise FlagError(f"-force is not for -{other}{' with -back' if back else ''}")
+        raise FlagError(f"-force cannot be combined with -{other}{' with -back' if back else ''}")
     if force and back:
         return _force(client)
     if back and skip:
-        raise FlagError("-skip is for the way there: on the way back nothing is refused")
+        raise FlagError("-skip cannot be combined with -back: a rollback rejects no records")
     query = [("without", name) for name in without] + [("skip", kind) for kind in skip]
     query += [(name, "") for name, is_on in (("dry-run", dry_run), ("yes", yes)) if is_on]
     if force:
@@ -67,7 +70,7 @@ def _begin(client: Client, path: str, query: Sequence[tuple[str, str]] = ()) -> 
     try:
         return client.send("PUT", path, query)
     except NotFoundError:
-        raise CommandError("That agent is Consul's: ask one that has gone over") from None
+        raise CommandError("That is a Consul agent: run this against a migrated agent") from None
     except ApiError as error:
         raise CommandError(f"Error moving the store: {error}") from None
 
@@ -75,17 +78,17 @@ def _begin(client: Client, path: str, query: Sequence[tuple[str, str]] = ()) -> 
 def _force(client: Client) -> int:
     _begin(client, f"{BACK_PATH}/force")
     say(
-        "Consul's store counts again, and other agents hear of it. Where Consul's server has "
-        "ended: `svcmesh migrate host -back`"
+        "Consul's store is authoritative again, and the other agents are being notified. Run "
+        "`svcmesh migrate host -back` on hosts whose Consul server was stopped"
     )
     return 0
 
 
 def _follow(client: Client, progress: Json) -> None:
-    """Say how it goes, until it is over.
+    """Print the progress of a cutover or rollback until it finishes.
 
     Raises:
-        CommandError: It has failed, or nobody says.
+        CommandError: The operation failed, or its progress is unavailable for too long.
     """
     seen, heard_at = 0, time.monotonic()
     while True:
@@ -100,8 +103,8 @@ def _follow(client: Client, progress: Json) -> None:
         except ApiError as error:
             if time.monotonic() - heard_at > LOST_S:
                 raise CommandError(
-                    f"Nobody says any more how it goes: {error}. `svcmesh migrate status` tells "
-                    "which store counts"
+                    f"Cannot retrieve the progress: {error}. Run `svcmesh migrate status` to see "
+                    "which store is authoritative"
                 ) from None
             progress = {**progress, "Lines": []}
             time.sleep(AGAIN_S)
