@@ -1,4 +1,4 @@
-"""A stand-in for an agent's HTTP API, and a way to run one command line in this process."""
+"""Fixtures: a stub of the agent's HTTP API, and an in-process runner for CLI commands."""
 
 import json
 import os
@@ -17,14 +17,14 @@ from cli.main import main
 class Request:
     method: str
     path: str
-    """With the query."""
+    """Includes the query string."""
     body: object = None
     headers: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass
 class StubApi:
-    """Answers what a test has put into `answers`, by path without the query; else 404."""
+    """Serves the responses in `answers` by path, ignoring the query, or else `otherwise`."""
 
     address: str = ""
     answers: dict[str, list[tuple[int, object, int]]] = field(default_factory=dict)
@@ -32,14 +32,14 @@ class StubApi:
     otherwise: tuple[int, object, int] = (404, "404", 0)
 
     def answer(self, path: str, value: object, *, status: int = 200, index: int = 0) -> None:
-        """A string or bytes are sent as they are, anything else as JSON. The answer from now on."""
+        """Set the response for `path`. Strings and bytes are sent as is, other values as JSON."""
         self.answers[path] = []
         self.then(path, value, status=status, index=index)
 
     def then(self, path: str, value: object, *, status: int = 200, index: int = 0) -> None:
-        """The answer after the earlier ones, each of which is given once."""
+        """Queue a response for `path`. Each is served once, except that the last one repeats."""
         if path == "/v1/agent/self" and isinstance(value, dict):
-            # What a test does not say of an agent.
+            # Fill in the node name if the test omits it.
             value = {**value, "Config": {"NodeName": "n1", **value.get("Config", {})}}
         self.answers.setdefault(path, []).append((status, value, index))
 
@@ -55,7 +55,7 @@ class Result:
 
 
 Run = Callable[..., Result]
-"""Runs `svcmesh` with these arguments, the address of the stub in the environment."""
+"""Runs `svcmesh` with the given arguments, against the stub API."""
 
 
 def _text(value: object) -> str:
@@ -95,7 +95,7 @@ def api() -> Iterator[StubApi]:
             self.wfile.write(content)
 
         def log_message(self, format: str, *args: object) -> None:
-            """Keep quiet."""
+            """Suppress request logging."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     stub.address = f"127.0.0.1:{server.server_port}"
@@ -109,7 +109,7 @@ def api() -> Iterator[StubApi]:
 
 @pytest.fixture
 def utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Whoever runs the tests may be anywhere."""
+    """Set the local time zone to UTC."""
     with monkeypatch.context() as patch:
         patch.setenv("TZ", "UTC")
         time.tzset()

@@ -1,4 +1,4 @@
-"""Access control by the command line."""
+"""Tests for `svcmesh acl`, `login` and `logout`."""
 
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -68,7 +68,7 @@ def test_rules_that_have_no_effect_are_named(run: Run, api: StubApi) -> None:
     rules = 'kee "a" { policy = "write" } key "b" { policy = "read" }'
     api.answer("/v1/acl/policy", {**POLICY, "Rules": rules})
     made = run("acl", "policy", "create", "-name=a", f"-rules={rules}")
-    assert (made.status, made.err) == (0, "Rules about kee have no effect\n")
+    assert (made.status, made.err) == (0, "Rules for kee have no effect\n")
 
 
 def test_a_role_gets_more_and_a_token_gets_other_policies(run: Run, api: StubApi) -> None:
@@ -181,7 +181,7 @@ def test_what_was_missing_of_late_decides_when_to_enforce(run: Run, api: StubApi
         *(True, True), *(False, True),
     ]  # fmt: skip
     assert late.status == 2
-    del token["Missing"]  # an earlier release says no more
+    del token["Missing"]  # older servers omit this field
     token["Last"] = rows[0]["Last"]
     assert run("acl", "denied").status == 2
     assert run("acl", "denied", "-since=24h").status == 0

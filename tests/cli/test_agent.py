@@ -1,4 +1,4 @@
-"""`svcmesh agent` and `validate`: from the command line to a configuration."""
+"""Tests for how `svcmesh agent` and `svcmesh validate` load the configuration."""
 
 import json
 import sys
@@ -14,7 +14,7 @@ from tests.svcmesh.net.tls.certificates import make_certificate
 
 @pytest.fixture
 def started(monkeypatch: pytest.MonkeyPatch) -> list[AgentConfig]:
-    """What the process would be run with; it ends at once, with status 7."""
+    """Replace the agent process with a stub that records its configuration and returns 7."""
     configs: list[AgentConfig] = []
 
     def run_process(config: AgentConfig) -> int:
@@ -24,7 +24,7 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[AgentConfig]:
     process = ModuleType("svcmesh.agent.process")
     process.__dict__["run"] = run_process
     monkeypatch.setitem(sys.modules, "svcmesh.agent.process", process)
-    monkeypatch.setattr("cli.agent.listen_early", lambda _: None)  # the ports may be somebody's
+    monkeypatch.setattr("cli.agent.listen_early", lambda _: None)  # the ports may be in use
     return configs
 
 
@@ -76,7 +76,7 @@ def test_flags_of_what_is_not_built_are_warned_of_or_refused(
 @pytest.mark.parametrize(
     ("args", "text"),
     [
-        # Consul's words.
+        # Messages copied from Consul.
         ((), "==> data_dir cannot be empty"),
         (("-dev", "foo", "bar"), "==> Unexpected extra arguments: [foo bar]"),
         (
@@ -84,7 +84,7 @@ def test_flags_of_what_is_not_built_are_warned_of_or_refused(
             "==> config: Open failed on nofile.json. open nofile.json: no such file or directory",
         ),
         (("-dev", "-bootstrap-expect=2"), "==> 'bootstrap_expect > 0' not allowed in dev mode"),
-        # Ours.
+        # Messages specific to svcmesh.
         (
             ("-dev", "-http-port=x"),
             '==> invalid value "x" for flag -http-port: expected int',
@@ -179,7 +179,7 @@ def test_an_expired_certificate_is_no_good_news(run: Run, folder: Path) -> None:
     )
     result = run("validate", "tls.json")
     assert (result.status, result.out) == (2, "")
-    assert result.err.endswith("expired is old.pem\n")
+    assert result.err.endswith("Expired: old.pem\n")
 
 
 def test_a_service_manager_is_told_not_to_repeat_what_is_wrong_in_a_file(

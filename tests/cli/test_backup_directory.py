@@ -1,4 +1,4 @@
-"""Which files the snapshot agent's retention deletes."""
+"""Tests for the snapshot agent's backup retention."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""Texts and columns are those of a recorded Consul 1.8.7 (`cli-transcripts.md`)."""
+"""Tests for `svcmesh catalog`. Expected output was recorded from Consul 1.8.7."""
 
 import json
 from typing import Any
@@ -186,7 +186,7 @@ def test_a_consul_agent_knows_no_services_of_all_data_centers(run: Run, api: Stu
     api.answer("/v1/catalog/services", {"web": []})
     result = run("catalog", "services", "-global")
     assert (result.status, result.out) == (1, "")
-    assert result.err == "Error listing services: Consul's agents do not know -global\n"
+    assert result.err == "Error listing services: Consul agents do not support -global\n"
 
 
 def test_services_of_all_data_centers_cannot_be_chosen_by_node(run: Run, api: StubApi) -> None:

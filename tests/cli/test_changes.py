@@ -36,7 +36,7 @@ def told(run: Run, api: StubApi, **line: object) -> str:
 
 
 @pytest.mark.usefixtures("utc")
-def test_the_difference_comes_first_then_all_changes(run: Run, api: StubApi) -> None:
+def test_summary_is_printed_before_the_changes(run: Run, api: StubApi) -> None:
     api.answer(PATH, ANSWER)
     result = run("changes", "-since=7d", "-about=health")
     assert result.out.splitlines() == [
@@ -45,7 +45,7 @@ def test_the_difference_comes_first_then_all_changes(run: Run, api: StubApi) -> 
         "New         new (5 instances), node n9",
         "Gone        old",
         "Keys        45 keys in a/ deleted",
-        "Were out    web 4 min at one of 3 instances, and still is",
+        "Were out    web 4 min on one of 3 instances, ongoing",
         "",
         "2026-12-20",
         "  14:04:29  web on n1 passing → critical, for 4 min: no disk",
@@ -55,7 +55,7 @@ def test_the_difference_comes_first_then_all_changes(run: Run, api: StubApi) -> 
 
 
 @pytest.mark.usefixtures("utc")
-def test_each_kind_of_change_is_a_sentence(run: Run, api: StubApi) -> None:
+def test_each_kind_of_change_is_described(run: Run, api: StubApi) -> None:
     nobody = {"Services": [], "ServiceCount": 0, "Text": "", "OutSeconds": None}
     for line, expected in (
         ({"Count": 9, "Text": ""}, "web on n1 changed 9 times, for 4 min"),
@@ -67,25 +67,25 @@ def test_each_kind_of_change_is_a_sentence(run: Run, api: StubApi) -> None:
         ({"About": "registrations", "What": "registered", "ServiceCount": 25, "Text": ""},
          "25 services registered on n1"),
         ({"About": "registrations", "What": "redefined", "Text": "port", "WhileAway": True},
-         "web redefined on n1 (port) while this agent was away"),
+         "web redefined on n1 (port) while this agent was down"),
         ({"About": "agent", "Began": "2026-12-20T14:02:00Z"},
-         "this agent was away from 14:02:00 to 14:04:29"),
+         "this agent was down from 14:02:00 to 14:04:29"),
         ({"About": "keys", **KEYS, "Count": 2}, "a/1, a/2 deleted"),
     ):  # fmt: skip
         assert told(run, api, **line) == expected
 
 
 @pytest.mark.usefixtures("utc")
-def test_what_is_not_known_is_said(run: Run, api: StubApi) -> None:
+def test_incomplete_history_is_reported(run: Run, api: StubApi) -> None:
     nothing: dict[str, list[Any]] = {name: [] for name in DIFFERENCE}
     late = {"KnownSince": "2026-12-20T01:00:00Z", "Missing": "keys: no server answers"}
     api.answer(PATH, {**ANSWER, **late, "Difference": nothing, "Changes": [], "ChangeCount": 0})
     result = run("changes")
     assert result.out.splitlines() == [
-        "This agent remembers what has changed since 2026-12-20 01:00:00.", "",
-        "Nothing is different.",
+        "This agent's history starts at 2026-12-20 01:00:00.", "",
+        "No differences.",
     ]  # fmt: skip
-    assert result.err == "Not known of keys: no server answers\n"
+    assert result.err == "No history available for keys: no server answers\n"
 
 
 def test_durations_are_in_one_unit() -> None:

@@ -106,7 +106,7 @@ def test_the_token_goes_along_and_a_file_wins_over_it(
 def test_who_waited_by_a_token_that_was_revoked_asks_again_by_the_new_one(api: StubApi) -> None:
     api.answer("/v1/agent/self", "ACL not found", status=403)
     api.then("/v1/agent/self", {})
-    # Replaced as soon as the first request is there.
+    # The token changes once the first request has arrived.
     file: Any = SimpleNamespace(read=lambda: "new" if api.requests else "old")
     client = Client(replace(parse_address(api.address), token_file=file))
     assert "Config" in client.get("/v1/agent/self")
@@ -206,5 +206,6 @@ def test_the_usual_namespace_is_asked_for_where_consul_has_namespaces(
         "/v1/catalog/services?ns=team1",
     ]  # fmt: skip
     result = run("lock", "k", "true")
-    assert (result.status, result.err) == (1, "CONSUL_NAMESPACE=team1: there are no namespaces\n")
+    assert result.status == 1
+    assert result.err == "CONSUL_NAMESPACE=team1: namespaces are not supported\n"
     assert len(api.requests) == 4

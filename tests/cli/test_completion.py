@@ -1,4 +1,4 @@
-"""Completion as a shell asks for it."""
+"""Tests for shell completion."""
 
 from pathlib import Path
 
@@ -73,7 +73,7 @@ def test_installing_adds_one_line_and_uninstalling_takes_it_back(run: Run, home:
     lines = (home / ".bashrc").read_text().splitlines()
     assert lines[0] == "alias x=y"
     assert len(lines) == 2
-    # Without the option there would be no names of files: see complete in bash(1).
+    # Without `-o default`, bash would not complete file names. See `complete` in bash(1).
     assert lines[1].startswith("complete -o default -C ")
     assert "bashcompinit" in (home / ".zshrc").read_text()
     assert run("-autocomplete-uninstall").status == 0

@@ -1,4 +1,4 @@
-"""`connect cert`: files that other programs read, and their reload command."""
+"""Tests for the files and the reload command of `svcmesh connect cert`."""
 
 import os
 from pathlib import Path
@@ -37,7 +37,7 @@ def test_failed_reload_command_is_retried(run: Run, api: StubApi, tmp_path: Path
     api.answer(LEAF, leaf, index=7)
     for _ in range(3):
         api.then(LEAF, leaf, index=7)
-    # An invalid key ends the command.
+    # An invalid key makes the command exit.
     api.then(LEAF, leaf | {"PrivateKeyPEM": "none"}, index=8)
     runs = tmp_path / "runs"
     fails_once = f"echo >>{runs}; [ $(wc -l <{runs}) -gt 1 ]"

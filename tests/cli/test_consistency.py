@@ -10,7 +10,7 @@ PATH = "/v1/agent/consistency"
 
 
 LONG_S = 3 * 3600 + 5 * 60 + 30
-"""Shown as 3h5m, also by a machine that takes its time."""
+"""Printed as 3h5m, with 30 s of slack for a slow machine."""
 
 
 def ago(seconds: float) -> str:
@@ -46,10 +46,10 @@ def test_agreement_is_a_success(run: Run, api: StubApi) -> None:
 @pytest.mark.parametrize(
     ("difference", "text"),
     [
-        (((1, 4), (1, 9), True, False), "records of n3: we lack 5 changes, since "),
-        (((1, 9), (1, 8), False, False), "records of n3: n2 lacks 1 change, since "),
-        (((1, 9), (2, 1), True, False), "records of n3: we lack the latest run, since "),
-        (((0, 0), (0, 0), True, True), "external records by n3: other content"),
+        (((1, 4), (1, 9), True, False), "records of n3: this agent is missing 5 changes, since "),
+        (((1, 9), (1, 8), False, False), "records of n3: n2 is missing 1 change, since "),
+        (((1, 9), (2, 1), True, False), "of n3: this agent is missing the latest epoch, since "),
+        (((0, 0), (0, 0), True, True), "external records by n3: different content"),
     ],
 )
 def test_a_difference_says_whose_records_and_who_lacks_them(
@@ -67,7 +67,9 @@ def test_a_difference_says_whose_records_and_who_lacks_them(
     api.answer(PATH, report(False, peer("n2", False, Differences=[found]), lag_s=15.0))
     result = run("consistency")
     assert result.status == 2
-    assert result.out.startswith("n1 differs from 1 of 1 peer; it has lacked something for 15 s\n")
+    assert result.out.startswith(
+        "n1 differs from 1 of 1 peer; it has been missing changes for 15 s\n"
+    )
     assert text in result.out
 
 
@@ -80,13 +82,13 @@ def test_what_is_being_written_is_no_disagreement(run: Run, api: StubApi) -> Non
     result = run("consistency")
     assert result.status == 0
     assert result.out.startswith(
-        "n1 differs from 1 of 1 peer by what was written just now; it lacks nothing itself\n"
+        "n1 differs from 1 of 1 peer only in recent writes; it is not missing changes\n"
     )
 
 
 def test_a_difference_of_unknown_content_is_counted(run: Run, api: StubApi) -> None:
     api.answer(PATH, report(False, peer("n2", False, DifferingBuckets=3)))
-    assert "3 of 128 parts" in run("consistency").out
+    assert "3 of 128 buckets" in run("consistency").out
 
 
 def test_without_peers_there_is_nothing_to_disagree_with(run: Run, api: StubApi) -> None:

@@ -1,4 +1,4 @@
-"""Texts are those of Consul 1.8.7's command, where it has the same."""
+"""Tests for `svcmesh debug`. Messages match Consul 1.8.7 where it has an equivalent."""
 
 import json
 import tarfile
@@ -27,7 +27,7 @@ ABOUT = {"Config": {"Version": "9.9.9"}}
             "==> Capture validation failed: duration (10s) must be longer than interval (11s)",
         ),
         (("-capture=bogus",), "==> Capture validation failed: target not found: bogus"),
-        (("-capture=pprof",), "==> Capture validation failed: pprof: profiles of Go programs;"),
+        (("-capture=pprof",), "==> Capture validation failed: pprof: Go profiles are not"),
         (
             ("-http-addr=127.0.0.1:1",),
             "==> Capture validation failed: error querying target agent: Get "
@@ -48,7 +48,9 @@ def test_what_cannot_be_captured_is_said_before_anything_is_written(
 
 def test_a_duration_that_is_none_is_a_wrong_flag(run: Run) -> None:
     result = run("debug", "-duration=foo")
-    text = 'invalid value "foo" for flag -duration: parse error, expected a time such as 30s or 5m'
+    text = (
+        'invalid value "foo" for flag -duration: parse error, expected a duration such as 30s or 5m'
+    )
     assert result.err.startswith(f"{text}\n\nUsage: ")
 
 
@@ -95,7 +97,7 @@ def test_what_the_agent_refuses_is_told_and_the_rest_is_captured(
     capture = Capture(Client(agent_access(api.address)), tmp_path, ("host", "cluster", "logs"))
     capture.write_static(ABOUT, interval_s=1, duration_s=1)
     err = capsys.readouterr().err
-    # The refusal may come late on a busy machine: then a longer capture has it.
+    # The error may arrive late on a busy machine, so retry with a longer capture.
     for duration_s in (0.05, 3.0, 30.0):
         capture.run(duration_s=duration_s, interval_s=30)
         said = capsys.readouterr().err
@@ -120,14 +122,14 @@ def test_the_log_is_kept_even_when_it_falls_silent(tmp_path: Path) -> None:
             is_over.wait(10)
 
         def log_message(self, format: str, *args: object) -> None:
-            """Keep quiet."""
+            """Suppress request logging."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     thread = threading.Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
     try:
         client = Client(agent_access(f"127.0.0.1:{server.server_port}"))
-        # The line may come late on a busy machine: then a longer capture has it.
+        # The line may arrive late on a busy machine, so retry with a longer capture.
         for number, duration_s in enumerate((0.3, 3.0, 30.0)):
             folder = tmp_path / str(number)
             folder.mkdir()

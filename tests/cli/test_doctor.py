@@ -48,7 +48,7 @@ def test_a_healthy_pool_is_a_table_and_status_zero(run: Run, api: StubApi) -> No
         "Node  Address         UDP     TCP     Datagram  Encryption  Problem",
         "n2    127.0.0.2:8301  0.6 ms  1.1 ms  1400      17f2598d    -",
         "",
-        "Nothing is wrong, 1 other agent answered",
+        "No problems found, 1 other agent responded",
     ]
 
 
@@ -56,10 +56,10 @@ def test_an_agent_that_is_alone_examines_nobody(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/doctor", {**REPORT, "Members": []})
     assert run("doctor").out.splitlines()[1:] == [
         "",
-        "Nothing is wrong, there are no other agents",
+        "No problems found, there are no other agents",
     ]
     api.answer("/v1/agent/doctor", {**REPORT, "Members": [], "HiddenMembers": 1})
-    assert run("doctor").out.endswith("Nothing is wrong, 1 agent that you may not see\n")
+    assert run("doctor").out.endswith("No problems found, 1 agent hidden by ACLs\n")
 
 
 def test_a_sick_member_or_agent_is_status_two(run: Run, api: StubApi) -> None:
@@ -69,7 +69,7 @@ def test_a_sick_member_or_agent_is_status_two(run: Run, api: StubApi) -> None:
     assert result.status == 2
     assert "  its clock is off" in result.out.splitlines()
     assert "no answer by UDP; slow" in result.out
-    assert result.out.endswith("1 problem, 1 of 2 other agents cannot be reached as it should\n")
+    assert result.out.endswith("1 problem, 1 of 2 other agents had connectivity problems\n")
 
 
 def test_json_is_the_answer_of_the_api_with_the_same_status(run: Run, api: StubApi) -> None:
@@ -100,4 +100,4 @@ def test_a_problem_comes_with_its_causes_and_what_to_do(run: Run, api: StubApi) 
     api.answer("/v1/agent/doctor", {**sick, "ProblemCount": 7})
     lines = [line.strip() for line in run("doctor").out.splitlines()]
     assert lines[2:6] == ["OUTAGE       web: is out", "n2: refused", "and 2 more", "Start it."]
-    assert lines[-1] == "7 problems, 1 other agent answered"
+    assert lines[-1] == "7 problems, 1 other agent responded"

@@ -37,12 +37,12 @@ def test_nothing_found_is_status_1_and_what_was_not_looked_at_is_said(
     api.answer(PATH, {"Found": [], "Totals": {}, "Missing": "keys: no server answers"})
     result = run("find", "x")
     assert (result.status, result.out) == (1, "")
-    assert result.err == "Not looked for among keys: no server answers\nNothing has 'x'\n"
+    assert result.err == "Not searched: keys: no server answers\nNo matches for 'x'\n"
 
 
 def test_something_has_to_be_looked_for(run: Run) -> None:
     result = run("find", " ")
-    assert (result.status, result.err) == (2, "Expected one argument: what to look for\n")
+    assert (result.status, result.err) == (2, "Expected one argument: the text to search for\n")
 
 
 def test_something_to_do_is_something_in_every_format(run: Run, api: StubApi) -> None:

@@ -1,4 +1,4 @@
-"""Texts are those of a recorded Consul 1.8.7 (`cli-transcripts.md`)."""
+"""Tests for `svcmesh kv`. Expected output was recorded from Consul 1.8.7."""
 
 import base64
 import json
@@ -127,7 +127,7 @@ def test_a_write_that_is_refused_fails(
         (("delete",), "Error! Missing KEY argument"),
         (("delete", "-cas", "a"), "Must specify -modify-index with -cas!"),
         (("delete", "-cas", "-recurse", "a"), "Must specify -modify-index with -cas!"),
-        # Consul takes a forgotten argument for the empty prefix and deletes everything.
+        # Consul treats a missing argument as the empty prefix and deletes everything.
         (("delete", "-recurse", ""), 'Error! KEY must not be empty. To delete all keys, pass "/"'),
         (("delete", "-recurse"), "Error! Missing KEY argument"),
         (

@@ -1,4 +1,4 @@
-"""Texts and exit codes are those of a recorded Consul 1.8.7 (`cli-transcripts.md`)."""
+"""Tests for `svcmesh lock`. Messages and exit codes were recorded from Consul 1.8.7."""
 
 import os
 import signal
@@ -32,7 +32,7 @@ def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[AgentThread]:
 
 
 def started(*args: str) -> subprocess.Popen[str]:
-    """The command in a process of its own."""
+    """Start `svcmesh lock` in a subprocess."""
     return subprocess.Popen(
         [sys.executable, "-m", "cli", "lock", *args], text=True,
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
@@ -128,7 +128,7 @@ def test_a_lost_lock_ends_the_child_and_what_it_started(
     assert command.returncode == 1
     assert err.endswith("Lock lost\n")
     pid = int((tmp_path / "pid").read_text())
-    # Somebody else's child by now: gone, or about to be collected.
+    # The process has been reparented, so it may linger as a zombie.
     wait_until(lambda: not is_running(pid), what="the child is gone")
 
 

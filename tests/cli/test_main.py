@@ -1,4 +1,4 @@
-"""The command line as a whole: finding commands, flags as Go takes them, help, starting fast."""
+"""Tests for command dispatch, Go-style flags, help, output and import time."""
 
 import base64
 import json
@@ -23,7 +23,7 @@ from tests.cli.conftest import Run, StubApi
 NO_SUCH_AGENT = "-http-addr=127.0.0.1:1"
 NO_UTF8 = "\udcff"
 GO_ON = {("agent",), ("simulate",), ("template",), ("snapshot", "agent"), ("migrate", "store")}
-"""Commands that do not end by themselves."""
+"""Commands that run indefinitely or for a long time."""
 SLOW_TO_IMPORT = (
     "asyncio", "aiohttp", "cryptography", "dnslib", "dnsserver", "gossip", "msgpack", "orjson",
     "rich", "svcmesh.catalog", "svcmesh.config",
@@ -96,7 +96,7 @@ def test_a_wrong_flag_is_named_with_the_usage_after_it(
 
 def test_a_wrong_number_is_named(run: Run) -> None:
     result = run("services", "register", "-name=x", "-port=abc")
-    text = 'invalid value "abc" for flag -port: parse error, expected a whole number\n'
+    text = 'invalid value "abc" for flag -port: parse error, expected an integer\n'
     assert result.err.startswith(text)
 
 
@@ -169,7 +169,7 @@ def test_a_command_imports_little_and_nothing_that_is_slow_to_import(args: list[
     )
     modules, *slow = found.stderr.splitlines()[-1].split()
     assert slow == []
-    assert int(modules) < 220  # of Python itself, most of them
+    assert int(modules) < 220  # mostly the standard library
 
 
 @pytest.mark.parametrize(
@@ -194,7 +194,7 @@ def test_output_that_goes_nowhere_and_no_input_are_no_traceback(redirected: str,
 
 
 def _lines(group: LazyGroup, *path: str) -> Iterator[list[str]]:
-    """Every command, with an argument and with each flag that are no UTF-8."""
+    """Yield a command line for each command's argument and flags, with a non-UTF-8 value."""
     for name in group.entries:
         found = group.get_command(click.Context(group), name)
         if isinstance(found, LazyGroup):
@@ -203,7 +203,7 @@ def _lines(group: LazyGroup, *path: str) -> Iterator[list[str]]:
             needed = [f"-{one.name}=x" for one in found.params if one.required]
             yield [*path, name, *needed, NO_UTF8]
             for one in found.params:
-                # Those of the API are the same ones everywhere.
+                # The HTTP flags are shared, so test them on one command only.
                 if isinstance(one, Flag) and (name == "info" or one.section != HTTP_OPTIONS):
                     line = [*path, name, *needed, f"-{one.names[0]}={NO_UTF8}"]
                     yield from (line, [*line, "x"])
@@ -255,18 +255,18 @@ def test_a_flag_after_the_arguments_is_pointed_at(
     result = run(*args)
     assert result.status == 1
     last = result.err.splitlines()[-1]
-    assert last == f"({late} was taken for an argument: flags come before arguments)"
+    assert last == f"({late} was treated as an argument: put flags before arguments)"
 
 
 def test_an_error_without_such_a_flag_has_no_word_of_it(run: Run) -> None:
-    assert "flags come before" not in run("why", "n1", "-nosuchflag").err
+    assert "put flags before" not in run("why", "n1", "-nosuchflag").err
 
 
 STEERING = "evil\x1b[2J\x9b31m"
 
 
 def doctors_answer(text: str) -> dict[str, object]:
-    """A report of an agent, in which others have written this."""
+    """Return a doctor report with `text` in every field that other nodes control."""
     cause = {"Node": text, "Text": text, "Count": 1}
     about = {"Subject": "service", "Name": text, "Severity": "outage", "Text": text, "Since": None}
     more = {"Causes": [cause], "CauseCount": 1, "Advice": text, "About": {text: text}}

@@ -1,4 +1,4 @@
-"""Texts are those of a recorded Consul 1.8.7 (`cli-transcripts.md`)."""
+"""Tests for `svcmesh maint`. Expected output was recorded from Consul 1.8.7."""
 
 import json
 

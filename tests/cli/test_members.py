@@ -1,4 +1,4 @@
-"""Texts and columns are those of a recorded Consul 1.8.7 (`cli-transcripts.md`)."""
+"""Tests for `svcmesh members`. Expected output was recorded from Consul 1.8.7."""
 
 import json
 from typing import Any

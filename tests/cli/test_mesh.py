@@ -1,4 +1,4 @@
-"""`intention`, `config` and `connect ca`: the words and exit codes of Consul's commands."""
+"""Tests for `svcmesh intention`, `config` and `connect`, which follow Consul's output."""
 
 import json
 from pathlib import Path
@@ -172,7 +172,7 @@ def test_a_service_that_is_no_proxy_has_no_envoy_of_its_own(run: Run, api: StubA
     ("address", "says"),
     [
         ("localhost:8502", ""),
-        ("https://127.0.0.1:8503", "told by plain gRPC"),
+        ("https://127.0.0.1:8503", "require plaintext gRPC"),
         ("127.0.0.1:85030", "expected HOST:PORT"),
         ("127.0.0.1", "expected HOST:PORT"),
         ("no host:8502", "no such host"),

@@ -1,4 +1,7 @@
-"""Texts are those of a recorded Consul 1.8.7, `state` and `transfer-leader` those of later ones."""
+"""Tests for `svcmesh operator`.
+
+Expected output is from Consul 1.8.7, or from later versions for `state` and `transfer-leader`.
+"""
 
 import json
 
@@ -150,7 +153,7 @@ def test_a_server_that_goes_on_alone_is_no_failure(run: Run, api: StubApi) -> No
     api.answer("/v1/operator/raft/recover", {"Group": "e4addc68b4a4042a"})
     result = run("operator", "raft", "recover")
     assert (result.status, result.err) == (0, "")
-    assert "goes on alone" in result.out
+    assert "Recovered as a single-server cluster" in result.out
 
 
 def test_autopilot_state_explains_a_404_from_consul_servers(run: Run, api: StubApi) -> None:

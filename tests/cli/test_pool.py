@@ -1,4 +1,4 @@
-"""Events, keys, round trips, forced leaves and the log. Texts are Consul 1.8.7's."""
+"""Tests for `event`, `keyring`, `rtt`, `force-leave` and `monitor`, with Consul 1.8.7's text."""
 
 import pytest
 

@@ -17,7 +17,7 @@ def test_a_reload_says_what_has_changed_and_what_awaits_a_restart(run: Run, api:
     assert result.out == (
         "Configuration reload triggered\n"
         "\nChanged:\n    log_level: INFO -> DEBUG\n    service web: added\n"
-        "\nNot changed before a restart:\n    ports.http: 8500 -> 8501\n"
+        "\nRequires a restart:\n    ports.http: 8500 -> 8501\n"
     )
 
 

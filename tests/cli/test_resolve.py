@@ -75,7 +75,7 @@ def test_a_service_is_shown_with_its_records_and_with_who_is_left_out(
 def test_a_name_in_the_service_mesh_is_asked_for_there(run: Run, api: StubApi) -> None:
     api.answer("/v1/health/connect/web", [])
     out = run("resolve", "web.connect.svcmesh").out
-    assert "No instance of a service web is registered in the service mesh." in out
+    assert "No instance of service web is registered in the service mesh." in out
 
 
 def test_every_reason_to_leave_an_instance_out_is_told(run: Run, api: StubApi) -> None:
@@ -104,8 +104,8 @@ def test_a_warning_is_a_reason_where_only_passing_instances_are_answered(
 def test_an_unknown_name_says_what_there_is_none_of(run: Run, api: StubApi) -> None:
     api.answer("/v1/health/service/nope", [])
 
-    assert "No instance of a service nope is registered." in run("resolve", "nope").out
-    assert "No node is called n9." in run("resolve", "n9.node.svcmesh").out
+    assert "No instance of service nope is registered." in run("resolve", "nope").out
+    assert "No node is named n9." in run("resolve", "n9.node.svcmesh").out
 
 
 def test_an_agent_without_dns_is_an_error(run: Run, agent: dict[str, object]) -> None:
@@ -113,4 +113,4 @@ def test_an_agent_without_dns_is_an_error(run: Run, agent: dict[str, object]) ->
     result = run("resolve", "web")
 
     assert (result.status, result.out) == (1, "")
-    assert "DNS port is turned off" in result.err
+    assert "DNS port is disabled" in result.err

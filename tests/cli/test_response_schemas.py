@@ -1,4 +1,4 @@
-"""Commands that somebody else answers: a wrong address, or a proxy with a page of errors."""
+"""Tests for responses that are not from an agent, such as a proxy's error page."""
 
 import json
 import shlex
@@ -15,13 +15,13 @@ ALONE = {
     "acl translate-rules", "agent", "keygen", "simulate", "snapshot inspect", "tls ca create",
     "tls cert create", "validate", "version",
 }  # fmt: skip
-"""Those that ask no agent."""
+"""Commands that do not query an agent."""
 
 GOING_ON = {
-    "migrate host": "it waits for an agent of its own first",
+    "migrate host": "it waits for a svcmesh agent first",
     "migrate check": "without an agent it reads Consul's files",
     "template": "it has a test of its own",
-    "snapshot agent": "it tries again for ever: it is started with the host",
+    "snapshot agent": "it retries indefinitely, because it starts at boot",
 }
 
 ASKING = (
@@ -59,7 +59,7 @@ ASKING = (
 )  # fmt: skip
 
 ONE_IS_AN_ANSWER = ("find web", "intention check a b")
-"""These end with 1 when they say no, and with 2 when they fail."""
+"""Commands that exit with 1 for a negative result, and with 2 for an error."""
 
 FOREIGN = ({}, [], [{}], [1], ["a"], {"a": {}}, {"a": []}, "text", 3, True, None, [None], "")
 
@@ -89,10 +89,10 @@ def test_what_no_agent_answers_is_named_and_never_taken_for_an_answer(
     api.otherwise = (200, {"error": "not found"}, 0)
     result = run(*args)
     assert result.status == (2 if line in ONE_IS_AN_ANSWER else 1)
-    assert 'this is no answer of an agent: {"error": "not found"}' in result.err
+    assert 'response is not from an agent: {"error": "not found"}' in result.err
     for value in FOREIGN:
         api.otherwise = (200, json.dumps(value), 0)
-        run(*args)  # It raises nothing: an agent may say some of these, such as an empty list.
+        run(*args)  # Must not raise. Some of these, such as an empty list, are valid.
 
 
 def test_no_file_is_made_of_what_no_agent_answers(run: Run, api: StubApi, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Texts are those of a recorded Consul 1.8.7 (`cli-transcripts.md`)."""
+"""Tests for `svcmesh services`. Expected output was recorded from Consul 1.8.7."""
 
 import io
 from pathlib import Path
@@ -62,16 +62,16 @@ def test_an_id_is_deregistered_whatever_letters_it_has(run: Run, api: StubApi) -
     assert (api.requests[-1].method, result.err) == ("PUT", "")
 
 
-@pytest.mark.parametrize(("asked", "is_told"), [("n1", True), ("n2", False)])
+@pytest.mark.parametrize(("queried", "has_hint"), [("n1", True), ("n2", False)])
 def test_an_instance_that_another_agent_has_is_not_gone(
-    run: Run, api: StubApi, asked: str, is_told: bool
+    run: Run, api: StubApi, queried: str, has_hint: bool
 ) -> None:
     instance = {"Node": "n2", "ServiceID": "web-1", "Service": "web"}
-    api.answer("/v1/agent/why/service/web-1", {"AskedOf": asked, "Instances": [instance]})
+    api.answer("/v1/agent/why/service/web-1", {"AskedOf": queried, "Instances": [instance]})
     api.answer("/v1/agent/service/deregister/web-1", "")
     result = run("services", "deregister", "-id=web-1")
     assert result.out == "Deregistered service: web-1\n"
-    assert ("There is one on n2" in result.err) is is_told
+    assert ("it exists on n2" in result.err) is has_hint
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_an_agent_registers_nothing_in_another_data_center(
     api.answer("/v1/agent/self", {"Config": {"Datacenter": "dc1"}})
     verb, flag = command
     result = run("services", verb, "-datacenter=dc2", flag)
-    assert result.err == "-datacenter=dc2: ask an agent there, by -http-addr\n"
+    assert result.err == "-datacenter=dc2: use -http-addr with an agent in that datacenter\n"
     assert [request.method for request in api.requests] == ["GET"]
 
 

@@ -1,4 +1,4 @@
-"""Sessions by the command line."""
+"""Tests for `svcmesh session`."""
 
 import json
 
@@ -19,7 +19,7 @@ SESSION = {
     [
         ((), {}),
         (("-name=job", "-node=n1"), {"Name": "job", "Node": "n1"}),
-        # Time ends it, so a node that is taken for dead by mistake does not.
+        # With a TTL, omit serfHealth so that a false failure detection cannot invalidate it.
         (("-ttl=10s",), {"TTL": "10s", "NodeChecks": []}),
         (("-ttl=10s", "-check=a", "-check=b"), {"TTL": "10s", "NodeChecks": ["a", "b"]}),
         (("-behavior=delete", "-lock-delay=0s"), {"Behavior": "delete", "LockDelay": "0s"}),

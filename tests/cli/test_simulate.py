@@ -31,7 +31,8 @@ def test_it_reports_what_came_of_a_scenario(run: Run, scenario: Path) -> None:
     assert done.status == 0
     assert "small: One of six dies." in done.out
     assert "6 members, 30 s, 2 runs" in done.out
-    assert "failures told of members that had gone  10" in done.out
+    rows = [" ".join(line.split()) for line in done.out.splitlines()]
+    assert "failures reported for stopped members 10" in rows
     assert "full dissemination" in done.out
 
 
@@ -39,7 +40,7 @@ def test_an_expectation_that_does_not_come_is_status_2(run: Run, scenario: Path)
     scenario.write_text(SMALL.format(limit=1))
     done = run("simulate", str(scenario))
     assert done.status == 2
-    assert "Expected, and did not come:" in done.out
+    assert "Unmet expectations:" in done.out
 
 
 def test_json_is_everything_and_nothing_else(run: Run, scenario: Path) -> None:
@@ -74,10 +75,10 @@ def test_builtin_scenarios_are_listed(run: Run) -> None:
 @pytest.mark.parametrize(
     ("args", "complaint"),
     [
-        ((), "Give one scenario"),
-        (("crash", "-seed", "1"), "Give one scenario, after the flags"),
+        ((), "Specify one scenario"),
+        (("crash", "-seed", "1"), "Specify one scenario after the flags"),
         (("no-such",), "no scenario and no file no-such"),
-        (("-seed", "x", "crash"), "-seed: an integer"),
+        (("-seed", "x", "crash"), "-seed: expected an integer"),
         (("-format", "xml", "crash"), "Invalid format: xml"),
         (("-members", "0", "crash"), "members: 1 to"),
     ],

@@ -1,4 +1,4 @@
-"""Texts are those of a recorded Consul 1.8.7."""
+"""Tests for `svcmesh snapshot`. Expected output was recorded from Consul 1.8.7."""
 
 import io
 from pathlib import Path
@@ -35,7 +35,7 @@ def test_save(run: Run, api: StubApi, folder: Path) -> None:
     assert (result.status, result.err) == (0, "")
     assert result.out == "Saved and verified snapshot to index 12\n"
     assert (folder / "s.snap").read_bytes() == archive()
-    assert (folder / "s.snap").stat().st_mode & 0o777 == 0o600, "every key is in it"
+    assert (folder / "s.snap").stat().st_mode & 0o777 == 0o600, "it contains all KV data"
     assert [path.name for path in folder.iterdir()] == ["s.snap"]
     assert api.paths() == ["/v1/snapshot?stale="]
 
@@ -115,7 +115,7 @@ def test_a_restore_tells_which_revoked_tokens_are_back(
     api.answer("/v1/acl/tokens", [kept])
     api.then("/v1/acl/tokens", [kept, revoked])
     out = run("snapshot", "restore", "s.snap").out
-    back = "Token b (ann) was revoked since, and lets somebody in again"
+    back = "Token b (ann) had been revoked and is now valid again"
     assert out.splitlines() == ["Restored snapshot", back]
 
 
@@ -125,28 +125,28 @@ def test_a_snapshot_of_consul_s_is_inspected_and_restored(
     (folder / "c.snap").write_bytes(CONSULS.read_bytes())
     lines = run("snapshot", "inspect", "c.snap").out.splitlines()
     assert ["Keys", "1"] in [line.split()[:2] for line in lines]
-    assert lines[-1].endswith("is left out: Config entries: service-resolver")
+    assert lines[-1].endswith("omitted on restore: Config entries: service-resolver")
     api.answer("/v1/snapshot", "")
     result = run("snapshot", "restore", "-skip=peers", "-skip=tenants", "c.snap")
     assert (result.status, result.out) == (0, "Restored snapshot\n")
     (folder / "ours.snap").write_bytes(archive())
     refused = run("snapshot", "restore", "-skip=peers", "ours.snap")
     assert refused.status == 1
-    assert "-skip is for snapshots of Consul's" in refused.err
+    assert "-skip applies only to Consul snapshots" in refused.err
     assert "/v1/snapshot?skip=peers&skip=tenants" in api.paths()
 
 
-@pytest.mark.parametrize("is_consuls", [True, False])
+@pytest.mark.parametrize("is_from_consul", [True, False])
 def test_whose_token_ends_with_a_restore_is_told_which_to_use(
-    run: Run, api: StubApi, folder: Path, is_consuls: bool
+    run: Run, api: StubApi, folder: Path, is_from_consul: bool
 ) -> None:
-    (folder / "s.snap").write_bytes(CONSULS.read_bytes() if is_consuls else archive())
+    (folder / "s.snap").write_bytes(CONSULS.read_bytes() if is_from_consul else archive())
     api.answer("/v1/snapshot", "")
     api.answer("/v1/acl/tokens", [{"AccessorID": "a", "Description": ""}])
     api.then("/v1/acl/tokens", "ACL not found", status=403)
     out = run("snapshot", "restore", "s.snap").out
-    assert "Its tokens count now, and yours is none of them" in out
-    # What comes of Consul was never revoked here.
+    assert "tokens are now in effect, and yours is not among them" in out
+    # Tokens from a Consul snapshot are not reported as revoked.
     api.answer("/v1/acl/tokens", [])
     api.then("/v1/acl/tokens", [{"AccessorID": "a", "Description": ""}])
-    assert ("was revoked" in run("snapshot", "restore", "s.snap").out) is not is_consuls
+    assert ("been revoked" in run("snapshot", "restore", "s.snap").out) is not is_from_consul

@@ -1,4 +1,4 @@
-"""When `svcmesh snapshot agent` saves; `tests/interop` has it with a server."""
+"""Tests for the snapshot agent's loop. `tests/interop` runs it against a real server."""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Texts, file names and exit codes are those of Consul 1.8.7, tried beside it."""
+"""Tests for `svcmesh tls`. Messages, file names and exit codes match Consul 1.8.7."""
 
 import stat
 from datetime import UTC, datetime, timedelta

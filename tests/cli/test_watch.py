@@ -1,4 +1,4 @@
-"""Texts and the shape of results are those of a recorded Consul 1.8.7 (`cli-transcripts.md`)."""
+"""Tests for `svcmesh watch`. Messages and result formats were recorded from Consul 1.8.7."""
 
 import json
 import signal
@@ -19,9 +19,9 @@ NODES = "/v1/catalog/nodes"
 def agent(api: StubApi, monkeypatch: pytest.MonkeyPatch) -> None:
     api.answer("/v1/agent/self", {"Config": {"NodeName": "n1"}})
     monkeypatch.setenv("SHELL", "/bin/sh")
-    # Where a folder of it may not be read, that is the error.
+    # An unreadable directory in PATH would change the error message.
     monkeypatch.setenv("PATH", "/usr/bin:/bin")
-    # The command takes them over; a test run keeps its own.
+    # Stop the command from replacing pytest's signal handlers.
     monkeypatch.setattr(signal, "signal", lambda *_: None)
 
 
@@ -123,8 +123,8 @@ def test_a_child_gets_every_new_result_as_one_line_and_its_index(
     run: Run, api: StubApi, tmp_path: Path
 ) -> None:
     api.then(NODES, [{"Node": "n1"}], index=5)
-    api.then(NODES, [{"Node": "n1"}], index=5)  # nothing new within the wait
-    api.then(NODES, [{"Node": "n1"}], index=6)  # another index, the same nodes
+    api.then(NODES, [{"Node": "n1"}], index=5)  # the blocking query timed out
+    api.then(NODES, [{"Node": "n1"}], index=6)  # a new index with the same nodes
     api.then(NODES, [{"Node": "n1"}, {"Node": "n2"}], index=7)
     seen = tmp_path / "seen"
     child = f'read line; echo "$CONSUL_INDEX $line" >>"{seen}"; test $CONSUL_INDEX -lt 7'
@@ -142,7 +142,7 @@ def test_an_index_that_goes_back_is_asked_for_anew(run: Run, api: StubApi) -> No
 
 
 def test_a_child_gets_new_events_only(run: Run, api: StubApi, tmp_path: Path) -> None:
-    indexes = (3, 12, 5, 7)  # in no order, as they are made from the ids
+    indexes = (3, 12, 5, 7)  # unordered, because they are derived from the event IDs
     events = [{"ID": f"00000000-0000-{index:04x}-0000-000000000000"} for index in indexes]
     for count, index in enumerate(indexes, start=1):
         api.then("/v1/event/list", events[:count], index=index)

@@ -40,7 +40,7 @@ def test_json_is_the_answer_of_the_api(run: Run, api: StubApi) -> None:
 
 def test_a_node_nobody_doubted_says_so(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/why/n7", {**FOUND, "Status": "alive", "Timeline": []})
-    assert "nobody has doubted it" in run("why", "n7").out
+    assert "no record of any suspicion" in run("why", "n7").out
 
 
 def test_an_unknown_node_is_an_error(run: Run, api: StubApi) -> None:
@@ -83,9 +83,9 @@ MEMBER = check("member", "serfHealth", "passing", SeenBy="n1", Since=None)
 def test_a_service_that_is_answered_says_what_was_looked_at(run: Run, api: StubApi) -> None:
     api.answer(SERVICE, instance(MEMBER))
     headline, line = run("why", "web-1").out.splitlines()
-    assert headline == "web-1 (web) on n2 at [::1]:80: DNS answers with it"
-    # It may have joined a moment ago: nobody remembers that.
-    assert line == "  its node is alive, as n1 sees it"
+    assert headline == "web-1 (web) on n2 at [::1]:80: included in DNS"
+    # No time is shown, because the node may have only just joined.
+    assert line == "  its node is alive, according to n1"
 
 
 def test_prepared_queries_for_an_instance_are_named(run: Run, api: StubApi) -> None:
@@ -111,7 +111,7 @@ def test_what_keeps_a_service_out_comes_with_since_when_by_whom_and_what_it_said
     )
     api.answer(SERVICE, instance(critical, maintenance, MEMBER))
     lines = run("why", "web-1").out.splitlines()
-    assert lines[0].endswith(": DNS leaves it out")
+    assert lines[0].endswith(": excluded from DNS")
     assert lines[1].startswith(
         "  because its check c is critical, seen by n2, since 2023-11-14 22:13:20, "
     )
@@ -126,15 +126,15 @@ def test_a_failed_member_comes_with_its_accusers(run: Run, api: StubApi) -> None
     failed = check("member", "serfHealth", "critical", SeenBy="n1", Excludes=True)
     api.answer(SERVICE, instance(failed, Member=FOUND))
     lines = run("why", "web-1").out.splitlines()
-    assert lines[1].startswith("  because its node has failed, as n1 sees it, since ")
+    assert lines[1].startswith("  because its node has failed, according to n1, since ")
     assert lines[3] == "      22:13:20.250  suspected by n3: no answer"
 
 
 def test_an_external_node_has_no_agent(run: Run, api: StubApi) -> None:
     api.answer(SERVICE, instance(External=True))
     assert run("why", "web-1").out.splitlines() == [
-        "web-1 (web) on n2, which has no agent, at [::1]:80: DNS answers with it",
-        "  nothing checks it",
+        "web-1 (web) on n2, which has no agent, at [::1]:80: included in DNS",
+        "  it has no health checks",
     ]
 
 
@@ -175,4 +175,4 @@ def test_problems_of_the_node_come_last(run: Run, api: StubApi) -> None:
 def test_a_node_calls_nobody(run: Run, api: StubApi) -> None:
     result = run("why", "-from=web", "-node", "n1")
     assert (result.status, api.requests) == (1, [])
-    assert result.err == "-node may not be provided with -from: services call each other\n"
+    assert result.err == "-node may not be provided with -from: intentions apply to services\n"

@@ -9,7 +9,7 @@ from tests.svcmesh.migration.host.recorded import SIDECAR, WORKER, write_consul_
 
 @pytest.fixture
 def files(tmp_path: Path) -> Path:
-    """A client's, as the guides have it."""
+    """Create a typical configuration directory of a Consul client agent."""
     folder = tmp_path / "consul.d"
     folder.mkdir()
     (folder / "consul.hcl").write_text(
@@ -28,13 +28,13 @@ def test_a_host_that_can_go_over(run: Run, api: StubApi, files: Path, tmp_path: 
     before = {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
     result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
     assert (result.status, result.err) == (0, "")
-    assert "Has to be done first" not in result.out
+    assert "Required before migrating" not in result.out
     assert "raft_protocol is ignored" in result.out
-    assert "service-router: the 2 of this cluster" in result.out
-    assert 'auth method "by-oidc": the login by browser' in result.out
-    assert 'auth method "by-kubernetes": type kubernetes is not built' in result.out
+    assert "service-router: 2 in this cluster" in result.out
+    assert 'auth method "by-oidc": browser login' in result.out
+    assert 'auth method "by-kubernetes": type kubernetes is not supported' in result.out
     assert "by-jwt" not in result.out
-    assert "registered while the agent ran: services=1 checks=4" in result.out
+    assert "registered at runtime: services=1 checks=4" in result.out
     assert f'data_dir = "{tmp_path}/consul"' in result.out
     assert {one.method for one in api.requests} == {"GET"}
     assert {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()} == before
@@ -52,7 +52,7 @@ def test_servers_that_answer_are_those_to_ask_and_need_no_token(
     api.answer("/v1/status/leader", '"127.0.0.1:8300"')
     result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
     assert f'servers  = ["{where}"]' in result.out
-    assert "Has to be done first" not in result.out
+    assert "Required before migrating" not in result.out
     (asked,) = (one for one in api.requests if one.path == "/v1/status/leader")
     assert "X-Consul-Token" not in asked.headers
     assert 'service "web": EnableTagOverride' in result.out
@@ -77,14 +77,14 @@ def test_a_client_that_no_server_answers_is_told_what_to_set_there(
 def test_a_host_that_is_over_is_not_taken_for_consuls(run: Run, api: StubApi, files: Path) -> None:
     api.answer("/v1/agent/self", {"Member": {"Tags": {"svcmesh": "1"}}})
     result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
-    assert "An agent of svcmesh answers on this host already" in result.out
+    assert "A svcmesh agent is already running on this host" in result.out
     assert api.paths() == ["/v1/agent/self"]
 
 
 def test_what_consuls_command_line_has_is_no_secret_to_us(
     run: Run, api: StubApi, tmp_path: Path
 ) -> None:
-    """Debian's unit says where the data is, and the files do not."""
+    """Debian's unit sets the data directory with a flag instead of in the files."""
     folder, data = tmp_path / "consul.d", tmp_path / 'the "old" consul'
     folder.mkdir()
     (folder / "consul.hcl").write_text('bind_addr = "127.0.0.1"')
@@ -92,10 +92,10 @@ def test_what_consuls_command_line_has_is_no_secret_to_us(
     debug = {"DataDir": str(data), "ServerMode": True}
     api.answer("/v1/agent/self", {"DebugConfig": debug})
     result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={folder}")
-    assert "on its command line:\n  server = true\n" in result.out
+    assert "command line):\n  server = true\n" in result.out
     assert "addresses.http: this Consul server answers its own host only" in result.out
     assert "data_dir cannot be empty" not in result.out
-    assert "registered while the agent ran: services=1 checks=4" in result.out
+    assert "registered at runtime: services=1 checks=4" in result.out
     assert f'data_dir = "{tmp_path}/the \\"old\\" consul"' in result.out
 
 

@@ -1,4 +1,4 @@
-"""What `migrate host` refuses, and when it waits; with real agents it is an interop test."""
+"""Tests for `svcmesh migrate host` with a stub API. `tests/interop` uses real agents."""
 
 import base64
 import json
@@ -27,7 +27,7 @@ COMMANDS = ("-stop=touch {}/ended", "-start=touch {}/started")
 
 @pytest.fixture
 def config(tmp_path: Path, api: StubApi) -> Path:
-    """Of an agent on the address of the stand-in."""
+    """Write a svcmesh configuration whose HTTP address is that of the stub API."""
     host, port = api.address.removeprefix("http://").split(":")
     write_consul_dir(tmp_path / "consul", checks=())
     path = tmp_path / "svcmesh.json"
@@ -42,7 +42,7 @@ def config(tmp_path: Path, api: StubApi) -> Path:
 
 @pytest.fixture
 def waiting(tmp_path: Path) -> Iterator[DataDir]:
-    """An agent of ours that is ready, also after it has begun anew: this process passes for it."""
+    """Make this process act as a svcmesh agent on standby, including after a SIGHUP."""
     data_dir = DataDir(tmp_path / "own")
     handover = Handover(tmp_path / "own")
 
@@ -69,13 +69,13 @@ def answer(api: StubApi, **itself: object) -> None:
 
 
 def said(number: int, **word: object) -> dict[str, object]:
-    """A user event of the servers that move the store."""
+    """Return a user event as the servers send it during the store cutover."""
     payload = base64.b64encode(json.dumps(word).encode()).decode()
     return {"ID": str(number), "Name": "svcmesh-store", "Payload": payload}
 
 
 @pytest.mark.usefixtures("waiting")
-def test_the_host_of_consuls_leader_goes_over_when_the_store_has_moved(
+def test_consul_leader_host_migrates_after_the_cutover(
     run: Run, api: StubApi, config: Path, tmp_path: Path
 ) -> None:
     answer(api, Server=True)
@@ -83,7 +83,7 @@ def test_the_host_of_consuls_leader_goes_over_when_the_store_has_moved(
     api.answer("/v1/catalog/node/web-1", {"Services": {"worker-7": {}}})
     api.answer("/v1/event/fire/svcmesh-host", {"ID": "1"})
     events = [
-        said(1, say="moved"),  # of another time
+        said(1, say="moved"),  # from an earlier cutover
         said(2, say="who"),
         said(3, say="end", attempt=1, leader="web-1"),
         said(4, say="moved"),
@@ -93,15 +93,15 @@ def test_the_host_of_consuls_leader_goes_over_when_the_store_has_moved(
     stop = f"-stop=touch {tmp_path}/ended {tmp_path}/own/takeover/over"
     result = run("migrate", "host", f"-config-file={config}", stop, "-start=true")
     assert (result.status, result.err) == (0, "")
-    assert result.out.endswith("web-1 is svcmesh's now\n")
+    assert result.out.endswith("web-1 has been migrated to svcmesh\n")
     lists = [one for one in api.paths() if one.startswith("/v1/event/list")]
-    assert len(lists) == len(events), "it goes on waiting until the store has moved"
+    assert len(lists) == len(events), "it must keep waiting until the cutover"
     (answered,) = (one.body for one in api.requests if one.path.startswith("/v1/event/fire"))
     assert answered == {"say": "waits", "node": "web-1"}
 
 
 @pytest.mark.usefixtures("waiting")
-def test_a_host_that_would_lose_something_keeps_consuls_agent(
+def test_migration_that_would_lose_something_leaves_consul_running(
     run: Run, api: StubApi, config: Path, tmp_path: Path
 ) -> None:
     answer(api, Datacenter="dc9")
@@ -114,24 +114,24 @@ def test_a_host_that_would_lose_something_keeps_consuls_agent(
 
 
 @pytest.mark.usefixtures("waiting")
-def test_without_a_token_that_sees_everything_nothing_is_ended(
+def test_insufficient_token_leaves_consul_running(
     run: Run, api: StubApi, config: Path, tmp_path: Path
 ) -> None:
     api.answer("/v1/agent/self", "Permission denied", status=403)
     result = run("migrate", "host", *flags(tmp_path, config))
     assert result.status == 1
-    assert "a token of Consul's that may do everything, in CONSUL_HTTP_TOKEN" in result.err
-    # On a host that was off when the store moved, no token is good enough.
-    assert "Then stop Consul's agent first" in result.err
+    assert "a Consul management token in CONSUL_HTTP_TOKEN" in result.err
+    # On a host that was down during the cutover, no token can be resolved.
+    assert "stop the Consul agent first" in result.err
     answer(api)
     api.answer("/v1/agent/services", {})
     result = run("migrate", "host", *flags(tmp_path, config))
-    assert "Consul's agent does not show worker-7" in result.err
+    assert "the Consul agent does not show worker-7" in result.err
     assert not (tmp_path / "ended").exists()
 
 
 @pytest.mark.usefixtures("waiting")
-def test_a_host_that_no_server_of_consuls_answers_keeps_consuls_agent(
+def test_unreachable_servers_leave_consul_running(
     run: Run, api: StubApi, config: Path, tmp_path: Path
 ) -> None:
     answer(api)
@@ -144,7 +144,7 @@ def test_a_host_that_no_server_of_consuls_answers_keeps_consuls_agent(
         config.write_text(json.dumps(settings))
         result = run("migrate", "host", *flags(tmp_path, config))
     assert result.status == 1
-    assert "none of consul.servers answers it" in result.err
+    assert "none of consul.servers is reachable" in result.err
     assert f"\n  {server}: " in result.err
     assert not (tmp_path / "ended").exists()
 
@@ -152,7 +152,7 @@ def test_a_host_that_no_server_of_consuls_answers_keeps_consuls_agent(
 @pytest.mark.parametrize(
     ("left", "why"),
     [
-        ("ended", "svcmesh's agent does not go on"),
+        ("ended", "the svcmesh agent did not take over"),
         ("own/takeover/copy-wanted {0}/own/takeover/copy.part", "cannot write below"),
     ],
 )
@@ -170,20 +170,20 @@ def test_a_host_that_nobody_takes_over_is_consuls_again_as_it_was(
     monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_ended", lambda _: closing(waiting))
     answer(api)
     itself = api.answers["/v1/agent/self"]
-    # Consul's agent has ended, and starts again.
+    # The Consul agent stops, then starts again.
     api.answers["/v1/agent/self"] = [*itself * 3, (500, "", 0), *itself]
     api.answer("/v1/agent/services", SERVICES)
     stop = f"-stop=touch {{0}}/{left}".format(tmp_path)
     result = run("migrate", "host", f"-config-file={config}", stop, flags(tmp_path, config)[-1])
     assert result.status == 1
-    assert f"This host has stayed with Consul: {why}" in result.err
+    assert f"This host was rolled back to Consul: {why}" in result.err
     assert (tmp_path / "started").exists()
-    # Our agent has never had what is registered here.
+    # The svcmesh agent never took over, so there is nothing to replay.
     assert {one.method for one in api.requests} == {"GET"}
 
 
 @pytest.mark.usefixtures("waiting")
-def test_a_stop_that_does_not_end_consuls_agent_is_told_so_and_nothing_is_started(
+def test_ineffective_stop_command_is_reported_and_nothing_is_started(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cli.migrate.migrate_host.COMPLETE_S", 0.0)
@@ -191,13 +191,13 @@ def test_a_stop_that_does_not_end_consuls_agent_is_told_so_and_nothing_is_starte
     api.answer("/v1/agent/services", SERVICES)
     result = run("migrate", "host", *flags(tmp_path, config))
     assert result.status == 1
-    assert "-stop has not ended it" in result.err
+    assert "-stop did not stop the Consul agent" in result.err
     assert not (tmp_path / "started").exists()
     assert Handover(tmp_path / "own").go is None
 
 
 @pytest.mark.usefixtures("waiting")
-def test_ctrl_c_between_two_agents_leaves_no_host_without_one(
+def test_ctrl_c_during_the_switch_is_ignored(
     run: Run, api: StubApi, config: Path, tmp_path: Path
 ) -> None:
     answer(api)
@@ -205,7 +205,8 @@ def test_ctrl_c_between_two_agents_leaves_no_host_without_one(
     api.answer("/v1/catalog/node/web-1", {"Services": {"worker-7": {}}})
     stop = f"-stop=kill -INT {os.getpid()}; sleep 0.1; touch {tmp_path}/own/takeover/over"
     result = run("migrate", "host", f"-config-file={config}", stop, "-start=true")
-    assert (result.status, result.out, result.err) == (0, "web-1 is svcmesh's now\n", "")
+    assert (result.status, result.err) == (0, "")
+    assert result.out == "web-1 has been migrated to svcmesh\n"
 
 
 def test_without_an_agent_of_ours_nothing_is_ended(
@@ -214,17 +215,17 @@ def test_without_an_agent_of_ours_nothing_is_ended(
     monkeypatch.setattr("cli.migrate.migrate_host.STARTS_S", 0.0)
     result = run("migrate", "host", *flags(tmp_path, config))
     assert result.status == 1
-    assert "No agent of svcmesh runs on this host" in result.err
+    assert "No svcmesh agent is running on this host" in result.err
     assert not (tmp_path / "ended").exists()
 
 
 def test_who_has_not_gone_over_cannot_go_back(run: Run, config: Path, tmp_path: Path) -> None:
     result = run("migrate", "host", "-back", *flags(tmp_path, config))
-    assert (result.status, result.err) == (1, "This host has not gone over\n")
+    assert (result.status, result.err) == (1, "This host has not been migrated\n")
 
 
 @pytest.mark.usefixtures("waiting")
-def test_consul_gets_its_host_back_although_what_came_since_cannot_be_read(
+def test_rollback_starts_consul_even_if_registrations_are_unreadable(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_ended", lambda _: nullcontext())
@@ -232,7 +233,7 @@ def test_consul_gets_its_host_back_although_what_came_since_cannot_be_read(
     answer(api)
     result = run("migrate", "host", "-back", *flags(tmp_path, config))
     assert result.status == 1
-    assert "This host is Consul's again, without what was registered" in result.err
+    assert "rolled back to Consul, but without the registration changes" in result.err
     assert (tmp_path / "started").exists()
 
 
@@ -246,13 +247,13 @@ def test_what_consuls_agent_does_not_take_is_named_and_it_has_its_host_all_the_s
     data_dir.close()
     Handover(tmp_path / "own").begin()
     Handover(tmp_path / "own").say_over()
-    for _ in range(2):  # by our agent
+    for _ in range(2):  # served by the svcmesh agent
         api.then("/v1/agent/self", {"Member": {"Tags": {}}})
     api.then("/v1/agent/self", "Permission denied", status=403)
     api.answer("/v1/agent/service/register", "Permission denied", status=403)
     result = run("migrate", "host", "-back", *flags(tmp_path, config))
     assert result.status == 1
-    assert "This host is Consul's again, but its agent did not take" in result.err
+    assert "This host was rolled back, but the Consul agent rejected" in result.err
     assert "service/register late-1: Unexpected response code: 403" in result.err
 
 
@@ -265,11 +266,11 @@ def test_nobody_goes_back_alone_when_the_store_has_moved(
     data_dir.close()
     Handover(tmp_path / "own").begin()
     Handover(tmp_path / "own").say_over()
-    if not is_refused:  # as without a token
+    if not is_refused:  # otherwise the request fails, as it would without a token
         api.answer("/v1/agent/self", {"Member": {"Tags": {"counts": "2:svcmesh"}}})
     result = run("migrate", "host", "-back", *flags(tmp_path, config))
     assert result.status == 1
-    assert "Consul's store does not count any more" in result.err
+    assert "Consul's store is no longer authoritative" in result.err
     assert "`svcmesh migrate store -back`" in result.err
     assert not (tmp_path / "started").exists()
 
@@ -297,7 +298,7 @@ def test_the_host_of_a_consul_server_goes_back_with_the_store_and_all_that_is_in
     api.answer("/v1/agent/store-return/state", b"\x00\xff34")
     api.answer("/v1/agent/members", [])
     result = run("migrate", "host", "-back", *flags(tmp_path, config))
-    assert "web-1 had a Consul server, which starts again with" in result.out
+    assert "web-1 was a Consul server: waiting for" in result.out
     (state,) = (tmp_path / "consul/raft").rglob("state.bin")
     assert state.read_bytes() == b"\x00\xff344"
     assert (tmp_path / "started").exists()
@@ -338,7 +339,7 @@ def test_check_that_fails_under_svcmesh_rolls_the_host_back(
     monkeypatch.setattr("cli.migrate.migrate_host.go_back", lambda *args: rollbacks.append(args))
     result = migrate_with_results(run, api, config, tmp_path, [None, None, "critical"])
     assert (result.status, len(rollbacks)) == (1, 1)
-    assert 'stayed with Consul: check "shop" is critical, and was passing' in result.err
+    assert 'rolled back to Consul: check "shop" is critical, and was passing' in result.err
 
 
 @pytest.mark.usefixtures("waiting")

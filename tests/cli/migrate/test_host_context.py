@@ -1,4 +1,4 @@
-"""Where the agent of a host is asked while the host changes it."""
+"""Tests for finding the local agent's API address during a migration."""
 
 import pytest
 
@@ -21,5 +21,5 @@ def test_it_is_asked_where_its_configuration_has_the_http_api(hcl: str, address:
 
 
 def test_one_without_the_http_api_cannot_be_asked() -> None:
-    with pytest.raises(CommandError, match="no HTTP API"):
+    with pytest.raises(CommandError, match="HTTP API is disabled"):
         agent_address(load_config({"dev": True, "hcl": ["ports { http = -1 }"]}, []))

@@ -1,4 +1,4 @@
-"""How both agents are ended and started; `systemctl` is a stand-in that writes down its calls."""
+"""Tests for stopping and starting agents, with a fake `systemctl` that logs its calls."""
 
 import subprocess
 import sys
@@ -63,7 +63,7 @@ def test_a_unit_that_does_not_run_is_not_what_has_to_end(
     unit: SystemdUnit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stand_in(tmp_path, monkeypatch, pid=0)
-    with pytest.raises(CommandError, match=r"consul\.service does not run.* -unit"):
+    with pytest.raises(CommandError, match=r"consul\.service is not running.* -unit"):
         unit.end()
     assert calls(tmp_path) == ["show --property=MainPID --value consul.service"]
 
@@ -97,7 +97,7 @@ def test_a_line_that_does_not_return_is_not_waited_for_without_end(
     monkeypatch: pytest.MonkeyPatch, line: str
 ) -> None:
     monkeypatch.setattr("cli.migrate.process_control.RETURNS_S", 0.1)
-    with pytest.raises(CommandError, match="-stop: it has not returned"):
+    with pytest.raises(CommandError, match="-stop: timed out"):
         CommandController(line, "true").end()
 
 
@@ -112,7 +112,8 @@ def test_our_agent_is_ended_by_the_lock_of_its_folder(tmp_path: Path) -> None:
     with svcmesh_ended(tmp_path):
         pass
     holding = (
-        "import sys, time; from pathlib import Path; from svcmesh.lib.disk.data_dir import DataDir; "
+        "import sys, time; from pathlib import Path; "
+        "from svcmesh.lib.disk.data_dir import DataDir; "
         f"d = DataDir(Path('{tmp_path}')); print('held', flush=True); time.sleep(60)"
     )
     with subprocess.Popen([sys.executable, "-c", holding], stdout=subprocess.PIPE) as agent:

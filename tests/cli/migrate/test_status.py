@@ -35,8 +35,8 @@ def test_every_host_is_named_with_what_is_next_there(run: Run, api: StubApi) -> 
     result = run("migrate", "status")
     assert (result.status, result.err) == (0, "")
     found = rows(result.out)
-    assert result.out.startswith("Consul's store counts.\n")
-    assert found["s1"].endswith("waits for the store")
+    assert result.out.startswith("Consul's store is authoritative.\n")
+    assert found["s1"].endswith("waiting for the store cutover")
     assert found["h1"].endswith("-")
     assert found["h4"].endswith("svcmesh migrate host")
     assert "gone" not in result.out
@@ -59,7 +59,7 @@ def test_afterwards_only_late_hosts_are_left(run: Run, api: StubApi) -> None:
     moved = [member(f"h{n}", id=f"{n}", **tags) for n in range(3)]
     api.answer("/v1/agent/members", [*moved, member("late", role="node")])
     result = run("migrate", "status")
-    assert result.out.startswith("svcmesh's store counts.\n")
+    assert result.out.startswith("svcmesh's store is authoritative.\n")
     assert rows(result.out)["late"].endswith("svcmesh migrate host")
     assert "Missing" not in result.out
     assert api.paths() == ["/v1/agent/members"]
@@ -71,7 +71,7 @@ def test_when_the_configuration_names_consul_no_more_our_store_counts(
     tags = {"role": "consul", "svcmesh": "0.1.0", "svcmesh_server": "1"}
     api.answer("/v1/agent/members", [member(f"h{n}", id=f"{n}", **tags) for n in range(3)])
     result = run("migrate", "status")
-    assert result.out.startswith("svcmesh's store counts.\n")
+    assert result.out.startswith("svcmesh's store is authoritative.\n")
     assert "Missing" not in result.out
 
 
@@ -79,10 +79,11 @@ def test_when_the_configuration_names_consul_no_more_our_store_counts(
     ("phase", "failed", "advice"),
     [
         ("moving", 1, None),
-        ("moving", 2, "Start svcmesh on h1, h2: then it goes on by itself. Are they lost for good? "
-         "`svcmesh operator raft recover` on h3"),
-        ("moving", 3, "`svcmesh migrate store -back -force` has Consul's store count again"),
-        ("returning", 3, "Start svcmesh on h1, h2, h3: then it goes on by itself."),
+        ("moving", 2, "Start svcmesh on h1, h2, and the operation resumes automatically. If they "
+         "are permanently lost, run `svcmesh operator raft recover` on h3"),
+        ("moving", 3,
+         "`svcmesh migrate store -back -force` to make Consul's store authoritative again"),
+        ("returning", 3, "Start svcmesh on h1, h2, h3, and the operation resumes automatically."),
     ],
 )  # fmt: skip
 def test_who_lost_svcmeshs_servers_while_the_store_moved_is_told_what_to_do(
@@ -92,7 +93,7 @@ def test_who_lost_svcmeshs_servers_while_the_store_moved_is_told_what_to_do(
     servers = [member(f"h{n}", 4 if n <= failed else 1, id=f"{n}", **tags) for n in (1, 2, 3)]
     api.answer("/v1/agent/members", [*servers, member("web", **{**tags, "role": "node"})])
     result = run("migrate", "status")
-    assert ("Requests for keys fail" in result.out) is (advice is not None)
+    assert ("KV requests fail" in result.out) is (advice is not None)
     assert advice is None or result.out.endswith(f"{advice}\n")
 
 
@@ -100,15 +101,19 @@ def test_who_lost_svcmeshs_servers_while_the_store_moved_is_told_what_to_do(
     ("phase", "left", "advice"),
     [
         ("", 2, None),
-        ("", 1, "Start Consul on s2, s3: the log there says why it does not run"),
-        ("returned", 0, "`svcmesh migrate store -force` has svcmesh's store count again"),
+        ("", 1, "Start Consul on s2, s3, and check its log if it does not start"),
+        (
+            "returned",
+            0,
+            "`svcmesh migrate store -force` to make svcmesh's store authoritative again",
+        ),
     ],
 )
 def test_who_lost_consuls_servers_is_told_what_to_do(
     run: Run, api: StubApi, phase: str, left: int, advice: str | None
 ) -> None:
     tags = {"role": "consul", "port": "8300"}
-    # Where the store has gone back, and Consul has not started, svcmesh's agent was last.
+    # If Consul did not start after a rollback, the member's tags are still svcmesh's.
     over = {"role": "node", "svcmesh": "0.1.0", "counts": "3:returned"} if phase else tags
     consuls = [member(f"s{n}", *([] if n <= left else [4]), **over) for n in (1, 2, 3)]
     ours = member("h1", **GUEST | {"counts": f"3:{phase}"})
@@ -116,7 +121,7 @@ def test_who_lost_consuls_servers_is_told_what_to_do(
     api.answer("/v1/event/list", [])
     api.answer("/v1/event/fire/svcmesh-store", {"ID": "2"})
     result = run("migrate", "status")
-    assert ("Requests for keys fail" in result.out) is (advice is not None)
+    assert ("KV requests fail" in result.out) is (advice is not None)
     assert advice is None or result.out.endswith(f"{advice}\n")
 
 
@@ -126,4 +131,4 @@ def test_hosts_of_consuls_servers_may_be_those_that_are_missing(run: Run, api: S
     api.answer("/v1/event/list", [])
     api.answer("/v1/event/fire/svcmesh-store", {"ID": "2"})
     said = run("migrate", "status").out
-    assert "1 of 3 servers: its store stops if one fails, unless the hosts of Consul's" in said
+    assert "1 of 3 servers: its store stops if one fails, unless the Consul servers" in said

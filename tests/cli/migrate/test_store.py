@@ -4,20 +4,20 @@ from tests.cli.conftest import Run, StubApi
 
 
 @pytest.mark.parametrize(
-    ("flags", "refused"),
+    ("flags", "message"),
     [
-        (["-force", "-dry-run"], "-force is not for -dry-run"),
-        (["-force", "-without=web-1"], "-force is not for -without"),
-        (["-force", "-back", "-yes"], "-force is not for -yes with -back"),
-        (["-back", "-skip=nodes"], "-skip is for the way there"),
+        (["-force", "-dry-run"], "-force cannot be combined with -dry-run"),
+        (["-force", "-without=web-1"], "-force cannot be combined with -without"),
+        (["-force", "-back", "-yes"], "-force cannot be combined with -yes with -back"),
+        (["-back", "-skip=nodes"], "-skip cannot be combined with -back"),
     ],
 )
 def test_flags_that_would_do_nothing_are_refused(
-    run: Run, api: StubApi, flags: list[str], refused: str
+    run: Run, api: StubApi, flags: list[str], message: str
 ) -> None:
     result = run("migrate", "store", *flags)
     assert result.status == 1
-    assert refused in result.err
+    assert message in result.err
     assert api.requests == []
 
 
@@ -25,7 +25,7 @@ def test_flags_that_would_do_nothing_are_refused(
 def test_who_asks_an_agent_of_consuls_is_told_so(run: Run, api: StubApi, flags: list[str]) -> None:
     result = run("migrate", "store", *flags)
     assert (result.status, len(api.requests)) == (1, 1)
-    assert result.err == "That agent is Consul's: ask one that has gone over\n"
+    assert result.err == "That is a Consul agent: run this against a migrated agent\n"
 
 
 def test_a_move_is_told_line_by_line_until_it_has_failed(run: Run, api: StubApi) -> None:
