@@ -68,17 +68,17 @@ def _setting_flags() -> list[Flag]:
     ]
 
 
-def _foreign_flags() -> list[Flag]:
+def _unsupported_flags() -> list[Flag]:
     """Return hidden flags for unsupported Consul features, which cause a warning or an error."""
     return [
         Flag(
-            foreign.flag,
-            kind="bool" if foreign.flag_is_bool else "list",
+            setting.flag,
+            kind="bool" if setting.flag_is_bool else "list",
             section=HIDDEN,
-            help=foreign.about,
+            help=setting.about,
         )
-        for foreign in FOREIGN
-        if foreign.flag
+        for setting in FOREIGN
+        if setting.flag
     ]
 
 
@@ -116,7 +116,7 @@ def _run(args: tuple[str, ...], **values: object) -> int:
 
 agent: Final = GoCommand(
     "agent",
-    params=[*_PROCESS_FLAGS, *_setting_flags(), *_foreign_flags()],
+    params=[*_PROCESS_FLAGS, *_setting_flags(), *_unsupported_flags()],
     callback=_run,
     help="""Start an agent and run it until it receives a signal to stop.
 

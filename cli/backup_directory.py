@@ -91,7 +91,11 @@ class BackupDirectory:
             # Indexes never decrease, even after a restore, so the store has lost data. Recovery
             # may need the earlier backups: drop them from the manifest, which keeps them.
             earlier = ()
-        backups = [one for one in earlier if one.name != newest.name and self._is_unchanged(one)]
+        backups = [
+            backup
+            for backup in earlier
+            if backup.name != newest.name and self._is_unchanged(backup)
+        ]
         backups.append(Backup(newest.name, meta.id, meta.index))
         replace_file(manifest, msgspec.json.encode(Manifest(self._writer, tuple(backups))))
         try:

@@ -21,7 +21,7 @@ catalog: Final = LazyGroup("catalog", purpose="Query the catalog of nodes and se
 @catalog.subcommand("List all known datacenters")
 def datacenters(client: Client = READER, as_json: bool = FORMAT) -> None:
     """List the datacenters known to the agent."""
-    found = _ask(client, "/v1/catalog/datacenters", what="datacenters")
+    found = _query_catalog(client, "/v1/catalog/datacenters", what="datacenters")
     show(found, lambda found: say("\n".join(found)), as_json=as_json)
 
 
@@ -46,7 +46,7 @@ def nodes(
     if filter:
         query.append(("filter", filter))
     path = f"/v1/catalog/service/{path_segment(service)}" if service else "/v1/catalog/nodes"
-    found: list[dict[str, Json]] = _ask(client, path, query, what="nodes")
+    found: list[dict[str, Json]] = _query_catalog(client, path, query, what="nodes")
     if not found:
         say("No nodes match the given query - try expanding your search.", err=True)
         return
@@ -88,10 +88,12 @@ def services(
         return
     found: dict[str, list[str]]
     if node:
-        answer = _ask(client, f"/v1/catalog/node/{path_segment(node)}", query, what="services")
-        found = _tags_by_name(answer)
+        response = _query_catalog(
+            client, f"/v1/catalog/node/{path_segment(node)}", query, what="services"
+        )
+        found = _tags_by_name(response)
     else:
-        found = _ask(client, "/v1/catalog/services", query, what="services")
+        found = _query_catalog(client, "/v1/catalog/services", query, what="services")
     if not found:
         say("No services match the given query - try expanding your search.", err=True)
         return
@@ -108,7 +110,7 @@ def services(
 
 
 def _global_services(client: Client, *, as_json: bool) -> None:
-    found = _ask(client, "/v1/catalog/services", [("global", "1")], what="services")
+    found = _query_catalog(client, "/v1/catalog/services", [("global", "1")], what="services")
     if not isinstance(found, list):
         raise CommandError("Error listing services: Consul agents do not support -global")
     show(found, _print_global, as_json=as_json)
@@ -128,7 +130,7 @@ def _print_global(found: list[dict[str, Json]]) -> None:
     print_table(("Service", "Healthy/Instances"), rows)
 
 
-def _ask(client: Client, path: str, query: Parameters = (), *, what: str) -> Json:
+def _query_catalog(client: Client, path: str, query: Parameters = (), *, what: str) -> Json:
     with failing(f"Error listing {what}"):
         return client.get(path, query)
 

@@ -39,8 +39,8 @@ def keep_files(
     while True:
         try:
             path = f"/v1/agent/connect/ca/leaf/{path_segment(service)}"
-            waits = [("index", str(index)), ("wait", f"{WAIT_S}s")] if index else []
-            leaf = client.read(path, waits)
+            blocking = [("index", str(index)), ("wait", f"{WAIT_S}s")] if index else []
+            leaf = client.read(path, blocking)
             roots = client.get("/v1/connect/ca/roots")["Roots"]
             agent = "" if written else grpc_address(client, service)
         except ApiError as error:
@@ -55,7 +55,8 @@ def keep_files(
         index = leaf.index
         if agent:
             _write(
-                folder, {GRPC: json.dumps(_grpc_file(service, folder.absolute(), agent)).encode()}
+                folder,
+                {GRPC: json.dumps(_grpc_bootstrap(service, folder.absolute(), agent)).encode()},
             )
         files = {
             # Write the key first. A concurrent reader then gets the old certificate with a
@@ -84,7 +85,7 @@ def _pkcs8(key_pem: str) -> bytes:
     )
 
 
-def _grpc_file(service: str, folder: Path, agent: str) -> Json:
+def _grpc_bootstrap(service: str, folder: Path, agent: str) -> Json:
     """Return the `GRPC_XDS_BOOTSTRAP` file that lets gRPC clients use `xds:///NAME.connect`."""
     files = {
         "certificate_file": str(folder / LEAF),

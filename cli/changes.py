@@ -32,21 +32,21 @@ def changes(
     A summary is followed by the individual changes that the queried agent observed, latest first.
     The agent retains 7 days of history and reports its own downtime.
     """
-    given = {"since": since, "until": until, "about": about, "limit": limit}
+    parameters = {"since": since, "until": until, "about": about, "limit": limit}
     with failing("Error retrieving changes"):
-        answer: Json = client.get(
-            "/v1/agent/history", [(name, text) for name, text in given.items() if text]
+        response: Json = client.get(
+            "/v1/agent/history", [(name, text) for name, text in parameters.items() if text]
         )
     if as_json:
-        print_json(answer)
+        print_json(response)
         return 0
-    say("\n".join(story(answer)))
-    if answer["Missing"]:
-        say(f"No history available for {answer['Missing']}", err=True)
+    say("\n".join(report_lines(response)))
+    if response["Missing"]:
+        say(f"No history available for {response['Missing']}", err=True)
     return 0
 
 
-def story(answer: dict[str, Json]) -> Iterator[str]:
+def report_lines(answer: dict[str, Json]) -> Iterator[str]:
     """Yield the output lines: a summary of the net difference, then the changes by day."""
     known = read_instant(answer["KnownSince"])
     if known > read_instant(answer["Since"]):
@@ -58,12 +58,12 @@ def story(answer: dict[str, Json]) -> Iterator[str]:
     if not difference:
         yield "No differences."
     day = ""
-    for one in answer["Changes"]:
-        at = read_instant(one["At"])
+    for change in answer["Changes"]:
+        at = read_instant(change["At"])
         if f"{at:%Y-%m-%d}" != day:
             day = f"{at:%Y-%m-%d}"
             yield from ("", day)
-        yield f"  {at:%H:%M:%S}  {told(one)}"
+        yield f"  {at:%H:%M:%S}  {told(change)}"
     more = answer["ChangeCount"] - len(answer["Changes"])
     if more:
         yield f"  and {more} more"
@@ -71,16 +71,39 @@ def story(answer: dict[str, Json]) -> Iterator[str]:
 
 def _difference(found: dict[str, Json]) -> Iterator[tuple[str, str]]:
     services = found["Services"]
-    kept = [one for one in services if one["Then"] and one["Now"]]
-    new = [one for one in services if not one["Then"]]
-    gone = [one for one in services if not one["Now"]]
+    existing = [service for service in services if service["Then"] and service["Now"]]
+    new = [service for service in services if not service["Then"]]
+    removed = [service for service in services if not service["Now"]]
     rows: tuple[tuple[str, Iterable[str]], ...] = (
-        ("Versions", (_versions(one) for one in kept if one["Then"].keys() != one["Now"].keys())),
-        ("Instances", (_number(one) for one in kept if _count(one["Then"]) != _count(one["Now"]))),
-        ("New", [*(_new(one) for one in new), *(f"node {name}" for name in found["NewNodes"])]),
-        ("Gone", [*(o["Service"] for o in gone), *(f"node {name}" for name in found["GoneNodes"])]),
-        ("Keys", map(_keys, found["Keys"])),
-        ("Were out", map(_out, found["Out"])),
+        (
+            "Versions",
+            (
+                _version_change(service)
+                for service in existing
+                if service["Then"].keys() != service["Now"].keys()
+            ),
+        ),
+        (
+            "Instances",
+            (
+                _instance_count_change(service)
+                for service in existing
+                if _count(service["Then"]) != _count(service["Now"])
+            ),
+        ),
+        (
+            "New",
+            [
+                *(_new_service(service) for service in new),
+                *(f"node {name}" for name in found["NewNodes"]),
+            ],
+        ),
+        (
+            "Gone",
+            [*(o["Service"] for o in removed), *(f"node {name}" for name in found["GoneNodes"])],
+        ),
+        ("Keys", map(_key_change, found["Keys"])),
+        ("Were out", map(_outage, found["Out"])),
     )
     for label, texts in rows:
         if text := ", ".join(texts):
@@ -91,7 +114,7 @@ def _count(versions: Mapping[str, int]) -> int:
     return sum(versions.values())
 
 
-def _versions(one: dict[str, Json]) -> str:
+def _version_change(one: dict[str, Json]) -> str:
     then, now = (", ".join(filter(None, one[when])) or "none" for when in ("Then", "Now"))
     new = sum(count for version, count in one["Now"].items() if version not in one["Then"])
     total = _count(one["Now"])
@@ -99,22 +122,22 @@ def _versions(one: dict[str, Json]) -> str:
     return f"{one['Service']} {then} → {now}{where}"
 
 
-def _number(one: dict[str, Json]) -> str:
+def _instance_count_change(one: dict[str, Json]) -> str:
     return f"{one['Service']} {_count(one['Then'])} → {_count(one['Now'])}"
 
 
-def _new(one: dict[str, Json]) -> str:
+def _new_service(one: dict[str, Json]) -> str:
     count = _count(one["Now"])
     return one["Service"] if count == 1 else f"{one['Service']} ({count} instances)"
 
 
-def _out(one: dict[str, Json]) -> str:
+def _outage(one: dict[str, Json]) -> str:
     name = f"node {one['Name']}" if one["IsNode"] else one["Name"]
     where = f" on one of {one['Instances']} instances" if one["Instances"] > 1 else ""
     return f"{name} {span(one['Seconds'])}{where}{', ongoing' if one['IsOut'] else ''}"
 
 
-def _keys(one: dict[str, Json]) -> str:
+def _key_change(one: dict[str, Json]) -> str:
     if one["Count"] <= KEYS_NAMED_MAX:
         return f"{', '.join(one['Keys'])} {one['What']}"
     return f"{one['Count']} keys in {one['Folder'] or '/'} {one['What']}"
@@ -123,7 +146,7 @@ def _keys(one: dict[str, Json]) -> str:
 def told(one: dict[str, Json]) -> str:
     """Return a one-line description of a change from `/v1/agent/history`."""
     if one["About"] == "keys":
-        return _keys(one)
+        return _key_change(one)
     nodes, services = (_names(one, what) for what in ("Node", "Service"))
     where = f" on {nodes}" if nodes else ""
     away = " while this agent was down" if one["WhileAway"] else ""
@@ -137,14 +160,16 @@ def told(one: dict[str, Json]) -> str:
             return f"{nodes} {what.removeprefix('node ')}{away}"
         case "health", _:
             return (
-                f"{services}{where}{_health(one)}{away}" if services else f"{nodes}{_health(one)}"
+                f"{services}{where}{_health_change(one)}{away}"
+                if services
+                else f"{nodes}{_health_change(one)}"
             )
         case _, what:
             text = f" ({one['Text']})" if one["Text"] else ""
             return f"{services} {what}{where}{text}{away}"
 
 
-def _health(one: dict[str, Json]) -> str:
+def _health_change(one: dict[str, Json]) -> str:
     if one["Maintenance"]:
         what = "in maintenance" if one["To"] == "critical" else "maintenance ended"
     elif one["What"] != "health":

@@ -38,7 +38,7 @@ TIMEOUT_S: Final = 60.0
 LONG_TIMEOUT_S: Final = 600.0
 """Timeout for snapshot transfers, where the agent may work for minutes before it responds."""
 
-PIECE_BYTES: Final = 256 * 1024
+CHUNK_BYTES: Final = 256 * 1024
 
 SHOWN_BYTES: Final = 100
 """How much of an unexpected response body an error message quotes."""
@@ -75,7 +75,7 @@ class NotBuiltError(RefusedError):
 
 
 @dataclass(frozen=True, slots=True)
-class IndexedAnswer:
+class IndexedResponse:
     """A decoded response body with its `X-Consul-Index`."""
 
     value: Json
@@ -120,17 +120,17 @@ class Client:
     ) -> None:
         """Create the client. `namespace` is sent only to the endpoints in `NAMESPACED`."""
         self._access, self._query, self._namespace = access, query, namespace
-        self._kept: http.client.HTTPConnection | None = None
+        self._shared_connection: http.client.HTTPConnection | None = None
 
     @contextmanager
     def one_connection(self) -> Iterator[None]:
         """Reuse a single connection for all requests inside this context."""
-        self._kept = self._connection(TIMEOUT_S)
+        self._shared_connection = self._connection(TIMEOUT_S)
         try:
             yield
         finally:
-            self._kept.close()
-            self._kept = None
+            self._shared_connection.close()
+            self._shared_connection = None
 
     @property
     def host(self) -> str:
@@ -159,16 +159,16 @@ class Client:
         shape: Shape = None,
         *,
         timeout_s: float = TIMEOUT_S,
-    ) -> IndexedAnswer:
+    ) -> IndexedResponse:
         """Send a GET request and return the JSON body with its index (0 if absent).
 
         Raises:
             ApiError: The request failed or timed out, or the status is not 200.
         """
-        with self._exchange("GET", path, query, None, timeout_s) as response:
+        with self._request("GET", path, query, None, timeout_s) as response:
             content = response.read()
             index = _index(response)
-        return IndexedAnswer(self._read_untrusted("GET", path, content, shape), index)
+        return IndexedResponse(self._read_untrusted("GET", path, content, shape), index)
 
     def download(self, path: str, to: IO[bytes]) -> int:
         """Stream a GET response of any size into `to`, and return its index.
@@ -176,9 +176,9 @@ class Client:
         Raises:
             ApiError: The request failed, the status is not 200, or the body is truncated.
         """
-        with self._exchange("GET", path, (), None, LONG_TIMEOUT_S) as response:
-            self._refuse_json("GET", path, response)
-            shutil.copyfileobj(response, to, PIECE_BYTES)
+        with self._request("GET", path, (), None, LONG_TIMEOUT_S) as response:
+            self._reject_json("GET", path, response)
+            shutil.copyfileobj(response, to, CHUNK_BYTES)
             if response.length:
                 raise ApiError("unexpected EOF")
             return _index(response)
@@ -190,8 +190,8 @@ class Client:
             ApiError: The request failed, or the status is not 200.
         """
         size = {"Content-Length": str(os.fstat(content.fileno()).st_size)}
-        with self._exchange("PUT", path, query, content, LONG_TIMEOUT_S, size) as response:
-            self._refuse_json("PUT", path, response)
+        with self._request("PUT", path, query, content, LONG_TIMEOUT_S, size) as response:
+            self._reject_json("PUT", path, response)
             return response.read().decode("utf-8", "replace")
 
     def send(
@@ -209,7 +209,7 @@ class Client:
             ApiError: The request failed, or the status is not 200.
         """
         encoded = body if isinstance(body, str | bytes) else json.dumps(body)
-        with self._exchange(method, path, query, encoded, TIMEOUT_S) as response:
+        with self._request(method, path, query, encoded, TIMEOUT_S) as response:
             content = response.read()
         return self._read_untrusted(method, path, content)
 
@@ -220,12 +220,12 @@ class Client:
         Raises:
             ApiError: The request failed, the status is not 200, or no data came for `timeout_s`.
         """
-        with self._exchange("GET", path, query, None, timeout_s) as response:
-            self._refuse_json("GET", path, response)
+        with self._request("GET", path, query, None, timeout_s) as response:
+            self._reject_json("GET", path, response)
             yield Stream(response)
 
     @contextmanager
-    def _exchange(
+    def _request(
         self,
         method: str,
         path: str,
@@ -239,10 +239,10 @@ class Client:
             query.append(("ns", self._namespace))
         encoded = urlencode(sorted(query), errors="surrogateescape")
         target = f"{path}?{encoded}" if encoded else path
-        connection = self._kept or self._connection(timeout_s)
+        connection = self._shared_connection or self._connection(timeout_s)
         # File uploads are sent in chunks of this size.
-        connection.blocksize = PIECE_BYTES
-        is_whole = False
+        connection.blocksize = CHUNK_BYTES
+        is_complete = False
         try:
             try:
                 # The agent may have closed a reused connection after its last response.
@@ -252,20 +252,20 @@ class Client:
                 raise self._failure(method, target, self._dial_failure(error)) from error
             try:
                 own_headers = self._access.headers()
-                response = self._ask(
+                response = self._send_request(
                     connection, method, target, body, {**own_headers, **more_headers}
                 )
                 can_repeat = response.status == http.client.FORBIDDEN and not hasattr(body, "read")
                 if can_repeat and (newer := self._access.headers()) != own_headers:
                     # The token file was rotated and the old token revoked during the request.
                     response.read()
-                    response = self._ask(
+                    response = self._send_request(
                         connection, method, target, body, {**newer, **more_headers}
                     )
                 if response.status != http.client.OK:
-                    _refuse(response)
+                    _raise_for_status(response)
                 yield response
-                is_whole = response.isclosed()
+                is_complete = response.isclosed()
             except (OSError, http.client.HTTPException) as error:
                 why = str(error) or "EOF"
                 is_secure, has_own = self._access.scheme == "https", self._access.tls.client_cert
@@ -274,10 +274,10 @@ class Client:
                     why += ": the agent may require a client certificate (-client-cert)"
                 raise self._failure(method, target, why) from error
         finally:
-            if connection is not self._kept or not is_whole:
+            if connection is not self._shared_connection or not is_complete:
                 connection.close()
 
-    def _ask(
+    def _send_request(
         self,
         connection: http.client.HTTPConnection,
         method: str,
@@ -314,16 +314,16 @@ class Client:
             value = json.loads(content) if content.strip() else None
             if fits(value, shape):
                 return value
-        raise self._foreign(method, path, content)
+        raise self._unexpected_response(method, path, content)
 
-    def _refuse_json(self, method: str, path: str, response: http.client.HTTPResponse) -> None:
+    def _reject_json(self, method: str, path: str, response: http.client.HTTPResponse) -> None:
         """Raise `ApiError` for a JSON response where a snapshot, log or text is expected."""
         if response.headers.get_content_type() == "application/json":
-            raise self._foreign(method, path, response.read(SHOWN_BYTES))
+            raise self._unexpected_response(method, path, response.read(SHOWN_BYTES))
 
-    def _foreign(self, method: str, path: str, content: bytes) -> ApiError:
-        begin = content[:SHOWN_BYTES].decode(errors="replace").strip()
-        return self._failure(method, path, f"response is not from an agent: {begin or 'empty'}")
+    def _unexpected_response(self, method: str, path: str, content: bytes) -> ApiError:
+        excerpt = content[:SHOWN_BYTES].decode(errors="replace").strip()
+        return self._failure(method, path, f"response is not from an agent: {excerpt or 'empty'}")
 
     def _failure(self, method: str, target: str, why: str) -> ApiError:
         return ApiError(f'{method.capitalize()} "{self._access.base_url}{target}": {why}')
@@ -382,7 +382,7 @@ def _tls_failure(error: Exception) -> str:
     return ""
 
 
-def _refuse(response: http.client.HTTPResponse) -> None:
+def _raise_for_status(response: http.client.HTTPResponse) -> None:
     text = response.read().decode(errors="replace")
     why = f"Unexpected response code: {response.status} ({text})"
     if response.status == http.client.NOT_FOUND:
@@ -462,7 +462,7 @@ def access_from_flags(flags: Mapping[str, object]) -> ApiConnection:
         raise CommandError(f"Error connecting to Consul agent: {error}") from None
 
 
-def _plain_access(flags: Mapping[str, object]) -> ApiConnection:
+def _access_without_namespace(flags: Mapping[str, object]) -> ApiConnection:
     """Call `access_from_flags`, but reject CONSUL_NAMESPACE, which `svcmesh.client` ignores."""
     if namespace := Variables(os.environ).text("NAMESPACE"):
         raise CommandError(f"CONSUL_NAMESPACE={namespace}: namespaces are not supported")
@@ -534,5 +534,5 @@ CLIENT: Final[Any] = FlagGroup(HTTP_FLAGS, client_from_flags)
 """Parameter default that gives a command the HTTP flags and a `Client` built from them."""
 READER: Final[Any] = FlagGroup(READ_FLAGS, client_from_flags)
 """Like `CLIENT`, with the additional flags `-datacenter`, `-namespace` and `-stale`."""
-ACCESS: Final[Any] = FlagGroup(HTTP_FLAGS, _plain_access)
+ACCESS: Final[Any] = FlagGroup(HTTP_FLAGS, _access_without_namespace)
 """Like `CLIENT`, but the command receives an `ApiConnection`."""

@@ -36,12 +36,12 @@ def print_completions(root: LazyGroup, environment: Mapping[str, str]) -> None:
     if point.isdecimal():
         line = line[: int(point)]
     words = line.split()
-    begun = words.pop() if words and not line[-1].isspace() else ""
-    for candidate in candidates(root, words[1:], begun):
+    prefix = words.pop() if words and not line[-1].isspace() else ""
+    for candidate in candidates(root, words[1:], prefix):
         say(candidate)
 
 
-def candidates(root: LazyGroup, words: Sequence[str], begun: str) -> list[str]:
+def candidates(root: LazyGroup, words: Sequence[str], prefix: str) -> list[str]:
     """Return the commands or flags that start with `prefix` and can follow `words`.
 
     `words` does not include the program name.
@@ -58,17 +58,17 @@ def candidates(root: LazyGroup, words: Sequence[str], begun: str) -> list[str]:
     if isinstance(command, LazyGroup):
         names = command.list_commands(context)
     else:
-        dashes = "--" if begun.startswith("--") else "-"
+        dashes = "--" if prefix.startswith("--") else "-"
         names = sorted(
             f"{dashes}{name}"
-            for one in command.params
-            if isinstance(one, Flag) and one.section
-            for name in one.names
+            for param in command.params
+            if isinstance(param, Flag) and param.section
+            for name in param.names
         )
-        if not begun.startswith("-"):
+        if not prefix.startswith("-"):
             # Positional arguments are mostly file names, which the shell completes itself.
             return []
-    return [name for name in names if name.startswith(begun)]
+    return [name for name in names if name.startswith(prefix)]
 
 
 def install(home: Path) -> list[Path]:
@@ -101,8 +101,8 @@ def uninstall(home: Path) -> list[Path]:
 def _rewrite(file: Path, *, added: str | None) -> bool:
     try:
         before = with_line_feeds(read_limited(file, SYSTEM_FILE).decode(errors="surrogateescape"))
-        kept = [line for line in before.splitlines() if not line.endswith(_MARK)]
-        after = "\n".join([*kept, *([added] if added else [])]) + "\n"
+        other_lines = [line for line in before.splitlines() if not line.endswith(_MARK)]
+        after = "\n".join([*other_lines, *([added] if added else [])]) + "\n"
         if after == before:
             return False
         file.write_text(after, encoding="utf-8", errors="surrogateescape")

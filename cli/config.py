@@ -60,8 +60,8 @@ def list_(
 ) -> None:
     """List the names of all config entries of a kind."""
     with failing(f"Error listing config entries for kind {kind}"):
-        for one in client.get(f"{PATH}/{kind}") or ():
-            say(one["Name"])
+        for entry in client.get(f"{PATH}/{kind}") or ():
+            say(entry["Name"])
 
 
 @config.subcommand("Delete a config entry")

@@ -18,7 +18,7 @@ from svcmesh.net.api_connection import ApiConnection, Variables
 
 PATH: Final = "/v1/connect/ca/configuration"
 PROXY_KIND: Final = "connect-proxy"
-SHARED_S: Final = 2.0
+PROXY_DEFAULTS_TIMEOUT_S: Final = 2.0
 """How long a starting sidecar waits for the `proxy-defaults` config entry."""
 
 ca: Final = LazyGroup("ca", purpose="Manage the service mesh certificate authority (CA).")
@@ -97,10 +97,10 @@ def envoy(
     if not (sidecar_for or proxy_id):
         sidecar_for, proxy_id = os.getenv("CONNECT_SIDECAR_FOR"), os.getenv("CONNECT_PROXY_ID")
     proxy = _find_proxy(client, sidecar_for or "", proxy_id or "")
-    if not (at := grpc_addr or Variables(os.environ).text("GRPC_ADDR")):
+    if not (agent_address := grpc_addr or Variables(os.environ).text("GRPC_ADDR")):
         with failing("Error looking up the agent's gRPC port"):
-            at = grpc_address(client, proxy["Proxy"]["DestinationServiceName"])
-    if not at:
+            agent_address = grpc_address(client, proxy["Proxy"]["DestinationServiceName"])
+    if not agent_address:
         raise CommandError("gRPC is disabled on the agent: set ports.grpc, usually to 8502")
     defaults = {} if no_central_config else _proxy_defaults(client)
     settings = EnvoySettings(defaults | (proxy["Proxy"].get("Config") or {}), os.environ)
@@ -113,20 +113,20 @@ def envoy(
     if address:
         ready = static_listener("ready", envoy_address(address, "-address"), {"/ready": "/ready"})
         listeners.insert(0, ready)
-    found = bootstrap_of(
+    config = bootstrap_of(
         proxy,
-        agent=at,
+        agent=agent_address,
         admin=admin_bind or "",
         token=access.token or "",
         listeners=listeners,
         admin_log=admin_access_log_path or "",
         metrics_backend_port=prometheus_backend_port or 0,
     )
-    settings.apply_to(found)
+    settings.apply_to(config)
     if bootstrap:
-        print_json(found)
+        print_json(config)
     else:
-        run_envoy(envoy_binary or "envoy", found, args)
+        run_envoy(envoy_binary or "envoy", config, args)
 
 
 @connect.subcommand("Write and renew a service's certificate files", arguments="[-- COMMAND...]")
@@ -167,15 +167,15 @@ def _find_proxy(client: Client, service_id: str, proxy_id: str) -> Json:
     if not service_id:
         raise CommandError("One of -sidecar-for or -proxy-id is required")
     found = [
-        one
-        for one in services.values()
-        if one.get("Kind") == PROXY_KIND
-        and one["Proxy"].get("DestinationServiceID", "").lower() == service_id.lower()
+        service
+        for service in services.values()
+        if service.get("Kind") == PROXY_KIND
+        and service["Proxy"].get("DestinationServiceID", "").lower() == service_id.lower()
     ]
     if not found:
         raise CommandError(f"==> No sidecar proxy registered for {service_id}")
     if len(found) > 1:
-        ids = ", ".join(sorted(one["ID"] for one in found))
+        ids = ", ".join(sorted(proxy["ID"] for proxy in found))
         raise CommandError(f"{service_id} has several sidecars: select one with -proxy-id: {ids}")
     return found[0]
 
@@ -183,7 +183,9 @@ def _find_proxy(client: Client, service_id: str, proxy_id: str) -> Json:
 def _proxy_defaults(client: Client) -> Json:
     """Return `Config` of `proxy-defaults`. A sidecar must start even if no server responds."""
     try:
-        entry = client.read("/v1/config/proxy-defaults/global", timeout_s=SHARED_S).value
+        entry = client.read(
+            "/v1/config/proxy-defaults/global", timeout_s=PROXY_DEFAULTS_TIMEOUT_S
+        ).value
     except NotFoundError:
         return {}
     except ApiError as error:

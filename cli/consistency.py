@@ -10,7 +10,7 @@ from cli.times import age, age_s, since
 from svcmesh.lib.phrases import counted
 
 DISAGREES_STATUS: Final = 2
-UNDER_WAY_S: Final = 10.0
+PROPAGATION_S: Final = 10.0
 """A difference younger than this counts as a write that is still propagating."""
 
 _ANSWERS: Final = {True: "yes", False: "no", None: "-"}
@@ -28,14 +28,16 @@ def consistency(client: Client = CLIENT, as_json: bool = FORMAT) -> int:
     with failing("Error retrieving catalog consistency"):
         found: dict[str, Json] = client.get("/v1/agent/consistency")
     show(found, _print, as_json=as_json)
-    return 0 if found["Agrees"] or _is_under_way(found) else DISAGREES_STATUS
+    return 0 if found["Agrees"] or _is_propagating(found) else DISAGREES_STATUS
 
 
-def _is_under_way(found: dict[str, Json]) -> bool:
+def _is_propagating(found: dict[str, Json]) -> bool:
     """Return whether there are differences and all are younger than `PROPAGATION_S`."""
     differing = [peer for peer in found["Peers"] if peer["Agrees"] is False]
-    began = [one["Since"] for peer in differing for one in peer["Differences"] or [peer]]
-    return bool(began) and all(age_s(text) < UNDER_WAY_S for text in began)
+    began = [
+        difference["Since"] for peer in differing for difference in peer["Differences"] or [peer]
+    ]
+    return bool(began) and all(age_s(text) < PROPAGATION_S for text in began)
 
 
 def _print(found: dict[str, Json]) -> None:
@@ -62,14 +64,14 @@ def _summary(found: dict[str, Json]) -> str:
     differing = sum(not peer["Agrees"] for peer in compared)
     lag_s = found["LagSeconds"]
     lag = f"it has been missing changes for {lag_s:g} s" if lag_s else "it is not missing changes"
-    recently = " only in recent writes" if _is_under_way(found) else ""
+    recently = " only in recent writes" if _is_propagating(found) else ""
     return f"{node} differs from {differing} of {others}{recently}{waiting}; {lag}"
 
 
 def _row(peer: dict[str, Json]) -> tuple[str, ...]:
     if peer["Agrees"] is None:
         return peer["Node"], _ANSWERS[None], "-", "never", "-"
-    differences = [_difference(peer["Node"], one) for one in peer["Differences"]]
+    differences = [_difference(peer["Node"], difference) for difference in peer["Differences"]]
     if not differences and not peer["Agrees"]:
         differences = [f"{peer['DifferingBuckets']} of 128 buckets"]
     return (
@@ -82,12 +84,14 @@ def _row(peer: dict[str, Json]) -> tuple[str, ...]:
 
 
 def _difference(peer: str, one: dict[str, Json]) -> str:
-    ours, theirs = one["Ours"], one["Theirs"]
-    whose = f"external records by {one['Node']}" if one["External"] else f"records of {one['Node']}"
-    if ours == theirs:
-        return f"{whose}: different content"
-    who = "this agent is missing" if one["WeLack"] else f"{peer} is missing"
-    if ours["Epoch"] == theirs["Epoch"]:
-        count = abs(ours["Sequence"] - theirs["Sequence"])
-        return f"{whose}: {who} {counted(count, 'change')}, {since(one['Since'])}"
-    return f"{whose}: {who} the latest epoch, {since(one['Since'])}"
+    local, remote = one["Ours"], one["Theirs"]
+    records = (
+        f"external records by {one['Node']}" if one["External"] else f"records of {one['Node']}"
+    )
+    if local == remote:
+        return f"{records}: different content"
+    lagging = "this agent is missing" if one["WeLack"] else f"{peer} is missing"
+    if local["Epoch"] == remote["Epoch"]:
+        count = abs(local["Sequence"] - remote["Sequence"])
+        return f"{records}: {lagging} {counted(count, 'change')}, {since(one['Since'])}"
+    return f"{records}: {lagging} the latest epoch, {since(one['Since'])}"

@@ -27,14 +27,14 @@ from svcmesh import __version__
 from svcmesh.lib.golang.formats import duration_string
 
 TARGETS: Final = ("metrics", "logs", "host", "agent", "cluster")
-NOT_OURS: Final = {"pprof": "Go profiles are not available from a svcmesh agent"}
+UNSUPPORTED_TARGETS: Final = {"pprof": "Go profiles are not available from a svcmesh agent"}
 DURATION_S_MIN: Final = 10.0
 INTERVAL_S_MIN: Final = 5.0
 FORMAT_VERSION: Final = 1
 LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum amount of log output captured per interval."""
 
-LOG_PIECE_BYTES: Final = 64 * 1024
+LOG_CHUNK_BYTES: Final = 64 * 1024
 
 
 @command()
@@ -56,70 +56,70 @@ def debug(
     """
     if args:
         raise CommandError("==> debug: Too many arguments provided, expected 0")
-    folder = Path(output or f"svcmesh-debug-{int(time.time())}")
+    directory = Path(output or f"svcmesh-debug-{int(time.time())}")
     targets = _targets(capture, duration, interval)
     try:
-        about = client.get("/v1/agent/self")
+        agent_self = client.get("/v1/agent/self")
     except ApiError as error:
         text = f"error querying target agent: {error}. verify connectivity and agent address"
-        raise _refusal(text) from None
-    _make_folder(folder, wants_archive=archive)
+        raise _validation_error(text) from None
+    _make_directory(directory, wants_archive=archive)
     say("==> Starting debugger and capturing static information...")
     for label, value in (
-        ("Agent Version", about["Config"]["Version"]),
+        ("Agent Version", agent_self["Config"]["Version"]),
         ("Interval", duration_string(interval)),
         ("Duration", duration_string(duration)),
-        ("Output", f"{folder}.tar.gz" if archive else str(folder)),
+        ("Output", f"{directory}.tar.gz" if archive else str(directory)),
         ("Capture", ", ".join(targets)),
     ):
         say(f"{label:>18}: '{value}'")
-    recording = Capture(client, folder, targets)
-    recording.write_static(about, interval_s=interval, duration_s=duration)
+    recording = Capture(client, directory, targets)
+    recording.write_static(agent_self, interval_s=interval, duration_s=duration)
     try:
         recording.run(duration_s=duration, interval_s=interval)
     except KeyboardInterrupt:
         say("==> Interrupted: keeping what was captured")
-    saved = folder
+    saved = directory
     if archive:
         try:
-            saved = _archive(folder)
+            saved = _archive(directory)
         except OSError as error:
             raise CommandError(f"Archive creation failed: {error}") from None
     say(f"    Saved debug archive: {saved}")
 
 
-def _refusal(reason: str) -> CommandError:
+def _validation_error(reason: str) -> CommandError:
     return CommandError(f"==> Capture validation failed: {reason}")
 
 
 def _targets(given: Sequence[str], duration_s: float, interval_s: float) -> tuple[str, ...]:
     if duration_s < DURATION_S_MIN:
-        raise _refusal(f"duration must be longer than {duration_string(DURATION_S_MIN)}")
+        raise _validation_error(f"duration must be longer than {duration_string(DURATION_S_MIN)}")
     if interval_s < INTERVAL_S_MIN:
-        raise _refusal(f"interval must be longer than {duration_string(INTERVAL_S_MIN)}")
+        raise _validation_error(f"interval must be longer than {duration_string(INTERVAL_S_MIN)}")
     if duration_s < interval_s:
-        raise _refusal(
+        raise _validation_error(
             f"duration ({duration_string(duration_s)}) must be longer than interval "
             f"({duration_string(interval_s)})"
         )
     for target in given:
-        if target in NOT_OURS:
-            raise _refusal(f"{target}: {NOT_OURS[target]}")
+        if target in UNSUPPORTED_TARGETS:
+            raise _validation_error(f"{target}: {UNSUPPORTED_TARGETS[target]}")
         if target not in TARGETS:
-            raise _refusal(f"target not found: {target}")
+            raise _validation_error(f"target not found: {target}")
     return tuple(dict.fromkeys(given)) or TARGETS
 
 
-def _make_folder(folder: Path, *, wants_archive: bool) -> None:
+def _make_directory(folder: Path, *, wants_archive: bool) -> None:
     archive = folder.with_name(f"{folder.name}.tar.gz")
     if wants_archive and archive.exists():
-        raise _refusal(f"output archive already exists: {archive}")
+        raise _validation_error(f"output archive already exists: {archive}")
     try:
         folder.mkdir(parents=True, mode=0o700)
     except FileExistsError:
-        raise _refusal(f"output directory already exists: {folder}") from None
+        raise _validation_error(f"output directory already exists: {folder}") from None
     except OSError as error:
-        raise _refusal(f"could not create output directory: {error}") from None
+        raise _validation_error(f"could not create output directory: {error}") from None
 
 
 class Capture:
@@ -162,11 +162,11 @@ class Capture:
 
     def _interval(self, length_s: float) -> None:
         ends_at = time.monotonic() + length_s
-        folder = self._folder / str(int(time.time()))
-        folder.mkdir(mode=0o700, exist_ok=True)
-        with self._log(folder / "svcmesh.log", length_s):
+        directory = self._folder / str(int(time.time()))
+        directory.mkdir(mode=0o700, exist_ok=True)
+        with self._log(directory / "svcmesh.log", length_s):
             if "metrics" in self._targets:
-                self._save(folder / "metrics.json", "/v1/agent/metrics", [])
+                self._save(directory / "metrics.json", "/v1/agent/metrics", [])
             time.sleep(max(0.0, ends_at - time.monotonic()))
 
     def _save(self, path: Path, api_path: str, query: list[tuple[str, str]]) -> None:
@@ -203,9 +203,9 @@ class Capture:
 def _copy_log(log: Stream, path: Path) -> None:
     left_bytes = LOG_BYTES_MAX
     with path.open("wb") as out, suppress(OSError, HTTPException):
-        while left_bytes > 0 and (piece := log.read(min(LOG_PIECE_BYTES, left_bytes))):
-            out.write(piece)
-            left_bytes -= len(piece)
+        while left_bytes > 0 and (chunk := log.read(min(LOG_CHUNK_BYTES, left_bytes))):
+            out.write(chunk)
+            left_bytes -= len(chunk)
 
 
 def _write(path: Path, value: Json) -> None:

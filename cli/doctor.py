@@ -10,7 +10,7 @@ from cli.problems import problem_lines
 from cli.tables import FORMAT, print_table, show
 from svcmesh.lib.phrases import counted
 
-SICK_STATUS: Final = 2
+UNHEALTHY_STATUS: Final = 2
 """Exit code if problems were found. Exit code 1 means that the agent could not be queried."""
 TIMEOUT_S: Final = 600.0
 """Probing thousands of members takes minutes if many are unresponsive."""
@@ -31,10 +31,12 @@ def doctor(client: Client = CLIENT, as_json: bool = FORMAT) -> int:
         report: dict[str, Json] = client.read("/v1/agent/doctor", timeout_s=TIMEOUT_S).value
     except ApiError as error:
         # An HTTP error means that an agent is running, so a port conflict is not the cause.
-        takers = _takers() if isinstance(error.__cause__, OSError) else ()
-        raise CommandError("\n".join([f"Error diagnosing the cluster: {error}", *takers])) from None
+        port_users = _takers() if isinstance(error.__cause__, OSError) else ()
+        raise CommandError(
+            "\n".join([f"Error diagnosing the cluster: {error}", *port_users])
+        ) from None
     show(report, _print, as_json=as_json)
-    return 0 if report["Healthy"] else SICK_STATUS
+    return 0 if report["Healthy"] else UNHEALTHY_STATUS
 
 
 def _takers() -> list[str]:
@@ -44,8 +46,8 @@ def _takers() -> list[str]:
     from svcmesh.diagnostics.ports import port_uses, taken_ports
 
     return [
-        f"On this host {one}"
-        for one in taken_ports(port_uses(load_config({"dev": True}, ()).ports))
+        f"On this host {use}"
+        for use in taken_ports(port_uses(load_config({"dev": True}, ()).ports))
     ]
 
 
@@ -56,7 +58,8 @@ def _print(report: dict[str, Json]) -> None:
     say(
         f"{report['Node']}: loop lag {report['LoopLagMs']:.0f} ms at most in the last minute, "
         f"clock {report['ClockDriftMs']:+.0f} ms from the peers' median, "
-        f"health score {report['HealthScore']}, gossip sent as {_sealed(report['Encryption'])}"
+        f"health score {report['HealthScore']}, "
+        f"gossip sent as {_describe_encryption(report['Encryption'])}"
     )
     found, members = report["Problems"], report["Members"]
     # Older agents send only one string per problem.
@@ -73,18 +76,18 @@ def _print(report: dict[str, Json]) -> None:
 
 
 def _summary(count: int, members: list[dict[str, Json]], hidden: int) -> str:
-    sick = sum(bool(member["Problems"]) for member in members)
+    unreachable = sum(bool(member["Problems"]) for member in members)
     others = counted(len(members), "other agent")
-    said = [counted(count, "problem")] if count else [] if sick else ["No problems found"]
-    if sick:
-        said.append(f"{sick} of {others} had connectivity problems")
+    parts = [counted(count, "problem")] if count else [] if unreachable else ["No problems found"]
+    if unreachable:
+        parts.append(f"{unreachable} of {others} had connectivity problems")
     elif members:
-        said.append(f"{others} responded")
+        parts.append(f"{others} responded")
     if hidden:
-        said.append(f"{counted(hidden, 'agent')} hidden by ACLs")
+        parts.append(f"{counted(hidden, 'agent')} hidden by ACLs")
     elif not members:
-        said.append("there are no other agents")
-    return ", ".join(said)
+        parts.append("there are no other agents")
+    return ", ".join(parts)
 
 
 def _row(member: dict[str, Json]) -> tuple[str, ...]:
@@ -103,5 +106,5 @@ def _duration(rtt_ms: float | None) -> str:
     return "-" if rtt_ms is None else f"{rtt_ms:.1f} ms"
 
 
-def _sealed(seal: str) -> str:
-    return seal if seal == "plain text" else f"encrypted with key {seal}"
+def _describe_encryption(encryption: str) -> str:
+    return encryption if encryption == "plain text" else f"encrypted with key {encryption}"

@@ -48,7 +48,7 @@ def bootstrap_of(
     if agent.startswith("https://"):
         text = f"{agent!r}: sidecars require plaintext gRPC: use the agent's ports.grpc"
         raise CommandError(text)
-    by_agent = {"ads": {}, "resource_api_version": "V3"}
+    ads_source = {"ads": {}, "resource_api_version": "V3"}
     service: dict[str, object] = {"envoy_grpc": {"cluster_name": AGENT, "retry_policy": RECONNECT}}
     if token:
         service["initial_metadata"] = [{"key": "x-consul-token", "value": token}]
@@ -73,8 +73,8 @@ def bootstrap_of(
         "node": {"id": proxy["ID"], "cluster": proxy["Proxy"]["DestinationServiceName"]},
         "admin": admin_section,
         "dynamic_resources": {
-            "lds_config": by_agent,
-            "cds_config": by_agent,
+            "lds_config": ads_source,
+            "cds_config": ads_source,
             "ads_config": {
                 "api_type": "GRPC",
                 "transport_api_version": "V3",

@@ -78,7 +78,7 @@ class EnvoySettings:
             found: list[Json] = json.loads(f"[{self._text(name)}]")
         except (ValueError, RecursionError) as error:
             raise CommandError(f"{name}: invalid JSON: {error}") from None
-        if not all(isinstance(one, dict) for one in found):
+        if not all(isinstance(item, dict) for item in found):
             raise CommandError(f"{name}: expected JSON objects, without enclosing brackets")
         return found
 

@@ -24,5 +24,5 @@ def did_you_mean(given: str, known: Iterable[str], *, dash: str = "") -> str:
     # Lazy import: only needed after a typo.
     from difflib import get_close_matches
 
-    like = get_close_matches(given, known, n=1)
-    return f". Did you mean {dash}{like[0]}?" if like else ""
+    matches = get_close_matches(given, known, n=1)
+    return f". Did you mean {dash}{matches[0]}?" if matches else ""

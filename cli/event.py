@@ -47,5 +47,5 @@ def event(
     payload = args[0] if args else ""
     agent_itself(client)
     with failing("Error firing event"):
-        answer = client.send("PUT", f"/v1/event/fire/{path_segment(name)}", query, payload)
-    say(f"Event ID: {answer['ID']}")
+        response = client.send("PUT", f"/v1/event/fire/{path_segment(name)}", query, payload)
+    say(f"Event ID: {response['ID']}")

@@ -9,7 +9,7 @@ from cli.flags import command, flag
 from cli.output import say
 from cli.tables import FORMAT, print_json, print_table
 
-NOTHING_STATUS: Final = 1
+NO_MATCH_STATUS: Final = 1
 _HEADER: Final = ("Kind", "Name", "Node", "Address", "Status", "Why")
 _ACTION: Final = "action"
 
@@ -33,29 +33,29 @@ def find(
     text = " ".join(args).strip()
     if not text:
         raise CommandError("Expected one argument: the text to search for")
-    places = "catalog,store,values" if values else "catalog,store"
+    scopes = "catalog,store,values" if values else "catalog,store"
     with failing("Error searching"):
-        answer: Json = client.get(
-            "/v1/agent/find", [("text", text), ("limit", limit), ("in", places)]
+        response: Json = client.get(
+            "/v1/agent/find", [("text", text), ("limit", limit), ("in", scopes)]
         )
-    found = [one for one in answer["Found"] if one["Kind"] != _ACTION]
-    actions = [one for one in answer["Found"] if one["Kind"] == _ACTION]
+    found = [result for result in response["Found"] if result["Kind"] != _ACTION]
+    actions = [result for result in response["Found"] if result["Kind"] == _ACTION]
     if as_json:
-        print_json(answer)
-        return 0 if found or actions else NOTHING_STATUS
+        print_json(response)
+        return 0 if found or actions else NO_MATCH_STATUS
     if found:
-        print_table(_HEADER, [_row(one) for one in found])
-    for one in actions:
-        say(f"{one['Name']}: {_command(one)}")
-    shown = {kind: sum(one["Kind"] == kind for one in found) for kind in answer["Totals"]}
-    for kind, total in answer["Totals"].items():
+        print_table(_HEADER, [_row(result) for result in found])
+    for result in actions:
+        say(f"{result['Name']}: {_command(result)}")
+    shown = {kind: sum(result["Kind"] == kind for result in found) for kind in response["Totals"]}
+    for kind, total in response["Totals"].items():
         if total > shown[kind]:
             say(f"and {total - shown[kind]} more of kind {kind}", err=True)
-    if answer["Missing"]:
-        say(f"Not searched: {answer['Missing']}", err=True)
+    if response["Missing"]:
+        say(f"Not searched: {response['Missing']}", err=True)
     if not (found or actions):
         say(f"No matches for {text!r}", err=True)
-        return NOTHING_STATUS
+        return NO_MATCH_STATUS
     return 0
 
 

@@ -113,19 +113,21 @@ def flag(
     """
 
     def declare(parameter: inspect.Parameter) -> Flag:
-        taken = parameter.annotation
-        kind: FlagKind = "list" if taken == tuple[str, ...] else "text"
-        if taken is bool and parse is None:
+        annotation = parameter.annotation
+        kind: FlagKind = "list" if annotation == tuple[str, ...] else "text"
+        if annotation is bool and parse is None:
             kind = "bool"
-        is_duration = taken in (float, float | None)
-        reads = parse_duration if is_duration else int if taken in (int, int | None) else None
+        is_duration = annotation in (float, float | None)
+        default_parser = (
+            parse_duration if is_duration else int if annotation in (int, int | None) else None
+        )
         return Flag(
             *(names or [parameter.name.rstrip("_").replace("_", "-")]),
             help=help,
             kind=kind,
             section=section,
             metavar="duration" if is_duration else metavar,
-            parse=parse or reads,
+            parse=parse or default_parser,
             fills=parameter.name,
             required=required,
             default=default or (False if kind == "bool" else None),
@@ -165,11 +167,11 @@ class GoCommand(click.Command):
         """
         self._failure_status = failure_status
         parameters = inspect.signature(callback).parameters
-        self._made: dict[str, FlagGroup] = {}
+        self._flag_groups: dict[str, FlagGroup] = {}
         flags = [*params]
         for parameter in parameters.values():
             if isinstance(parameter.default, FlagGroup):
-                self._made[parameter.name] = parameter.default
+                self._flag_groups[parameter.name] = parameter.default
                 flags += parameter.default.flags
             elif isinstance(parameter.default, Flag):
                 flags.append(parameter.default)
@@ -202,9 +204,9 @@ class GoCommand(click.Command):
         try:
             if not self._takes_args:
                 check_arguments(ctx.params.pop("args"), most=0)
-            for name, one in self._made.items():
-                ctx.params[name] = one.make(
-                    {flag.name: ctx.params.pop(flag.name) for flag in one.flags}
+            for name, group in self._flag_groups.items():
+                ctx.params[name] = group.make(
+                    {flag.name: ctx.params.pop(flag.name) for flag in group.flags}
                 )
             return super().invoke(ctx)
         except FlagError as error:
@@ -226,7 +228,7 @@ class GoCommand(click.Command):
             flags = [p for p in self.params if isinstance(p, Flag) and p.section == section]
             if flags:
                 parts.append(section)
-            parts += [one.usage() for one in sorted(flags, key=lambda one: one.names)]
+            parts += [option.usage() for option in sorted(flags, key=lambda option: option.names)]
         return "\n\n".join(parts)
 
     def _usage_line(self, ctx: click.Context) -> str:
@@ -244,9 +246,9 @@ class GoCommand(click.Command):
 
         The flag's value is omitted, because it may be a secret.
         """
-        names = {name for one in self.params if isinstance(one, Flag) for name in one.names}
+        names = {name for param in self.params if isinstance(param, Flag) for name in param.names}
         spelled = {f"{dashes}{name}" for name in names for dashes in ("-", "--")}
-        return next((name for one in args if (name := one.partition("=")[0]) in spelled), "")
+        return next((name for arg in args if (name := arg.partition("=")[0]) in spelled), "")
 
     def _canonical(self, ctx: click.Context, args: Iterable[str]) -> list[str]:
         flags = {
@@ -261,14 +263,14 @@ class GoCommand(click.Command):
             if not rest[0].startswith("-") or rest[0] == "-":
                 break
             name, has_value, value = rest.pop(0).removeprefix("-").removeprefix("-").partition("=")
-            one = flags.get(name)
-            if one is None:
+            option = flags.get(name)
+            if option is None:
                 if name in HELP_FLAGS:
                     say(self.get_help(ctx))
                     ctx.exit()
-                like = did_you_mean(name, flags, dash="-")
-                raise FlagError(f"flag provided but not defined: -{name}{like}")
-            if one.kind == "bool":
+                suggestion = did_you_mean(name, flags, dash="-")
+                raise FlagError(f"flag provided but not defined: -{name}{suggestion}")
+            if option.kind == "bool":
                 is_set = _bool(name, value) if has_value else True
                 canonical.append(f"--{'' if is_set else 'no-'}{name}")
                 continue
@@ -291,9 +293,9 @@ def command(
     """
 
     def make(callback: Callable[..., int | None]) -> GoCommand:
-        called = name or callback.__name__.rstrip("_").replace("_", "-")
+        command_name = name or callback.__name__.rstrip("_").replace("_", "-")
         return GoCommand(
-            called,
+            command_name,
             callback=callback,
             params=flags,
             arguments=arguments,

@@ -43,7 +43,7 @@ class LazyGroup(click.Group):
         """Create the group. `unsupported` maps unsupported Consul commands to error messages."""
         super().__init__(name, add_help_option=False)
         self.entries = dict(entries)
-        self._unbuilt = unbuilt
+        self._unsupported = unbuilt
         self._purpose, self._no_command_status = purpose, no_command_status
 
     def subcommand(
@@ -58,11 +58,13 @@ class LazyGroup(click.Group):
         """Return a decorator like `cli.flags.command` that also adds the command to this group."""
 
         def add(callback: Callable[..., int | None]) -> GoCommand:
-            made = command(name, arguments=arguments, flags=flags, failure_status=failure_status)(
-                callback
+            subcommand = command(
+                name, arguments=arguments, flags=flags, failure_status=failure_status
+            )(callback)
+            self.entries[str(subcommand.name)] = Lazy(
+                callback.__module__, callback.__name__, summary
             )
-            self.entries[str(made.name)] = Lazy(callback.__module__, callback.__name__, summary)
-            return made
+            return subcommand
 
         return add
 
@@ -88,14 +90,14 @@ class LazyGroup(click.Group):
         if args and args[0].lstrip("-") in HELP_FLAGS and args[0].startswith("-"):
             say(self.get_help(ctx))
             ctx.exit()
-        if args and (why := self._unbuilt.get(args[0])):
+        if args and (why := self._unsupported.get(args[0])):
             raise CommandError(why)
         if not args or args[0] not in self.entries:
             text = self.get_help(ctx)
             if args and args[0] != "help":
                 # Put the error last, because the list of commands is taller than many terminals.
-                like = did_you_mean(args[0], self.entries)
-                text += f"\n\n{ctx.command_path} has no command {args[0]}{like}"
+                suggestion = did_you_mean(args[0], self.entries)
+                text += f"\n\n{ctx.command_path} has no command {args[0]}{suggestion}"
             raise CommandError(text, status=self._no_command_status)
         return super().parse_args(ctx, args)
 

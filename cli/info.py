@@ -13,10 +13,10 @@ from cli.tables import FORMAT, show
 def info(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORMAT) -> None:
     """Print debugging information for operators."""
     with failing("Error querying agent"):
-        about = client.get("/v1/agent/self")
+        agent_self = client.get("/v1/agent/self")
     groups: dict[str, dict[str, Json]] = {
         group: dict(sorted(values.items()))
-        for group, values in sorted((about.get("Stats") or {}).items())
+        for group, values in sorted((agent_self.get("Stats") or {}).items())
     }
     if "consul" in groups and not groups["consul"].get("leader_addr"):
         # Only servers report the leader here. A client agent forwards this request to a server.

@@ -79,21 +79,21 @@ def match(
     by = "source" if source else "destination"
     with failing("Error matching the connection"):
         found = client.get(f"{PATH}/match", [("by", by), ("name", args[0])])
-    for one in next(iter(found.values()), None) or ():
-        say(_line(one))
+    for entry in next(iter(found.values()), None) or ():
+        say(_line(entry))
 
 
 @intention.subcommand("Show an intention", arguments="SRC DST | ID")
 def get(args: tuple[str, ...], client: Client = READER) -> None:
     """Show an intention, selected by source and destination or by ID."""
-    one = _find(client, args)
+    entry = _find(client, args)
     rows = [
-        ("Source", one["SourceName"]),
-        ("Destination", one["DestinationName"]),
-        ("Action", one["Action"]),
-        ("Description", one["Description"]),
-        ("ID", one["ID"]),
-        ("Created At", one["CreatedAt"]),
+        ("Source", entry["SourceName"]),
+        ("Destination", entry["DestinationName"]),
+        ("Action", entry["Action"]),
+        ("Description", entry["Description"]),
+        ("ID", entry["ID"]),
+        ("Created At", entry["CreatedAt"]),
     ]
     for label, value in rows:
         if value:
@@ -110,9 +110,9 @@ def list_(client: Client = READER, as_json: bool = FORMAT) -> None:
 @intention.subcommand("Delete an intention", arguments="SRC DST | ID")
 def delete(args: tuple[str, ...], client: Client = READER) -> None:
     """Delete an intention, selected by source and destination or by ID."""
-    one = _find(client, args)
+    entry = _find(client, args)
     with failing("Error deleting the intention"):
-        client.send("DELETE", f"{PATH}/{one['ID']}")
+        client.send("DELETE", f"{PATH}/{entry['ID']}")
     say("Intention deleted.")
 
 
@@ -137,10 +137,10 @@ def try_(
     Nothing is changed. The exit code is 2 if any connection would be denied.
     """
     source, destination = _pair(args)
-    asked = [("source", source), ("destination", destination)]
-    asked.append(("action", _action(allow=allow, deny=deny)))
+    query = [("source", source), ("destination", destination)]
+    query.append(("action", _action(allow=allow, deny=deny)))
     with failing("Error previewing the intention"):
-        found = client.get(f"{PATH}/seen", asked)
+        found = client.get(f"{PATH}/seen", query)
     if not found:
         say("This would deny no connection observed in the last 7 days")
         return 0
@@ -151,31 +151,31 @@ def try_(
 
 def _print(found: Json) -> None:
     columns = ("ID", "SourceName", "Action", "DestinationName", "Precedence")
-    rows = [tuple(str(one[name]) for name in columns) for one in found]
+    rows = [tuple(str(entry[name]) for name in columns) for entry in found]
     print_table(("ID", "Source", "Action", "Destination", "Precedence"), rows)
 
 
 def _print_seen(found: Json) -> None:
-    for one in found:
-        _say_seen(one)
+    for pair in found:
+        _print_seen_pair(pair)
 
 
-def _say_seen(one: Json) -> None:
+def _print_seen_pair(one: Json) -> None:
     line = f"{one['Source'] or '(unknown)'} => {one['Destination']}"
     if one["Calls"]:
         line += f"  {counted(one['Calls'], 'connection')}, last {age(one['Last'])} ago"
     say(line)
-    for refusal in one["Refused"]:
-        say(f"  {refused(refusal)}")
+    for denial in one["Refused"]:
+        say(f"  {refused(denial)}")
 
 
-def refused(refusal: Json) -> str:
+def refused(denial: Json) -> str:
     """Return a line that says how many connections were denied, by which node, when and why."""
-    reason = refusal["Why"]
+    reason = denial["Why"]
     why = f"intention {reason}" if is_id(reason) else reason or "no intention allows it"
     return (
-        f"{counted(refusal['Count'], 'connection')} denied by {refusal['By']}, last "
-        f"{age(refusal['Last'])} ago, from {refusal['From']}: {why}"
+        f"{counted(denial['Count'], 'connection')} denied by {denial['By']}, last "
+        f"{age(denial['Last'])} ago, from {denial['From']}: {why}"
     )
 
 
@@ -201,11 +201,11 @@ def _find(client: Client, args: tuple[str, ...]) -> Json:
     with failing("Error"):
         found = client.get(PATH)
     # Names are case-insensitive, but an exact match takes precedence.
-    for spell in str, str.lower:
-        for one in found:
-            names = [spell(one["SourceName"]), spell(one["DestinationName"])]
-            if wanted == one["ID"] or (len(args) > 1 and names == [*map(spell, wanted)]):
-                return one
+    for normalize in str, str.lower:
+        for entry in found:
+            names = [normalize(entry["SourceName"]), normalize(entry["DestinationName"])]
+            if wanted == entry["ID"] or (len(args) > 1 and names == [*map(normalize, wanted)]):
+                return entry
     which = f"ID {wanted!r}"
     if len(args) > 1:
         which = f'source "{wanted[0]}" and destination "{wanted[1]}"'

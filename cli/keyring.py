@@ -69,8 +69,8 @@ def keyring(
             _show(client, query, field="PrimaryKeys" if list_primary else "Keys")
             return
         ((action, key),) = changes.items()
-        method, said = _CHANGES[action]
-        say(f"==> {said}")
+        method, message = _CHANGES[action]
+        say(f"==> {message}")
         client.send(method, PATH, query, {"Key": key})
 
 

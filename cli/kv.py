@@ -96,20 +96,20 @@ def put(
     if (acquire or release) and not session:
         raise CommandError("Error! Missing -session (required with -acquire and -release)")
     query = [("flags", str(number))] if number else []
-    done, refused = "Data written to", ""
+    success_text, failure_text = "Data written to", ""
     if cas:
         query.append(("cas", str(expected)))
-        refused = f"Error! Did not write to {key}: CAS failed"
+        failure_text = f"Error! Did not write to {key}: CAS failed"
     elif acquire:
         query.append(("acquire", session or ""))
-        done, refused = "Lock acquired on", "Error! Did not acquire lock"
+        success_text, failure_text = "Lock acquired on", "Error! Did not acquire lock"
     elif release:
         query.append(("release", session or ""))
-        done, refused = "Lock released on", "Error! Did not release lock"
+        success_text, failure_text = "Lock released on", "Error! Did not release lock"
     is_done = _write(client, key, query, data, failure="Error! Failed writing data")
-    if not is_done and refused:
-        raise CommandError(refused)
-    say(f"Success! {done}: {key}")
+    if not is_done and failure_text:
+        raise CommandError(failure_text)
+    say(f"Success! {success_text}: {key}")
 
 
 @kv.subcommand("Delete a key, or the keys under a prefix", arguments="KEY or PREFIX")
@@ -173,7 +173,7 @@ def import_(args: tuple[str, ...], client: Client = READER) -> None:
     if not args[0]:
         raise CommandError("Error! Empty DATA argument")
     try:
-        rows = _exported(read_input(args[0], failure="Error!", limit=KV_EXPORT))
+        rows = _parse_export(read_input(args[0], failure="Error!", limit=KV_EXPORT))
     except (ValueError, RecursionError) as error:
         raise CommandError(f"Cannot unmarshal data: {error}") from None
     with client.one_connection():
@@ -185,7 +185,7 @@ def import_(args: tuple[str, ...], client: Client = READER) -> None:
             say(f"Imported: {key}")
 
 
-def _exported(text: bytes) -> list[tuple[str, int, str]]:
+def _parse_export(text: bytes) -> list[tuple[str, int, str]]:
     """Parse `kv export` output into (key, flags, value) tuples, as strictly as the API would.
 
     Raises:

@@ -105,10 +105,10 @@ async def _run(job: _Job, access: ApiConnection) -> bool:
     Raises:
         CommandError: The lock could not be acquired, or was lost.
     """
-    ended = asyncio.Event()
+    shutdown = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in ENDING_SIGNALS:
-        loop.add_signal_handler(number, ended.set)
+        loop.add_signal_handler(number, shutdown.set)
     # Ignore Ctrl-Z: a suspended process would lose the lock while the child keeps running.
     loop.add_signal_handler(signal.SIGTSTP, lambda: None)
     async with AsyncClient(access) as client:
@@ -119,11 +119,11 @@ async def _run(job: _Job, access: ApiConnection) -> bool:
         else:
             job.say(f"Setting up semaphore (limit {job.limit}) at prefix: {job.prefix}")
             held = client.semaphore(job.prefix, job.limit, config=job.config, wait_s=job.wait_s)
-        await _acquire(job, held, ended)
+        await _acquire(job, held, shutdown)
         error: CommandError | None = None
         has_failed = False
         try:
-            has_failed = await _run_child(job, held, ended)
+            has_failed = await _run_child(job, held, shutdown)
         except CommandError as failure:
             error = failure
         was_held = held.is_held
@@ -137,10 +137,10 @@ async def _run(job: _Job, access: ApiConnection) -> bool:
         return has_failed
 
 
-async def _acquire(job: _Job, held: Lock, ended: asyncio.Event) -> None:
+async def _acquire(job: _Job, held: Lock, shutdown: asyncio.Event) -> None:
     job.say("Attempting lock acquisition")
     waiting = asyncio.create_task(held.__aenter__())
-    stopping = asyncio.create_task(ended.wait())
+    stopping = asyncio.create_task(shutdown.wait())
     await asyncio.wait([waiting, stopping], return_when=asyncio.FIRST_COMPLETED)
     stopping.cancel()
     if not waiting.done():
@@ -158,7 +158,7 @@ async def _acquire(job: _Job, held: Lock, ended: asyncio.Event) -> None:
         raise CommandError(f"Lock acquisition failed: {error}") from None
 
 
-async def _run_child(job: _Job, held: Lock, ended: asyncio.Event) -> bool:
+async def _run_child(job: _Job, held: Lock, shutdown: asyncio.Event) -> bool:
     """Run the child until it exits, the lock is lost or a shutdown is requested.
 
     Return True if the child failed or could not be started.
@@ -179,16 +179,18 @@ async def _run_child(job: _Job, held: Lock, ended: asyncio.Event) -> bool:
         return True
     target = child.pid if shares_terminal else -child.pid
     guard(target)
-    waits = [asyncio.create_task(each) for each in (child.wait(), held.lost.wait(), ended.wait())]
+    waits = [
+        asyncio.create_task(each) for each in (child.wait(), held.lost.wait(), shutdown.wait())
+    ]
     try:
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        for each in waits[1:]:
-            each.cancel()
+        for task in waits[1:]:
+            task.cancel()
     if child.returncode is None:
         why = "Lock lost" if held.lost.is_set() else "Shutdown triggered"
         job.say(f"{why}, killing child")
-        await _end_child(job, child, target)
+        await _terminate_child(job, child, target)
     job.say("Child terminated, releasing lock")
     await waits[0]
     release(target)
@@ -197,7 +199,7 @@ async def _run_child(job: _Job, held: Lock, ended: asyncio.Event) -> bool:
     return bool(child.returncode)
 
 
-async def _end_child(job: _Job, child: Process, target: int) -> None:
+async def _terminate_child(job: _Job, child: Process, target: int) -> None:
     """Send SIGTERM and then SIGKILL to `target`: the child's PID, or its negated group ID."""
 
     def send(number: signal.Signals) -> None:

@@ -26,18 +26,18 @@ def login(
 
     A new file is readable only by its owner.
     """
-    shown = decoded(read_file(bearer_token_file, limit=CREDENTIAL_FILE), "replace").strip()
-    if not shown:
+    bearer_token = decoded(read_file(bearer_token_file, limit=CREDENTIAL_FILE), "replace").strip()
+    if not bearer_token:
         raise CommandError(f"No bearer token found in {bearer_token_file}")
     body = {
         "AuthMethod": method,
-        "BearerToken": shown,
+        "BearerToken": bearer_token,
         "Meta": dict(key_value_pairs("meta", meta)),
     }
     with failing("Error logging in"):
-        made = client.send("POST", "/v1/acl/login", body=body)
+        token = client.send("POST", "/v1/acl/login", body=body)
     try:
-        publish_file(Path(token_sink_file), made["SecretID"].encode(), new_mode=0o600)
+        publish_file(Path(token_sink_file), token["SecretID"].encode(), new_mode=0o600)
     except OSError as error:
         raise CommandError(f"Error writing token to file sink: {os_reason(error)}") from None
 

@@ -67,7 +67,7 @@ COMMANDS: Final = {
     "watch": Lazy("cli.watch", "watch", "Watch for changes and run a command"),
 }
 
-UNBUILT: Final = {
+UNSUPPORTED_COMMANDS: Final = {
     "exec": "svcmesh does not support remote execution. Instead, run `svcmesh watch -type=event "
     "-name=NAME COMMAND` on each host, and trigger it with `svcmesh event -name=NAME`.",
 }
@@ -76,7 +76,7 @@ UNBUILT: Final = {
 ROOT: Final = LazyGroup(
     "svcmesh",
     COMMANDS,
-    unbuilt=UNBUILT,
+    unbuilt=UNSUPPORTED_COMMANDS,
     purpose="Service discovery by gossip.",
     no_command_status=UNKNOWN_COMMAND_STATUS,
 )

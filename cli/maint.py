@@ -46,10 +46,10 @@ def maint(
         raise CommandError("-datacenter may only be provided with -node")
     if not enable and not disable and service:
         raise CommandError("Service requires either -enable or -disable")
-    place = [("dc", datacenter)] if datacenter else []
+    dc_query = [("dc", datacenter)] if datacenter else []
     if not enable and not disable:
         if node:
-            _show(node, _checks_of(client, node, place), as_json=as_json)
+            _show(node, _checks_of(client, node, dc_query), as_json=as_json)
         else:
             name = agent_itself(client)["Config"]["NodeName"]
             with failing("Error getting checks"):
@@ -65,22 +65,23 @@ def maint(
         path = f"node/maintenance/{path_segment(name)}"
         query += [("service", service)] if service else []
         query += [("for", f"{for_}s")] if for_ is not None else []
-        query += place
+        query += dc_query
     else:
         path = f"agent/service/maintenance/{path_segment(service)}" if service else ""
         path = path or "agent/maintenance"
     what = "service" if service else "node"
     with failing(f"Error {'enabling' if enable else 'disabling'} {what} maintenance"):
         client.send("PUT", f"/v1/{path}", query)
-    of_whom = f' for "{service}"' if service else ""
+    for_service = f' for "{service}"' if service else ""
     state = "enabled" if enable else "disabled"
-    say(f"{what.capitalize()} maintenance is now {state}{of_whom}{f' on {node}' if node else ''}")
+    on_node = f" on {node}" if node else ""
+    say(f"{what.capitalize()} maintenance is now {state}{for_service}{on_node}")
 
 
 def _checks_of(client: Client, node: str, place: list[tuple[str, str]]) -> dict[str, Json]:
     with failing("Error getting checks"):
         found = client.get(f"/v1/health/node/{path_segment(node)}", place)
-    return {one["CheckID"]: one for one in found}
+    return {check["CheckID"]: check for check in found}
 
 
 def _show(node_name: str, checks: dict[str, Json], *, as_json: bool) -> None:
@@ -95,5 +96,5 @@ def _show(node_name: str, checks: dict[str, Json], *, as_json: bool) -> None:
         return
     for node in nodes:
         say(f"Node:\n  Name:   {node['Name']}\n  Reason: {node['Reason']}\n")
-    for one in services:
-        say(f"Service:\n  ID:     {one['ID']}\n  Reason: {one['Reason']}\n")
+    for service in services:
+        say(f"Service:\n  ID:     {service['ID']}\n  Reason: {service['Reason']}\n")

@@ -14,8 +14,8 @@ PAGE: Final = re.compile(r"\bdocs/(?=[\w-]+\.md)")
 @cache
 def folder() -> Path | None:
     """Return the manual's directory in the checkout or installation, or None if it is missing."""
-    places = (Path(__file__).parents[1] / "docs", Path(sys.prefix, INSTALLED))
-    return next((place for place in places if (place / "configuration.md").exists()), None)
+    candidates = (Path(__file__).parents[1] / "docs", Path(sys.prefix, INSTALLED))
+    return next((place for place in candidates if (place / "configuration.md").exists()), None)
 
 
 def with_places(text: str) -> str:

@@ -9,7 +9,7 @@ from cli.tables import FORMAT, print_json, print_table
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.regex import compile_go_regex
 
-NOBODY_STATUS: Final = 2
+NO_MEMBERS_STATUS: Final = 2
 _STATUSES: Final = ("none", "alive", "leaving", "left", "failed")
 _TYPES: Final = {"consul": "server", "node": "client"}
 _DETAILED: Final = ("Node", "Address", "Status", "Tags")
@@ -52,7 +52,7 @@ def members(
         key=lambda member: (member["Tags"]["segment"], member["Name"]),
     )
     if not shown:
-        return NOBODY_STATUS
+        return NO_MEMBERS_STATUS
     if as_json:
         print_json(shown)
     elif detailed:

@@ -98,7 +98,7 @@ def list_peers(args: tuple[str, ...], client: Client = READER) -> None:
     except ApiError as error:
         text = f"Error getting peers: Failed to retrieve raft configuration: {error}"
         more = ". Use -stale to query any server" if NO_LEADER in str(error) else ""
-        raise CommandError(text + (more or _open_leader(client))) from None
+        raise CommandError(text + (more or _leader_hint(client))) from None
     rows = [
         (
             server["Node"],
@@ -113,7 +113,7 @@ def list_peers(args: tuple[str, ...], client: Client = READER) -> None:
     say(table(("Node", "ID", "Address", "State", "Voter", "RaftProtocol"), rows))
 
 
-def _open_leader(client: Client) -> str:
+def _leader_hint(client: Client) -> str:
     """Return an error suffix with the leader's address, which needs no token, or "" if unknown."""
     try:
         leader = client.get("/v1/status/leader")
@@ -156,8 +156,8 @@ def transfer_leader(
     failure = "Error transfering leadership: Failed to transfer leadership"
     query = [("id", id)] if id else []
     with failing(failure):
-        answer = client.send("PUT", "/v1/operator/raft/transfer-leader", query)
-    if not answer or not answer.get("Success"):
+        response = client.send("PUT", "/v1/operator/raft/transfer-leader", query)
+    if not response or not response.get("Success"):
         raise CommandError(failure)
     say("Success")
 
@@ -186,7 +186,7 @@ def get_config(args: tuple[str, ...], client: Client = READER) -> None:
 @autopilot.subcommand("Update the autopilot configuration", flags=[*SETTINGS.values()])
 def set_config(args: tuple[str, ...], client: Client = READER, **flags: object) -> None:
     """Update the autopilot configuration. Omitted settings are unchanged."""
-    given = {name: flags[str(one.name)] for name, one in SETTINGS.items()}
+    given = {name: flags[str(option.name)] for name, option in SETTINGS.items()}
     settings = _settings(client) | {k: v for k, v in given.items() if v is not None}
     index = settings.pop("ModifyIndex")
     query = [("cas", str(index))]

@@ -56,12 +56,12 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     settings = agent["DebugConfig"]
     name, type_ = _question(args, settings["DNSDomain"])
     host, port = _dns_address(settings["DNSAddrs"], client.host)
-    reply = _ask(host, port, name, type_)
-    asked = _meaning(name, reply.q.qtype, settings)
+    reply = _query_dns(host, port, name, type_)
+    parsed_name = _parse_query_name(name, reply.q.qtype, settings)
     instances: list[Instance] = []
-    if isinstance(asked, ServiceName):
+    if isinstance(parsed_name, ServiceName):
         with failing("Error retrieving service instances"):
-            instances = _instances(client, asked, reply.q.qtype, settings["DNSOnlyPassing"])
+            instances = _instances(client, parsed_name, reply.q.qtype, settings["DNSOnlyPassing"])
     status = RCODE_NAMES.get(reply.header.rcode, str(reply.header.rcode))
     found = {
         "Name": name,
@@ -70,18 +70,18 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
         "Server": join_host_port(host, port),
         "Status": status,
         "Answers": [
-            {"Name": str(one.rname), "TTL": one.ttl, "Type": _type_name(one.rtype),
-             "Data": str(one.rdata)}
-            for one in reply.rr
+            {"Name": str(record.rname), "TTL": record.ttl, "Type": _type_name(record.rtype),
+             "Data": str(record.rdata)}
+            for record in reply.rr
         ],
         "Instances": [
-            {"Node": one.node, "ServiceID": one.service_id, "Address": one.where,
-             "Answered": not one.reasons, "Reasons": one.reasons}
-            for one in instances
+            {"Node": instance.node, "ServiceID": instance.service_id, "Address": instance.where,
+             "Answered": not instance.reasons, "Reasons": instance.reasons}
+            for instance in instances
         ],
-        "Notes": list(_notes(asked, instances, status, settings)),
+        "Notes": list(_notes(parsed_name, instances, status, settings)),
     }  # fmt: skip
-    show(found, lambda found: say("\n".join(_story(found))), as_json=as_json)
+    show(found, lambda found: say("\n".join(_report_lines(found))), as_json=as_json)
 
 
 def _question(args: Sequence[str], domain: str) -> tuple[str, str]:
@@ -122,7 +122,7 @@ def _is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def _ask(host: str, port: int, name: str, type_: str) -> "DNSRecord":
+def _query_dns(host: str, port: int, name: str, type_: str) -> "DNSRecord":
     # Lazy import: shell completion also loads this module.
     from dnslib import QTYPE, DNSError, DNSLabel, DNSQuestion, DNSRecord
 
@@ -149,7 +149,7 @@ def _type_name(number: int) -> str:
     return str(QTYPE.get(number))
 
 
-def _meaning(name: str, type_: int, settings: Json) -> Name | None:
+def _parse_query_name(name: str, type_: int, settings: Json) -> Name | None:
     """Parse `name` as the agent does. Return None if it is outside the agent's domains."""
     zones = Zones(DnsConfig(domain=settings["DNSDomain"], alt_domain=settings["DNSAltDomain"]))
     labels = split_labels((encode_name(name) or b"\0").lower())
@@ -165,13 +165,21 @@ def _instances(
     name = asked.service.removeprefix(CONNECT)
     entries = client.get(f"/v1/health/{kind}/{path_segment(name)}", query)
     found = [_instance(entry, asked.tag, type_, only_passing) for entry in entries]
-    return sorted(found, key=lambda one: (bool(one.reasons), one.node, one.service_id))
+    return sorted(
+        found, key=lambda instance: (bool(instance.reasons), instance.node, instance.service_id)
+    )
 
 
 def _instance(entry: Json, tag: str | None, type_: int, only_passing: bool) -> Instance:
     node, service = entry["Node"], entry["Service"]
-    reasons = [_claim(one) for one in entry["Checks"] if _excludes(one["Status"], only_passing)]
-    if tag is not None and tag not in [one.lower() for one in service["Tags"] or ()]:
+    reasons = [
+        _exclusion_reason(item)
+        for item in entry["Checks"]
+        if _excludes(item["Status"], only_passing)
+    ]
+    if tag is not None and tag not in [
+        service_tag.lower() for service_tag in service["Tags"] or ()
+    ]:
         reasons.append(f"it has no tag {tag}")
     if type_ in (A, AAAA) and not _has_address(node, service, type_):
         reasons.append(f"it has no IPv{4 if type_ == A else 6} address")
@@ -183,7 +191,7 @@ def _excludes(status: str, only_passing: bool) -> bool:
     return status == "critical" or (only_passing and status != "passing")
 
 
-def _claim(check: Json) -> str:
+def _exclusion_reason(check: Json) -> str:
     check_id = check["CheckID"]
     if check_id == SERF_CHECK_ID:
         return "its node has failed"
@@ -196,21 +204,23 @@ def _claim(check: Json) -> str:
 
 def _has_address(node: Json, service: Json, type_: int) -> bool:
     """Return whether the instance has an address or host name for the record type `type_`."""
-    own = {key: one["Address"] for key, one in (service.get("TaggedAddresses") or {}).items()}
-    of_node = node.get("TaggedAddresses") or {}
+    service_addresses = {
+        key: tagged["Address"] for key, tagged in (service.get("TaggedAddresses") or {}).items()
+    }
+    node_addresses = node.get("TaggedAddresses") or {}
     answer = ServiceAnswer(
         NodeAnswer(
             node["Node"],
             node["Address"],
-            lan_ipv4=of_node.get("lan_ipv4", ""),
-            lan_ipv6=of_node.get("lan_ipv6", ""),
+            lan_ipv4=node_addresses.get("lan_ipv4", ""),
+            lan_ipv6=node_addresses.get("lan_ipv6", ""),
         ),
         service["Service"],
         service["Address"],
         service["Port"],
         1,
-        lan_ipv4=own.get("lan_ipv4", ""),
-        lan_ipv6=own.get("lan_ipv6", ""),
+        lan_ipv4=service_addresses.get("lan_ipv4", ""),
+        lan_ipv6=service_addresses.get("lan_ipv6", ""),
     )
     return address_of(answer, type_) is not None or locate(answer, type_).host is not None
 
@@ -219,7 +229,7 @@ def _notes(
     asked: Name | None, instances: Sequence[Instance], status: str, settings: Json
 ) -> Iterator[str]:
     """Yield additional explanations of the DNS response, such as why it is empty."""
-    answered = sum(not one.reasons for one in instances)
+    answered = sum(not instance.reasons for instance in instances)
     match asked:
         case None if status == "REFUSED":
             yield "The name is outside the agent's domains, and no recursors are configured."
@@ -235,25 +245,25 @@ def _notes(
             yield f"A prepared query selects the instances: see GET {path}."
         case _:
             pass
-    if 0 < (most := settings["DNSARecordLimit"]) < answered:
-        yield f"Each response is limited to {most} addresses (a_record_limit)."
-    if (most := min(8, settings["DNSUDPAnswerLimit"])) < answered:
-        yield f"UDP responses without EDNS0 are limited to {most} records (udp_answer_limit)."
+    if 0 < (limit := settings["DNSARecordLimit"]) < answered:
+        yield f"Each response is limited to {limit} addresses (a_record_limit)."
+    if (limit := min(8, settings["DNSUDPAnswerLimit"])) < answered:
+        yield f"UDP responses without EDNS0 are limited to {limit} records (udp_answer_limit)."
 
 
-def _story(found: Json) -> Iterator[str]:
+def _report_lines(found: Json) -> Iterator[str]:
     yield f"{found['Name']} {found['Type']}: {found['Node']} answers {found['Status']}"
     if found["Answers"]:
         yield ""
         rows = [
-            (one["Name"], str(one["TTL"]), one["Type"], one["Data"]) for one in found["Answers"]
+            (row["Name"], str(row["TTL"]), row["Type"], row["Data"]) for row in found["Answers"]
         ]
         yield table(("Name", "TTL", "Type", "Data"), rows)
     if found["Instances"]:
         yield ""
         shown = [
-            (one["ServiceID"], one["Node"], one["Address"], "; ".join(one["Reasons"]) or "-")
-            for one in found["Instances"]
+            (row["ServiceID"], row["Node"], row["Address"], "; ".join(row["Reasons"]) or "-")
+            for row in found["Instances"]
         ]
         yield table(("Instance", "Node", "Address", "Left out because"), shown)
     if found["Notes"]:

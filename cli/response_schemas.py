@@ -104,24 +104,24 @@ _MISSING: Final = object()
 
 def shape_of(method: str, path: str) -> Shape:
     """Return the schema of a svcmesh or Consul agent's response to this request."""
-    asked = f"{method} {path}"
-    return SHAPES[max((one for one in SHAPES if asked.startswith(one)), key=len)]
+    request = f"{method} {path}"
+    return SHAPES[max((prefix for prefix in SHAPES if request.startswith(prefix)), key=len)]
 
 
 def fits(value: object, shape: Shape) -> bool:
     """Return whether `value` matches `shape`. Only the first item of a list or map is checked."""
     match shape:
         case tuple():
-            return any(fits(value, one) for one in shape)
-        case [of_each]:
-            return isinstance(value, list) and all(fits(one, of_each) for one in value[:1])
+            return any(fits(value, item) for item in shape)
+        case [item_shape]:
+            return isinstance(value, list) and all(fits(item, item_shape) for item in value[:1])
         case dict() if str in shape:
             return isinstance(value, dict) and all(
-                fits(one, shape[str]) for one in islice(value.values(), 1)
+                fits(item, shape[str]) for item in islice(value.values(), 1)
             )
         case dict() if shape:
             return isinstance(value, dict) and all(
-                fits(value.get(name, _MISSING), one) for name, one in shape.items()
+                fits(value.get(name, _MISSING), field_shape) for name, field_shape in shape.items()
             )
         case type():
             return isinstance(value, shape)

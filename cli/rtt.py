@@ -24,12 +24,12 @@ def rtt(
         raise CommandError("Node names must be specified as <node name>.<datacenter> with -wan")
     with failing("Error getting coordinates"):
         names = _names(client, args, wan=wan)
-        places = _wan_places(client) if wan else _lan_places(client)
+        coordinates = _wan_coordinates(client) if wan else _lan_coordinates(client)
     for name in names:
-        if name not in places:
+        if name not in coordinates:
             raise CommandError(f'Could not find a coordinate for node "{name}"')
-    one, other = (places[name] for name in names)
-    milliseconds = 1000.0 * distance_s(one, other)
+    first, second = (coordinates[name] for name in names)
+    milliseconds = 1000.0 * distance_s(first, second)
     pool = "WAN" if wan else "LAN"
     say(
         f"Estimated {names[0]} <-> {names[1]} rtt: {milliseconds:.3f} ms (using {pool} coordinates)"
@@ -44,7 +44,7 @@ def _names(client: Client, args: tuple[str, ...], *, wan: bool) -> list[str]:
     return [args[0], f"{own}.{config['Datacenter']}" if wan else own]
 
 
-def _lan_places(client: Client) -> dict[str, Coordinate]:
+def _lan_coordinates(client: Client) -> dict[str, Coordinate]:
     return {
         entry["Node"]: _coordinate(entry["Coord"])
         for entry in client.get("/v1/coordinate/nodes")
@@ -52,7 +52,7 @@ def _lan_places(client: Client) -> dict[str, Coordinate]:
     }
 
 
-def _wan_places(client: Client) -> dict[str, Coordinate]:
+def _wan_coordinates(client: Client) -> dict[str, Coordinate]:
     return {
         f"{entry['Node']}.{datacenter['Datacenter']}": _coordinate(entry["Coord"])
         for datacenter in client.get("/v1/coordinate/datacenters")

@@ -49,7 +49,7 @@ def register(
     refuse_elsewhere(client)
     bodies: list[tuple[str, dict[str, object]]]
     if args:
-        bodies = [(one.name, _body(one)) for one in _load(args)]
+        bodies = [(definition.name, _body(definition)) for definition in _load(args)]
     else:
         tagged = {
             key: _address_and_port(value)
@@ -94,7 +94,7 @@ def deregister(
         say(f"Deregistered service: {id} on {node}")
         return
     refuse_elsewhere(client)
-    ids = [one.id for one in _load(args)] if args else [str(id)]
+    ids = [definition.id for definition in _load(args)] if args else [str(id)]
     for service_id in ids:
         _deregister(client, service_id)
 
@@ -102,24 +102,26 @@ def deregister(
 def _deregister(client: Client, service_id: str) -> None:
     # Escape the ID, because a value such as `..` would change the path.
     escaped = path_segment(service_id)
-    elsewhere = _elsewhere(client, escaped, service_id)
+    other_nodes = _other_nodes_with(client, escaped, service_id)
     with failing(f'Error deregistering service "{service_id}"'):
         client.send("PUT", f"/v1/agent/service/deregister/{escaped}")
     say(f"Deregistered service: {service_id}")
-    if elsewhere:
+    if other_nodes:
         # Consul's CLI reports success without this hint.
-        nodes = ", ".join(elsewhere)
+        nodes = ", ".join(other_nodes)
         text = f"This agent had no such service, but it exists on {nodes}: add -node=NAME."
         say(text, err=True)
 
 
-def _elsewhere(client: Client, escaped: str, service_id: str) -> list[str]:
+def _other_nodes_with(client: Client, escaped: str, service_id: str) -> list[str]:
     """Return the nodes that have this service ID, or [] if the queried agent has it."""
     try:
         found = client.get(f"/v1/agent/why/service/{escaped}")
     except ApiError:
         return []  # the service does not exist, or the token cannot read it
-    nodes = [one["Node"] for one in found["Instances"] if one["ServiceID"] == service_id]
+    nodes = [
+        instance["Node"] for instance in found["Instances"] if instance["ServiceID"] == service_id
+    ]
     return [] if found["AskedOf"] in nodes else nodes
 
 
@@ -129,11 +131,15 @@ def _load(files: tuple[str, ...]) -> "tuple[ServiceDefinition, ...]":
     from svcmesh.errors import ConfigError
 
     with ExitStack() as cleanup:
-        kept = _stdin_as_file(cleanup) if STDIN in files else None
+        stdin_file = _stdin_as_file(cleanup) if STDIN in files else None
         try:
-            found = load_services([kept if kept and file == STDIN else file for file in files])
+            found = load_services(
+                [stdin_file if stdin_file and file == STDIN else file for file in files]
+            )
         except ConfigError as error:
-            text = str(error).replace(str(kept), "standard input") if kept else str(error)
+            text = (
+                str(error).replace(str(stdin_file), "standard input") if stdin_file else str(error)
+            )
             raise CommandError(f"Error: {text}") from None
     if not found:
         say(f"No service is defined in {' '.join(files)}", err=True)

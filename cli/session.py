@@ -55,8 +55,8 @@ def create(
     }  # fmt: skip
     if check or ttl:
         body["NodeChecks"] = list(check)
-    made = _send("create", client, "creating", body)
-    say(made["ID"])
+    created = _send("create", client, "creating", body)
+    say(created["ID"])
 
 
 @session.subcommand("Destroy a session and release its locks", arguments="ID")
@@ -114,20 +114,20 @@ def _print(one: dict[str, Json]) -> None:
 def _print_all(found: list[dict[str, Json]]) -> None:
     rows = [
         (
-            one["ID"],
-            one["Name"] or NONE,
-            one["Node"],
-            one["TTL"] or NONE,
-            one["Behavior"],
-            ",".join(_checks(one)) or NONE,
+            entry["ID"],
+            entry["Name"] or NONE,
+            entry["Node"],
+            entry["TTL"] or NONE,
+            entry["Behavior"],
+            ",".join(_checks(entry)) or NONE,
         )
-        for one in found
+        for entry in found
     ]
     print_table(("ID", "Name", "Node", "TTL", "Behavior", "Checks"), rows)
 
 
 def _checks(found: dict[str, Json]) -> list[str]:
-    return [*(found["NodeChecks"] or ()), *(each["ID"] for each in found["ServiceChecks"] or ())]
+    return [*(found["NodeChecks"] or ()), *(check["ID"] for check in found["ServiceChecks"] or ())]
 
 
 def _get(path: str, client: Client) -> Json:

@@ -56,15 +56,15 @@ def simulate(
         raise CommandError(
             "Specify one scenario after the flags: a file, or a name from `svcmesh simulate -list`"
         )
-    folder = None if out is None else _new_folder(out)
+    directory = None if out is None else _make_directory(out)
     try:
-        scenario = _changed(load(args[0]), seeds=seed, members=members, duration=duration)
+        scenario = _with_overrides(load(args[0]), seeds=seed, members=members, duration=duration)
         with _progress(scenario) as begin:
             runs = [run(scenario, number, begin(number)) for number in scenario.seeds]
     except ConfigError as error:
         raise CommandError(f"Error: {error}") from None
-    if folder is not None:
-        _write(folder, runs)
+    if directory is not None:
+        _write(directory, runs)
     summary = summarize(runs)
     if as_json:
         print_json(to_json(runs))
@@ -73,7 +73,7 @@ def simulate(
     return VIOLATED_STATUS if summary.violations else 0
 
 
-def _changed(
+def _with_overrides(
     scenario: "Scenario", *, seeds: tuple[str, ...], members: int | None, duration: int | None
 ) -> "Scenario":
     try:
@@ -114,13 +114,13 @@ def _progress(scenario: "Scenario") -> Iterator[Callable[[int], OnProgress | Non
         yield begin
 
 
-def _new_folder(path: str) -> Path:
-    folder = Path(path)
+def _make_directory(path: str) -> Path:
+    directory = Path(path)
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise CommandError(f"-out: {error.filename}: {error.strerror}") from None
-    return folder
+    return directory
 
 
 def _write(folder: Path, runs: "list[Run]") -> None:

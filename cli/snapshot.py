@@ -43,7 +43,7 @@ def save_archive(client: Client, name: str) -> int:
     """
     unverified = Path(name + UNVERIFIED)
     try:
-        with open(unverified, "wb", opener=_for_its_owner) as file:
+        with open(unverified, "wb", opener=_open_private) as file:
             index = client.download(PATH, file)
             os.fsync(file.fileno())
     except ApiError as error:
@@ -97,8 +97,8 @@ def restore(
             if not Path(name).is_file():
                 # The upload needs the size in advance, and a device may never end.
                 raise CommandError(f"Error opening snapshot file: {name} is not a regular file")
-            is_consuls = is_consuls_untrusted(file)
-            if skip and not is_consuls:
+            is_from_consul = is_consuls_untrusted(file)
+            if skip and not is_from_consul:
                 raise FlagError("-skip applies only to Consul snapshots, and this is not one")
             before = _tokens(client)
             file.seek(0)
@@ -111,18 +111,18 @@ def restore(
     if before is not None:
         after = _tokens(client)
         # The tokens in a Consul snapshot are new to this cluster, not revoked.
-        _show_returned((after or {}) if is_consuls else before, after)
+        _show_revived_tokens((after or {}) if is_from_consul else before, after)
 
 
 def _tokens(client: Client) -> dict[str, str] | None:
     """Return token descriptions by accessor ID, or None if the tokens cannot be listed."""
     try:
-        return {one["AccessorID"]: one["Description"] for one in client.get("/v1/acl/tokens")}
+        return {token["AccessorID"]: token["Description"] for token in client.get("/v1/acl/tokens")}
     except ApiError:
         return None
 
 
-def _show_returned(before: Mapping[str, str], after: Mapping[str, str] | None) -> None:
+def _show_revived_tokens(before: Mapping[str, str], after: Mapping[str, str] | None) -> None:
     if after is None:
         say(
             "The snapshot's tokens are now in effect, and yours is not among them. Use a "
@@ -142,7 +142,7 @@ def inspect(args: tuple[str, ...]) -> None:
     from svcmesh.store.forwarding.archive import ArchiveError, count_state, read_archive_untrusted
 
     name = only_argument(args, "FILE")
-    left_out, notes = list[str](), list[str]()
+    omitted, notes = list[str](), list[str]()
     try:
         with Path(name).open("rb") as file, read_archive_untrusted(file) as archive:
             meta = archive.meta
@@ -151,7 +151,7 @@ def inspect(args: tuple[str, ...]) -> None:
             else:
                 from svcmesh.migration.snapshot.inspection import count_untrusted
 
-                counts, left_out, notes = count_untrusted(archive)
+                counts, omitted, notes = count_untrusted(archive)
     except (ArchiveError, DecodeError) as error:
         raise CommandError(f"Error verifying snapshot: {error}") from None
     except IsADirectoryError:
@@ -167,8 +167,8 @@ def inspect(args: tuple[str, ...]) -> None:
     say()
     if counts:
         _show_counts(counts)
-    if left_out:
-        say(f"\nNot supported by svcmesh and omitted on restore: {', '.join(left_out)}")
+    if omitted:
+        say(f"\nNot supported by svcmesh and omitted on restore: {', '.join(omitted)}")
     for note in notes:
         say(f"\n{note[0].upper()}{note[1:]}")
 
@@ -184,6 +184,6 @@ def _cannot_open(name: str, error: OSError) -> CommandError:
     return CommandError(f"Error opening snapshot file: open {name}: {os_reason(error)}")
 
 
-def _for_its_owner(path: str, flags: int) -> int:
+def _open_private(path: str, flags: int) -> int:
     """Open a file, creating it with mode 0600 because a snapshot contains all KV data."""
     return os.open(path, flags, 0o600)

@@ -85,16 +85,16 @@ def agent(
         raise FlagError("-retain must not be negative")
     if interval < 1:
         raise FlagError("-interval must be at least 1s")
-    folder = Path(local_path or ".").absolute()
-    if not folder.is_dir():
-        raise CommandError(f"-local-path {folder}: no such directory")
+    directory = Path(local_path or ".").absolute()
+    if not directory.is_dir():
+        raise CommandError(f"-local-path {directory}: no such directory")
     writer = f"{socket.gethostname()} {access.base_url}"
-    job = Job(BackupDirectory(folder, lock_key=lock_key, writer=writer), interval, retain, args)
+    job = Job(BackupDirectory(directory, lock_key=lock_key, writer=writer), interval, retain, args)
     with suppress(asyncio.CancelledError):
         asyncio.run(_run(job, lock_key, service, replace(access, user_agent=SERVICE)))
 
 
-Tell = Callable[[str, bool], Awaitable[None]]
+ReportStatus = Callable[[str, bool], Awaitable[None]]
 """Updates the health check, given its output and whether it is passing."""
 
 
@@ -103,8 +103,8 @@ async def _run(job: Job, key: str, service: str, access: ApiConnection) -> None:
     assert main is not None
     for number in ENDING_SIGNALS:
         asyncio.get_running_loop().add_signal_handler(number, main.cancel)
-    async with AsyncClient(access) as client, AsyncExitStack() as ending:
-        tell: Tell = _tell_nobody
+    async with AsyncClient(access) as client, AsyncExitStack() as stack:
+        report: ReportStatus = _ignore_status
         if service:
             health = client.register(
                 Registration(
@@ -112,38 +112,38 @@ async def _run(job: Job, key: str, service: str, access: ApiConnection) -> None:
                 ),
                 waits=False,
             )
-            tell = partial(_tell, await ending.enter_async_context(health))
+            report = partial(_set_check_status, await stack.enter_async_context(health))
         while True:
-            waiting = asyncio.create_task(_tell_of_waiting(tell))
+            waiting = asyncio.create_task(_report_standby(report))
             try:
                 async with client.lock(key, config=LockConfig(name="snapshot agent")) as lock:
                     waiting.cancel()
                     say(f"Saving a snapshot every {job.interval_s:g} s to {job.directory.path}")
-                    await save_in_turn(job, Client(access), lock.lost, tell)
+                    await save_in_turn(job, Client(access), lock.lost, report)
             except ClientError as error:
                 waiting.cancel()
                 text = f"Error holding the lock {key}: {error}"
                 say(text, err=True)
-                await tell(text, False)
+                await report(text, False)
                 await asyncio.sleep(RETRY_S)
 
 
-async def _tell_of_waiting(tell: Tell) -> None:
+async def _report_standby(report: ReportStatus) -> None:
     # Wait first, so that an error from acquiring the lock is reported instead.
     await asyncio.sleep(RETRY_S)
-    await tell("standing by: another host saves the backups", True)
+    await report("standing by: another host saves the backups", True)
 
 
-async def _tell_nobody(text: str, is_well: bool) -> None:
+async def _ignore_status(text: str, is_passing: bool) -> None:
     """Discard the status, because no service is registered."""
 
 
-async def _tell(health: ServiceRegistration, text: str, is_well: bool) -> None:
-    await health.set_status(HealthStatus.PASSING if is_well else HealthStatus.CRITICAL, text)
+async def _set_check_status(health: ServiceRegistration, text: str, is_passing: bool) -> None:
+    await health.set_status(HealthStatus.PASSING if is_passing else HealthStatus.CRITICAL, text)
 
 
 async def save_in_turn(
-    job: Job, client: Client, lost: asyncio.Event, tell: Tell = _tell_nobody
+    job: Job, client: Client, lost: asyncio.Event, report: ReportStatus = _ignore_status
 ) -> None:
     """Save a backup every interval until `lost` signals that the lock is lost."""
     job.directory.remove_partial_files()
@@ -153,13 +153,13 @@ async def save_in_turn(
     due_at = 0.0
     prune_error = ""
     known = "" if last is None else f", the last backup is {last.file}"
-    await tell(f"the next backup is due in {pause_s:.0f} s{known}", True)
+    await report(f"the next backup is due in {pause_s:.0f} s{known}", True)
     while True:
         with suppress(TimeoutError):
             async with asyncio.timeout(pause_s):
                 await lost.wait()
                 return
-        overdue = asyncio.create_task(_report_overdue(job, tell))
+        overdue = asyncio.create_task(_report_overdue(job, report))
         try:
             # Retry the command with the same file. A new file per retry would soon push all older
             # backups out of retention.
@@ -167,24 +167,24 @@ async def save_in_turn(
                 unsent = await asyncio.to_thread(_save, job, client)
                 due_at = time.monotonic() + job.interval_s
                 prune_error = await asyncio.to_thread(_prune, job, unsent)
-            await _hand_on(job, unsent)
-            await tell(prune_error or f"saved {unsent}", not prune_error)
+            await _run_command(job, unsent)
+            await report(prune_error or f"saved {unsent}", not prune_error)
             unsent, pause_s = None, max(0.0, due_at - time.monotonic())
         except CommandError as error:
             say(error.text, err=True)
-            await tell(error.text, False)
+            await report(error.text, False)
             pause_s = min(job.interval_s, RETRY_S)
         finally:
             overdue.cancel()
 
 
-async def _report_overdue(job: Job, tell: Tell) -> None:
+async def _report_overdue(job: Job, report: ReportStatus) -> None:
     """Fail the check if an attempt hangs. The TTL cannot show that: it is still being renewed."""
     limit_s = max(job.interval_s, OVERDUE_S_MIN)
     await asyncio.sleep(limit_s)
     text = f"Error: saving the backup or running the command has taken more than {limit_s:g} s"
     say(text, err=True)
-    await tell(text, False)
+    await report(text, False)
 
 
 def _save(job: Job, client: Client) -> Path:
@@ -215,7 +215,7 @@ def _prune(job: Job, newest: Path) -> str:
     return ""
 
 
-async def _hand_on(job: Job, file: Path) -> None:
+async def _run_command(job: Job, file: Path) -> None:
     """Run the job's command, if any, with `file` as its last argument.
 
     Raises:

@@ -78,12 +78,12 @@ def print_json(value: object, *, indent: int | str = 4) -> None:
     hand_over(pretty_json(value, indent=indent).encode(errors="backslashreplace"))
 
 
-def show(found: object, tell: Callable[[Any], None], *, as_json: bool) -> None:
+def show(found: object, print_pretty: Callable[[Any], None], *, as_json: bool) -> None:
     """Print a response as JSON if `as_json` is set, and otherwise with `print_pretty`."""
     if as_json:
         print_json(found)
     else:
-        tell(found)
+        print_pretty(found)
 
 
 def compact_json(value: object) -> str:

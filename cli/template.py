@@ -92,10 +92,10 @@ async def _run(
     transport = Transport(access)
     socket = None if haproxy is None else Path(haproxy)
     try:
-        keeper = TemplateRunner(transport, jobs, wait_s=wait_s, check=check, haproxy_socket=socket)
+        runner = TemplateRunner(transport, jobs, wait_s=wait_s, check=check, haproxy_socket=socket)
         if is_once:
-            return 0 if await keeper.run_once() else 1
-        await keeper.run()
+            return 0 if await runner.run_once() else 1
+        await runner.run()
     finally:
         await transport.close()
     return 0

@@ -72,8 +72,8 @@ def create_authority(
         if os.path.exists(path):
             raise CommandError(f"{path} already exists.")
     permitted = (*additional_name_constraint, domain, LOCALHOST) if name_constraint else ()
-    made = make_authority(days=days, permitted=permitted)
-    _save(made, certificate, key)
+    pair = make_authority(days=days, permitted=permitted)
+    _save(pair, certificate, key)
 
 
 @cert.subcommand("Create a certificate", "create")
@@ -133,10 +133,10 @@ def create_certificate(
             dns_names=additional_dnsname,
             addresses=tuple(map(parse_address, additional_ipaddress)),
         )
-        made = make_certificate(authority, subject, days=days)
+        pair = make_certificate(authority, subject, days=days)
     except CertificateError as error:
         raise CommandError(str(error)) from None
-    _save(made, *_unused_paths(purpose, dc, domain))
+    _save(pair, *_unused_paths(purpose, dc, domain))
 
 
 def _unused_paths(purpose: "Purpose", dc: str, domain: str) -> tuple[Path, Path]:
@@ -149,10 +149,10 @@ def _unused_paths(purpose: "Purpose", dc: str, domain: str) -> tuple[Path, Path]
         number += 1
 
 
-def _save(made: "Pair", certificate: Path, key: Path) -> None:
+def _save(pair: "Pair", certificate: Path, key: Path) -> None:
     for path, content, mode in (
-        (certificate, made.certificate, CERTIFICATE_MODE),
-        (key, made.key, KEY_MODE),
+        (certificate, pair.certificate, CERTIFICATE_MODE),
+        (key, pair.key, KEY_MODE),
     ):
         try:
             # Never overwrite a file, which may be the only copy of a key.

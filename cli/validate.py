@@ -42,8 +42,10 @@ def validate(
     for warning in config.warnings:
         say(warning, err=True)
     now = datetime.now(UTC)
-    if ended := [one.path for one in certificates if one.expires_utc <= now]:
-        text = f"The agent would start, but peers would reject it. Expired: {', '.join(ended)}"
+    if expired := [
+        certificate.path for certificate in certificates if certificate.expires_utc <= now
+    ]:
+        text = f"The agent would start, but peers would reject it. Expired: {', '.join(expired)}"
         raise CommandError(text, status=EXPIRED_STATUS)
     if not quiet:
         say("Configuration is valid!")

@@ -27,7 +27,7 @@ RETRY_S_MAX: Final = 180.0
 
 POLL_S: Final = 1.0
 
-QUESTION_TIMEOUT_S: Final = 660.0
+QUERY_TIMEOUT_S: Final = 660.0
 """Longer than the longest blocking query: ten minutes plus one sixteenth for jitter."""
 
 Sleep = Callable[[float], None]
@@ -66,7 +66,7 @@ def watch(
         "passingonly": _flag(passingonly),
     }  # fmt: skip
     try:
-        asked = question(
+        request = question(
             type, Parameters({k: v for k, v in given.items() if v not in (None, "", ())})
         )
     except ConfigError as error:
@@ -74,7 +74,7 @@ def watch(
     agent_itself(client)
     child = _Child(args, by_shell=shell) if args else None
 
-    def end(number: int, frame: FrameType | None) -> NoReturn:
+    def stop(number: int, frame: FrameType | None) -> NoReturn:
         if child is not None:
             child.end()
         # A signal is the normal way to stop a watch, so exit with 0. Do not raise SystemExit:
@@ -82,9 +82,9 @@ def watch(
         os._exit(0)
 
     for number in ENDING_SIGNALS:
-        signal.signal(number, end)
+        signal.signal(number, stop)
     handle = child or _print
-    follow(client, asked, handle, kind=type, sleep=time.sleep)
+    follow(client, request, handle, kind=type, sleep=time.sleep)
 
 
 def follow(
@@ -104,7 +104,7 @@ def follow(
     is_first = True
     while True:
         try:
-            result, new_index = _ask(client, asked, index)
+            result, new_index = _blocking_query(client, asked, index)
         except NotBuiltError as error:
             raise CommandError(f"Watch errored: {error}") from None
         except ApiError as error:
@@ -119,8 +119,8 @@ def follow(
         if asked.is_event:
             result = events_after(result, index)
         # A lower index means that the agent restarted, so start over. Event indexes are unordered.
-        is_anew = new_index < index and not asked.is_event
-        index, old_index = (0 if is_anew else new_index), index
+        is_reset = new_index < index and not asked.is_event
+        index, old_index = (0 if is_reset else new_index), index
         if is_first or (new_index != old_index and result != last):
             is_first, last = False, result
             if not handle(result, new_index):
@@ -130,21 +130,21 @@ def follow(
             sleep(POLL_S)
 
 
-def _ask(client: Client, asked: WatchRequest, index: int) -> tuple[Json, int]:
+def _blocking_query(client: Client, asked: WatchRequest, index: int) -> tuple[Json, int]:
     """Return the result and its index, blocking for a change if `index` is not 0.
 
     Raises:
         ApiError: The request failed.
     """
-    waiting = [("index", str(index))] if index else []
+    blocking = [("index", str(index))] if index else []
     try:
-        answer = client.read(asked.path, [*asked.query, *waiting], timeout_s=QUESTION_TIMEOUT_S)
+        response = client.read(asked.path, [*asked.query, *blocking], timeout_s=QUERY_TIMEOUT_S)
     except NotFoundError as error:
         if not asked.path.startswith("/v1/kv/"):
             raise
         # A missing key is a valid result.
         return None, error.index
-    return asked.shape(answer.value), answer.index
+    return asked.shape(response.value), response.index
 
 
 class _Child:

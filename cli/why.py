@@ -49,42 +49,46 @@ def why(
     if from_ and node:
         raise CommandError("-node may not be provided with -from: intentions apply to services")
     if from_:
-        return _calls(client, from_, args[0], as_json=as_json)
-    found = None if node else _ask(client, f"service/{path_segment(args[0])}", is_last=service)
+        return _explain_connection(client, from_, args[0], as_json=as_json)
+    found = (
+        None
+        if node
+        else _fetch_explanation(client, f"service/{path_segment(args[0])}", is_last=service)
+    )
     if found is not None:
-        lines = list(service_story(found))
+        lines = list(service_report(found))
     else:
-        found = _ask(client, path_segment(args[0]), is_last=True)
-        lines = story(found)
+        found = _fetch_explanation(client, path_segment(args[0]), is_last=True)
+        lines = node_report(found)
     if problems := found.get("Problems"):
         lines += ["", *problem_lines(problems)]
     show(found, lambda _: say("\n".join(lines)), as_json=as_json)
     return None
 
 
-def _calls(client: Client, source: str, destination: str, *, as_json: bool) -> int:
+def _explain_connection(client: Client, source: str, destination: str, *, as_json: bool) -> int:
     """Print whether `source` may connect to `destination` and why. Return the exit code."""
     from cli.intention import PATH, refused
 
     with failing("Error retrieving the explanation"):
-        asked = [("source", source), ("destination", destination)]
-        found = client.get(f"{PATH}/why", asked)
+        query = [("source", source), ("destination", destination)]
+        found = client.get(f"{PATH}/why", query)
     status = 0 if found["Allowed"] else 2
     if as_json:
         print_json(found)
         return status
-    one = found["Intention"]
+    intention = found["Intention"]
     why = f"no intention {'denies' if found['Allowed'] else 'allows'} it"
-    if one is not None:
-        pair = f"{one['SourceName']} => {one['DestinationName']}, {one['Action']}"
-        why = f"intention {one['ID']} ({pair}), {since(one['UpdatedAt'])}"
+    if intention is not None:
+        pair = f"{intention['SourceName']} => {intention['DestinationName']}, {intention['Action']}"
+        why = f"intention {intention['ID']} ({pair}), {since(intention['UpdatedAt'])}"
     say(f"{source} {'may' if found['Allowed'] else 'may not'} call {destination}: {why}")
-    for refusal in found["Refused"]:
-        say(f"  {refused(refusal)}")
+    for denial in found["Refused"]:
+        say(f"  {refused(denial)}")
     return status
 
 
-def _ask(client: Client, path: str, *, is_last: bool) -> Json:
+def _fetch_explanation(client: Client, path: str, *, is_last: bool) -> Json:
     """Return `/v1/agent/why/PATH`. On a 404, return None unless `is_required` is set."""
     with failing("Error retrieving the explanation"):
         try:
@@ -95,7 +99,7 @@ def _ask(client: Client, path: str, *, is_last: bool) -> Json:
     return None
 
 
-def story(found: dict[str, Json]) -> list[str]:
+def node_report(found: dict[str, Json]) -> list[str]:
     """Return output lines with a member's status, followed by its failure detection timeline."""
     where = f" ({found['Address']})" if found["Address"] else ""
     verb = "has" if found["Status"] in ("failed", "left") else "is"
@@ -115,7 +119,7 @@ def _timeline(steps: list[dict[str, Json]]) -> Iterator[str]:
         yield f"  {at:%H:%M:%S}.{at.microsecond // 1000:03}  {step['Text']}"
 
 
-def service_story(found: dict[str, Json]) -> Iterator[str]:
+def service_report(found: dict[str, Json]) -> Iterator[str]:
     """Yield lines for each instance: whether DNS returns it, why not, and its other checks."""
     for number, instance in enumerate(found["Instances"]):
         if number:
@@ -123,7 +127,7 @@ def service_story(found: dict[str, Json]) -> Iterator[str]:
         yield _headline(instance)
         excluding = [check for check in instance["Checks"] if check["Excludes"]]
         for position, check in enumerate(excluding):
-            yield f"  {'and' if position else 'because'} {_claim(check, found)}"
+            yield f"  {'and' if position else 'because'} {_describe_check(check, found)}"
             if check["Kind"] != "member":
                 yield from _output(check)
                 yield from _history(check)
@@ -131,17 +135,17 @@ def service_story(found: dict[str, Json]) -> Iterator[str]:
                 yield from (f"    {line}" for line in _timeline(instance["Member"]["Timeline"]))
         for check in instance["Checks"]:
             if not check["Excludes"]:
-                yield f"  {_claim(check, found)}"
+                yield f"  {_describe_check(check, found)}"
                 if check["Status"] != "passing":
                     yield from _output(check)
-                if flaps(check):
+                if is_flapping(check):
                     yield from _history(check)
         if not instance["Checks"]:
             yield "  it has no health checks"
         # Older agents do not send this field.
         if queries := instance.get("Queries"):
             more = ", and more" if instance.get("MoreQueries") else ""
-            yield f"  prepared queries for it: {', '.join(one['Name'] for one in queries)}{more}"
+            yield f"  prepared queries for it: {', '.join(query['Name'] for query in queries)}{more}"
 
 
 def _headline(instance: dict[str, Json]) -> str:
@@ -153,19 +157,19 @@ def _headline(instance: dict[str, Json]) -> str:
     return f"{what} on {node} at {where}: {verdict}"
 
 
-def _claim(check: dict[str, Json], found: dict[str, Json]) -> str:
+def _describe_check(check: dict[str, Json], found: dict[str, Json]) -> str:
     status = check["Status"]
     match check["Kind"]:
         case "member":
             state = "is alive" if status == "passing" else "has failed"
             what = f"its node {state}, according to {check['SeenBy']}"
         case "maintenance":
-            of_whom = "its node" if check["CheckID"] == "_node_maintenance" else "it"
-            what = f"{of_whom} is in maintenance"
+            subject = "its node" if check["CheckID"] == "_node_maintenance" else "it"
+            what = f"{subject} is in maintenance"
         case kind:
-            whose = "a check of its node" if kind == "node" else "its check"
+            owner = "a check of its node" if kind == "node" else "its check"
             named = f" ({check['Name']})" if check["Name"] != check["CheckID"] else ""
-            what = f"{whose} {check['CheckID']}{named} is {status}, seen by {check['SeenBy']}"
+            what = f"{owner} {check['CheckID']}{named} is {status}, seen by {check['SeenBy']}"
     return ", ".join(filter(None, (what, _since(check, found))))
 
 
@@ -184,10 +188,10 @@ def _output(check: dict[str, Json]) -> list[str]:
     return textwrap.indent("\n".join(lines), _BODY).splitlines()
 
 
-def flaps(check: dict[str, Json]) -> bool:
+def is_flapping(check: dict[str, Json]) -> bool:
     """Return whether a check changed status at least `FLAPPING_CHANGES` times in `FLAPPING_S`."""
-    of_late = [step for step in check["History"] if age_s(step["At"]) < FLAPPING_S]
-    return len(of_late) >= FLAPPING_CHANGES
+    recent = [step for step in check["History"] if age_s(step["At"]) < FLAPPING_S]
+    return len(recent) >= FLAPPING_CHANGES
 
 
 def _history(check: dict[str, Json]) -> Iterator[str]:

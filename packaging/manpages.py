@@ -43,7 +43,11 @@ def paragraphs(text: str) -> str:
 
 def options(command: GoCommand) -> Iterator[str]:
     for section in (COMMAND_OPTIONS, HTTP_OPTIONS):
-        flags = [one for one in command.params if isinstance(one, Flag) and one.section == section]
+        flags = [
+            param
+            for param in command.params
+            if isinstance(param, Flag) and param.section == section
+        ]
         if flags:
             yield f".SS {section}"
         for flag in sorted(flags, key=lambda one: one.names):
@@ -56,9 +60,9 @@ def describe(command: click.Command, path: str) -> Iterator[str]:
     """Yield the roff sections for a command, or for all subcommands of a group."""
     if isinstance(command, LazyGroup):
         for name in command.list_commands(click.Context(command)):
-            below = command.get_command(click.Context(command), name)
-            assert below is not None
-            yield from describe(below, f"{path} {name}")
+            subcommand = command.get_command(click.Context(command), name)
+            assert subcommand is not None
+            yield from describe(subcommand, f"{path} {name}")
         return
     assert isinstance(command, GoCommand)
     yield f".SH {roff(path.upper())}\n.B {roff(path)}\n[options] {roff(command.arguments)}\n.PP"

@@ -27,7 +27,7 @@ def check(args: tuple[str, ...], client: Client = CLIENT) -> int:
     """
     if not args:
         raise CommandError("Missing the permission to check, such as key:write:config/web")
-    asked = []
+    requests = []
     for text in args:
         resource, _, rest = text.partition(":")
         access, _, name = rest.partition(":")
@@ -35,19 +35,19 @@ def check(args: tuple[str, ...], client: Client = CLIENT) -> int:
             raise CommandError(
                 f"{text}: expected RESOURCE:ACCESS[:NAME], e.g. key:write:config/web"
             )
-        asked.append({"Resource": resource, "Access": access, "Segment": name})
+        requests.append({"Resource": resource, "Access": access, "Segment": name})
     with failing("Error checking the token"):
-        answers: Json = client.send("POST", "/v1/internal/acl/authorize", (), json.dumps(asked))
-    if len(answers) != len(args):
+        results: Json = client.send("POST", "/v1/internal/acl/authorize", (), json.dumps(requests))
+    if len(results) != len(args):
         raise CommandError(
-            f"Error checking the token: got {len(answers)} results for {len(args)} permissions"
+            f"Error checking the token: got {len(results)} results for {len(args)} permissions"
         )
-    for text, answer in zip(args, answers, strict=True):
-        say(f"{'yes' if answer['Allow'] else 'no '}  {text}  ({_why(answer)})")
-    return 0 if all(answer["Allow"] for answer in answers) else DENIED_STATUS
+    for text, result in zip(args, results, strict=True):
+        say(f"{'yes' if result['Allow'] else 'no '}  {text}  ({_deciding_rule(result)})")
+    return 0 if all(answer["Allow"] for answer in results) else DENIED_STATUS
 
 
-def _why(answer: dict[str, Json]) -> str:
+def _deciding_rule(answer: dict[str, Json]) -> str:
     if "Rule" not in answer:
         return "no matching rule: acl.default_policy applies"
     return f"policy {answer['Policy']}: {answer['Rule']}" if answer["Policy"] else answer["Rule"]
@@ -72,13 +72,13 @@ def denied(
         found: dict[str, Json] = client.read("/v1/acl/denied").value
     if since is not None:
         found["Tokens"] = list(
-            _latest(found["Tokens"], datetime.now(UTC) - timedelta(seconds=since))
+            _denied_since(found["Tokens"], datetime.now(UTC) - timedelta(seconds=since))
         )
     show(found, _print, as_json=as_json)
     return DENIED_STATUS if found["Tokens"] else 0
 
 
-def _latest(tokens: list[Json], begin: datetime) -> Iterator[Json]:
+def _denied_since(tokens: list[Json], begin: datetime) -> Iterator[Json]:
     """Yield the tokens denied at or after `begin`, with only the rules missing since then."""
     for token in tokens:
         missing = [row for row in _rows(token) if datetime.fromisoformat(row["Last"]) >= begin]

@@ -53,8 +53,8 @@ def create_command(kind: RecordKind) -> click.Command:
         defaults = {"BindType": "service"} if kind is RULE else {}
         body = defaults | {name: value for name, value in given.items() if value != ""}
         with failing(f"Failed to create new {kind.name}"):
-            made = records.send("PUT", kind.path, body)
-        _show_changed(records, kind, made)
+            created = records.send("PUT", kind.path, body)
+        _show_changed(records, kind, created)
 
     return _command(kind, "create", kind.create, run)
 
@@ -86,7 +86,7 @@ def update_command(kind: RecordKind) -> click.Command:
     def run(records: Records = SHOWN, **flags: object) -> None:
         id_ = records.find(kind, flags)
         given = _given(records, flags)
-        before = _kept(kind, _read(records, kind, id_, "updating"), flags)
+        before = _retained_fields(kind, _read(records, kind, id_, "updating"), flags)
         for key in HOLDINGS:
             if key in given:
                 given[key] = joined(before.get(key), given[key])
@@ -132,9 +132,9 @@ def _command(kind: RecordKind, name: str, flags: Flags, run: Callable[..., None]
     return GoCommand(name, callback=run, params=flags, help=text)
 
 
-def _read(records: Records, kind: RecordKind, id_: str, doing: str) -> Json:
+def _read(records: Records, kind: RecordKind, id_: str, action: str) -> Json:
     which = "" if id_ == "self" else f' "{id_}"'
-    with failing(f"Error {doing} {kind.name}{which}"):
+    with failing(f"Error {action} {kind.name}{which}"):
         try:
             return records.get(f"{kind.path}/{id_}")
         except NotFoundError:
@@ -153,7 +153,7 @@ def _given(records: Records, flags: Mapping[str, object]) -> dict[str, Json]:
     if isinstance(config := flags.get("config"), str):
         given["Config"] = _read_config(config)
     given = {name: value for name, value in given.items() if value not in (None, ())}
-    return given | (read_holdings(records, flags) if "policy_id" in flags else {})
+    return given | (grants_from_flags(records, flags) if "policy_id" in flags else {})
 
 
 def _read_config(text: str) -> Json:
@@ -164,7 +164,9 @@ def _read_config(text: str) -> Json:
         raise CommandError(f"Error parsing JSON config: {error}") from None
 
 
-def _kept(kind: RecordKind, before: Json, flags: Mapping[str, object]) -> dict[str, Json]:
+def _retained_fields(
+    kind: RecordKind, before: Json, flags: Mapping[str, object]
+) -> dict[str, Json]:
     """Return the fields of the existing record that an update keeps unless flags override them."""
     if kind is TOKEN:
         merged = [
@@ -176,14 +178,14 @@ def _kept(kind: RecordKind, before: Json, flags: Mapping[str, object]) -> dict[s
 
 def _show_changed(records: Records, kind: RecordKind, changed: Json) -> None:
     if kind is POLICY:
-        name_unknown(changed)
+        warn_of_unknown_rules(changed)
     records.show(kind, changed)
 
 
 # Policies, roles and identities attached to roles and tokens.
 
 
-def read_holdings(records: Records, flags: Mapping[str, object]) -> dict[str, list[Json]]:
+def grants_from_flags(records: Records, flags: Mapping[str, object]) -> dict[str, list[Json]]:
     """Return the policies, roles and identities that the flags specify, by API field name.
 
     Raises:
@@ -193,23 +195,23 @@ def read_holdings(records: Records, flags: Mapping[str, object]) -> dict[str, li
     return {
         "Policies": _links(records, POLICY, flags),
         **({"Roles": _links(records, ROLE, flags)} if "role_id" in flags else {}),
-        "ServiceIdentities": [_service(one) for one in _texts(flags, "service_identity")],
-        "NodeIdentities": [_node(one) for one in _texts(flags, "node_identity")],
+        "ServiceIdentities": [_service(text) for text in _texts(flags, "service_identity")],
+        "NodeIdentities": [_node(text) for text in _texts(flags, "node_identity")],
     }
 
 
 def joined(before: Sequence[Json] | None, more: Iterable[Json]) -> list[Json]:
     """Return `before`, followed by the items of `more` that it does not already contain."""
     found = list(before or ())
-    known = {_identity(one) for one in found}
-    return [*found, *(one for one in more if _identity(one) not in known)]
+    known = {_grant_key(grant) for grant in found}
+    return [*found, *(grant for grant in more if _grant_key(grant) not in known)]
 
 
 def _links(records: Records, kind: RecordKind, flags: Mapping[str, object]) -> list[Json]:
-    ids = [records.find_id(kind, one) for one in _texts(flags, f"{kind.name}_id")]
+    ids = [records.find_id(kind, text) for text in _texts(flags, f"{kind.name}_id")]
     names = _texts(flags, f"{kind.name}_name")
     # Names come before IDs, so that the output has the same order as Consul's.
-    return [*({"Name": one} for one in names), *({"ID": one} for one in ids)]
+    return [*({"Name": value} for value in names), *({"ID": value} for value in ids)]
 
 
 def _texts(flags: Mapping[str, object], name: str) -> tuple[str, ...]:
@@ -233,7 +235,7 @@ def _node(text: str) -> Json:
     return {"NodeName": name, "Datacenter": datacenter}
 
 
-def _identity(one: Json) -> tuple[object, ...]:
+def _grant_key(one: Json) -> tuple[object, ...]:
     """Return the key by which duplicate links and identities are detected when merging."""
     name = one.get("Name") or one.get("ServiceName") or (one.get("NodeName"), one.get("Datacenter"))
     return (name, *one.get("Datacenters", ()))
@@ -253,10 +255,10 @@ def read_rules(text: str) -> str:
     return rules if rules.count("\r") == rules.count("\r\n") else with_line_feeds(rules)
 
 
-def name_unknown(made: Json) -> None:
+def warn_of_unknown_rules(policy: Json) -> None:
     """Warn about rules for unknown resources. Consul accepts them, but they may be typos."""
     with suppress(RulesError):
-        if unknown := parse_policy(made.get("Rules") or "").unknown:
+        if unknown := parse_policy(policy.get("Rules") or "").unknown:
             say(f"Rules for {', '.join(unknown)} have no effect", err=True)
 
 

@@ -79,7 +79,7 @@ def _text_flags(*rows: tuple[str, str, str], kind: FlagKind = "text") -> Flags:
     return tuple(Flag(name, kind=kind, metavar=value, help=text) for name, value, text in rows)
 
 
-def _holding_flags(holder: str, *linked: str) -> Flags:
+def _grant_flags(holder: str, *linked: str) -> Flags:
     """Return the flags that attach identities and the `linked` kinds to a role or token."""
     rows = [
         (f"{name}-{what.lower()}", "value", f"{what} of a {name} to attach to the {holder}.")
@@ -133,12 +133,12 @@ def _token_lines(found: Json) -> Lines:
     yield "Local", str(found["Local"]).lower()
     if "AuthMethod" in found:
         yield "Auth Method", found["AuthMethod"]
-    yield "Create Time", _instant(found["CreateTime"])
+    yield "Create Time", _go_timestamp(found["CreateTime"])
     if "ExpirationTime" in found:
-        yield "Expiration Time", _instant(found["ExpirationTime"])
+        yield "Expiration Time", _go_timestamp(found["ExpirationTime"])
 
 
-def _instant(text: str) -> str:
+def _go_timestamp(text: str) -> str:
     """Reformat an RFC 3339 UTC timestamp the way Go prints it."""
     return text.replace("T", " ").replace("Z", " +0000 UTC")
 
@@ -192,9 +192,9 @@ ROLE: Final = RecordKind(
     many="roles",
     purpose="roles: named sets of policies and identities that are attached to tokens.",
     one=(ID, NAME),
-    create=(*_holding_flags("role", "policy"), DESCRIPTION, NEW_NAME),
+    create=(*_grant_flags("role", "policy"), DESCRIPTION, NEW_NAME),
     update=(
-        *_holding_flags("role", "policy"),
+        *_grant_flags("role", "policy"),
         DESCRIPTION,
         ID,
         OTHER_NAME,
@@ -216,7 +216,7 @@ TOKEN: Final = RecordKind(
     one=(TOKEN_ID,),
     read=(Flag("self", kind="bool", help="Show the token used for this request."),),
     create=(
-        *_holding_flags("token", "policy", "role"),
+        *_grant_flags("token", "policy", "role"),
         *_text_flags(
             ("accessor", "uuid", "Accessor ID. Default: a random UUID."),
             ("description", "value", "Human-readable description."),
@@ -226,7 +226,7 @@ TOKEN: Final = RecordKind(
         Flag("local", kind="bool", help="Make the token valid only in this datacenter."),
     ),
     update=(
-        *_holding_flags("token", "policy", "role"),
+        *_grant_flags("token", "policy", "role"),
         Flag("description", help="Human-readable description. Default: the current one."),
         TOKEN_ID,
         *(

@@ -60,7 +60,7 @@ class Records:
         Raises:
             CommandError: Neither flag is set, or they do not match exactly one record.
         """
-        id_, name = (str(flags.get(one) or "") for one in ("id", "name"))
+        id_, name = (str(flags.get(key) or "") for key in ("id", "name"))
         if kind.key == "Name":
             return name
         if not id_ and not name:
@@ -80,13 +80,13 @@ class Records:
             return id_
         with failing(f"Error determining {kind.name} ID"):
             if id_:
-                ids = [one[kind.key] for one in self.list(kind)]
-                found = [one for one in ids if one.lower().startswith(id_.lower())]
+                ids = [candidate[kind.key] for candidate in self.list(kind)]
+                found = [full_id for full_id in ids if full_id.lower().startswith(id_.lower())]
                 problem = f"No such {kind.name} ID with prefix: {id_}"
                 if len(found) > 1:
                     problem = f"ID prefix {id_} is ambiguous: it has {len(found)} matches"
             else:
-                found = [one[kind.key] for one in self.list(kind) if one["Name"] == name]
+                found = [record[kind.key] for record in self.list(kind) if record["Name"] == name]
                 problem = f"No such {kind.name} with name {name}"
             if len(found) != 1:
                 raise ApiError(problem)
@@ -106,15 +106,17 @@ class Records:
         if self.as_json:
             print_json(found)
             return
-        for number, one in enumerate(found):
+        for number, record in enumerate(found):
             if kind.title:
-                say(f"{one[kind.title]}:")
-                rest = [(label, value) for label, value in kind.lines(one) if label != kind.title]
-                self._print(one, rest, indent=3)
+                say(f"{record[kind.title]}:")
+                rest = [
+                    (label, value) for label, value in kind.lines(record) if label != kind.title
+                ]
+                self._print(record, rest, indent=3)
                 continue
             if number:
                 say()
-            self.show(kind, one)
+            self.show(kind, record)
 
     def _print(self, found: Json, lines: Lines, *, indent: int = 0, width: int = 14) -> None:
         """Print labels padded to `width` with their values, then any links and identities."""
@@ -122,10 +124,10 @@ class Records:
         for label, value in [*lines, *(_meta_lines(found) if self._with_meta else ())]:
             say(f"{margin}{f'{label}:':<{width}}{value}")
         for key in HOLDINGS:
-            if held := found.get(key):
+            if grants := found.get(key):
                 say(f"{margin}{key.replace('Identities', ' Identities')}:")
-                for one in held:
-                    say(f"{margin}   {_held_text(one)}")
+                for grant in grants:
+                    say(f"{margin}   {_describe_grant(grant)}")
 
 
 def _meta_lines(found: Json) -> Lines:
@@ -136,7 +138,7 @@ def _meta_lines(found: Json) -> Lines:
     yield "Modify Index", str(found["ModifyIndex"])
 
 
-def _held_text(one: Json) -> str:
+def _describe_grant(one: Json) -> str:
     if "ServiceName" in one:
         where = ", ".join(one.get("Datacenters") or ["all"])
         return f"{one['ServiceName']} (Datacenters: {where})"

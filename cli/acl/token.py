@@ -17,16 +17,18 @@ def bootstrap(records: Records = SHOWN) -> None:
     with the file acl-bootstrap-reset in the leader's data directory.
     """
     try:
-        made = records.send("PUT", "bootstrap")
+        token = records.send("PUT", "bootstrap")
     except ApiError as error:
-        raise CommandError(f"Failed ACL bootstrapping: {error}{_way_out(records, error)}") from None
-    made.pop("ID", None)
-    records.show(TOKEN, made)
+        raise CommandError(
+            f"Failed ACL bootstrapping: {error}{_reset_instructions(records, error)}"
+        ) from None
+    token.pop("ID", None)
+    records.show(TOKEN, token)
 
 
-def _way_out(records: Records, refusal: ApiError) -> str:
+def _reset_instructions(records: Records, error: ApiError) -> str:
     """Return instructions to reset the bootstrap if `error` has a reset index, or else ""."""
-    found = re.search(r"reset index: (\d+)", str(refusal))
+    found = re.search(r"reset index: (\d+)", str(error))
     if found is None:
         return ""
     leader = records.leader()
@@ -47,5 +49,5 @@ def clone(
     """Create a token with the same policies, roles and identities as an existing one."""
     id_ = records.find(TOKEN, flags)
     with failing(f'Error cloning token "{id_}"'):
-        made = records.send("PUT", f"token/{id_}/clone", {"Description": description or ""})
-    records.show(TOKEN, made)
+        token = records.send("PUT", f"token/{id_}/clone", {"Description": description or ""})
+    records.show(TOKEN, token)

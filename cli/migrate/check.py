@@ -69,31 +69,34 @@ def check(
     The exit code is 1 if action is required before migrating, or if the svcmesh agent would not
     start.
     """
-    paths = [Path(one) for one in config_dir or (DEFAULT_FILES,)]
+    paths = [Path(item) for item in config_dir or (DEFAULT_FILES,)]
     files = _examine(paths, DEFAULT_DATA_DIR, ())
     debug: Json = {}
-    agent, unasked = None, []
+    agent, agent_errors = None, []
     try:
         agent, debug = _agent(files.config, http)
     except (ApiError, CommandError) as error:
-        unasked = [str(error)]
+        agent_errors = [str(error)]
     flags = [*from_command_line(debug, files.given, host_name=platform.node())]
-    found = _examine(paths, debug.get("DataDir") or DEFAULT_DATA_DIR, flags)
-    config = found.config
-    folder = DEFAULT_DATA_DIR if config is None or config.data_dir is None else config.data_dir
-    kept, unread = ConsulState(""), ""
+    report = _examine(paths, debug.get("DataDir") or DEFAULT_DATA_DIR, flags)
+    config = report.config
+    consul_dir = DEFAULT_DATA_DIR if config is None or config.data_dir is None else config.data_dir
+    persisted, read_error = ConsulState(""), ""
     try:
-        kept = read_consul_dir(folder)
+        persisted = read_consul_dir(consul_dir)
     except StorageError as error:
-        unread = str(unusable(error))
+        read_error = str(unusable(error))
     servers = {} if agent is None else _servers(agent, tls_files(config))
-    notes = [one for one in found.warnings if _IGNORED.search(one)]
-    changes = [*found.problems, *(one for one in found.warnings if one not in notes)]
-    to_do = [f"{one}: this host cannot be migrated until that is resolved" for one in kept.refusals]
+    notes = [warning for warning in report.warnings if _IGNORED.search(warning)]
+    changes = [*report.problems, *(warning for warning in report.warnings if warning not in notes)]
+    to_do = [
+        f"{blocker}: this host cannot be migrated until that is resolved"
+        for blocker in persisted.refusals
+    ]
     to_do += [f"{where}: {why}" for where, why in servers.items() if why]
     if any(servers.values()) and not (config is not None and config.server):
         to_do.append(f"The Consul servers must be reachable from this host. {OPEN_HTTP}")
-    services = _services(agent, kept)
+    services = _services(agent, persisted)
     if config is not None:
         to_do += [*advice(config), *_expired(config)]
         chains = {} if agent is None else chains_of(agent, services)
@@ -102,19 +105,26 @@ def check(
     notes += _overridden(services)
     if agent is not None:
         notes += [*_mesh(agent), *_auth_methods(agent)]
-    _list("Could not query the Consul agent: check -http-addr and CONSUL_HTTP_TOKEN", unasked)
-    _list("Required before migrating", to_do)
-    _list("Change in the svcmesh configuration", changes)
-    _list("Add to the svcmesh configuration (from the Consul agent's command line)", flags)
+    _print_section(
+        "Could not query the Consul agent: check -http-addr and CONSUL_HTTP_TOKEN", agent_errors
+    )
+    _print_section("Required before migrating", to_do)
+    _print_section("Change in the svcmesh configuration", changes)
+    _print_section("Add to the svcmesh configuration (from the Consul agent's command line)", flags)
     if config is not None:
-        _list("May fail in svcmesh's systemd sandbox", sandbox_risks(config, kept.checks))
-        _list("Security settings to carry over", security_advice(config))
-    _list("Has no effect in svcmesh", notes)
-    _list("Required after migrating", to_start_anew(services.values()))
-    _list("Will be migrated", [*_taken(config, files.given), _registered(kept, unread)])
+        _print_section(
+            "May fail in svcmesh's systemd sandbox", sandbox_risks(config, persisted.checks)
+        )
+        _print_section("Security settings to carry over", security_advice(config))
+    _print_section("Has no effect in svcmesh", notes)
+    _print_section("Required after migrating", to_start_anew(services.values()))
+    _print_section(
+        "Will be migrated",
+        [*_migrated_settings(config, files.given), _registered(persisted, read_error)],
+    )
     say("Keep the other settings, but replace Consul's data_dir with:")
-    say("".join(f"\n  {line}" for line in own_settings(folder, [*servers]).split("\n")))
-    return 1 if to_do or found.problems else 0
+    say("".join(f"\n  {line}" for line in own_settings(consul_dir, [*servers]).split("\n")))
+    return 1 if to_do or report.problems else 0
 
 
 def _examine(paths: Sequence[Path], data_dir: object, flags: Iterable[str]) -> ValidationReport:
@@ -137,13 +147,13 @@ def _expired(config: AgentConfig) -> list[str]:
         return []  # This user may be unable to read the key. `migrate host` checks again as root.
 
 
-def _list(title: str, lines: Iterable[str]) -> None:
+def _print_section(title: str, lines: Iterable[str]) -> None:
     lines = [*lines]
     if lines:
         say("\n".join([f"{title}:", *(f"  {line}" for line in lines), ""]))
 
 
-def _taken(config: AgentConfig | None, given: Iterable[str]) -> Iterator[str]:
+def _migrated_settings(config: AgentConfig | None, given: Iterable[str]) -> Iterator[str]:
     yield f"settings: {', '.join(sorted({*given} - {'data_dir'})) or 'none are given'}"
     if config is not None and (config.services or config.checks or config.watches):
         yield (
@@ -152,9 +162,9 @@ def _taken(config: AgentConfig | None, given: Iterable[str]) -> Iterator[str]:
         )
 
 
-def _registered(kept: ConsulState, unread: str) -> str:
-    if unread:
-        return f"runtime registrations, if `migrate host` can read them: {unread}"
+def _registered(kept: ConsulState, read_error: str) -> str:
+    if read_error:
+        return f"runtime registrations, if `migrate host` can read them: {read_error}"
     count = f"services={len(kept.services)} checks={len(kept.checks)}"
     return f"registered at runtime: {count}"
 
@@ -165,7 +175,7 @@ def _services(agent: Client | None, kept: ConsulState) -> dict[str, Json]:
         with suppress(ApiError):
             found: dict[str, Json] = agent.get("/v1/agent/services")
             return found
-    return {one.id: definition_to_json(one) for one in kept.services}
+    return {service.id: definition_to_json(service) for service in kept.services}
 
 
 def _agent(config: AgentConfig | None, http: Mapping[str, object]) -> tuple[Client, Json]:
@@ -179,10 +189,10 @@ def _agent(config: AgentConfig | None, http: Mapping[str, object]) -> tuple[Clie
     if not address and config is not None:
         address = agent_address(config)
     agent = Client(access_from_flags({**http, "http_addr": address}))
-    itself = agent.read("/v1/agent/self", timeout_s=SERVER_S).value
-    if "svcmesh" in itself.get("Member", {}).get("Tags", {}):
+    agent_self = agent.read("/v1/agent/self", timeout_s=SERVER_S).value
+    if "svcmesh" in agent_self.get("Member", {}).get("Tags", {}):
         raise CommandError("A svcmesh agent is already running on this host")
-    return agent, itself.get("DebugConfig") or {}
+    return agent, agent_self.get("DebugConfig") or {}
 
 
 def _servers(agent: Client, tls: TlsFiles) -> dict[str, str]:
@@ -192,9 +202,9 @@ def _servers(agent: Client, tls: TlsFiles) -> dict[str, str]:
         servers = agent.get("/v1/catalog/service/consul")
     except ApiError:
         return {}
-    for one in servers:
-        secure = f"https://{join_host_port(one['Address'], HTTPS_PORT)}"
-        plain = join_host_port(one["Address"], HTTP_PORT)
+    for server in servers:
+        secure = f"https://{join_host_port(server['Address'], HTTPS_PORT)}"
+        plain = join_host_port(server["Address"], HTTP_PORT)
         if refusal(secure, tls) is None:
             found[secure] = ""
         elif (why := refusal(plain, tls)) is None:
@@ -206,8 +216,8 @@ def _servers(agent: Client, tls: TlsFiles) -> dict[str, str]:
 
 def _overridden(services: Mapping[str, Json]) -> Iterator[str]:
     """Yield a warning for each service with `EnableTagOverride`, whose tags will be reset."""
-    for name, one in services.items():
-        if one.get("EnableTagOverride"):
+    for name, service in services.items():
+        if service.get("EnableTagOverride"):
             yield (
                 f'service "{name}": EnableTagOverride. After the store cutover, its tags revert '
                 "to those it was registered with"
@@ -217,17 +227,17 @@ def _overridden(services: Mapping[str, Json]) -> Iterator[str]:
 def _auth_methods(agent: Client) -> Iterator[str]:
     """Yield a warning for each readable auth method that svcmesh does not fully support."""
     with suppress(ApiError):
-        for one in agent.get("/v1/acl/auth-methods"):
-            about = f'auth method "{one["Name"]}"'
-            if one["Type"] == OIDC:
+        for method in agent.get("/v1/acl/auth-methods"):
+            subject = f'auth method "{method["Name"]}"'
+            if method["Type"] == OIDC:
                 yield (
-                    f"{about}: browser login. After the store cutover, `svcmesh login` "
+                    f"{subject}: browser login. After the store cutover, `svcmesh login` "
                     "accepts an ID token from the same provider for the same client"
                 )
-            elif one["Type"] != JWT:
+            elif method["Type"] != JWT:
                 yield (
-                    f"{about}: type {one['Type']} is not supported. The store cutover requires "
-                    "`migrate store -skip=auth-methods`, and invalidates its tokens"
+                    f"{subject}: type {method['Type']} is not supported. The store cutover "
+                    "requires `migrate store -skip=auth-methods`, and invalidates its tokens"
                 )
 
 

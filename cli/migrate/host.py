@@ -61,57 +61,59 @@ def host(
     migration. After the store cutover, a rollback requires `svcmesh migrate store -back`. On former
     Consul servers, run this command first: it waits for the store rollback.
     """
-    site, consul = site_from_flags(config_file, http), consul_program(stop, start, unit)
+    context, consul = site_from_flags(config_file, http), consul_program(stop, start, unit)
     try:
-        return _go_back(site, consul) if back else _go_over(site, consul)
+        return _roll_back(context, consul) if back else _migrate(context, consul)
     except StorageError as error:
         raise unusable(error) from None
     except PortError as error:
         raise CommandError(str(error)) from None
 
 
-def _go_over(site: HostContext, consul: ConsulProgram) -> int:
-    if not site.handover.is_over:
-        site.consul_on_disk()  # Fail early: the svcmesh agent would only log this error.
+def _migrate(context: HostContext, consul: ConsulProgram) -> int:
+    if not context.handover.is_over:
+        context.consul_on_disk()  # Fail early: the svcmesh agent would only log this error.
         if isinstance(consul, SystemdUnit):
-            warn_of_sandbox(site)
-    await_own(site, consul)
+            warn_of_sandbox(context)
+    await_own(context, consul)
     is_healthy = True
-    if site.handover.is_over:
+    if context.handover.is_over:
         pass
-    elif site.is_vacant():
-        take_vacant(site)
-    elif judge(site).is_server and not (site.config.bootstrap or site.config.bootstrap_expect):
-        is_healthy = go_with_store(site, consul)
+    elif context.is_vacant():
+        take_vacant(context)
+    elif judge(context).is_server and not (
+        context.config.bootstrap or context.config.bootstrap_expect
+    ):
+        is_healthy = go_with_store(context, consul)
     else:
         # Services that Consul's catalog rejected from the Consul agent will be rejected again.
-        seen = site.in_catalog()
-        before = change_agents(site, consul)
-        compare(site, consul, before if seen is None else before.within(seen), can_return=True)
-    settle(site, consul)
-    if (raft := RaftDir(site.consul_dir)).is_given:
+        seen = context.in_catalog()
+        before = change_agents(context, consul)
+        compare(context, consul, before if seen is None else before.within(seen), can_return=True)
+    settle(context, consul)
+    if (raft := RaftDir(context.consul_dir)).is_given:
         # Clean up after the previous store rollback.
         raft.take_back()
     return 0 if is_healthy else 1
 
 
-def _go_back(site: HostContext, consul: ConsulProgram) -> int:
-    if not site.handover.is_over:
+def _roll_back(context: HostContext, consul: ConsulProgram) -> int:
+    if not context.handover.is_over:
         raise CommandError("This host has not been migrated")
-    phase, raft = site.word().phase, RaftDir(site.consul_dir)
+    phase, raft = context.word().phase, RaftDir(context.consul_dir)
     if phase in (CutoverPhase.SVCMESH, CutoverPhase.RETURNING) and raft.is_there:
-        go_back_with_store(site, consul)
+        go_back_with_store(context, consul)
         return 0
     if phase not in CONSULS:
         raise CommandError(
             "Consul's store is no longer authoritative and lacks all writes since the cutover: "
             "first run `svcmesh migrate store -back`"
         )
-    site.check_operator()
+    context.check_operator()
     if phase is CutoverPhase.RETURNED and raft.is_given:
         raft.settle()
     elif phase is CutoverPhase.RETURNED and raft.is_there:
         # This server missed the store rollback, and would still consider itself a voter.
         raft.leave_out()
-    go_back(site, consul)
+    go_back(context, consul)
     return 0

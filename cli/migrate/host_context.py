@@ -33,7 +33,7 @@ ANSWER_S: Final = 5.0
 SERVER_S: Final = 2.0
 """Timeout for checking whether a Consul server or agent is reachable."""
 
-_BADNESS: Final = {
+_SEVERITY: Final = {
     HealthStatus.PASSING: 0,
     HealthStatus.WARNING: 1,
     HealthStatus.CRITICAL: 2,
@@ -92,16 +92,16 @@ class HostContext:
         Raises:
             CommandError: No server responds.
         """
-        tls, silent = tls_files(self.config), []
-        for one in self.config.consul.servers:
-            why = refusal(str(one), tls)
+        tls, failures = tls_files(self.config), []
+        for server in self.config.consul.servers:
+            why = refusal(str(server), tls)
             if why is None or isinstance(why, RefusedError):
                 return
-            silent.append(f"\n  {one}: {why}")
-        if silent:
+            failures.append(f"\n  {server}: {why}")
+        if failures:
             raise CommandError(
                 "This host was not migrated, because none of consul.servers is reachable. See "
-                f"`svcmesh migrate check`:{''.join(silent)}"
+                f"`svcmesh migrate check`:{''.join(failures)}"
             )
 
     def running_consul(self) -> RunningConsul:
@@ -114,18 +114,18 @@ class HostContext:
             return self._running(self.agent)
         except ApiError as error:
             # Without servers, the Consul agent can resolve only the tokens that it has cached.
-            if own := self.config.acl.tokens.agent:
+            if agent_token := self.config.acl.tokens.agent:
                 with suppress(ApiError):
-                    return self._running(self.agent_as(own))
+                    return self._running(self.agent_as(agent_token))
             raise CommandError(f"Cannot query the Consul agent: {error}") from None
 
     def _running(self, agent: Client) -> RunningConsul:
-        itself = agent.get("/v1/agent/self")
-        if "svcmesh" in itself["Member"]["Tags"]:
+        agent_self = agent.get("/v1/agent/self")
+        if "svcmesh" in agent_self["Member"]["Tags"]:
             raise CommandError("A svcmesh agent is already running on this host")
         services = agent.get("/v1/agent/services")
         checks = agent.get("/v1/agent/checks")
-        return RunningConsul(itself, services, checks, chains_of(agent, services))
+        return RunningConsul(agent_self, services, checks, chains_of(agent, services))
 
     def picture(self) -> "NodeState | None":
         """Return the node's checks and its services in the catalog, or None if a request fails."""
@@ -142,12 +142,12 @@ class HostContext:
     def _check_results(self) -> Mapping[str, str | None] | None:
         """Return the outcome of each check's latest probe, or None if the request fails."""
         try:
-            answer = self.agent.read("/v1/agent/check-results", timeout_s=ANSWER_S)
+            response = self.agent.read("/v1/agent/check-results", timeout_s=ANSWER_S)
         except NotFoundError:
             return {}  # An agent of the previous release does not have the endpoint.
         except ApiError:
             return None
-        return dict(answer.value)
+        return dict(response.value)
 
     def in_catalog(self) -> frozenset[str] | None:
         """Return the IDs of this node's services in the catalog, or None if the request fails."""
@@ -169,9 +169,9 @@ class HostContext:
             tags = self.agent.read("/v1/agent/self", timeout_s=ANSWER_S).value["Member"]["Tags"]
             return CutoverState.unpack(tags.get(COUNTS_TAG, ""))
         except (ApiError, ValueError):
-            return self._last_word()
+            return self._persisted_cutover_state()
 
-    def _last_word(self) -> CutoverState:
+    def _persisted_cutover_state(self) -> CutoverState:
         path = self.data_dir / COUNTS_FILE
         try:
             return CutoverState.unpack(read_limited(path, STATE_FILE).decode("ascii"))
@@ -220,7 +220,7 @@ class NodeState(NamedTuple):
     def with_results(self, results: Mapping[str, str | None]) -> "NodeState":
         """Apply the latest probe results, which thresholds can keep out of the status."""
         checks = {
-            name: max(status, HealthStatus(results.get(name) or status), key=_BADNESS.__getitem__)
+            name: max(status, HealthStatus(results.get(name) or status), key=_SEVERITY.__getitem__)
             for name, status in self.checks.items()
         }
         unprobed = frozenset(name for name, result in results.items() if result is None)
@@ -240,9 +240,9 @@ class NodeState(NamedTuple):
 
     def missing_in(self, later: "NodeState") -> list[str]:
         """Describe the services and checks that are missing from `later`."""
-        services = [f'service "{one}"' for one in sorted(self.services - later.services)]
+        services = [f'service "{name}"' for name in sorted(self.services - later.services)]
         return services + [
-            f'check "{one}"' for one in sorted(self.checks.keys() - later.checks.keys())
+            f'check "{name}"' for name in sorted(self.checks.keys() - later.checks.keys())
         ]
 
     def worse_in(self, later: "NodeState") -> list[str]:
@@ -251,7 +251,7 @@ class NodeState(NamedTuple):
             f'check "{name}" is {later.checks[name]}, and was {status}'
             + self._new_output(later, name)
             for name, status in sorted(self.checks.items())
-            if name in later.checks and _BADNESS[later.checks[name]] > _BADNESS[status]
+            if name in later.checks and _SEVERITY[later.checks[name]] > _SEVERITY[status]
         ]
 
     def _new_output(self, later: "NodeState", check_id: str) -> str:
@@ -290,8 +290,8 @@ def refusal(address: str, tls: TlsFiles) -> Exception | None:
 
 def picture_of(services: Iterable[str], checks: Mapping[str, Json]) -> NodeState:
     """Build a `NodeState` from the responses of `/v1/agent/services` and `/v1/agent/checks`."""
-    statuses = {name: HealthStatus(one["Status"]) for name, one in checks.items()}
-    outputs = {name: one.get("Output", "") for name, one in checks.items()}
+    statuses = {name: HealthStatus(check["Status"]) for name, check in checks.items()}
+    outputs = {name: check.get("Output", "") for name, check in checks.items()}
     return NodeState(frozenset(services), statuses, outputs)
 
 
@@ -323,11 +323,11 @@ def agent_address(config: AgentConfig) -> str:
         CommandError: The HTTP API is disabled.
     """
     found = http_listeners(config)
-    for one in found:
-        if isinstance(one, TcpAddress):
-            where = join_host_port(_WILDCARDS.get(one.host, one.host), one.port)
+    for listener in found:
+        if isinstance(listener, TcpAddress):
+            where = join_host_port(_WILDCARDS.get(listener.host, listener.host), listener.port)
             # Include the scheme, so that CONSUL_HTTP_SSL cannot override it.
-            return f"{'https' if one.is_tls else 'http'}://{where}"
+            return f"{'https' if listener.is_tls else 'http'}://{where}"
     if found:
         return str(found[0])
     raise CommandError("Cannot query this host's agent: its HTTP API is disabled")

@@ -22,18 +22,18 @@ from svcmesh.net.tls.contexts import TlsMaterial
 
 STARTS_S: Final = 10.0
 """How long a starting svcmesh agent may take to lock its data directory."""
-READY_S: Final = 60.0
+READY_TIMEOUT_S: Final = 60.0
 """How long a starting svcmesh agent may take to reach standby."""
 COMPLETE_S: Final = 30.0
 """How long to wait for svcmesh to take over, and then for all services and checks to reappear."""
 FIRST_PROBE_S: Final = 120.0
 """How long to wait for the first probe of every check, which may have to time out."""
 LOOK_S: Final = 0.05
-QUICK_LOOK_S: Final = 0.005
+FAST_POLL_S: Final = 0.005
 """Poll interval while neither agent is serving."""
 
 
-def await_own(site: HostContext, consul: ConsulProgram) -> None:
+def await_own(context: HostContext, consul: ConsulProgram) -> None:
     """Wait until a svcmesh agent is on standby or has already taken over this host.
 
     With systemd, start the agent if it is not running.
@@ -42,114 +42,116 @@ def await_own(site: HostContext, consul: ConsulProgram) -> None:
         CommandError: No agent is running and none can be started, or it does not become ready.
     """
     # A reloading agent briefly releases its lock, and for longer on a busy host.
-    had_agent = site.has_agent()
+    had_agent = context.has_agent()
     if had_agent:
         # The operator may have fixed the configuration since the last attempt.
-        site.renew_agent()
+        context.renew_agent()
     elif isinstance(consul, SystemdUnit):
         SystemdUnit(SVCMESH_UNIT).start()
     began_at = time.monotonic()
-    while not site.has_agent() or not (site.handover.is_over or site.is_agent_ready()):
+    while not context.has_agent() or not (context.handover.is_over or context.is_agent_ready()):
         waited_s = time.monotonic() - began_at
-        if waited_s > STARTS_S and not (had_agent or site.has_agent()):
+        if waited_s > STARTS_S and not (had_agent or context.has_agent()):
             raise CommandError(
                 "No svcmesh agent is running on this host. Start one with this configuration: it "
                 "waits on standby next to the Consul agent"
             )
-        if waited_s > READY_S:
+        if waited_s > READY_TIMEOUT_S:
             raise CommandError("The svcmesh agent did not become ready: see its log")
         time.sleep(LOOK_S)
 
 
-def judge(site: HostContext) -> RunningConsul:
+def judge(context: HostContext) -> RunningConsul:
     """Check that migrating would lose nothing, and return the running Consul agent's state.
 
     Raises:
         CommandError: Something would be lost, or a token, certificate or server is unusable.
     """
-    site.check_operator()
-    running, kept = site.running_consul(), site.consul_on_disk()
-    if hidden := {one.id for one in kept.services} - running.services.keys():
+    context.check_operator()
+    running, persisted = context.running_consul(), context.consul_on_disk()
+    if hidden := {service.id for service in persisted.services} - running.services.keys():
         raise CommandError(
             "This requires a Consul management token in CONSUL_HTTP_TOKEN. With the current "
             f"token, the Consul agent does not show {', '.join(sorted(hidden))}"
         )
-    if found := [*losses(site.config, running, kept)]:
-        lines = "".join(f"\n  {one}" for one in found)
+    if found := [*losses(context.config, running, persisted)]:
+        lines = "".join(f"\n  {loss}" for loss in found)
         raise CommandError(f"This host was not migrated, because something would be lost:{lines}")
-    _check_certificates(site)
-    site.check_servers()
+    _check_certificates(context)
+    context.check_servers()
     return running
 
 
-def _check_certificates(site: HostContext) -> None:
+def _check_certificates(context: HostContext) -> None:
     try:
-        expired = expired_certificates(TlsMaterial(tls_settings(site.config)).certificates)
+        expired = expired_certificates(TlsMaterial(tls_settings(context.config)).certificates)
     except ConfigError as error:
         raise CommandError(f"This host was not migrated: {error}") from None
     if expired:
         raise CommandError(f"This host was not migrated: {'; '.join(expired)}")
 
 
-def warn_of_sandbox(site: HostContext) -> None:
+def warn_of_sandbox(context: HostContext) -> None:
     """Print what may stop working if systemd runs the agent in the unmodified sandbox."""
     if SystemdUnit(SVCMESH_UNIT).is_sandboxed():
-        for risk in sandbox_risks(site.config, site.consul_on_disk().checks):
+        for risk in sandbox_risks(context.config, context.consul_on_disk().checks):
             say(f"Warning: svcmesh runs in a systemd sandbox. {risk}", err=True)
 
 
 @undisturbed()
-def change_agents(site: HostContext, consul: ConsulProgram) -> NodeState:
+def change_agents(context: HostContext, consul: ConsulProgram) -> NodeState:
     """Stop the Consul agent and wait for svcmesh to take over. Return Consul's last state.
 
     Raises:
         CommandError: Consul could not be stopped, or svcmesh did not take over and the host was
             rolled back.
     """
-    running = site.running_consul()
-    said = {
-        name: CheckSaid(HealthStatus(one["Status"]), one["Output"])
-        for name, one in running.checks.items()
+    running = context.running_consul()
+    check_states = {
+        name: CheckSaid(HealthStatus(check["Status"]), check["Output"])
+        for name, check in running.checks.items()
     }
-    sidecars = tuple(one for one in running.services.values() if one.get("Kind") == PROXY_KIND)
-    site.handover.say_go(Go(time.time(), said, sidecars))
+    sidecars = tuple(
+        service for service in running.services.values() if service.get("Kind") == PROXY_KIND
+    )
+    context.handover.say_go(Go(time.time(), check_states, sidecars))
     try:
         consul.end()
     except CommandError:
-        site.handover.say_go(None)
+        context.handover.say_go(None)
         raise
     try:
-        why = "" if _goes_on(site) else "the svcmesh agent did not take over: see its log"
+        why = "" if _await_takeover(context) else "the svcmesh agent did not take over: see its log"
     except StorageError as error:
         why = str(error)
-    if why and _runs_on(site):
-        site.handover.say_go(None)
+    if why and _is_consul_running(context):
+        context.handover.say_go(None)
         raise CommandError("This host was not migrated: -stop did not stop the Consul agent")
     if why:
-        _return(site, consul, why)
+        _roll_back_and_fail(context, consul, why)
     return picture_of(running.services, running.checks)
 
 
-def _runs_on(site: HostContext) -> bool:
+def _is_consul_running(context: HostContext) -> bool:
     try:
-        site.running_consul()
+        context.running_consul()
     except CommandError:
         return False
     return True
 
 
-def take_vacant(site: HostContext) -> None:
+def take_vacant(context: HostContext) -> None:
     """Activate the svcmesh agent on a host where Consul is not running, using Consul's files.
 
     Raises:
         CommandError: The agent does not take over.
     """
-    site.handover.say_go(Go(time.time()))
-    if not _goes_on(site):
+    context.handover.say_go(Go(time.time()))
+    if not _await_takeover(context):
         raise CommandError("The svcmesh agent did not take over: see its log")
 
 
-def _goes_on(site: HostContext) -> bool:
+def _await_takeover(context: HostContext) -> bool:
     """Pass Consul's files to the svcmesh agent on request. Return True once it has taken over.
 
     Return False if the agent exits or times out.
@@ -157,21 +159,21 @@ def _goes_on(site: HostContext) -> bool:
     Raises:
         StorageError: Consul's files cannot be copied.
     """
-    over_by = time.monotonic() + COMPLETE_S
+    deadline_at = time.monotonic() + COMPLETE_S
     has_copied = False
-    while not site.handover.is_over:
-        if site.handover.wants_copy and not has_copied:
-            site.handover.put_copy(copied_files(site.consul_dir))
+    while not context.handover.is_over:
+        if context.handover.wants_copy and not has_copied:
+            context.handover.put_copy(copied_files(context.consul_dir))
             has_copied = True
-        if not site.has_agent() or time.monotonic() > over_by:
+        if not context.has_agent() or time.monotonic() > deadline_at:
             return False
-        time.sleep(QUICK_LOOK_S)
+        time.sleep(FAST_POLL_S)
     return True
 
 
 @undisturbed()
 def compare(
-    site: HostContext, consul: ConsulProgram, before: NodeState, *, can_return: bool
+    context: HostContext, consul: ConsulProgram, before: NodeState, *, can_return: bool
 ) -> bool:
     """Wait until the node has all its services and checks, and svcmesh has run every check.
 
@@ -183,14 +185,14 @@ def compare(
     """
     began_at = time.monotonic()
     while True:
-        now = site.picture()
+        now = context.picture()
         missing = ["a response from the svcmesh agent"] if now is None else before.missing_in(now)
         worse = [] if now is None else before.worse_in(now)
         unconfirmed = [] if now is None else before.unconfirmed_in(now)
         if not (missing or worse or unconfirmed):
             return True
         patience_s = COMPLETE_S if missing or worse else FIRST_PROBE_S
-        if time.monotonic() - began_at > patience_s or not site.has_agent():
+        if time.monotonic() - began_at > patience_s or not context.has_agent():
             break
         time.sleep(LOOK_S)
     if not (missing or worse):
@@ -198,25 +200,25 @@ def compare(
         return True
     why = f"missing on this host: {', '.join(missing)}" if missing else "; ".join(worse)
     if can_return:
-        _return(site, consul, why)
+        _roll_back_and_fail(context, consul, why)
     if missing:
         raise CommandError(why)
     say(f"{why}. The store cutover is complete, so this host is not rolled back", err=True)
     return False
 
 
-def settle(site: HostContext, consul: ConsulProgram) -> None:
+def settle(context: HostContext, consul: ConsulProgram) -> None:
     """Make the migration survive reboots: block Consul's unit and enable svcmesh's, if any."""
-    consul.keep_away(site.handover.over_file)
+    consul.keep_away(context.handover.over_file)
     if isinstance(consul, SystemdUnit):
         SystemdUnit(SVCMESH_UNIT).enable()
-    say(f"{site.config.node_name} has been migrated to svcmesh")
+    say(f"{context.config.node_name} has been migrated to svcmesh")
     with suppress(ApiError):
-        for line in to_start_anew(site.agent.get("/v1/agent/services").values()):
+        for line in to_start_anew(context.agent.get("/v1/agent/services").values()):
             say(line)
 
 
-def _return(site: HostContext, consul: ConsulProgram, why: str) -> NoReturn:
+def _roll_back_and_fail(context: HostContext, consul: ConsulProgram, why: str) -> NoReturn:
     say(f"{why}: rolling back", err=True)
-    go_back(site, consul)
+    go_back(context, consul)
     raise CommandError(f"This host was rolled back to Consul: {why}")

@@ -35,35 +35,35 @@ OUTCOME_S: Final = 120.0
 """How long to wait for the outcome of a cutover attempt, which normally takes far less."""
 
 
-def go_with_store(site: HostContext, consul: ConsulProgram) -> bool:
+def go_with_store(context: HostContext, consul: ConsulProgram) -> bool:
     """Wait for the store cutover, and migrate this host with it. Return False if a check got worse.
 
     Raises:
         CommandError: The cutover failed and this host was rolled back, or a service or check is
             missing afterwards.
     """
-    node = site.config.node_name
+    node = context.config.node_name
     say(f"{node} is a Consul server: waiting for `svcmesh migrate store` to migrate it")
-    word = next(word for word in store_words(site) if _ends_us(site, word))
-    before = change_agents(site, consul)
-    if word.say is StoreEventType.MOVED or _has_moved(site, word.attempt):
-        return compare(site, consul, before, can_return=False)
-    go_back(site, consul)
+    event = next(word for word in store_events(context) if _handle_event(context, word))
+    before = change_agents(context, consul)
+    if event.say is StoreEventType.MOVED or _await_cutover_outcome(context, event.attempt):
+        return compare(context, consul, before, can_return=False)
+    go_back(context, consul)
     first = "" if isinstance(consul, SystemdUnit) else "start the svcmesh agent and "
     raise CommandError(f"The store cutover failed. To retry, {first}run this again")
 
 
-def _ends_us(site: HostContext, word: StoreEvent) -> bool:
+def _handle_event(context: HostContext, event: StoreEvent) -> bool:
     """Reply to a roll call. Return True if `event` requires stopping the local Consul server."""
-    node = site.config.node_name
-    if word.say is StoreEventType.WHO:
-        _answer(site, HostEvent(HostEventType.WAITS, node))
-    return word.say is StoreEventType.MOVED or (
-        word.say is StoreEventType.END and word.leader != node
+    node = context.config.node_name
+    if event.say is StoreEventType.WHO:
+        _send_event(context, HostEvent(HostEventType.WAITS, node))
+    return event.say is StoreEventType.MOVED or (
+        event.say is StoreEventType.END and event.leader != node
     )
 
 
-def store_words(site: HostContext) -> Iterator[StoreEvent]:
+def store_events(context: HostContext) -> Iterator[StoreEvent]:
     """Yield the cutover events that the Consul agent receives from now on.
 
     Raises:
@@ -72,18 +72,18 @@ def store_words(site: HostContext) -> Iterator[StoreEvent]:
     seen: set[str] = set()
     index = 0
     while True:
-        if not site.is_agent_ready():
+        if not context.is_agent_ready():
             raise CommandError("The svcmesh agent on this host has exited: see its log")
         query = [("name", STORE_EVENT), ("index", str(index)), ("wait", f"{WAIT_S}s")]
         try:
-            answer = site.agent.read("/v1/event/list", query, timeout_s=WAIT_S + 10.0)
+            response = context.agent.read("/v1/event/list", query, timeout_s=WAIT_S + 10.0)
         except ApiError:
             # The Consul server may be restarting.
             time.sleep(RETRY_S)
             continue
-        is_news, before = index > 0, seen
-        seen, index = {event["ID"] for event in answer.value}, answer.index
-        for event in answer.value if is_news else ():
+        has_baseline, before = index > 0, seen
+        seen, index = {event["ID"] for event in response.value}, response.index
+        for event in response.value if has_baseline else ():
             if event["ID"] not in before:
                 try:
                     yield unpack_untrusted(base64.b64decode(event["Payload"] or ""), StoreEvent)
@@ -91,14 +91,14 @@ def store_words(site: HostContext) -> Iterator[StoreEvent]:
                     say(f"cannot decode a {STORE_EVENT} event: {error}", err=True)
 
 
-def _answer(site: HostContext, word: HostEvent) -> None:
+def _send_event(context: HostContext, event: HostEvent) -> None:
     try:
-        site.agent.send("PUT", f"/v1/event/fire/{HOST_EVENT}", body=pack(word))
+        context.agent.send("PUT", f"/v1/event/fire/{HOST_EVENT}", body=pack(event))
     except ApiError as error:
         say(f"cannot announce that this host is waiting: {error}", err=True)
 
 
-def _has_moved(site: HostContext, attempt: int) -> bool:
+def _await_cutover_outcome(context: HostContext, attempt: int) -> bool:
     """Wait for the outcome of cutover `attempt`, and return True if it succeeded.
 
     At first, the svcmesh agent may know only the outcome of an earlier attempt.
@@ -106,12 +106,12 @@ def _has_moved(site: HostContext, attempt: int) -> bool:
     Raises:
         CommandError: The outcome is still unknown after `OUTCOME_S`.
     """
-    known_by = time.monotonic() + OUTCOME_S
-    while (word := site.word()).phase in HELD or word.edition <= attempt:
-        if time.monotonic() > known_by:
+    deadline_at = time.monotonic() + OUTCOME_S
+    while (state := context.word()).phase in HELD or state.edition <= attempt:
+        if time.monotonic() > deadline_at:
             raise CommandError(
                 "The outcome of the store cutover is unknown: run `svcmesh migrate status` to see "
                 "what is missing. The Consul server on this host stays stopped until it is known"
             )
         time.sleep(LOOK_S)
-    return word.phase is CutoverPhase.SVCMESH
+    return state.phase is CutoverPhase.SVCMESH

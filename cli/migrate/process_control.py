@@ -24,11 +24,11 @@ RUNTIME_UNITS: Final = Path("/run/systemd/system")
 LOCAL_UNITS: Final = Path("/etc/systemd/system")
 SERVICE: Final = ".service"
 SVCMESH_UNIT: Final = "svcmesh.service"
-ENDED_S: Final = 20.0
+EXIT_TIMEOUT_S: Final = 20.0
 RETURNS_S: Final = 120.0
 """Timeout for a command that stops or starts an agent. systemd's own timeout is 90 s."""
 
-_DISTURBING: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
+_INTERRUPT_SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 
 _KILLED: Final = """\
 [Service]
@@ -102,8 +102,8 @@ class SystemdUnit:
         self, name: str, *, runtime: Path = RUNTIME_UNITS, local: Path = LOCAL_UNITS
     ) -> None:
         self._name = name
-        self._killed = runtime / f"{name}.d" / "svcmesh-migrate.conf"
-        self._kept_away = local / f"{name}.d" / "svcmesh-migrate.conf"
+        self._kill_drop_in = runtime / f"{name}.d" / "svcmesh-migrate.conf"
+        self._condition_drop_in = local / f"{name}.d" / "svcmesh-migrate.conf"
 
     def end(self) -> None:
         """Stop the unit with SIGKILL. Call `start`, `disable` or `block_start` afterwards.
@@ -116,17 +116,17 @@ class SystemdUnit:
                 f"{self._name} is not running, so something else started this host's agent: "
                 "specify its -unit, or -stop and -start"
             )
-        self._put(self._killed, _KILLED)
+        self._add_drop_in(self._kill_drop_in, _KILLED)
         try:
             _systemctl("stop", self._name)
         except CommandError:
-            self._take(self._killed)
+            self._remove_drop_ins(self._kill_drop_in)
             raise
 
     def start(self) -> None:
         """Start the unit, and remove the drop-ins that the migration added."""
         _systemctl("start", self._name)
-        self._take(self._killed, self._kept_away)
+        self._remove_drop_ins(self._kill_drop_in, self._condition_drop_in)
 
     def enable(self) -> None:
         """Enable the unit at boot."""
@@ -134,7 +134,7 @@ class SystemdUnit:
 
     def disable(self) -> None:
         """Disable the unit at boot, and remove the drop-in added by `kill`."""
-        self._take(self._killed)
+        self._remove_drop_ins(self._kill_drop_in)
         _systemctl("disable", self._name)
 
     def keep_away(self, over: Path) -> None:
@@ -143,8 +143,8 @@ class SystemdUnit:
         Masking makes a manual start fail visibly. It is not enough alone: Puppet unmasks units, and
         a unit whose file is in /etc cannot be masked.
         """
-        self._take(self._killed)
-        self._put(self._kept_away, _CONDITION.format(over))
+        self._remove_drop_ins(self._kill_drop_in)
+        self._add_drop_in(self._condition_drop_in, _CONDITION.format(over))
         with suppress(CommandError):
             _systemctl("mask", self._name)
 
@@ -161,7 +161,7 @@ class SystemdUnit:
         environment = _systemctl("show", "--property=Environment", "--value", self._name)
         return f"{SANDBOX_VARIABLE}=/" in environment
 
-    def _put(self, path: Path, content: str) -> None:
+    def _add_drop_in(self, path: Path, content: str) -> None:
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(content)
@@ -169,9 +169,9 @@ class SystemdUnit:
             raise CommandError(f"cannot write {path}: {error.strerror}: run it as root") from None
         _systemctl("daemon-reload")
 
-    def _take(self, *paths: Path) -> None:
-        if there := [path for path in paths if path.exists()]:
-            for path in there:
+    def _remove_drop_ins(self, *paths: Path) -> None:
+        if existing := [path for path in paths if path.exists()]:
+            for path in existing:
                 path.unlink()
                 with suppress(OSError):
                     path.parent.rmdir()
@@ -185,7 +185,7 @@ def consul_program(stop: str | None, start: str | None, unit: str | None) -> Con
         CommandError: The flags conflict, or they are required because there is no systemd.
     """
     if bool(stop) != bool(start):
-        raise CommandError("Specify both -stop (to migrate) and -start (to roll back)")
+        raise CommandError("Specify both -stop and -start: a rollback requires -start")
     if stop and start:
         if unit:
             raise CommandError("Specify either -unit, or -stop and -start")
@@ -218,9 +218,9 @@ def svcmesh_ended(data_dir: Path) -> Iterator[None]:
             os.kill(pid, signal.SIGKILL)
         except OSError as error:
             raise CommandError(f"cannot kill svcmesh (process {pid}): {error.strerror}") from None
-        ended_by = time.monotonic() + ENDED_S
+        deadline_at = time.monotonic() + EXIT_TIMEOUT_S
         while lock_holder(data_dir) is not None:
-            if time.monotonic() > ended_by:
+            if time.monotonic() > deadline_at:
                 raise CommandError(f"svcmesh (process {pid}) did not exit")
             time.sleep(0.01)
         yield
@@ -231,10 +231,10 @@ def undisturbed() -> Iterator[None]:
     """Ignore SIGHUP, SIGINT and SIGTERM, which could leave the host with no agent, or two."""
 
     # Use a handler instead of SIG_IGN, which Consul would inherit and then never reload.
-    def go_on(*_: object) -> None:
+    def ignore(*_: object) -> None:
         pass
 
-    before = {number: signal.signal(number, go_on) for number in _DISTURBING}
+    before = {number: signal.signal(number, ignore) for number in _INTERRUPT_SIGNALS}
     try:
         yield
     finally:
@@ -256,7 +256,7 @@ def _systemctl(*args: str) -> str:
     except OSError as error:
         raise CommandError(f"systemctl: {error.strerror}") from None
     except subprocess.TimeoutExpired:
-        raise _late(f"systemctl {' '.join(args)}") from None
+        raise _timeout_error(f"systemctl {' '.join(args)}") from None
     if done.returncode:
         raise CommandError(f"systemctl {' '.join(args)}: {done.stderr.strip()}")
     return done.stdout
@@ -273,10 +273,10 @@ def _shell(line: str, flag: str) -> None:
             timeout=RETURNS_S,
         )
     except subprocess.TimeoutExpired:
-        raise _late(flag) from None
+        raise _timeout_error(flag) from None
     if status.returncode:
         raise CommandError(f"{flag}: {how_ended(status.returncode)}")
 
 
-def _late(what: str) -> CommandError:
+def _timeout_error(what: str) -> CommandError:
     return CommandError(f"{what}: timed out after {RETURNS_S:.0f} s")

@@ -21,97 +21,102 @@ from svcmesh.store.state.cutover_component import CONSULS, CutoverPhase
 PATH: Final = "/v1/agent/store-return"
 ANSWER_S: Final = 10.0
 RETRY_S: Final = 0.2
-HEARD_S: Final = 5.0
+PROPAGATION_TIMEOUT_S: Final = 5.0
 """How long to let the rollback propagate before stopping this agent, which helps to gossip it."""
 LOOK_S: Final = 0.05
 ALIVE: Final = 1
 """The `Status` of an alive member in `/v1/agent/members`."""
 
 
-def go_back_with_store(site: HostContext, consul: ConsulProgram) -> None:
+def go_back_with_store(context: HostContext, consul: ConsulProgram) -> None:
     """Wait for the store rollback, then restart this host's Consul server with the exported state.
 
     Raises:
         CommandError: The host cannot be rolled back, or the svcmesh agent has exited.
     """
-    raft = RaftDir(site.consul_dir)
+    raft = RaftDir(context.consul_dir)
     if (refusal := raft.refusal) is not None:
         raise CommandError(refusal)
     say(
-        f"{site.config.node_name} was a Consul server: waiting for `svcmesh migrate store -back` "
-        "to restart it"
+        f"{context.config.node_name} was a Consul server: waiting for "
+        "`svcmesh migrate store -back` to restart it"
     )
-    if site.word().phase is CutoverPhase.SVCMESH:
+    if context.word().phase is CutoverPhase.SVCMESH:
         # An earlier attempt may have left files behind.
         raft.take_back()
-    has, complaint = 0, ""
+    stored_version, last_error = 0, ""
     while True:
-        if not site.has_agent():
+        if not context.has_agent():
             raise CommandError("The svcmesh agent on this host has exited: see its log")
-        word = site.word()
-        if word.phase in CONSULS and word.edition > has > 0:
+        state = context.word()
+        if state.phase in CONSULS and state.edition > stored_version > 0:
             break
-        if word.phase is CutoverPhase.SVCMESH and word.edition > has > 0:
+        if state.phase is CutoverPhase.SVCMESH and state.edition > stored_version > 0:
             raft.take_back()
-            has = 0
+            stored_version = 0
             say("The store was not rolled back: waiting for another attempt")
         try:
-            has = _take_offer(site, raft, has)
+            stored_version = _fetch_rollback_state(context, raft, stored_version)
         except ApiError as error:
-            if str(error) != complaint:
-                complaint = str(error)
+            if str(error) != last_error:
+                last_error = str(error)
                 say(f"cannot fetch the rollback state from svcmesh: {error}", err=True)
             time.sleep(RETRY_S)
     raft.settle()
-    _await_others(site, word)
-    go_back(site, consul)
+    _await_propagation(context, state)
+    go_back(context, consul)
 
 
-def _take_offer(site: HostContext, raft: RaftDir, has: int) -> int:
+def _fetch_rollback_state(context: HostContext, raft: RaftDir, stored_version: int) -> int:
     """Write any newer exported state to Consul's Raft directory. Return the version now on disk."""
-    query = [("node", site.config.node_name), ("has", str(has))]
-    offer = site.agent.read(f"{PATH}/offer", query, timeout_s=ANSWER_S).value
+    query = [("node", context.config.node_name), ("has", str(stored_version))]
+    offer = context.agent.read(f"{PATH}/offer", query, timeout_s=ANSWER_S).value
     edition: int = offer["Edition"]
     wanted = CutoverPhase.RETURNING if offer["Voters"] else CutoverPhase.SVCMESH
-    if edition in (0, has) or offer["After"] not in (0, has) or site.word().phase is not wanted:
-        return has
-    pieces = _pieces(site, edition, offer["Bytes"])
+    if (
+        edition in (0, stored_version)
+        or offer["After"] not in (0, stored_version)
+        or context.word().phase is not wanted
+    ):
+        return stored_version
+    chunks = _download_chunks(context, edition, offer["Bytes"])
     if offer["Voters"]:
-        about = RaftState(offer["Index"], offer["Term"], offer["Voters"])
-        raft.put(pieces, about, gone=offer["Gone"])
+        raft_state = RaftState(offer["Index"], offer["Term"], offer["Voters"])
+        raft.put(chunks, raft_state, gone=offer["Gone"])
     else:
-        raft.keep_ahead(pieces)
+        raft.keep_ahead(chunks)
     return edition
 
 
-def _pieces(site: HostContext, edition: int, size_bytes: int) -> Iterator[bytes]:
+def _download_chunks(context: HostContext, edition: int, size_bytes: int) -> Iterator[bytes]:
     offset = 0
     while offset < size_bytes:
-        piece = BytesIO()
-        site.agent.download(f"{PATH}/state?edition={edition}&offset={offset}", piece)
-        if not piece.tell():
+        chunk = BytesIO()
+        context.agent.download(f"{PATH}/state?edition={edition}&offset={offset}", chunk)
+        if not chunk.tell():
             raise ApiError("the svcmesh servers returned a truncated state export")
-        yield piece.getvalue()
-        offset += piece.tell()
+        yield chunk.getvalue()
+        offset += chunk.tell()
 
 
-def _await_others(site: HostContext, word: CutoverState) -> None:
+def _await_propagation(context: HostContext, state: CutoverState) -> None:
     """Wait until all svcmesh agents have learned of the rollback, or until the timeout.
 
     They must be in coexistence mode before a Consul server starts. Otherwise it would add the
     svcmesh servers to its own Raft cluster.
     """
-    heard_by = time.monotonic() + HEARD_S
-    while time.monotonic() < heard_by:
+    deadline_at = time.monotonic() + PROPAGATION_TIMEOUT_S
+    while time.monotonic() < deadline_at:
         try:
-            members = site.agent.get("/v1/agent/members")
+            members = context.agent.get("/v1/agent/members")
         except ApiError:
             return
-        tags = [one["Tags"] for one in members if one["Status"] == ALIVE]
-        ours = [one for one in tags if "svcmesh" in one]
+        tags = [member["Tags"] for member in members if member["Status"] == ALIVE]
+        svcmesh_tags = [member_tags for member_tags in tags if "svcmesh" in member_tags]
         if all(
-            CutoverState.of(one).edition >= word.edition and one.get("role") != SERVER_ROLE
-            for one in ours
+            CutoverState.of(member_tags).edition >= state.edition
+            and member_tags.get("role") != SERVER_ROLE
+            for member_tags in svcmesh_tags
         ):
             return
         time.sleep(LOOK_S)

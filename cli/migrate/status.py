@@ -37,7 +37,7 @@ SAFE_SERVERS: Final = 3
 """The fewest servers that keep quorum when one fails."""
 
 _STATUSES: Final = (*MemberStatus,)
-_WHOSE: Final = {
+_PHASE_SUMMARIES: Final = {
     CutoverPhase.UNSAID: "Consul's store is authoritative.",
     CutoverPhase.CONSUL: "Consul's store is authoritative. A cutover attempt was aborted.",
     CutoverPhase.MOVING: "The store cutover is in progress: requests are paused.",
@@ -55,52 +55,52 @@ def status(client: Client = CLIENT) -> None:
     You can query any agent, including a Consul agent.
     """
     with failing("Error retrieving members"):
-        found = [_member(one) for one in client.get("/v1/agent/members")]
-    members = [one for one in found if one.status in PRESENT]
-    if any(not _is_ours(one) or COUNTS_TAG in one.tags for one in members):
-        phase = max(CutoverState.of(one.tags) for one in members).phase
+        found = [_member(item) for item in client.get("/v1/agent/members")]
+    members = [member for member in found if member.status in PRESENT]
+    if any(not _is_svcmesh(member) or COUNTS_TAG in member.tags for member in members):
+        phase = max(CutoverState.of(member.tags) for member in members).phase
     else:
         phase = CutoverPhase.SVCMESH  # no Consul agents, and none in coexistence mode
-    consuls = consul_servers(members)
-    waiting = _who_waits(client, consuls)
-    say(f"{_WHOSE[phase]}\n")
+    consul_server_names = consul_servers(members)
+    waiting = _waiting_hosts(client, consul_server_names)
+    say(f"{_PHASE_SUMMARIES[phase]}\n")
     print_table(
         ("Node", "Status", "Agent", "Next"),
         [
-            (one.name, one.status, _agent(one), _next_step(one, phase, waiting))
-            for one in sorted(members, key=lambda one: one.name)
+            (member.name, member.status, _agent(member), _next_step(member, phase, waiting))
+            for member in sorted(members, key=lambda member: member.name)
         ],
     )
-    if (lost := _lost_servers(members, phase)) is not None:
+    if (lost := _quorum_advice(members, phase)) is not None:
         say(f"\n{lost}")
-    elif missing := [*_missing(members, phase, consuls, waiting)]:
-        say("\nMissing:" + "".join(f"\n  {one}" for one in missing))
+    elif missing := [*_missing(members, phase, consul_server_names, waiting)]:
+        say("\nMissing:" + "".join(f"\n  {item}" for item in missing))
     elif phase is not CutoverPhase.SVCMESH:
         say("\nAll hosts are ready. Run `svcmesh migrate store -dry-run` to test the cutover.")
 
 
-def _member(shown: Json) -> Member:
+def _member(entry: Json) -> Member:
     return Member(
-        name=MemberName(shown["Name"]),
-        address=Address(shown["Addr"], shown["Port"]),
-        tags=shown["Tags"] or {},
-        status=_STATUSES[shown["Status"]],
+        name=MemberName(entry["Name"]),
+        address=Address(entry["Addr"], entry["Port"]),
+        tags=entry["Tags"] or {},
+        status=_STATUSES[entry["Status"]],
         incarnation=Incarnation(0),
         vsn=b"",
     )
 
 
-def _is_ours(member: Member) -> bool:
+def _is_svcmesh(member: Member) -> bool:
     return "svcmesh" in member.tags
 
 
 def _agent(member: Member) -> str:
-    kind = "svcmesh" if _is_ours(member) else "Consul"
+    kind = "svcmesh" if _is_svcmesh(member) else "Consul"
     return f"{kind}, server" if is_server(member.tags) else kind
 
 
 def _next_step(member: Member, phase: CutoverPhase, waiting: Collection[str]) -> str:
-    if _is_ours(member):
+    if _is_svcmesh(member):
         return "-"
     if member.name in waiting:
         return "waiting for the store cutover"
@@ -111,41 +111,48 @@ def _next_step(member: Member, phase: CutoverPhase, waiting: Collection[str]) ->
 
 
 def _missing(
-    members: Sequence[Member], phase: CutoverPhase, consuls: Sequence[str], waiting: Collection[str]
+    members: Sequence[Member],
+    phase: CutoverPhase,
+    consul_server_names: Sequence[str],
+    waiting: Collection[str],
 ) -> Iterator[str]:
     if phase is not CutoverPhase.SVCMESH:
         yield from missing_hosts(members, ())
-        yield from missing_servers(consuls, consuls, waiting)
-    servers = sum(_is_ours(one) and is_server(one.tags) for one in members)
+        yield from missing_servers(consul_server_names, consul_server_names, waiting)
+    servers = sum(_is_svcmesh(member) and is_server(member.tags) for member in members)
     if why := missing_store(members):
         yield why
     elif servers < SAFE_SERVERS:
         few = f"svcmesh has {servers} of {SAFE_SERVERS} servers: its store stops if one fails"
         # It is not known yet whether those hosts will run svcmesh servers.
-        yield f"{few}, unless the Consul servers become svcmesh servers" if consuls else few
+        yield (
+            f"{few}, unless the Consul servers become svcmesh servers"
+            if consul_server_names
+            else few
+        )
 
 
-def _lost_servers(members: Sequence[Member], phase: CutoverPhase) -> str | None:
+def _quorum_advice(members: Sequence[Member], phase: CutoverPhase) -> str | None:
     """Return recovery advice if the servers that `phase` depends on have lost quorum, or None."""
     if phase in HELD:
-        return _lost_ours(members, phase)
-    return _lost_consuls(members, phase) if phase in CONSULS else None
+        return _svcmesh_quorum_advice(members, phase)
+    return _consul_quorum_advice(members, phase) if phase in CONSULS else None
 
 
-def _lost_ours(members: Sequence[Member], phase: CutoverPhase) -> str | None:
+def _svcmesh_quorum_advice(members: Sequence[Member], phase: CutoverPhase) -> str | None:
     """Return advice if the svcmesh servers lost quorum during a cutover or rollback, or None."""
-    servers = [one for one in members if _is_ours(one) and is_server(one.tags)]
-    left, down = _left_and_down(servers)
-    if len(left) > len(down):
+    servers = [member for member in members if _is_svcmesh(member) and is_server(member.tags)]
+    alive, down = _alive_and_down(servers)
+    if len(alive) > len(down):
         return None
     start = (
         "KV requests fail because the svcmesh servers have lost quorum. Start svcmesh on "
         f"{', '.join(down)}, and the operation resumes automatically."
     )
-    if left:
+    if alive:
         return (
             f"{start} If they are permanently lost, run `svcmesh operator raft recover` on "
-            f"{left[0]}"
+            f"{alive[0]}"
         )
     if phase is CutoverPhase.RETURNING:
         return start
@@ -155,9 +162,9 @@ def _lost_ours(members: Sequence[Member], phase: CutoverPhase) -> str | None:
     )
 
 
-def _lost_consuls(members: Sequence[Member], phase: CutoverPhase) -> str | None:
-    left, down = _left_and_down([one for one in members if is_consul_server(one.tags)])
-    if len(left) > len(down):
+def _consul_quorum_advice(members: Sequence[Member], phase: CutoverPhase) -> str | None:
+    alive, down = _alive_and_down([member for member in members if is_consul_server(member.tags)])
+    if len(alive) > len(down):
         return None
     start = (
         "KV requests fail because the Consul servers have lost quorum. Start Consul on "
@@ -171,24 +178,26 @@ def _lost_consuls(members: Sequence[Member], phase: CutoverPhase) -> str | None:
     return start
 
 
-def _left_and_down(servers: Sequence[Member]) -> tuple[list[str], list[str]]:
-    left = {str(one.name) for one in servers if one.status is MemberStatus.ALIVE}
-    return sorted(left), sorted({str(one.name) for one in servers} - left)
+def _alive_and_down(servers: Sequence[Member]) -> tuple[list[str], list[str]]:
+    alive = {str(server.name) for server in servers if server.status is MemberStatus.ALIVE}
+    return sorted(alive), sorted({str(server.name) for server in servers} - alive)
 
 
-def _who_waits(client: Client, consuls: Sequence[str]) -> set[str]:
+def _waiting_hosts(client: Client, consul_server_names: Sequence[str]) -> set[str]:
     """Return the Consul server hosts on which `svcmesh migrate host` is waiting for the cutover."""
     waiting: set[str] = set()
     try:
-        before = {event["ID"] for event in _host_events(client)} if consuls else set()
-        if consuls:
+        before = {event["ID"] for event in _host_events(client)} if consul_server_names else set()
+        if consul_server_names:
             body = pack(StoreEvent(StoreEventType.WHO))
             client.send("PUT", f"/v1/event/fire/{STORE_EVENT}", body=body)
         ends_at = time.monotonic() + ANSWER_S
-        while not waiting.issuperset(consuls) and time.monotonic() < ends_at:
+        while not waiting.issuperset(consul_server_names) and time.monotonic() < ends_at:
             time.sleep(LOOK_S)
-            new = (one for one in _host_events(client) if one["ID"] not in before)
-            waiting |= {speaker_untrusted(base64.b64decode(one["Payload"] or "")) for one in new}
+            new = (event for event in _host_events(client) if event["ID"] not in before)
+            waiting |= {
+                speaker_untrusted(base64.b64decode(event["Payload"] or "")) for event in new
+            }
     except ApiError as error:
         say(f"Cannot determine where `svcmesh migrate host` is waiting: {error}", err=True)
     return waiting

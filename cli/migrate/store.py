@@ -11,9 +11,9 @@ from cli.output import say
 
 PATH: Final = "/v1/agent/store-move"
 BACK_PATH: Final = "/v1/agent/store-return"
-LOST_S: Final = 15.0
+PROGRESS_TIMEOUT_S: Final = 15.0
 """How long progress requests may keep failing, for example during a leader election."""
-AGAIN_S: Final = 0.5
+RETRY_S: Final = 0.5
 
 
 @command()
@@ -62,7 +62,7 @@ def store(
     query += [(name, "") for name, is_on in (("dry-run", dry_run), ("yes", yes)) if is_on]
     if force:
         query.append(("undo", ""))
-    _follow(client, _begin(client, BACK_PATH if back or force else PATH, query))
+    _print_progress(client, _begin(client, BACK_PATH if back or force else PATH, query))
     return 0
 
 
@@ -84,13 +84,13 @@ def _force(client: Client) -> int:
     return 0
 
 
-def _follow(client: Client, progress: Json) -> None:
+def _print_progress(client: Client, progress: Json) -> None:
     """Print the progress of a cutover or rollback until it finishes.
 
     Raises:
         CommandError: The operation failed, or its progress is unavailable for too long.
     """
-    seen, heard_at = 0, time.monotonic()
+    seen, responded_at = 0, time.monotonic()
     while True:
         for line in progress["Lines"]:
             say(line)
@@ -99,14 +99,14 @@ def _follow(client: Client, progress: Json) -> None:
             break
         try:
             progress = client.get(f"{PATH}/{progress['ID']}", [("seen", str(seen))])
-            heard_at = time.monotonic()
+            responded_at = time.monotonic()
         except ApiError as error:
-            if time.monotonic() - heard_at > LOST_S:
+            if time.monotonic() - responded_at > PROGRESS_TIMEOUT_S:
                 raise CommandError(
                     f"Cannot retrieve the progress: {error}. Run `svcmesh migrate status` to see "
                     "which store is authoritative"
                 ) from None
             progress = {**progress, "Lines": []}
-            time.sleep(AGAIN_S)
+            time.sleep(RETRY_S)
     if progress["Failure"]:
         raise CommandError(f"Error moving the store: {progress['Failure']}")

@@ -28,7 +28,7 @@ TOKEN = {
 }  # fmt: skip
 
 
-def test_a_policy_is_found_by_name_or_by_how_its_id_begins(run: Run, api: StubApi) -> None:
+def test_policy_is_found_by_name_or_id_prefix(run: Run, api: StubApi) -> None:
     api.answer("/v1/acl/policies", [POLICY, {**POLICY, "ID": ROLE_ID, "Name": "other"}])
     api.answer(f"/v1/acl/policy/{POLICY_ID}", POLICY)
     shown = f"""\
@@ -47,12 +47,12 @@ key_prefix "app/" {{
         ("-id=7", "No such policy ID with prefix: 7"),
         ("-name=x", "No such policy with name x"),
     ):
-        refused = run("acl", "policy", "read", by)
-        assert (refused.status, refused.err) == (1, f"Error determining policy ID: {problem}\n")
+        result = run("acl", "policy", "read", by)
+        assert (result.status, result.err) == (1, f"Error determining policy ID: {problem}\n")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_rules_come_from_a_file_however_it_was_saved(
+def test_rules_file_is_read_in_any_unicode_encoding(
     run: Run, api: StubApi, tmp_path: Path, encoding: str
 ) -> None:
     api.answer("/v1/acl/policy", POLICY)
@@ -64,14 +64,14 @@ def test_rules_come_from_a_file_however_it_was_saved(
     assert (missing.status, missing.err) == (1, text)
 
 
-def test_rules_that_have_no_effect_are_named(run: Run, api: StubApi) -> None:
+def test_rules_for_unknown_resources_print_a_warning(run: Run, api: StubApi) -> None:
     rules = 'kee "a" { policy = "write" } key "b" { policy = "read" }'
     api.answer("/v1/acl/policy", {**POLICY, "Rules": rules})
-    made = run("acl", "policy", "create", "-name=a", f"-rules={rules}")
-    assert (made.status, made.err) == (0, "Rules for kee have no effect\n")
+    result = run("acl", "policy", "create", "-name=a", f"-rules={rules}")
+    assert (result.status, result.err) == (0, "Rules for kee have no effect\n")
 
 
-def test_a_role_gets_more_and_a_token_gets_other_policies(run: Run, api: StubApi) -> None:
+def test_role_update_merges_and_token_update_replaces_policies(run: Run, api: StubApi) -> None:
     api.answer("/v1/acl/roles", [ROLE])
     api.answer(f"/v1/acl/role/{ROLE_ID}", ROLE)
     api.answer(f"/v1/acl/token/{ACCESSOR}", TOKEN)
@@ -87,7 +87,7 @@ def test_a_role_gets_more_and_a_token_gets_other_policies(run: Run, api: StubApi
     assert changed["Description"] == "app"
 
 
-def test_a_token_as_people_read_it(run: Run, api: StubApi) -> None:
+def test_token_is_printed_in_consul_format(run: Run, api: StubApi) -> None:
     api.answer("/v1/acl/token/self", {**TOKEN, "ServiceIdentities": [{"ServiceName": "web"}]})
     assert (
         run("acl", "token", "read", "-self").out
@@ -119,12 +119,14 @@ Service Identities:
         (("set-agent-token", "default"), "Error! Missing TOKEN argument"),
     ],
 )
-def test_what_is_missing_is_said(run: Run, args: tuple[str, ...], text: str) -> None:
+def test_missing_or_invalid_argument_is_reported(
+    run: Run, args: tuple[str, ...], text: str
+) -> None:
     result = run("acl", *args)
     assert (result.status, text in result.err) == (1, True), result.err
 
 
-def test_a_binding_rule_keeps_what_is_not_given(run: Run, api: StubApi) -> None:
+def test_binding_rule_update_keeps_omitted_fields(run: Run, api: StubApi) -> None:
     rule = {"ID": POLICY_ID, "AuthMethod": "people", "Description": "", "BindType": "role",
             "BindName": "ops", "Selector": "", "CreateIndex": 1, "ModifyIndex": 2}  # fmt: skip
     api.answer(f"/v1/acl/binding-rule/{POLICY_ID}", rule)
@@ -132,13 +134,11 @@ def test_a_binding_rule_keeps_what_is_not_given(run: Run, api: StubApi) -> None:
     assert api.requests[-1].body == {**rule, "Description": "d"}
 
 
-def test_a_login_leaves_the_secret_in_a_file_for_its_owner(
-    run: Run, api: StubApi, tmp_path: Path
-) -> None:
+def test_login_writes_the_secret_to_a_private_file(run: Run, api: StubApi, tmp_path: Path) -> None:
     api.answer("/v1/acl/login", TOKEN)
-    shown, sink = tmp_path / "jwt", tmp_path / "sink"
-    shown.write_text("a.b.c\r\n")
-    flags = (f"-bearer-token-file={shown}", f"-token-sink-file={sink}", "-meta=job=a")
+    jwt, sink = tmp_path / "jwt", tmp_path / "sink"
+    jwt.write_text("a.b.c\r\n")
+    flags = (f"-bearer-token-file={jwt}", f"-token-sink-file={sink}", "-meta=job=a")
     result = run("login", "-method=people", *flags)
     assert (result.status, result.out, result.err) == (0, "", "")
     assert api.requests[0].body == {
@@ -151,19 +151,19 @@ def test_a_login_leaves_the_secret_in_a_file_for_its_owner(
     assert api.requests[-1].headers["X-Consul-Token"] == TOKEN["SecretID"]
 
 
-def test_old_rules_are_translated_without_an_agent(run: Run) -> None:
+def test_legacy_rules_are_translated_without_an_agent(run: Run) -> None:
     new = 'key_prefix "a" {\n  policy = "read"\n}\n'
     for old in ('key "a" { policy = "read" }', '{"key": {"a": {"policy": "read"}}}'):
         assert run("acl", "translate-rules", old).out == new
 
 
-def test_a_token_in_the_wrong_place_is_not_repeated(run: Run) -> None:
-    refused = run("kv", "put", "a", "b", "-token=secret")
-    assert refused.status == 1
-    assert "secret" not in refused.err
+def test_misplaced_token_flag_does_not_leak_the_secret(run: Run) -> None:
+    result = run("kv", "put", "a", "b", "-token=secret")
+    assert result.status == 1
+    assert "secret" not in result.err
 
 
-def test_what_was_missing_of_late_decides_when_to_enforce(run: Run, api: StubApi) -> None:
+def test_denied_since_lists_only_recent_denials(run: Run, api: StubApi) -> None:
     def row(name: str, last: datetime) -> dict[str, object]:
         rule = f'key "{name}" {{ policy = "read" }}'
         return {"Rule": rule, "Count": 1, "Since": last.isoformat(), "Last": last.isoformat()}
@@ -187,15 +187,13 @@ def test_what_was_missing_of_late_decides_when_to_enforce(run: Run, api: StubApi
     assert run("acl", "denied", "-since=24h").status == 0
 
 
-def test_who_has_lost_the_management_token_is_told_the_way_to_another(
-    run: Run, api: StubApi
-) -> None:
-    refusal = "Permission denied: ACL bootstrap no longer allowed (reset index: 13)"
-    api.answer("/v1/acl/bootstrap", refusal, status=403)
+def test_repeated_bootstrap_explains_how_to_reset(run: Run, api: StubApi) -> None:
+    denial = "Permission denied: ACL bootstrap no longer allowed (reset index: 13)"
+    api.answer("/v1/acl/bootstrap", denial, status=403)
     api.answer("/v1/status/leader", '"10.0.0.1:8300"')
     result = run("acl", "bootstrap")
     assert result.status == 1
     first, second = result.err.splitlines()
-    assert refusal in first
+    assert denial in first
     assert "write 13 into" in second
     assert "the leader (10.0.0.1:8300), and" in second

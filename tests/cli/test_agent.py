@@ -28,7 +28,7 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[AgentConfig]:
     return configs
 
 
-def test_every_form_of_flag_reaches_the_agent_and_its_status_comes_back(
+def test_all_flag_forms_reach_the_agent_and_its_exit_code_is_returned(
     run: Run, started: list[AgentConfig]
 ) -> None:
     result = run(
@@ -44,12 +44,12 @@ def test_every_form_of_flag_reaches_the_agent_and_its_status_comes_back(
     assert (config.node_meta, config.retry_interval_s) == ({"k": "v"}, 5.0)
 
 
-def test_dev_alone_is_enough(run: Run, started: list[AgentConfig]) -> None:
+def test_dev_mode_needs_no_other_flags(run: Run, started: list[AgentConfig]) -> None:
     assert run("agent", "-dev").status == 7
     assert started[0].dev
 
 
-def test_files_and_folders_count_in_the_order_of_the_command_line(
+def test_config_files_and_directories_apply_in_command_line_order(
     run: Run, started: list[AgentConfig], tmp_path: Path
 ) -> None:
     (tmp_path / "conf").mkdir()
@@ -63,7 +63,7 @@ def test_files_and_folders_count_in_the_order_of_the_command_line(
     ]  # fmt: skip
 
 
-def test_flags_of_what_is_not_built_are_warned_of_or_refused(
+def test_unsupported_flags_cause_a_warning_or_an_error(
     run: Run, started: list[AgentConfig]
 ) -> None:
     assert run("agent", "-dev", "-raft-protocol", "3").status == 7
@@ -91,7 +91,7 @@ def test_flags_of_what_is_not_built_are_warned_of_or_refused(
         ),
     ],
 )
-def test_a_wrong_configuration_is_one_clear_line(
+def test_invalid_configuration_prints_a_one_line_error(
     run: Run, started: list[AgentConfig], args: tuple[str, ...], text: str
 ) -> None:
     result = run("agent", *args)
@@ -99,7 +99,7 @@ def test_a_wrong_configuration_is_one_clear_line(
     assert started == []
 
 
-def test_an_unknown_flag_is_named_with_the_usage(run: Run, started: list[AgentConfig]) -> None:
+def test_unknown_flag_is_reported_with_the_usage(run: Run, started: list[AgentConfig]) -> None:
     result = run("agent", "-dev", "-bogus")
     assert (result.status, result.out) == (1, "")
     assert result.err.startswith("flag provided but not defined: -bogus\n\nUsage: svcmesh agent")
@@ -119,7 +119,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_a_valid_configuration_is_good_news_unless_quiet(run: Run, folder: Path) -> None:
+def test_validate_confirms_a_valid_configuration_unless_quiet(run: Run, folder: Path) -> None:
     result = run("validate", "conf.d")
     assert (result.status, result.out) == (0, "Configuration is valid!\n")
     assert result.err.startswith("conf.d/ok.json: raft_protocol is ignored: ")
@@ -127,7 +127,7 @@ def test_a_valid_configuration_is_good_news_unless_quiet(run: Run, folder: Path)
     assert run("validate", "-quiet", "conf.d").out == ""
 
 
-def test_what_is_wrong_is_told_in_consuls_words(run: Run, folder: Path) -> None:
+def test_validate_errors_match_consul(run: Run, folder: Path) -> None:
     (folder / "bad.json").write_text("{")
     (folder / "unk.json").write_text('{"no_such_option": 1}')
     (folder / "tls.json").write_text(
@@ -158,7 +158,7 @@ def test_what_is_wrong_is_told_in_consuls_words(run: Run, folder: Path) -> None:
         assert (result.status, result.out, result.err) == (1, "", f"{text}\n")
 
 
-def test_a_server_is_told_that_its_certificate_is_for_none(
+def test_validate_warns_if_a_server_has_a_client_certificate(
     run: Run, folder: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     make_certificate(folder, "ca")
@@ -172,7 +172,7 @@ def test_a_server_is_told_that_its_certificate_is_for_none(
     assert "is for client.dc1.consul, not for server.dc1.svcmesh" in caplog.text
 
 
-def test_an_expired_certificate_is_no_good_news(run: Run, folder: Path) -> None:
+def test_validate_exits_with_2_for_an_expired_certificate(run: Run, folder: Path) -> None:
     make_certificate(folder, "old", days=(-2, -1))
     (folder / "tls.json").write_text(
         json.dumps({"data_dir": "/x", "cert_file": "old.pem", "key_file": "old.key"})
@@ -182,7 +182,7 @@ def test_an_expired_certificate_is_no_good_news(run: Run, folder: Path) -> None:
     assert result.err.endswith("Expired: old.pem\n")
 
 
-def test_a_service_manager_is_told_not_to_repeat_what_is_wrong_in_a_file(
+def test_invalid_configuration_exits_with_78_under_systemd(
     run: Run, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (folder / "bad.json").write_text("{")

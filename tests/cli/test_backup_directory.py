@@ -91,7 +91,7 @@ def test_only_the_agents_own_partial_files_are_removed(tmp_path: Path) -> None:
     assert files(tmp_path) == {manual}
 
 
-def test_only_an_own_backup_from_the_past_postpones_the_next(tmp_path: Path) -> None:
+def test_last_backup_ignores_other_writers_and_future_timestamps(tmp_path: Path) -> None:
     file = back_up(tmp_path, 2)
     os.utime(file, (time.time() - 60,) * 2)
     last = directory(tmp_path).last_backup()

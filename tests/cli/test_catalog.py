@@ -23,7 +23,7 @@ A = node("cli-a", "127.0.0.1", "28b53884-2ecf-d465-dfa7-bc3b65402909")
 B = node("cli-b", "127.0.0.2", "cbba6a5d-1058-98ae-56cd-449af8217599")
 
 
-def test_data_centers_are_printed_one_a_line(run: Run, api: StubApi) -> None:
+def test_datacenters_are_printed_one_per_line(run: Run, api: StubApi) -> None:
     api.answer("/v1/catalog/datacenters", ["dc1", "dc2"])
     assert run("catalog", "datacenters").out == "dc1\ndc2\n"
 
@@ -37,7 +37,7 @@ def test_nodes_are_sorted_by_name_with_short_ids(run: Run, api: StubApi) -> None
     )
 
 
-def test_letter_case_does_not_matter_for_the_order_of_nodes(run: Run, api: StubApi) -> None:
+def test_nodes_are_sorted_case_insensitively(run: Run, api: StubApi) -> None:
     api.answer("/v1/catalog/nodes", [A | {"Node": name} for name in ("Zeta", "beta", "Alpha")])
     lines = run("catalog", "nodes").out.splitlines()[1:]
     assert [line.split()[0] for line in lines] == ["Alpha", "beta", "Zeta"]
@@ -53,20 +53,20 @@ def test_detailed_nodes_show_full_ids_addresses_and_metadata(run: Run, api: Stub
     )
 
 
-def test_nodes_near_one_stay_in_the_order_of_the_answer(run: Run, api: StubApi) -> None:
+def test_near_preserves_the_response_order(run: Run, api: StubApi) -> None:
     api.answer("/v1/catalog/nodes", [B, A])
     lines = run("catalog", "nodes", "-near=_agent").out.splitlines()
     assert [line.split()[0] for line in lines[1:]] == ["cli-b", "cli-a"]
     assert api.requests[0].path == "/v1/catalog/nodes?near=_agent"
 
 
-def test_nodes_are_chosen_by_a_filter_that_the_agent_reads(run: Run, api: StubApi) -> None:
+def test_filter_is_passed_to_the_agent(run: Run, api: StubApi) -> None:
     api.answer("/v1/catalog/nodes", [A])
     assert run("catalog", "nodes", "-filter", 'Meta.env == "x"').status == 0
     assert api.requests[0].path == "/v1/catalog/nodes?filter=Meta.env+%3D%3D+%22x%22"
 
 
-def test_nodes_of_a_service_are_asked_for_by_its_name(run: Run, api: StubApi) -> None:
+def test_service_flag_queries_the_service_by_name(run: Run, api: StubApi) -> None:
     instance = {**A, "ServiceMeta": {"x": "y"}, "NodeMeta": {"n": "m"}}
     del instance["Meta"]
     api.answer("/v1/catalog/service/my%20web", [instance])
@@ -92,7 +92,7 @@ def test_flags_become_query_parameters(
     assert [request.path for request in api.requests] == [path]
 
 
-def test_no_match_is_a_line_on_stderr_and_no_failure(run: Run, api: StubApi) -> None:
+def test_no_match_prints_to_stderr_and_succeeds(run: Run, api: StubApi) -> None:
     api.answer("/v1/catalog/nodes", [])
     api.answer("/v1/catalog/services", {})
     api.answer("/v1/catalog/node/nobody", None)
@@ -106,7 +106,7 @@ def test_no_match_is_a_line_on_stderr_and_no_failure(run: Run, api: StubApi) -> 
         assert (result.status, result.out, result.err) == (0, "", f"No {what} {tail}")
 
 
-def test_services_are_printed_one_a_line_and_tags_padded(run: Run, api: StubApi) -> None:
+def test_services_are_printed_one_per_line_with_aligned_tags(run: Run, api: StubApi) -> None:
     api.answer("/v1/catalog/services", {"web": ["t"], "consul": [], "api": ["b", "a"]})
     assert run("catalog", "services").out == "api\nconsul\nweb\n"
     assert run("catalog", "services", "-tags").out == (
@@ -126,14 +126,14 @@ def test_services_of_a_node_are_listed_by_name_with_the_tags_of_all_instances(
     assert run("catalog", "services", "-node=n1", "-tags").out == "db       \nweb      a,b\n"
 
 
-def test_json_is_there_for_programs(run: Run, api: StubApi) -> None:
+def test_json_format(run: Run, api: StubApi) -> None:
     api.answer("/v1/catalog/nodes", [B, A])
     api.answer("/v1/catalog/services", {"web": ["t"]})
     assert json.loads(run("catalog", "nodes", "-format=json").out) == [A, B]
     assert json.loads(run("catalog", "services", "-format=json").out) == {"web": ["t"]}
 
 
-def test_errors_are_passed_on(run: Run, api: StubApi) -> None:
+def test_agent_error_is_reported(run: Run, api: StubApi) -> None:
     api.answer("/v1/catalog/nodes", "No path to datacenter", status=500)
     result = run("catalog", "nodes", "-datacenter=zz")
     assert (result.status, result.out) == (1, "")
@@ -142,13 +142,13 @@ def test_errors_are_passed_on(run: Run, api: StubApi) -> None:
     )
 
 
-def test_arguments_are_counted_and_refused(run: Run) -> None:
+def test_extra_arguments_are_rejected(run: Run) -> None:
     result = run("catalog", "nodes", "extra")
     assert (result.status, result.out) == (1, "")
     assert result.err == "Too many arguments (expected 0, got 1)\n"
 
 
-def test_metadata_without_an_equals_sign_is_a_wrong_flag(run: Run) -> None:
+def test_node_meta_without_an_equals_sign_is_rejected(run: Run) -> None:
     result = run("catalog", "services", "-node-meta=a")
     assert result.status == 1
     assert result.err.startswith(
@@ -171,9 +171,7 @@ GLOBAL = [
 ]
 
 
-def test_services_of_all_data_centers_are_printed_with_where_they_are(
-    run: Run, api: StubApi
-) -> None:
+def test_global_lists_instance_counts_per_datacenter(run: Run, api: StubApi) -> None:
     api.answer("/v1/catalog/services", GLOBAL)
     assert run("catalog", "services", "-global").out == (
         "Service  Healthy/Instances\nweb      dc1 2/3, dc2 1/1\ndb       dc2 0/1\n"
@@ -182,14 +180,14 @@ def test_services_of_all_data_centers_are_printed_with_where_they_are(
     assert json.loads(run("catalog", "services", "-global", "-format=json").out) == GLOBAL
 
 
-def test_a_consul_agent_knows_no_services_of_all_data_centers(run: Run, api: StubApi) -> None:
+def test_global_fails_against_a_consul_agent(run: Run, api: StubApi) -> None:
     api.answer("/v1/catalog/services", {"web": []})
     result = run("catalog", "services", "-global")
     assert (result.status, result.out) == (1, "")
     assert result.err == "Error listing services: Consul agents do not support -global\n"
 
 
-def test_services_of_all_data_centers_cannot_be_chosen_by_node(run: Run, api: StubApi) -> None:
+def test_global_cannot_be_combined_with_node(run: Run, api: StubApi) -> None:
     result = run("catalog", "services", "-global", "-node=n1")
     assert (result.status, api.requests) == (1, [])
     assert "cannot be combined" in result.err

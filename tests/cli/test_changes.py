@@ -30,7 +30,7 @@ ANSWER = {
 }  # fmt: skip
 
 
-def told(run: Run, api: StubApi, **line: object) -> str:
+def change_line(run: Run, api: StubApi, **line: object) -> str:
     api.answer(PATH, {**ANSWER, "Changes": [{**LINE, **line}], "ChangeCount": 1})
     return run("changes").out.splitlines()[-1].partition("  14:04:29  ")[2]
 
@@ -56,12 +56,12 @@ def test_summary_is_printed_before_the_changes(run: Run, api: StubApi) -> None:
 
 @pytest.mark.usefixtures("utc")
 def test_each_kind_of_change_is_described(run: Run, api: StubApi) -> None:
-    nobody = {"Services": [], "ServiceCount": 0, "Text": "", "OutSeconds": None}
+    no_services = {"Services": [], "ServiceCount": 0, "Text": "", "OutSeconds": None}
     for line, expected in (
         ({"Count": 9, "Text": ""}, "web on n1 changed 9 times, for 4 min"),
-        ({**nobody, "Maintenance": True, "Text": "disk"}, "n1 in maintenance: disk"),
-        ({**nobody, "What": "node failed"}, "n1 failed"),
-        ({**nobody, "About": "nodes", "What": "node joined"}, "n1 joined"),
+        ({**no_services, "Maintenance": True, "Text": "disk"}, "n1 in maintenance: disk"),
+        ({**no_services, "What": "node failed"}, "n1 failed"),
+        ({**no_services, "About": "nodes", "What": "node joined"}, "n1 joined"),
         ({"About": "versions", "From": "1", "To": "2", "Nodes": [], "NodeCount": 6},
          "web 1 → 2 on 6 nodes"),
         ({"About": "registrations", "What": "registered", "ServiceCount": 25, "Text": ""},
@@ -72,7 +72,7 @@ def test_each_kind_of_change_is_described(run: Run, api: StubApi) -> None:
          "this agent was down from 14:02:00 to 14:04:29"),
         ({"About": "keys", **KEYS, "Count": 2}, "a/1, a/2 deleted"),
     ):  # fmt: skip
-        assert told(run, api, **line) == expected
+        assert change_line(run, api, **line) == expected
 
 
 @pytest.mark.usefixtures("utc")
@@ -88,5 +88,5 @@ def test_incomplete_history_is_reported(run: Run, api: StubApi) -> None:
     assert result.err == "No history available for keys: no server answers\n"
 
 
-def test_durations_are_in_one_unit() -> None:
+def test_durations_use_a_single_unit() -> None:
     assert [span(s) for s in (0.4, 59, 61, 7300, 200_000)] == ["0 s", "59 s", "1 min", "2 h", "2 d"]

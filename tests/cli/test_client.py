@@ -13,7 +13,7 @@ from svcmesh.net.api_connection import parse_address
 from tests.cli.conftest import Run, StubApi
 
 
-def test_the_flag_wins_over_our_variable_and_that_over_consuls(
+def test_address_precedence_is_flag_then_svcmesh_then_consul_variable(
     run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     api.answer("/v1/agent/self", {"Stats": {}})
@@ -42,7 +42,7 @@ def test_the_flag_wins_over_our_variable_and_that_over_consuls(
         (("-client-cert=/none/x",), "both client cert and client key must be provided"),
     ],
 )
-def test_what_cannot_be_used_is_named_before_anything_is_sent(
+def test_invalid_connection_flag_is_reported_before_any_request(
     run: Run, api: StubApi, args: tuple[str, ...], text: str
 ) -> None:
     result = run("info", *args)
@@ -62,34 +62,30 @@ def test_what_cannot_be_used_is_named_before_anything_is_sent(
         ("[::1]:1", "http://[::1]:1", "dial tcp [::1]:1: connect: "),
     ],
 )
-def test_a_failure_to_connect_is_told_in_gos_words(
-    run: Run, address: str, url: str, why: str
-) -> None:
+def test_connection_failure_uses_go_error_text(run: Run, address: str, url: str, why: str) -> None:
     result = run("info", f"-http-addr={address}")
     assert result.status == 1
     assert result.err.startswith(f'Error querying agent: Get "{url}/v1/agent/self": {why}')
 
 
-def test_https_to_a_server_without_tls_is_told_apart(run: Run, api: StubApi) -> None:
+def test_https_to_a_plaintext_server_is_reported(run: Run, api: StubApi) -> None:
     result = run("info", f"-http-addr=https://{api.address}")
     assert result.err.endswith("http: server gave HTTP response to HTTPS client\n")
 
 
-def test_an_agent_behind_a_proxy_is_asked_below_its_folder_and_by_its_password(
-    run: Run, api: StubApi
-) -> None:
+def test_address_can_have_a_path_prefix_and_basic_auth(run: Run, api: StubApi) -> None:
     api.answer("/consul/v1/catalog/services", {"web": []})
     result = run("catalog", "services", f"-http-addr=http://joe:s%20t@{api.address}/consul/")
     assert (result.status, result.out) == (0, "web\n")
     assert api.requests[0].headers["Authorization"] == "Basic am9lOnMgdA=="
 
 
-def test_a_token_is_sent_as_the_bytes_that_were_given(run: Run, api: StubApi) -> None:
+def test_non_ascii_token_is_sent_unchanged(run: Run, api: StubApi) -> None:
     run("info", "-token=tök€n")
     assert api.requests[0].headers["X-Consul-Token"].encode("latin-1").decode() == "tök€n"
 
 
-def test_the_token_goes_along_and_a_file_wins_over_it(
+def test_token_precedence_is_file_then_flag_then_variable(
     run: Run, api: StubApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     api.answer("/v1/agent/self", {"Stats": {}})
@@ -103,7 +99,7 @@ def test_the_token_goes_along_and_a_file_wins_over_it(
     assert sent == ["from-environment", "given", "from-file"]
 
 
-def test_who_waited_by_a_token_that_was_revoked_asks_again_by_the_new_one(api: StubApi) -> None:
+def test_denied_request_is_retried_after_the_token_file_changes(api: StubApi) -> None:
     api.answer("/v1/agent/self", "ACL not found", status=403)
     api.then("/v1/agent/self", {})
     # The token changes once the first request has arrived.
@@ -113,7 +109,7 @@ def test_who_waited_by_a_token_that_was_revoked_asks_again_by_the_new_one(api: S
     assert [request.headers["X-Consul-Token"] for request in api.requests] == ["old", "new"]
 
 
-def test_an_agent_behind_a_unix_socket_answers(run: Run, tmp_path: Path) -> None:
+def test_agent_is_reachable_through_a_unix_socket(run: Run, tmp_path: Path) -> None:
     path = tmp_path / "api.sock"
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(path))
@@ -168,7 +164,7 @@ def test_info_prints_sorted_groups_of_sorted_keys(run: Run, api: StubApi) -> Non
     assert result.out == "agent:\n\tb = \nserf_lan:\n\tfailed = 1\n\tleft = 0\n"
 
 
-def test_info_is_there_for_programs_too(run: Run, api: StubApi) -> None:
+def test_info_json_format(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/self", {"Stats": {"b": {"x": "1"}, "a": {}}})
     assert run("info", "-format=json").out == (
         '{\n    "a": {},\n    "b": {\n        "x": "1"\n    }\n}\n'
@@ -185,7 +181,7 @@ def test_info_is_there_for_programs_too(run: Run, api: StubApi) -> None:
     ],
     ids=lambda args: args[0],
 )
-def test_these_ask_the_agent_about_itself_first(run: Run, args: tuple[str, ...]) -> None:
+def test_command_first_checks_that_the_agent_is_reachable(run: Run, args: tuple[str, ...]) -> None:
     name, *rest = args
     result = run(name, "-http-addr=127.0.0.1:1", *rest)
     assert (result.status, result.out) == (1, "")
@@ -195,7 +191,7 @@ def test_these_ask_the_agent_about_itself_first(run: Run, args: tuple[str, ...])
     )
 
 
-def test_the_usual_namespace_is_asked_for_where_consul_has_namespaces(
+def test_namespace_variable_applies_only_to_namespaced_endpoints(
     run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("CONSUL_NAMESPACE", "team1")

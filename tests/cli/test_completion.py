@@ -31,7 +31,7 @@ def completed(
         ("svcmesh members -bogus", []),
     ],
 )
-def test_a_word_is_completed_to_what_may_stand_there(
+def test_commands_and_flags_are_completed(
     run: Run, monkeypatch: pytest.MonkeyPatch, line: str, words: list[str]
 ) -> None:
     assert completed(run, monkeypatch, line) == words
@@ -43,9 +43,7 @@ def test_every_command_is_offered_at_the_start(run: Run, monkeypatch: pytest.Mon
     assert found == sorted(found)
 
 
-def test_flags_that_help_does_not_show_are_not_offered(
-    run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_hidden_flags_are_not_offered(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     offered = completed(run, monkeypatch, "svcmesh agent -")
     monkeypatch.delenv("COMP_LINE")
     shown = run("agent", "-help").out
@@ -53,9 +51,7 @@ def test_flags_that_help_does_not_show_are_not_offered(
     assert all(f"  {name}" in shown for name in offered)
 
 
-def test_what_stands_behind_the_cursor_does_not_matter(
-    run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_text_after_the_cursor_is_ignored(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     assert completed(run, monkeypatch, "svcmesh wa -type=nodes", point=10) == ["watch"]
 
 
@@ -65,7 +61,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_installing_adds_one_line_and_uninstalling_takes_it_back(run: Run, home: Path) -> None:
+def test_install_adds_one_line_and_uninstall_removes_it(run: Run, home: Path) -> None:
     (home / ".bashrc").write_text("alias x=y\n")
     (home / ".zshrc").write_text("")
     for _ in range(2):
@@ -80,7 +76,7 @@ def test_installing_adds_one_line_and_uninstalling_takes_it_back(run: Run, home:
     assert (home / ".bashrc").read_text() == "alias x=y\n"
 
 
-def test_without_a_shell_there_is_nothing_to_install_to(run: Run, home: Path) -> None:
+def test_install_fails_without_a_shell_rc_file(run: Run, home: Path) -> None:
     result = run("-autocomplete-install")
     assert result.status == 1
     assert result.err.startswith("Error installing autocomplete: no .bashrc or .zshrc in ")

@@ -32,7 +32,7 @@ def report(agrees: bool | None, *peers: dict[str, Any], lag_s: float = 0.0) -> d
     }  # fmt: skip
 
 
-def test_agreement_is_a_success(run: Run, api: StubApi) -> None:
+def test_agreement_exits_with_0(run: Run, api: StubApi) -> None:
     api.answer(PATH, report(True, peer("n2", True), peer("n3", True)))
     result = run("consistency")
     assert result.status == 0
@@ -52,17 +52,17 @@ def test_agreement_is_a_success(run: Run, api: StubApi) -> None:
         (((0, 0), (0, 0), True, True), "external records by n3: different content"),
     ],
 )
-def test_a_difference_says_whose_records_and_who_lacks_them(
+def test_difference_names_the_records_and_the_lagging_agent(
     run: Run,
     api: StubApi,
     difference: tuple[tuple[int, int], tuple[int, int], bool, bool],
     text: str,
 ) -> None:
-    ours, theirs, we_lack, is_external = difference
+    local, remote, we_lack, is_external = difference
     found = {
         "Node": "n3", "External": is_external, "WeLack": we_lack, "Since": ago(15),
-        "Ours": {"Epoch": ours[0], "Sequence": ours[1]},
-        "Theirs": {"Epoch": theirs[0], "Sequence": theirs[1]},
+        "Ours": {"Epoch": local[0], "Sequence": local[1]},
+        "Theirs": {"Epoch": remote[0], "Sequence": remote[1]},
     }  # fmt: skip
     api.answer(PATH, report(False, peer("n2", False, Differences=[found]), lag_s=15.0))
     result = run("consistency")
@@ -73,7 +73,7 @@ def test_a_difference_says_whose_records_and_who_lacks_them(
     assert text in result.out
 
 
-def test_what_is_being_written_is_no_disagreement(run: Run, api: StubApi) -> None:
+def test_recent_difference_exits_with_0(run: Run, api: StubApi) -> None:
     found = {
         "Node": "n3", "External": False, "WeLack": False, "Since": ago(1),
         "Ours": {"Epoch": 1, "Sequence": 9}, "Theirs": {"Epoch": 1, "Sequence": 8},
@@ -86,18 +86,18 @@ def test_what_is_being_written_is_no_disagreement(run: Run, api: StubApi) -> Non
     )
 
 
-def test_a_difference_of_unknown_content_is_counted(run: Run, api: StubApi) -> None:
+def test_difference_without_details_shows_the_bucket_count(run: Run, api: StubApi) -> None:
     api.answer(PATH, report(False, peer("n2", False, DifferingBuckets=3)))
     assert "3 of 128 buckets" in run("consistency").out
 
 
-def test_without_peers_there_is_nothing_to_disagree_with(run: Run, api: StubApi) -> None:
+def test_agent_without_peers_exits_with_0(run: Run, api: StubApi) -> None:
     api.answer(PATH, report(True))
     result = run("consistency")
     assert (result.status, result.out) == (0, "n1 has no peers to compare with\n")
 
 
-def test_before_the_first_comparison_nothing_is_known(run: Run, api: StubApi) -> None:
+def test_no_comparison_yet_exits_with_2(run: Run, api: StubApi) -> None:
     api.answer(PATH, report(None, peer("n2", None)))
     result = run("consistency")
     assert result.status == 2
@@ -105,7 +105,7 @@ def test_before_the_first_comparison_nothing_is_known(run: Run, api: StubApi) ->
     assert result.out.splitlines()[-1].split() == ["n2", "-", "-", "never", "-"]
 
 
-def test_json_is_the_answer_of_the_api(run: Run, api: StubApi) -> None:
+def test_json_format_prints_the_api_response(run: Run, api: StubApi) -> None:
     found = report(True, peer("n2", True))
     api.answer(PATH, found)
     assert json.loads(run("consistency", "-format=json").out) == found

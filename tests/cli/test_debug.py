@@ -36,7 +36,7 @@ ABOUT = {"Config": {"Version": "9.9.9"}}
         ),
     ],
 )
-def test_what_cannot_be_captured_is_said_before_anything_is_written(
+def test_invalid_arguments_are_reported_before_anything_is_written(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, args: tuple[str, ...], text: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -46,7 +46,7 @@ def test_what_cannot_be_captured_is_said_before_anything_is_written(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_duration_that_is_none_is_a_wrong_flag(run: Run) -> None:
+def test_invalid_duration_is_a_flag_error(run: Run) -> None:
     result = run("debug", "-duration=foo")
     text = (
         'invalid value "foo" for flag -duration: parse error, expected a duration such as 30s or 5m'
@@ -55,7 +55,7 @@ def test_a_duration_that_is_none_is_a_wrong_flag(run: Run) -> None:
 
 
 @pytest.mark.parametrize("taken", ["here", "here.tar.gz"])
-def test_what_is_there_already_is_not_overwritten(
+def test_existing_output_is_not_overwritten(
     run: Run, api: StubApi, tmp_path: Path, taken: str
 ) -> None:
     api.answer("/v1/agent/self", ABOUT)
@@ -65,7 +65,7 @@ def test_what_is_there_already_is_not_overwritten(
     assert f"already exists: {tmp_path / taken}" in result.err
 
 
-def test_the_archive_holds_what_was_captured_and_replaces_the_folder(
+def test_archive_contains_the_capture_and_replaces_the_directory(
     run: Run, api: StubApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     api.answer("/v1/agent/self", ABOUT)
@@ -90,7 +90,7 @@ def test_the_archive_holds_what_was_captured_and_replaces_the_folder(
     assert (index["AgentVersion"], index["Interval"]) == ("9.9.9", "100ms")
 
 
-def test_what_the_agent_refuses_is_told_and_the_rest_is_captured(
+def test_failed_request_is_reported_and_the_capture_continues(
     api: StubApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     api.answer("/v1/agent/members", [])
@@ -100,17 +100,17 @@ def test_what_the_agent_refuses_is_told_and_the_rest_is_captured(
     # The error may arrive late on a busy machine, so retry with a longer capture.
     for duration_s in (0.05, 3.0, 30.0):
         capture.run(duration_s=duration_s, interval_s=30)
-        said = capsys.readouterr().err
-        if "Unexpected" in said:
+        stderr = capsys.readouterr().err
+        if "Unexpected" in stderr:
             break
-    err += said
+    err += stderr
     assert (tmp_path / "cluster.json").exists()
     assert not (tmp_path / "host.json").exists()
     assert "Error capturing host: Unexpected response code: 404 (404)\n" in err
     assert "Error capturing logs: Unexpected response code: 404 (404)\n" in err
 
 
-def test_the_log_is_kept_even_when_it_falls_silent(tmp_path: Path) -> None:
+def test_log_is_saved_when_the_stream_goes_idle(tmp_path: Path) -> None:
     is_over = threading.Event()
 
     class Handler(BaseHTTPRequestHandler):
@@ -131,10 +131,10 @@ def test_the_log_is_kept_even_when_it_falls_silent(tmp_path: Path) -> None:
         client = Client(agent_access(f"127.0.0.1:{server.server_port}"))
         # The line may arrive late on a busy machine, so retry with a longer capture.
         for number, duration_s in enumerate((0.3, 3.0, 30.0)):
-            folder = tmp_path / str(number)
-            folder.mkdir()
-            Capture(client, folder, ("logs",)).run(duration_s=duration_s, interval_s=5)
-            found = [log.read_text() for log in folder.glob("*/svcmesh.log")]
+            directory = tmp_path / str(number)
+            directory.mkdir()
+            Capture(client, directory, ("logs",)).run(duration_s=duration_s, interval_s=5)
+            found = [log.read_text() for log in directory.glob("*/svcmesh.log")]
             if found == ["one line\n"]:
                 break
     finally:

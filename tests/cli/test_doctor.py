@@ -37,7 +37,7 @@ REPORT = {
 }
 
 
-def test_a_healthy_pool_is_a_table_and_status_zero(run: Run, api: StubApi) -> None:
+def test_healthy_cluster_prints_a_table_and_exits_with_0(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/doctor", REPORT)
     result = run("doctor")
     assert result.status == 0
@@ -52,7 +52,7 @@ def test_a_healthy_pool_is_a_table_and_status_zero(run: Run, api: StubApi) -> No
     ]
 
 
-def test_an_agent_that_is_alone_examines_nobody(run: Run, api: StubApi) -> None:
+def test_summary_without_visible_members(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/doctor", {**REPORT, "Members": []})
     assert run("doctor").out.splitlines()[1:] == [
         "",
@@ -62,7 +62,7 @@ def test_an_agent_that_is_alone_examines_nobody(run: Run, api: StubApi) -> None:
     assert run("doctor").out.endswith("No problems found, 1 agent hidden by ACLs\n")
 
 
-def test_a_sick_member_or_agent_is_status_two(run: Run, api: StubApi) -> None:
+def test_unhealthy_member_or_agent_exits_with_2(run: Run, api: StubApi) -> None:
     sick = {**REPORT, "Healthy": False, "Members": [SICK, FINE], "Problems": ["its clock is off"]}
     api.answer("/v1/agent/doctor", sick)
     result = run("doctor")
@@ -72,14 +72,16 @@ def test_a_sick_member_or_agent_is_status_two(run: Run, api: StubApi) -> None:
     assert result.out.endswith("1 problem, 1 of 2 other agents had connectivity problems\n")
 
 
-def test_json_is_the_answer_of_the_api_with_the_same_status(run: Run, api: StubApi) -> None:
+def test_json_format_prints_the_api_response_with_the_same_exit_code(
+    run: Run, api: StubApi
+) -> None:
     api.answer("/v1/agent/doctor", {**REPORT, "Healthy": False})
     result = run("doctor", "-format=json")
     assert result.status == 2
     assert json.loads(result.out)["Members"] == [FINE]
 
 
-def test_who_has_the_ports_is_told_only_without_an_agent(
+def test_port_users_are_listed_only_if_no_agent_responds(
     run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cli.doctor._takers", lambda: ["port 8500 is taken"])
@@ -90,7 +92,7 @@ def test_who_has_the_ports_is_told_only_without_an_agent(
     assert "taken" in missing.err
 
 
-def test_a_problem_comes_with_its_causes_and_what_to_do(run: Run, api: StubApi) -> None:
+def test_problem_is_printed_with_causes_and_advice(run: Run, api: StubApi) -> None:
     cause = {"Text": "refused\nat line 7", "Node": "n2"}
     problem = {
         "Severity": "outage", "Subject": "service", "Name": "web", "Text": "is out", "Since": None,

@@ -50,10 +50,10 @@ def test_unavailable_proxy_defaults_print_a_warning(run: Run, api: StubApi) -> N
 
 def test_envoy_reconnects_within_a_second_and_shares_no_port(run: Run, api: StubApi) -> None:
     result = bootstrap(run, api, "-address=127.0.0.1:1", envoy_stats_bind_addr="127.0.0.1:2")
-    made = json.loads(result.out)
-    (service,) = made["dynamic_resources"]["ads_config"]["grpc_services"]
+    config = json.loads(result.out)
+    (service,) = config["dynamic_resources"]["ads_config"]["grpc_services"]
     assert service["envoy_grpc"]["retry_policy"]["retry_back_off"]["max_interval"] == "1s"
-    listeners = made["static_resources"]["listeners"]
+    listeners = config["static_resources"]["listeners"]
     assert [one["enable_reuse_port"] for one in listeners] == [False, False]
 
 

@@ -15,7 +15,7 @@ ACTION = {
 }  # fmt: skip
 
 
-def test_it_shows_what_is_found_and_why(run: Run, api: StubApi) -> None:
+def test_matches_are_listed_with_the_reason(run: Run, api: StubApi) -> None:
     api.answer(PATH, {"Found": [WEB, ACTION], "Totals": {"instance": 3}, "Missing": ""})
     result = run("find", "-values", "-datacenter=dc2", "web", "8044")
     assert result.status == 0
@@ -26,25 +26,23 @@ def test_it_shows_what_is_found_and_why(run: Run, api: StubApi) -> None:
         "Start maintenance of web-1 on n1: svcmesh maint -enable -node=n1 -service='web;1'"
     )
     assert result.err == "and 2 more of kind instance\n"
-    (asked,) = (parse_qs(urlsplit(path).query) for path in api.paths())
-    assert (asked["text"], asked["dc"]) == (["web 8044"], ["dc2"])
-    assert asked["in"] == ["catalog,store,values"]
+    (query,) = (parse_qs(urlsplit(path).query) for path in api.paths())
+    assert (query["text"], query["dc"]) == (["web 8044"], ["dc2"])
+    assert query["in"] == ["catalog,store,values"]
 
 
-def test_nothing_found_is_status_1_and_what_was_not_looked_at_is_said(
-    run: Run, api: StubApi
-) -> None:
+def test_no_match_exits_with_1_and_reports_what_was_not_searched(run: Run, api: StubApi) -> None:
     api.answer(PATH, {"Found": [], "Totals": {}, "Missing": "keys: no server answers"})
     result = run("find", "x")
     assert (result.status, result.out) == (1, "")
     assert result.err == "Not searched: keys: no server answers\nNo matches for 'x'\n"
 
 
-def test_something_has_to_be_looked_for(run: Run) -> None:
+def test_empty_search_text_is_rejected(run: Run) -> None:
     result = run("find", " ")
     assert (result.status, result.err) == (2, "Expected one argument: the text to search for\n")
 
 
-def test_something_to_do_is_something_in_every_format(run: Run, api: StubApi) -> None:
+def test_suggested_action_counts_as_a_match_in_every_format(run: Run, api: StubApi) -> None:
     api.answer(PATH, {"Found": [ACTION], "Totals": {}, "Missing": ""})
     assert [run("find", f"-format={one}", "maintenance web").status for one in FORMATS] == [0, 0]

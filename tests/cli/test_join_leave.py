@@ -8,7 +8,7 @@ REFUSED = (
 )
 
 
-def test_one_address_that_answers_is_enough(run: Run, api: StubApi) -> None:
+def test_join_succeeds_if_one_address_responds(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/join/127.0.0.1", "")
     api.answer("/v1/agent/join/127.0.0.77", REFUSED, status=500)
     result = run("join", "127.0.0.1", "127.0.0.77")
@@ -17,7 +17,7 @@ def test_one_address_that_answers_is_enough(run: Run, api: StubApi) -> None:
     assert result.err.startswith("Error joining address '127.0.0.77': ")
 
 
-def test_when_nobody_answers_every_reason_is_told(run: Run, api: StubApi) -> None:
+def test_failed_join_reports_each_error(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/join/127.0.0.77", REFUSED, status=500)
     result = run("join", "127.0.0.77")
     assert (result.status, result.out) == (1, "")
@@ -27,7 +27,7 @@ def test_when_nobody_answers_every_reason_is_told(run: Run, api: StubApi) -> Non
     )
 
 
-def test_the_wan_is_asked_for_in_the_query(run: Run, api: StubApi) -> None:
+def test_wan_flag_becomes_a_query_parameter(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/join/%5B%3A%3A1%5D%3A8302", "")
     assert run("join", "-wan", "[::1]:8302").status == 0
     assert api.requests[0].path.endswith("?wan=1")
@@ -58,9 +58,7 @@ def test_leaving_without_an_agent_is_an_error(run: Run) -> None:
     )
 
 
-def test_leaving_takes_no_arguments_so_that_no_agent_leaves_by_mistake(
-    run: Run, api: StubApi
-) -> None:
+def test_leave_with_arguments_is_rejected_without_leaving(run: Run, api: StubApi) -> None:
     result = run("leave", "extra")
     assert (result.status, result.err) == (1, "Error found unexpected args: [extra]\n")
     assert result.out.startswith("Usage: svcmesh leave [options]")

@@ -39,7 +39,7 @@ def test_get(run: Run, api: StubApi, args: tuple[str, ...], path: str, out: str)
     assert api.paths() == [path]
 
 
-def test_details_of_several_are_apart_and_an_empty_value_leaves_no_blanks(
+def test_detailed_output_separates_entries_and_does_not_pad_empty_values(
     run: Run, api: StubApi
 ) -> None:
     api.answer("/v1/kv/a", [entry("a/b", "v", 42), entry("a/c", "")])
@@ -48,7 +48,7 @@ def test_details_of_several_are_apart_and_an_empty_value_leaves_no_blanks(
     assert out.endswith("Session          -\nValue\n")
 
 
-def test_keys_are_listed_up_to_a_slash_unless_told_otherwise(run: Run, api: StubApi) -> None:
+def test_keys_separator_defaults_to_a_slash(run: Run, api: StubApi) -> None:
     api.answer("/v1/kv/", ["a/", "b"])
     assert run("kv", "get", "-keys", "").out == "a/\nb\n"
     run("kv", "get", "-keys", "-separator=", "")
@@ -56,7 +56,7 @@ def test_keys_are_listed_up_to_a_slash_unless_told_otherwise(run: Run, api: Stub
     assert api.paths() == paths
 
 
-def test_what_is_not_there(run: Run, api: StubApi) -> None:
+def test_missing_key_fails_but_missing_prefix_succeeds(run: Run, api: StubApi) -> None:
     result = run("kv", "get", "a/none")
     assert (result.status, result.out, result.err) == (1, "", "Error! No key exists at: a/none\n")
     for option in ("-recurse", "-keys"):
@@ -95,7 +95,7 @@ def test_put(run: Run, api: StubApi, args: tuple[str, ...], path: str, text: str
         ),
     ],
 )
-def test_a_write_that_is_refused_fails(
+def test_failed_conditional_write_exits_with_1(
     run: Run, api: StubApi, args: tuple[str, ...], text: str
 ) -> None:
     api.answer("/v1/kv/k", False)
@@ -139,7 +139,7 @@ def test_a_write_that_is_refused_fails(
         (("import", ""), "Error! Empty DATA argument"),
     ],
 )
-def test_command_lines_that_make_no_sense(
+def test_invalid_arguments_are_rejected_before_any_request(
     run: Run, api: StubApi, args: tuple[str, ...], text: str
 ) -> None:
     result = run("kv", *args)
@@ -163,7 +163,7 @@ def test_delete(run: Run, api: StubApi, args: tuple[str, ...], path: str, text: 
     assert [(r.method, r.path) for r in api.requests] == [("DELETE", path)]
 
 
-def test_what_is_exported_is_imported(run: Run, api: StubApi, tmp_path: Path) -> None:
+def test_export_and_import_round_trip(run: Run, api: StubApi, tmp_path: Path) -> None:
     api.answer("/v1/kv/a", [entry("a/b", "v", 42), entry("a/c", "")])
     exported = run("kv", "export", "a").out
     assert exported.startswith('[\n\t{\n\t\t"key": "a/b",\n\t\t"flags": 42,\n')
@@ -179,7 +179,7 @@ def test_what_is_exported_is_imported(run: Run, api: StubApi, tmp_path: Path) ->
     ]
 
 
-def test_names_that_are_no_utf_8_come_back_as_they_were(run: Run, api: StubApi) -> None:
+def test_non_utf8_keys_round_trip(run: Run, api: StubApi) -> None:
     api.answer("/v1/kv/", [entry("caf\udce9", "v"), entry("café", "")])
     exported = run("kv", "export").out
     assert '"key": "caf\\udce9"' in exported
@@ -197,9 +197,7 @@ def test_names_that_are_no_utf_8_come_back_as_they_were(run: Run, api: StubApi) 
         ("null", None),
     ],
 )
-def test_an_import_reads_keys_as_go_does(
-    run: Run, api: StubApi, text: str, path: str | None
-) -> None:
+def test_import_decodes_json_like_go(run: Run, api: StubApi, text: str, path: str | None) -> None:
     api.answer("/v1/kv/a", True)
     assert run("kv", "import", text).status == 0
     assert api.paths() == ([path] if path else [])
@@ -217,7 +215,7 @@ def test_an_import_reads_keys_as_go_does(
         ("[1]", "cannot unmarshal number into"),
     ],
 )
-def test_an_import_of_other_types_writes_nothing(
+def test_import_with_wrong_types_writes_nothing(
     run: Run, api: StubApi, text: str, why: str
 ) -> None:
     result = run("kv", "import", text)
@@ -236,7 +234,7 @@ def test_an_import_of_other_types_writes_nothing(
         (("export", "a"), "Error querying Consul agent: "),
     ],
 )
-def test_what_failed_is_named_when_the_agent_is_down(
+def test_error_names_the_operation_when_the_agent_is_down(
     run: Run, args: tuple[str, ...], text: str
 ) -> None:
     command, *rest = args

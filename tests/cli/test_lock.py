@@ -47,7 +47,9 @@ def started(*args: str) -> subprocess.Popen[str]:
         (("-n=0", "lk/test", "true"), "Lock holder limit must be positive"),
     ],
 )
-def test_what_is_missing_is_said(run: Run, args: tuple[str, ...], text: str) -> None:
+def test_missing_or_invalid_argument_is_reported(
+    run: Run, args: tuple[str, ...], text: str
+) -> None:
     result = run("lock", *args)
     assert (result.status, result.out, result.err) == (1, "", f"{text}\n")
 
@@ -67,7 +69,7 @@ def test_a_child_that_fails_is_reported(
     ("places", "what"),
     [(1, f"lock at path: {HELD}"), (2, "semaphore (limit 2) at prefix: lk/test")],
 )
-def test_the_child_runs_with_the_lock_and_nothing_stays(
+def test_child_runs_with_the_lock_and_keys_are_cleaned_up(
     agent: AgentThread, tmp_path: Path, places: int, what: str
 ) -> None:
     child = (
@@ -91,14 +93,12 @@ def test_the_child_runs_with_the_lock_and_nothing_stays(
     assert agent.fake.keys == {}
 
 
-def test_standard_input_is_passed_when_asked_for(agent: AgentThread) -> None:
+def test_pass_stdin_forwards_standard_input(agent: AgentThread) -> None:
     command = started("-pass-stdin", "lk/test", "cat")
     assert command.communicate("for the child", timeout=DEADLINE_S) == ("for the child", "")
 
 
-def test_a_lock_that_is_held_is_waited_for_no_longer_than_asked(
-    agent: AgentThread, run: Run
-) -> None:
+def test_waiting_for_a_held_lock_times_out(agent: AgentThread, run: Run) -> None:
     async def hold() -> None:
         agent.fake.write(HELD, flags=3304740253564472344, session="another")
 
@@ -111,7 +111,7 @@ def test_a_lock_that_is_held_is_waited_for_no_longer_than_asked(
 
 
 @pytest.mark.parametrize("is_deaf", [False, True])
-def test_a_lost_lock_ends_the_child_and_what_it_started(
+def test_lost_lock_kills_the_child_and_its_descendants(
     agent: AgentThread, tmp_path: Path, is_deaf: bool
 ) -> None:
     trap = "trap '' TERM; " if is_deaf else ""
@@ -140,7 +140,7 @@ def is_running(pid: int) -> bool:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGQUIT, signal.SIGUSR1])
-def test_an_interrupted_command_ends_its_child_and_releases(
+def test_signal_terminates_the_child_and_releases_the_lock(
     agent: AgentThread, number: signal.Signals, tmp_path: Path
 ) -> None:
     with Held(tmp_path / "pipe") as pipe:

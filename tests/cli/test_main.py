@@ -22,7 +22,13 @@ from tests.cli.conftest import Run, StubApi
 
 NO_SUCH_AGENT = "-http-addr=127.0.0.1:1"
 NO_UTF8 = "\udcff"
-GO_ON = {("agent",), ("simulate",), ("template",), ("snapshot", "agent"), ("migrate", "store")}
+LONG_RUNNING = {
+    ("agent",),
+    ("simulate",),
+    ("template",),
+    ("snapshot", "agent"),
+    ("migrate", "store"),
+}
 """Commands that run indefinitely or for a long time."""
 SLOW_TO_IMPORT = (
     "asyncio", "aiohttp", "cryptography", "dnslib", "dnsserver", "gossip", "msgpack", "orjson",
@@ -46,7 +52,9 @@ def test_without_a_known_command_usage_goes_to_stderr_and_the_status_is_127(
         ("exec uptime", "svcmesh event -name=NAME"),
     ],
 )
-def test_a_command_of_consuls_that_is_not_built_says_so(run: Run, command: str, says: str) -> None:
+def test_unsupported_consul_command_suggests_an_alternative(
+    run: Run, command: str, says: str
+) -> None:
     result = run(*command.split())
     assert (result.status, result.out) == (1, "")
     assert says in result.err
@@ -54,7 +62,7 @@ def test_a_command_of_consuls_that_is_not_built_says_so(run: Run, command: str, 
 
 @pytest.mark.parametrize("flag", ["-h", "-help", "--help"])
 @pytest.mark.parametrize("command", [(), ("members",), ("catalog",), ("catalog", "nodes")])
-def test_help_goes_to_stdout_and_is_a_success(
+def test_help_goes_to_stdout_and_exits_with_0(
     run: Run, command: tuple[str, ...], flag: str
 ) -> None:
     result = run(*command, flag)
@@ -62,11 +70,11 @@ def test_help_goes_to_stdout_and_is_a_success(
     assert result.out.startswith(" ".join(["Usage: svcmesh", *command]))
 
 
-def test_help_of_the_agent_has_every_setting_with_a_flag(run: Run) -> None:
+def test_agent_help_lists_setting_flags(run: Run) -> None:
     out = run("agent", "-help").out
     for flag in ("-retry-join=<value>", "-server\n", "-http-port=<int>", "-config-dir=<path>"):
         assert f"  {flag}" in out
-    assert "Port of the HTTP API; -1 turns it off. Default: 8500" in " ".join(out.split())
+    assert "Port of the HTTP API. -1 disables it. Default: 8500" in " ".join(out.split())
 
 
 @pytest.mark.parametrize("args", [("catalog",), ("catalog", "bogus"), ("services",)])
@@ -85,7 +93,7 @@ def test_a_group_without_a_known_subcommand_is_an_error(run: Run, args: tuple[st
         (("-detailed=x",), 'invalid boolean value "x" for -detailed: parse error'),
     ],
 )
-def test_a_wrong_flag_is_named_with_the_usage_after_it(
+def test_invalid_flag_is_reported_with_the_usage(
     run: Run, args: tuple[str, ...], text: str
 ) -> None:
     result = run("members", *args)
@@ -94,7 +102,7 @@ def test_a_wrong_flag_is_named_with_the_usage_after_it(
     assert "Usage: svcmesh members [options]" in result.err
 
 
-def test_a_wrong_number_is_named(run: Run) -> None:
+def test_invalid_integer_is_reported(run: Run) -> None:
     result = run("services", "register", "-name=x", "-port=abc")
     text = 'invalid value "abc" for flag -port: parse error, expected an integer\n'
     assert result.err.startswith(text)
@@ -108,9 +116,7 @@ def test_a_wrong_number_is_named(run: Run) -> None:
         (("members", "-staus=x"), "not defined: -staus. Did you mean -status?\n"),
     ],
 )
-def test_what_is_misspelled_is_named_with_what_may_be_meant(
-    run: Run, args: tuple[str, ...], says: str
-) -> None:
+def test_misspelled_name_gets_a_suggestion(run: Run, args: tuple[str, ...], says: str) -> None:
     assert says in run(*args).err
 
 
@@ -128,9 +134,7 @@ def test_what_is_misspelled_is_named_with_what_may_be_meant(
         (("--", "-wan"), "/v1/agent/members?segment=_all"),
     ],
 )
-def test_flags_are_taken_as_go_takes_them(
-    run: Run, api: StubApi, args: tuple[str, ...], path: str
-) -> None:
+def test_flags_are_parsed_like_go(run: Run, api: StubApi, args: tuple[str, ...], path: str) -> None:
     api.answer("/v1/agent/members", [])
     run("members", *args)
     assert [request.path for request in api.requests] == [path]
@@ -154,7 +158,7 @@ def test_keygen_prints_32_random_bytes_in_base64(run: Run) -> None:
 @pytest.mark.parametrize(
     "args", [["members", NO_SUCH_AGENT], ["info", NO_SUCH_AGENT], ["version"], ["keygen"]]
 )
-def test_a_command_imports_little_and_nothing_that_is_slow_to_import(args: list[str]) -> None:
+def test_simple_commands_avoid_slow_imports(args: list[str]) -> None:
     check = (
         "import sys; from cli.main import main; main(sys.argv[2:]);"
         "slow = sorted(set(sys.argv[1].split()) & set(sys.modules));"
@@ -181,7 +185,7 @@ def test_a_command_imports_little_and_nothing_that_is_slow_to_import(args: list[
         ("version >/dev/full", "Error: [Errno 28] No space left on device\n"),
     ],
 )
-def test_output_that_goes_nowhere_and_no_input_are_no_traceback(redirected: str, says: str) -> None:
+def test_closed_or_full_standard_streams_cause_no_traceback(redirected: str, says: str) -> None:
     ended = subprocess.run(
         f"{shlex.quote(sys.executable)} -m cli {redirected}",
         shell=True,
@@ -199,7 +203,7 @@ def _lines(group: LazyGroup, *path: str) -> Iterator[list[str]]:
         found = group.get_command(click.Context(group), name)
         if isinstance(found, LazyGroup):
             yield from _lines(found, *path, name)
-        elif found is not None and (*path, name) not in GO_ON:
+        elif found is not None and (*path, name) not in LONG_RUNNING:
             needed = [f"-{one.name}=x" for one in found.params if one.required]
             yield [*path, name, *needed, NO_UTF8]
             for one in found.params:
@@ -210,7 +214,7 @@ def _lines(group: LazyGroup, *path: str) -> Iterator[list[str]]:
 
 
 @pytest.mark.parametrize("long", [NO_UTF8, 300 * "x"])
-def test_no_command_breaks_at_words_that_are_no_text_or_too_long_for_a_file(
+def test_no_command_crashes_on_non_utf8_or_overlong_arguments(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, long: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -219,19 +223,19 @@ def test_no_command_breaks_at_words_that_are_no_text_or_too_long_for_a_file(
         assert result.status in (0, 1, 2), line
 
 
-def test_the_package_runs_as_a_module_wherever_it_is_called(tmp_path: Path) -> None:
+def test_package_runs_as_a_module_from_any_directory(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "svcmesh", "keygen"]
     done = subprocess.run(command, capture_output=True, text=True, check=True, cwd=tmp_path)
     assert len(base64.b64decode(done.stdout)) == 32
 
 
-def test_help_names_pages_of_the_manual_that_are_there(run: Run) -> None:
+def test_help_refers_to_existing_manual_pages(run: Run) -> None:
     page = re.search(r" (/.+/configuration\.md)", " ".join(run("agent", "-help").out.split()))
     assert page is not None
     assert Path(page[1]).exists()
 
 
-def test_the_version_is_there_for_programs_too(run: Run) -> None:
+def test_version_json_format(run: Run) -> None:
     assert json.loads(run("version", "-format=json").out) == {
         "Version": "0.1.0",
         "Revision": found_revision(),
@@ -249,23 +253,21 @@ def test_the_version_is_there_for_programs_too(run: Run) -> None:
         (("kv", "put", "key", "value", "--flags", "1"), "--flags"),
     ],
 )
-def test_a_flag_after_the_arguments_is_pointed_at(
-    run: Run, args: tuple[str, ...], late: str
-) -> None:
+def test_flag_after_the_arguments_gets_a_hint(run: Run, args: tuple[str, ...], late: str) -> None:
     result = run(*args)
     assert result.status == 1
     last = result.err.splitlines()[-1]
     assert last == f"({late} was treated as an argument: put flags before arguments)"
 
 
-def test_an_error_without_such_a_flag_has_no_word_of_it(run: Run) -> None:
+def test_unknown_flag_after_the_arguments_gets_no_hint(run: Run) -> None:
     assert "put flags before" not in run("why", "n1", "-nosuchflag").err
 
 
-STEERING = "evil\x1b[2J\x9b31m"
+ESCAPE_TEXT = "evil\x1b[2J\x9b31m"
 
 
-def doctors_answer(text: str) -> dict[str, object]:
+def doctor_report(text: str) -> dict[str, object]:
     """Return a doctor report with `text` in every field that other nodes control."""
     cause = {"Node": text, "Text": text, "Count": 1}
     about = {"Subject": "service", "Name": text, "Severity": "outage", "Text": text, "Since": None}
@@ -279,46 +281,46 @@ def doctors_answer(text: str) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("is_terminal", [False, True])
-def test_what_others_have_written_steers_no_terminal_behind_a_pipe_either(
+def test_control_characters_are_replaced_on_terminals_and_in_pipes(
     run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch, is_terminal: bool
 ) -> None:
     monkeypatch.setattr("sys.stdout.isatty", lambda: is_terminal)
     monkeypatch.setenv("TERM", "dumb")
-    api.answer("/v1/catalog/services", {STEERING: []})
-    api.answer("/v1/agent/doctor", doctors_answer(STEERING))
-    for args in (("catalog", "services"), ("doctor",), ("kv", "get", STEERING)):
+    api.answer("/v1/catalog/services", {ESCAPE_TEXT: []})
+    api.answer("/v1/agent/doctor", doctor_report(ESCAPE_TEXT))
+    for args in (("catalog", "services"), ("doctor",), ("kv", "get", ESCAPE_TEXT)):
         result = run(*args)
         assert "evil?[2J?31m" in result.out + result.err
         assert not {"\x1b", "\x9b"} & {*result.out, *result.err}
 
 
-def test_programs_get_what_others_have_written_as_it_is(run: Run, api: StubApi) -> None:
-    api.answer("/v1/catalog/services", {STEERING: []})
-    assert json.loads(run("catalog", "services", "-format=json").out) == {STEERING: []}
-    value = STEERING.encode() + b"\r\n\xff\0"
+def test_json_and_raw_values_are_printed_unchanged(run: Run, api: StubApi) -> None:
+    api.answer("/v1/catalog/services", {ESCAPE_TEXT: []})
+    assert json.loads(run("catalog", "services", "-format=json").out) == {ESCAPE_TEXT: []}
+    value = ESCAPE_TEXT.encode() + b"\r\n\xff\0"
     entry = {"Key": "a", "Value": base64.b64encode(value).decode(), "Flags": 0}
     api.answer("/v1/kv/a", [entry])
     assert run("kv", "get", "a").out.encode(errors="surrogateescape") == value + b"\n"
 
 
-def test_a_text_has_its_line_ends_and_spaces_of_any_kind(run: Run, api: StubApi) -> None:
-    api.answer("/v1/agent/doctor", doctors_answer("a\r\nb\xa0: c"))
+def test_line_breaks_and_unicode_spaces_are_preserved(run: Run, api: StubApi) -> None:
+    api.answer("/v1/agent/doctor", doctor_report("a\r\nb\xa0: c"))
     assert run("doctor").out.startswith("a\nb\xa0: c.\n")
 
 
-def test_a_terminal_gets_colours_and_a_pipe_plain_columns(api: StubApi) -> None:
+def test_tables_are_colored_on_a_terminal_and_plain_in_a_pipe(api: StubApi) -> None:
     member = {"Name": "n1", "Addr": "::1", "Port": 8301, "Status": 1, "Tags": {"role": "node"}}
     api.answer("/v1/agent/members", [member])
     command = [sys.executable, "-m", "cli", "members", f"-http-addr={api.address}"]
-    folder = Path(__file__).parents[2]
-    piped = subprocess.run(command, capture_output=True, check=True, cwd=folder)
+    checkout = Path(__file__).parents[2]
+    piped = subprocess.run(command, capture_output=True, check=True, cwd=checkout)
     assert b"\x1b" not in piped.stdout
-    ours, theirs = pty.openpty()
+    primary, secondary = pty.openpty()
     environment = {**os.environ, "TERM": "xterm-256color", "COLUMNS": "120"}
     environment.pop("NO_COLOR", None)
-    subprocess.run(command, stdout=theirs, check=True, cwd=folder, env=environment)
-    shown = os.read(ours, 65536)
-    os.close(ours)
-    os.close(theirs)
+    subprocess.run(command, stdout=secondary, check=True, cwd=checkout, env=environment)
+    shown = os.read(primary, 65536)
+    os.close(primary)
+    os.close(secondary)
     assert b"\x1b[32malive" in shown
     assert b"[::1]:8301" in shown

@@ -40,7 +40,7 @@ SERVICE = "/v1/agent/service/maintenance/web-1"
         ),
     ],
 )
-def test_maintenance_is_turned_on_and_off(
+def test_maintenance_is_enabled_and_disabled(
     run: Run, api: StubApi, args: tuple[str, ...], path: str, request_path: str, text: str
 ) -> None:
     api.answer(path, "")
@@ -61,7 +61,7 @@ def test_maintenance_is_turned_on_and_off(
         (("-enable", "-datacenter=dc2"), "-datacenter may only be provided with -node"),
     ],
 )
-def test_flags_that_contradict_are_refused(
+def test_conflicting_flags_are_rejected(
     run: Run, api: StubApi, args: tuple[str, ...], text: str
 ) -> None:
     result = run("maint", *args)
@@ -69,7 +69,7 @@ def test_flags_that_contradict_are_refused(
     assert api.requests == []
 
 
-def test_an_unknown_service_is_named(run: Run, api: StubApi) -> None:
+def test_unknown_service_is_reported(run: Run, api: StubApi) -> None:
     api.answer(SERVICE, 'No service registered with ID "web-1"', status=404)
     assert run("maint", "-enable", "-service=web-1").err == (
         "Error enabling service maintenance: Unexpected response code: 404 "
@@ -84,7 +84,7 @@ CHECKS = {
 }
 
 
-def test_without_flags_it_lists_what_is_in_maintenance(run: Run, api: StubApi) -> None:
+def test_no_flags_lists_the_maintenance_status(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/self", {"Config": {"NodeName": "cli-a"}})
     api.answer("/v1/agent/checks", CHECKS)
     result = run("maint")
@@ -94,14 +94,14 @@ def test_without_flags_it_lists_what_is_in_maintenance(run: Run, api: StubApi) -
     )
 
 
-def test_an_end_without_a_node_is_for_the_agents_own(run: Run, api: StubApi) -> None:
+def test_duration_without_node_applies_to_the_local_node(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/self", {"Config": {"NodeName": "cli-a"}})
     api.answer("/v1/node/maintenance/cli-a", "")
     assert run("maint", "-enable", "-for=30m").status == 0
     assert api.paths()[1] == "/v1/node/maintenance/cli-a?enable=true&for=1800.0s&reason="
 
 
-def test_what_is_in_maintenance_on_another_node(run: Run, api: StubApi) -> None:
+def test_node_flag_lists_the_maintenance_status_of_a_remote_node(run: Run, api: StubApi) -> None:
     api.answer("/v1/health/node/n2", [{"CheckID": name, **one} for name, one in CHECKS.items()])
     assert json.loads(run("maint", "-node=n2", "-format=json").out) == {
         "Node": {"Name": "n2", "Reason": "disk swap"},

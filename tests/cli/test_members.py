@@ -48,17 +48,17 @@ def test_the_status_filter_is_a_regular_expression(run: Run, api: StubApi) -> No
     assert [line.split()[:3] for line in lines[1:]] == [["cli-c", "[::1]:8301", "failed"]]
 
 
-def test_a_filter_is_the_agents_business(run: Run, api: StubApi) -> None:
+def test_filter_is_passed_to_the_agent(run: Run, api: StubApi) -> None:
     assert run("members", "-filter", 'Tags["dc"] == dc1').status == 0
     assert "filter=Tags%5B%22dc%22%5D" in api.paths()[-1]
 
 
-def test_when_nobody_matches_nothing_is_printed_and_the_status_is_2(run: Run) -> None:
+def test_no_match_prints_nothing_and_exits_with_2(run: Run) -> None:
     result = run("members", "-status=fail.*")
     assert (result.status, result.out, result.err) == (2, "", "")
 
 
-def test_a_broken_expression_is_refused_without_asking_the_agent(run: Run, api: StubApi) -> None:
+def test_invalid_status_regex_is_rejected_before_any_request(run: Run, api: StubApi) -> None:
     result = run("members", "-status=(")
     assert (result.status, result.out) == (1, "")
     assert result.err == (
@@ -67,7 +67,7 @@ def test_a_broken_expression_is_refused_without_asking_the_agent(run: Run, api: 
     assert api.requests == []
 
 
-def test_a_member_of_another_program_is_of_unknown_type(run: Run, api: StubApi) -> None:
+def test_plain_serf_member_has_an_unknown_type(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/members", [member("serf-1", "127.0.0.9", role="web")])
     assert run("members").out.splitlines()[1].split() == [
         "serf-1", "127.0.0.9:8301", "alive", "unknown",
@@ -82,7 +82,7 @@ def test_members_as_json(run: Run) -> None:
     )
 
 
-def test_an_error_of_the_agent_is_passed_on(run: Run, api: StubApi) -> None:
+def test_agent_error_is_reported(run: Run, api: StubApi) -> None:
     text = "Network segments are not supported in this version of Consul"
     api.answer("/v1/agent/members", text, status=500)
     result = run("members", "-segment=x")
@@ -90,7 +90,7 @@ def test_an_error_of_the_agent_is_passed_on(run: Run, api: StubApi) -> None:
     assert result.err == f"Error retrieving members: Unexpected response code: 500 ({text})\n"
 
 
-def test_no_agent_there_is_told_with_the_whole_request(run: Run) -> None:
+def test_connection_error_includes_the_request_url(run: Run) -> None:
     result = run("members", "-http-addr=127.0.0.1:1")
     assert (result.status, result.out) == (1, "")
     assert result.err == (

@@ -15,7 +15,7 @@ WEB = {
 PATH = "/v1/connect/intentions"
 
 
-def test_an_intention_is_made_checked_and_listed(run: Run, api: StubApi) -> None:
+def test_intention_create_check_match_and_get(run: Run, api: StubApi) -> None:
     api.answer(PATH, {"ID": "1"})
     assert run("intention", "create", "-deny", "api", "db").out == ("Created: api => db (deny)\n")
     assert api.requests[-1].method == "POST"
@@ -30,12 +30,12 @@ def test_an_intention_is_made_checked_and_listed(run: Run, api: StubApi) -> None
 
 
 @pytest.mark.parametrize("wrong", [("api",), ("-nope", "api", "db"), ("api", "db")])
-def test_a_check_that_fails_is_no_denial(run: Run, api: StubApi, wrong: tuple[str, ...]) -> None:
+def test_intention_check_error_exits_with_2(run: Run, api: StubApi, wrong: tuple[str, ...]) -> None:
     api.answer(f"{PATH}/check", "Permission denied", status=403)
     assert run("intention", "check", *wrong).status == 2
 
 
-def test_an_intention_is_known_by_its_services_or_its_id(run: Run, api: StubApi) -> None:
+def test_intention_is_selected_by_services_or_id(run: Run, api: StubApi) -> None:
     api.answer(PATH, [WEB])
     api.answer(f"{PATH}/1", True)
     assert "Destination:  db" in run("intention", "get", "1").out
@@ -45,7 +45,7 @@ def test_an_intention_is_known_by_its_services_or_its_id(run: Run, api: StubApi)
     assert "ID '2' not found" in run("intention", "get", "2").err
 
 
-def test_data_about_an_intention_goes_along(run: Run, api: StubApi) -> None:
+def test_intention_metadata_is_sent(run: Run, api: StubApi) -> None:
     api.answer(PATH, {"ID": "1"})
     run("intention", "create", "-meta=by=me", "-meta", "a=b", "api", "db")
     sent = api.requests[-1].body
@@ -53,7 +53,7 @@ def test_data_about_an_intention_goes_along(run: Run, api: StubApi) -> None:
     assert sent["Meta"] == {"by": "me", "a": "b"}
 
 
-def test_an_intention_that_is_not_there_is_named(run: Run, api: StubApi) -> None:
+def test_missing_intention_is_reported(run: Run, api: StubApi) -> None:
     api.answer(PATH, [WEB])
     result = run("intention", "delete", "api", "db")
     assert result.status == 1
@@ -64,7 +64,7 @@ def test_an_intention_that_is_not_there_is_named(run: Run, api: StubApi) -> None
     "text",
     ['{"Kind": "service-defaults", "Name": "web"}', 'kind = "service-defaults"\nname = "web"'],
 )
-def test_an_entry_is_written_from_a_file_in_json_or_hcl(
+def test_config_entry_is_written_from_json_or_hcl(
     run: Run, api: StubApi, tmp_path: Path, text: str
 ) -> None:
     file = tmp_path / "entry"
@@ -74,7 +74,7 @@ def test_an_entry_is_written_from_a_file_in_json_or_hcl(
     assert result.out == "Config entry written: service-defaults/web\n"
 
 
-def test_a_block_in_hcl_is_an_object_and_sources_are_a_list(
+def test_hcl_block_becomes_an_object_and_sources_a_list(
     run: Run, api: StubApi, tmp_path: Path
 ) -> None:
     file = tmp_path / "entry.hcl"
@@ -85,13 +85,13 @@ def test_a_block_in_hcl_is_an_object_and_sources_are_a_list(
     assert (sent["Config"], sent["Sources"]) == ({"protocol": "http"}, [{"Name": "web"}])
 
 
-def test_an_index_that_would_not_count_is_refused(run: Run, api: StubApi) -> None:
+def test_modify_index_without_cas_is_rejected(run: Run, api: StubApi) -> None:
     result = run("config", "write", "-modify-index=5", "entry.json")
     assert (result.status, api.requests) == (1, [])
     assert result.err == "Cannot specify -modify-index without -cas!\n"
 
 
-def test_a_file_that_is_no_entry_is_refused(run: Run, tmp_path: Path) -> None:
+def test_malformed_config_entry_is_rejected(run: Run, tmp_path: Path) -> None:
     file = tmp_path / "entry"
     file.write_text("{")
     result = run("config", "write", str(file))
@@ -99,7 +99,7 @@ def test_a_file_that_is_no_entry_is_refused(run: Run, tmp_path: Path) -> None:
     assert "Failed to decode config entry input" in result.err
 
 
-def test_the_files_of_a_certificate_are_written_and_a_command_runs_then(
+def test_connect_cert_writes_the_files_and_runs_the_command(
     run: Run, api: StubApi, tmp_path: Path
 ) -> None:
     leaf = {"PrivateKeyPEM": make_key(), "CertPEM": "LEAF"}
@@ -119,42 +119,38 @@ def test_the_files_of_a_certificate_are_written_and_a_command_runs_then(
     assert json.loads((tmp_path / "grpc.json").read_text())["node"] == {"id": "web"}
 
 
-def test_a_service_without_a_sidecar_has_no_envoy(run: Run, api: StubApi) -> None:
+def test_envoy_fails_for_a_service_without_a_sidecar(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/services", {"web": {"ID": "web"}})
     result = run("connect", "envoy", "-sidecar-for=web", "-bootstrap")
     assert (result.status, result.err) == (1, "==> No sidecar proxy registered for web\n")
 
 
-def test_what_envoy_is_started_with_leads_it_to_the_agent(run: Run, api: StubApi) -> None:
+def test_envoy_bootstrap_points_to_the_agent(run: Run, api: StubApi) -> None:
     proxy = {"ID": "p", "Kind": "connect-proxy", "Proxy": {
         "DestinationServiceName": "web", "DestinationServiceID": "w1"}}  # fmt: skip
     api.answer("/v1/agent/services", {"p": proxy})
     result = run("connect", "envoy", "-sidecar-for=w1", "-bootstrap", "-grpc-addr=10.0.0.1:8502")
-    made = json.loads(result.out)
-    assert made["node"] == {"id": "p", "cluster": "web"}
-    endpoint = made["static_resources"]["clusters"][0]["load_assignment"]["endpoints"][0]
+    config = json.loads(result.out)
+    assert config["node"] == {"id": "p", "cluster": "web"}
+    endpoint = config["static_resources"]["clusters"][0]["load_assignment"]["endpoints"][0]
     address = endpoint["lb_endpoints"][0]["endpoint"]["address"]["socket_address"]
     assert address == {"address": "10.0.0.1", "port_value": 8502}
 
 
-def test_envoy_gives_its_metrics_where_the_settings_of_all_proxies_say(
-    run: Run, api: StubApi
-) -> None:
+def test_envoy_metrics_listener_comes_from_proxy_defaults(run: Run, api: StubApi) -> None:
     proxy = {"DestinationServiceID": "web", "DestinationServiceName": "web"}
     sidecar = {"ID": "web-sidecar-proxy", "Kind": "connect-proxy", "Proxy": proxy}
     api.answer("/v1/agent/services", {"web-sidecar-proxy": sidecar})
     config = {"envoy_prometheus_bind_addr": "0.0.0.0:9102"}
     api.answer("/v1/config/proxy-defaults/global", {"Kind": "proxy-defaults", "Config": config})
-    told = run(
+    output = run(
         "connect", "envoy", "-sidecar-for=web", "-bootstrap", "-grpc-addr=127.0.0.1:8502"
     ).out  # fmt: skip
-    (listener,) = json.loads(told)["static_resources"]["listeners"]
+    (listener,) = json.loads(output)["static_resources"]["listeners"]
     assert listener["address"]["socket_address"]["port_value"] == 9102
 
 
-def test_envoy_is_started_where_consuls_servers_give_no_settings_of_all(
-    run: Run, api: StubApi
-) -> None:
+def test_envoy_accepts_null_config_in_proxy_defaults(run: Run, api: StubApi) -> None:
     proxy = {"DestinationServiceName": "web", "DestinationServiceID": "web", "Config": None}
     api.answer("/v1/agent/services", {"p": {"ID": "p", "Kind": "connect-proxy", "Proxy": proxy}})
     api.answer("/v1/config/proxy-defaults/global", {"Kind": "proxy-defaults", "Config": None})
@@ -162,7 +158,7 @@ def test_envoy_is_started_where_consuls_servers_give_no_settings_of_all(
     assert json.loads(result.out)["static_resources"]["listeners"] == []
 
 
-def test_a_service_that_is_no_proxy_has_no_envoy_of_its_own(run: Run, api: StubApi) -> None:
+def test_envoy_rejects_a_service_that_is_not_a_proxy(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/services", {"web": {"ID": "web", "Service": "web"}})
     result = run("connect", "envoy", "-proxy-id=web", "-bootstrap")
     assert (result.status, result.err) == (1, "web: service is not a Connect proxy or gateway\n")
@@ -179,7 +175,7 @@ def test_a_service_that_is_no_proxy_has_no_envoy_of_its_own(run: Run, api: StubA
         ("no..host:8502", "no such host"),
     ],
 )
-def test_envoy_is_given_addresses_that_it_takes(
+def test_envoy_grpc_address_is_validated_and_resolved(
     run: Run, api: StubApi, address: str, says: str
 ) -> None:
     proxy = {"ID": "p", "Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}}
@@ -190,7 +186,7 @@ def test_envoy_is_given_addresses_that_it_takes(
     assert "localhost" not in result.out
 
 
-def test_where_the_agent_answers_by_grpc_is_told_by_variables_of_either_name(
+def test_grpc_address_comes_from_the_consul_or_svcmesh_variable(
     run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     proxy = {"ID": "p", "Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}}
@@ -200,7 +196,7 @@ def test_where_the_agent_answers_by_grpc_is_told_by_variables_of_either_name(
         assert f'"port_value": {port}' in run("connect", "envoy", "-proxy-id=p", "-bootstrap").out
 
 
-def test_a_token_for_the_service_is_enough_for_its_sidecar(run: Run, api: StubApi) -> None:
+def test_service_token_is_sufficient_for_its_sidecar(run: Run, api: StubApi) -> None:
     proxy = {"ID": "p", "Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}}
     api.answer("/v1/agent/services", {"p": proxy})
     api.answer("/v1/agent/self", "Permission denied", status=403)

@@ -32,9 +32,7 @@ def test_list_peers(run: Run, api: StubApi) -> None:
     assert api.paths() == ["/v1/operator/raft/configuration?stale="]
 
 
-def test_who_may_not_list_the_servers_is_told_the_leader_all_the_same(
-    run: Run, api: StubApi
-) -> None:
+def test_denied_list_peers_still_reports_the_leader(run: Run, api: StubApi) -> None:
     api.answer("/v1/operator/raft/configuration", "Permission denied", status=403)
     api.answer("/v1/status/leader", '"10.0.0.1:8300"')
     result = run("operator", "raft", "list-peers")
@@ -50,9 +48,7 @@ def test_who_may_not_list_the_servers_is_told_the_leader_all_the_same(
         (("-id=x",), 'Unexpected response code: 500 (id "x" was not found)'),
     ],
 )
-def test_a_peer_that_is_not_removed(
-    run: Run, api: StubApi, args: tuple[str, ...], text: str
-) -> None:
+def test_remove_peer_errors(run: Run, api: StubApi, args: tuple[str, ...], text: str) -> None:
     api.answer("/v1/operator/raft/peer", 'id "x" was not found', status=500)
     result = run("operator", "raft", "remove-peer", *args)
     assert (result.status, result.out) == (1, "")
@@ -84,16 +80,14 @@ def test_get_config(run: Run, api: StubApi) -> None:
     )  # fmt: skip
 
 
-def test_set_config_keeps_what_is_not_given_and_loses_no_change_of_others(
-    run: Run, api: StubApi
-) -> None:
+def test_set_config_keeps_omitted_settings_and_uses_cas(run: Run, api: StubApi) -> None:
     api.answer(PATH, CONFIG)
     api.then(PATH, True)
     result = run("operator", "autopilot", "set-config", "-min-quorum=3", "-max-trailing-logs=0")
     assert (result.status, result.out) == (0, "Configuration updated!\n")
     assert api.requests[1].path == f"{PATH}?cas=9"
-    kept = {name: value for name, value in CONFIG.items() if not name.endswith("Index")}
-    assert api.requests[1].body == {**kept, "MinQuorum": 3, "MaxTrailingLogs": 0}
+    existing = {name: value for name, value in CONFIG.items() if not name.endswith("Index")}
+    assert api.requests[1].body == {**existing, "MinQuorum": 3, "MaxTrailingLogs": 0}
 
 
 @pytest.mark.parametrize(
@@ -115,7 +109,7 @@ def test_set_config_keeps_what_is_not_given_and_loses_no_change_of_others(
         ),
     ],
 )
-def test_a_setting_of_another_type_is_refused(
+def test_setting_of_the_wrong_type_is_rejected(
     run: Run, api: StubApi, option: str, text: str
 ) -> None:
     result = run("operator", "autopilot", "set-config", option)
@@ -124,7 +118,7 @@ def test_a_setting_of_another_type_is_refused(
     assert api.requests == []
 
 
-def test_a_config_that_somebody_else_has_changed_meanwhile(run: Run, api: StubApi) -> None:
+def test_set_config_fails_on_a_concurrent_change(run: Run, api: StubApi) -> None:
     api.answer(PATH, CONFIG)
     api.then(PATH, False)
     result = run("operator", "autopilot", "set-config", "-min-quorum=3")
@@ -149,7 +143,7 @@ def test_state(run: Run, api: StubApi) -> None:
     assert json.loads(run("operator", "autopilot", "state", "-format=json").out)["Leader"] == "s"
 
 
-def test_a_server_that_goes_on_alone_is_no_failure(run: Run, api: StubApi) -> None:
+def test_recover_reports_success(run: Run, api: StubApi) -> None:
     api.answer("/v1/operator/raft/recover", {"Group": "e4addc68b4a4042a"})
     result = run("operator", "raft", "recover")
     assert (result.status, result.err) == (0, "")

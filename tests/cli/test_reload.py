@@ -3,7 +3,7 @@ from tests.cli.conftest import Run, StubApi
 PATH = "/v1/agent/reload"
 
 
-def test_a_reload_says_what_has_changed_and_what_awaits_a_restart(run: Run, api: StubApi) -> None:
+def test_reload_lists_applied_changes_and_those_that_need_a_restart(run: Run, api: StubApi) -> None:
     api.answer(
         PATH,
         {
@@ -21,12 +21,12 @@ def test_a_reload_says_what_has_changed_and_what_awaits_a_restart(run: Run, api:
     )
 
 
-def test_an_agent_that_gives_no_report_is_fine(run: Run, api: StubApi) -> None:
+def test_reload_succeeds_without_a_report(run: Run, api: StubApi) -> None:
     api.answer(PATH, None)
     assert run("reload").out == "Configuration reload triggered\n"
 
 
-def test_a_refused_reload_says_why(run: Run, api: StubApi) -> None:
+def test_failed_reload_reports_the_error(run: Run, api: StubApi) -> None:
     api.answer(PATH, "failed to parse a.json: 1 error occurred", status=500)
     result = run("reload")
     assert result.status == 1

@@ -54,9 +54,7 @@ def reasons(run: Run, *args: str) -> dict[str, list[str]]:
     return {one["ServiceID"]: one["Reasons"] for one in found["Instances"]}
 
 
-def test_a_service_is_shown_with_its_records_and_with_who_is_left_out(
-    run: Run, api: StubApi
-) -> None:
+def test_service_shows_records_and_excluded_instances(run: Run, api: StubApi) -> None:
     entries = [instance(2, ("serfHealth", "critical")), instance(1, ("serfHealth", "passing"))]
     api.answer("/v1/health/service/web", entries)
 
@@ -72,13 +70,13 @@ def test_a_service_is_shown_with_its_records_and_with_who_is_left_out(
     ]
 
 
-def test_a_name_in_the_service_mesh_is_asked_for_there(run: Run, api: StubApi) -> None:
+def test_connect_name_queries_mesh_instances(run: Run, api: StubApi) -> None:
     api.answer("/v1/health/connect/web", [])
     out = run("resolve", "web.connect.svcmesh").out
     assert "No instance of service web is registered in the service mesh." in out
 
 
-def test_every_reason_to_leave_an_instance_out_is_told(run: Run, api: StubApi) -> None:
+def test_all_exclusion_reasons_are_listed(run: Run, api: StubApi) -> None:
     entries = [
         instance(1, ("mem", "warning"), tags=("Blue",)),
         instance(2, ("_service_maintenance:web-2", "critical"), ("tcp", "critical")),
@@ -92,7 +90,7 @@ def test_every_reason_to_leave_an_instance_out_is_told(run: Run, api: StubApi) -
     assert reasons(run, "web.service.svcmesh", "aaaa")["web-1"] == ["it has no IPv6 address"]
 
 
-def test_a_warning_is_a_reason_where_only_passing_instances_are_answered(
+def test_warning_excludes_an_instance_with_only_passing(
     run: Run, api: StubApi, agent: dict[str, object]
 ) -> None:
     agent["DNSOnlyPassing"] = True
@@ -101,7 +99,7 @@ def test_a_warning_is_a_reason_where_only_passing_instances_are_answered(
     assert reasons(run, "web") == {"web-1": ["check mem is warning"]}
 
 
-def test_an_unknown_name_says_what_there_is_none_of(run: Run, api: StubApi) -> None:
+def test_unknown_service_or_node_is_explained(run: Run, api: StubApi) -> None:
     api.answer("/v1/health/service/nope", [])
 
     assert "No instance of service nope is registered." in run("resolve", "nope").out

@@ -11,20 +11,20 @@ from cli.groups import LazyGroup
 from cli.main import ROOT
 from tests.cli.conftest import Run, StubApi
 
-ALONE = {
+OFFLINE_COMMANDS = {
     "acl translate-rules", "agent", "keygen", "simulate", "snapshot inspect", "tls ca create",
     "tls cert create", "validate", "version",
 }  # fmt: skip
 """Commands that do not query an agent."""
 
-GOING_ON = {
+EXEMPT_COMMANDS = {
     "migrate host": "it waits for a svcmesh agent first",
     "migrate check": "without an agent it reads Consul's files",
     "template": "it has a test of its own",
     "snapshot agent": "it retries indefinitely, because it starts at boot",
 }
 
-ASKING = (
+QUERYING_COMMANDS = (
     "acl auth-method create -name=m -type=jwt", "acl auth-method delete -name=m",
     "acl auth-method list", "acl auth-method read -name=m", "acl auth-method update -name=m",
     "acl binding-rule create -method=m -bind-name=b", "acl binding-rule delete -id=1",
@@ -58,28 +58,46 @@ ASKING = (
     "watch -type=nodes", "why web", "why -node n1", "why -from=a b",
 )  # fmt: skip
 
-ONE_IS_AN_ANSWER = ("find web", "intention check a b")
+FAILS_WITH_2 = ("find web", "intention check a b")
 """Commands that exit with 1 for a negative result, and with 2 for an error."""
 
-FOREIGN = ({}, [], [{}], [1], ["a"], {"a": {}}, {"a": []}, "text", 3, True, None, [None], "")
+UNEXPECTED_BODIES = (
+    {},
+    [],
+    [{}],
+    [1],
+    ["a"],
+    {"a": {}},
+    {"a": []},
+    "text",
+    3,
+    True,
+    None,
+    [None],
+    "",
+)
 
 
 def commands(group: LazyGroup = ROOT, path: tuple[str, ...] = ()) -> Iterator[str]:
     for name in group.entries:
-        one = group.get_command(None, name)
-        if isinstance(one, LazyGroup):
-            yield from commands(one, (*path, name))
+        command = group.get_command(None, name)
+        if isinstance(command, LazyGroup):
+            yield from commands(command, (*path, name))
         else:
             yield " ".join((*path, name))
 
 
-def test_every_command_is_tried_here() -> None:
-    tried = {name for name in commands() if any(f"{one} ".startswith(f"{name} ") for one in ASKING)}
-    assert tried | ALONE | GOING_ON.keys() == {*commands()}
+def test_every_command_is_covered() -> None:
+    tried = {
+        name
+        for name in commands()
+        if any(f"{one} ".startswith(f"{name} ") for one in QUERYING_COMMANDS)
+    }
+    assert tried | OFFLINE_COMMANDS | EXEMPT_COMMANDS.keys() == {*commands()}
 
 
-@pytest.mark.parametrize("line", ASKING)
-def test_what_no_agent_answers_is_named_and_never_taken_for_an_answer(
+@pytest.mark.parametrize("line", QUERYING_COMMANDS)
+def test_response_that_is_not_from_an_agent_is_reported(
     run: Run, api: StubApi, line: str, tmp_path: Path
 ) -> None:
     (tmp_path / "file").write_text('{"Kind": "k", "Name": "n"}')
@@ -88,17 +106,19 @@ def test_what_no_agent_answers_is_named_and_never_taken_for_an_answer(
     args = shlex.split(line.format(**places))
     api.otherwise = (200, {"error": "not found"}, 0)
     result = run(*args)
-    assert result.status == (2 if line in ONE_IS_AN_ANSWER else 1)
+    assert result.status == (2 if line in FAILS_WITH_2 else 1)
     assert 'response is not from an agent: {"error": "not found"}' in result.err
-    for value in FOREIGN:
+    for value in UNEXPECTED_BODIES:
         api.otherwise = (200, json.dumps(value), 0)
         run(*args)  # Must not raise. Some of these, such as an empty list, are valid.
 
 
-def test_no_file_is_made_of_what_no_agent_answers(run: Run, api: StubApi, tmp_path: Path) -> None:
+def test_template_writes_no_file_from_an_unexpected_response(
+    run: Run, api: StubApi, tmp_path: Path
+) -> None:
     template = tmp_path / "in"
     template.write_text("{{ service('web') | length }} {{ key('a') }} {{ services() | length }}")
-    for value in ({"error": "not found"}, *FOREIGN):
+    for value in ({"error": "not found"}, *UNEXPECTED_BODIES):
         api.otherwise = (200, json.dumps(value), 0)
         assert run("template", "-once", f"-template={template}:{tmp_path}/out").status == 1
         assert not (tmp_path / "out").exists()

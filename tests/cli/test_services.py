@@ -50,12 +50,12 @@ def test_files_are_registered_service_by_service(
     assert (body["ID"], body["Name"], body["Port"], body["Tags"]) == ("web-1", "web", 80, ["t"])
 
 
-def test_a_file_names_what_to_deregister(run: Run, api: StubApi, web_file: str) -> None:
+def test_deregister_reads_ids_from_a_file(run: Run, api: StubApi, web_file: str) -> None:
     api.answer("/v1/agent/service/deregister/web-1", "")
     assert run("services", "deregister", web_file).out == "Deregistered service: web-1\n"
 
 
-def test_an_id_is_deregistered_whatever_letters_it_has(run: Run, api: StubApi) -> None:
+def test_deregister_escapes_the_id(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/service/deregister/a%2Fb%20c", "")
     result = run("services", "deregister", "-id=a/b c")
     assert (result.status, result.out) == (0, "Deregistered service: a/b c\n")
@@ -63,7 +63,7 @@ def test_an_id_is_deregistered_whatever_letters_it_has(run: Run, api: StubApi) -
 
 
 @pytest.mark.parametrize(("queried", "has_hint"), [("n1", True), ("n2", False)])
-def test_an_instance_that_another_agent_has_is_not_gone(
+def test_deregister_hints_at_an_instance_on_a_different_node(
     run: Run, api: StubApi, queried: str, has_hint: bool
 ) -> None:
     instance = {"Node": "n2", "ServiceID": "web-1", "Service": "web"}
@@ -103,7 +103,7 @@ def test_an_instance_that_another_agent_has_is_not_gone(
         ),
     ],
 )
-def test_what_cannot_be_meant_is_refused_without_asking_the_agent(
+def test_invalid_arguments_are_rejected_before_any_request(
     run: Run, api: StubApi, args: tuple[str, ...], text: str
 ) -> None:
     result = run("services", *args)
@@ -111,7 +111,7 @@ def test_what_cannot_be_meant_is_refused_without_asking_the_agent(
     assert api.requests == []
 
 
-def test_a_wrong_file_registers_nothing(run: Run, api: StubApi, tmp_path: Path) -> None:
+def test_invalid_file_registers_nothing(run: Run, api: StubApi, tmp_path: Path) -> None:
     path = tmp_path / "svc.json"
     path.write_text('{"services": [{"name": "a"}, {"name": "b", "bogus": 1}]}')
     result = run("services", "register", str(path))
@@ -120,7 +120,7 @@ def test_a_wrong_file_registers_nothing(run: Run, api: StubApi, tmp_path: Path) 
     assert api.requests == []
 
 
-def test_a_refusal_of_the_agent_names_the_service(run: Run, api: StubApi) -> None:
+def test_agent_error_names_the_service(run: Run, api: StubApi) -> None:
     api.answer(REGISTER, "Invalid service address", status=400)
     result = run("services", "register", "-name=x", "-address=0.0.0.0")
     assert (result.status, result.out) == (1, "")
@@ -140,7 +140,7 @@ def test_a_dash_is_standard_input(run: Run, api: StubApi, monkeypatch: pytest.Mo
     )
 
 
-def test_files_without_a_service_are_pointed_at(run: Run, api: StubApi, tmp_path: Path) -> None:
+def test_file_without_a_service_prints_a_warning(run: Run, api: StubApi, tmp_path: Path) -> None:
     (tmp_path / "a.json").write_text("{}")
     result = run("services", "register", str(tmp_path / "a.json"))
     assert (result.status, api.requests) == (0, [])
@@ -148,9 +148,7 @@ def test_files_without_a_service_are_pointed_at(run: Run, api: StubApi, tmp_path
 
 
 @pytest.mark.parametrize("command", [("register", "-name=web"), ("deregister", "-id=web")])
-def test_an_agent_registers_nothing_in_another_data_center(
-    run: Run, api: StubApi, command: tuple[str, str]
-) -> None:
+def test_remote_datacenter_is_rejected(run: Run, api: StubApi, command: tuple[str, str]) -> None:
     api.answer("/v1/agent/self", {"Config": {"Datacenter": "dc1"}})
     verb, flag = command
     result = run("services", verb, "-datacenter=dc2", flag)

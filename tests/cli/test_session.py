@@ -39,7 +39,7 @@ def test_renew_and_destroy(run: Run, api: StubApi) -> None:
     assert run("session", "destroy", ID).out == f"Success! Destroyed session: {ID}\n"
 
 
-def test_a_session_that_is_over(run: Run, api: StubApi) -> None:
+def test_renew_and_info_fail_for_an_invalidated_session(run: Run, api: StubApi) -> None:
     api.answer(f"/v1/session/renew/{ID}", f"Session id '{ID}' not found", status=404)
     api.answer(f"/v1/session/info/{ID}", [])
     result = run("session", "renew", ID)
@@ -62,6 +62,6 @@ def test_info_and_list(run: Run, api: StubApi) -> None:
 
 
 @pytest.mark.parametrize("command", ["info", "renew", "destroy"])
-def test_an_id_is_needed(run: Run, api: StubApi, command: str) -> None:
+def test_session_id_is_required(run: Run, api: StubApi, command: str) -> None:
     result = run("session", command)
     assert (result.status, result.err) == (1, "Missing ID argument\n")

@@ -26,7 +26,7 @@ def scenario(tmp_path: Path) -> Path:
     return path
 
 
-def test_it_reports_what_came_of_a_scenario(run: Run, scenario: Path) -> None:
+def test_scenario_results_are_reported(run: Run, scenario: Path) -> None:
     done = run("simulate", "-seed", "1", "-seed", "2", str(scenario))
     assert done.status == 0
     assert "small: One of six dies." in done.out
@@ -36,27 +36,27 @@ def test_it_reports_what_came_of_a_scenario(run: Run, scenario: Path) -> None:
     assert "full dissemination" in done.out
 
 
-def test_an_expectation_that_does_not_come_is_status_2(run: Run, scenario: Path) -> None:
+def test_unmet_expectation_exits_with_2(run: Run, scenario: Path) -> None:
     scenario.write_text(SMALL.format(limit=1))
     done = run("simulate", str(scenario))
     assert done.status == 2
     assert "Unmet expectations:" in done.out
 
 
-def test_json_is_everything_and_nothing_else(run: Run, scenario: Path) -> None:
+def test_json_format_prints_only_the_results(run: Run, scenario: Path) -> None:
     done = run("simulate", "-format=json", str(scenario))
     value = json.loads(done.out)
     assert value["summary"]["detections"] == 5
     assert len(value["runs"][0]["samples"]) == 31
 
 
-def test_flags_take_the_place_of_what_the_scenario_says(run: Run, scenario: Path) -> None:
+def test_flags_override_the_scenario(run: Run, scenario: Path) -> None:
     done = run("simulate", "-members=4", "-duration=20", "-format=json", str(scenario))
     value = json.loads(done.out)
     assert (value["scenario"]["members"], value["scenario"]["duration_s"]) == (4, 20.0)
 
 
-def test_results_and_pictures_are_written(run: Run, scenario: Path, tmp_path: Path) -> None:
+def test_results_and_charts_are_written(run: Run, scenario: Path, tmp_path: Path) -> None:
     out = tmp_path / "new" / "folder"
     assert run("simulate", "-out", str(out), str(scenario)).status == 0
     names = {path.name for path in out.iterdir()}
@@ -83,7 +83,7 @@ def test_builtin_scenarios_are_listed(run: Run) -> None:
         (("-members", "0", "crash"), "members: 1 to"),
     ],
 )
-def test_what_is_wrong_is_said(run: Run, args: tuple[str, ...], complaint: str) -> None:
+def test_invalid_arguments_are_reported(run: Run, args: tuple[str, ...], complaint: str) -> None:
     done = run("simulate", *args)
     assert done.status == 1
     assert complaint in done.err

@@ -10,7 +10,7 @@ from svcmesh.store.forwarding.archive import write_archive
 from svcmesh.store.state import CommandKind, StoreState, encode_command
 from tests.cli.conftest import Run, StubApi
 
-CONSULS = Path(__file__).parents[1] / "svcmesh/migration/snapshot/samples/mesh.snap"
+CONSUL_SNAPSHOT = Path(__file__).parents[1] / "svcmesh/migration/snapshot/samples/mesh.snap"
 TOKENS = (("a", ""), ("b", "ann"))
 
 
@@ -40,7 +40,9 @@ def test_save(run: Run, api: StubApi, folder: Path) -> None:
     assert api.paths() == ["/v1/snapshot?stale="]
 
 
-def test_what_is_no_snapshot_takes_no_file_s_place(run: Run, api: StubApi, folder: Path) -> None:
+def test_corrupt_download_does_not_replace_the_existing_file(
+    run: Run, api: StubApi, folder: Path
+) -> None:
     (folder / "s.snap").write_bytes(b"older")
     api.answer("/v1/snapshot", archive()[:-20], index=12)
     result = run("snapshot", "save", "s.snap")
@@ -50,13 +52,13 @@ def test_what_is_no_snapshot_takes_no_file_s_place(run: Run, api: StubApi, folde
 
 
 @pytest.mark.parametrize("command", ["save", "restore", "inspect"])
-def test_one_file_is_named(run: Run, api: StubApi, command: str) -> None:
+def test_exactly_one_file_is_required(run: Run, api: StubApi, command: str) -> None:
     assert run("snapshot", command).err == "Missing FILE argument\n"
     many = run("snapshot", command, "a", "b")
     assert (many.status, many.err) == (1, "Too many arguments (expected 1, got 2)\n")
 
 
-def test_save_where_nobody_leads_or_nothing_can_be_written(
+def test_save_fails_without_a_leader_or_a_writable_path(
     run: Run, api: StubApi, folder: Path
 ) -> None:
     api.answer("/v1/snapshot", "No cluster leader", status=500)
@@ -96,7 +98,7 @@ def test_inspect(run: Run, api: StubApi, folder: Path) -> None:
     assert lines[7].split()[:2] == ["Keys", "1"]
 
 
-def test_inspect_what_is_none(run: Run, api: StubApi, folder: Path) -> None:
+def test_inspect_rejects_an_invalid_or_missing_file(run: Run, api: StubApi, folder: Path) -> None:
     (folder / "x").write_bytes(b"this is no gzip")
     assert run("snapshot", "inspect", "x").err == (
         "Error verifying snapshot: failed to decompress snapshot: gzip: invalid header\n"
@@ -106,7 +108,7 @@ def test_inspect_what_is_none(run: Run, api: StubApi, folder: Path) -> None:
     )
 
 
-def test_a_restore_tells_which_revoked_tokens_are_back(
+def test_restore_lists_revoked_tokens_that_are_valid_again(
     run: Run, api: StubApi, folder: Path
 ) -> None:
     (folder / "s.snap").write_bytes(archive())
@@ -119,10 +121,8 @@ def test_a_restore_tells_which_revoked_tokens_are_back(
     assert out.splitlines() == ["Restored snapshot", back]
 
 
-def test_a_snapshot_of_consul_s_is_inspected_and_restored(
-    run: Run, api: StubApi, folder: Path
-) -> None:
-    (folder / "c.snap").write_bytes(CONSULS.read_bytes())
+def test_consul_snapshot_is_inspected_and_restored(run: Run, api: StubApi, folder: Path) -> None:
+    (folder / "c.snap").write_bytes(CONSUL_SNAPSHOT.read_bytes())
     lines = run("snapshot", "inspect", "c.snap").out.splitlines()
     assert ["Keys", "1"] in [line.split()[:2] for line in lines]
     assert lines[-1].endswith("omitted on restore: Config entries: service-resolver")
@@ -137,10 +137,10 @@ def test_a_snapshot_of_consul_s_is_inspected_and_restored(
 
 
 @pytest.mark.parametrize("is_from_consul", [True, False])
-def test_whose_token_ends_with_a_restore_is_told_which_to_use(
+def test_restore_that_invalidates_the_callers_token_explains_which_to_use(
     run: Run, api: StubApi, folder: Path, is_from_consul: bool
 ) -> None:
-    (folder / "s.snap").write_bytes(CONSULS.read_bytes() if is_from_consul else archive())
+    (folder / "s.snap").write_bytes(CONSUL_SNAPSHOT.read_bytes() if is_from_consul else archive())
     api.answer("/v1/snapshot", "")
     api.answer("/v1/acl/tokens", [{"AccessorID": "a", "Description": ""}])
     api.then("/v1/acl/tokens", "ACL not found", status=403)

@@ -11,7 +11,7 @@ from cli.client import Client
 from svcmesh.net.api_connection import ApiConnection
 
 
-def test_a_command_that_fails_gets_the_same_file_again(
+def test_failed_command_is_retried_with_the_same_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     saved = []
@@ -28,25 +28,25 @@ def test_a_command_that_fails_gets_the_same_file_again(
     directory = BackupDirectory(tmp_path, lock_key="lock", writer="host")
     job = snapshot_agent.Job(directory, interval_s=3600, retained=2, command=command)
 
-    told = []
+    statuses = []
 
-    async def tell(text: str, is_well: bool) -> None:
-        told.append(is_well)
+    async def report(text: str, is_passing: bool) -> None:
+        statuses.append(is_passing)
 
     async def run() -> None:
         lost = asyncio.Event()
         saving = asyncio.create_task(
-            snapshot_agent.save_in_turn(job, Client(ApiConnection()), lost, tell)
+            snapshot_agent.save_in_turn(job, Client(ApiConnection()), lost, report)
         )
         async with asyncio.timeout(30):
-            while len(told) < 4:  # noqa: ASYNC110  # polled
+            while len(statuses) < 4:  # noqa: ASYNC110  # polled
                 await asyncio.sleep(0.01)
             lost.set()
             await saving
 
     asyncio.run(run())
     assert attempts.read_text().splitlines() == saved * 3
-    assert told == [True, False, False, True]
+    assert statuses == [True, False, False, True]
 
 
 def test_hanging_command_fails_the_check_and_is_killed(
@@ -59,13 +59,13 @@ def test_hanging_command_fails_the_check_and_is_killed(
     job = snapshot_agent.Job(directory, 0.01, retained=2, command=["sh", "-c", "exec sleep 600"])
     lost, failures = asyncio.Event(), []
 
-    async def tell(text: str, is_well: bool) -> None:
-        if not is_well:
+    async def report(text: str, is_passing: bool) -> None:
+        if not is_passing:
             failures.append(text)
         if "killed" in text:
             lost.set()
 
-    saving = snapshot_agent.save_in_turn(job, Client(ApiConnection()), lost, tell)
+    saving = snapshot_agent.save_in_turn(job, Client(ApiConnection()), lost, report)
     asyncio.run(asyncio.wait_for(saving, 30))
     assert "has taken more than 0.05 s" in failures[0]
     assert failures[1] == "Error running sh: killed after 0.2 s"

@@ -20,10 +20,10 @@ NOW = datetime(2026, 3, 5, 12, 0, 0, tzinfo=UTC)
         ("2026-03-05T12:00:09.000Z", "0s"),
     ],
 )
-def test_an_age_has_its_two_largest_units(text: str, shown: str) -> None:
+def test_age_shows_its_two_largest_units(text: str, shown: str) -> None:
     assert age(text, now=NOW) == shown
 
 
-def test_the_date_is_shown_for_another_day_only() -> None:
+def test_date_is_shown_unless_it_is_today() -> None:
     assert since("2026-03-05T11:59:00.000Z", now=NOW).endswith(":59:00, 1m ago")
     assert since("2026-03-01T11:00:00.000Z", now=NOW).startswith("since 2026-03-01 ")

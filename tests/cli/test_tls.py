@@ -36,7 +36,7 @@ def saved(name: str) -> str:
     return f"==> Saved {name}.pem\n==> Saved {name}-key.pem\n"
 
 
-def test_an_authority_is_saved_and_never_overwritten(run: Run) -> None:
+def test_ca_is_saved_and_never_overwritten(run: Run) -> None:
     assert run("tls", "ca", "create") == Result(0, saved("consul-agent-ca"), "")
     assert load("consul-agent-ca.pem").not_valid_after_utc > datetime.now(UTC) + timedelta(1824)
     again = run("tls", "ca", "create")
@@ -46,7 +46,7 @@ def test_an_authority_is_saved_and_never_overwritten(run: Run) -> None:
     assert again == Result(1, "", "consul-agent-ca-key.pem already exists.\n")
 
 
-def test_private_keys_are_their_owners_alone(run: Run) -> None:
+def test_private_keys_are_readable_only_by_their_owner(run: Run) -> None:
     run("tls", "ca", "create")
     run("tls", "cert", "create", "-client")
     for name in ("consul-agent-ca-key.pem", "dc1-client-consul-0-key.pem"):
@@ -96,7 +96,7 @@ def test_all_flags_of_a_certificate(run: Run) -> None:
     assert validity == timedelta(days=3)
 
 
-def test_an_authority_in_another_place_signs(run: Run) -> None:
+def test_ca_and_key_flags_select_the_signing_ca(run: Run) -> None:
     Path("safe").mkdir()
     run("tls", "ca", "create", "-domain", "foo")
     for name in ("foo-agent-ca.pem", "foo-agent-ca-key.pem"):
@@ -106,7 +106,7 @@ def test_an_authority_in_another_place_signs(run: Run) -> None:
     load("dc1-client-consul-0.pem").verify_directly_issued_by(load("safe/foo-agent-ca.pem"))
 
 
-def test_a_constrained_authority_signs_for_its_domains_only(run: Run) -> None:
+def test_constrained_ca_signs_only_for_its_domains(run: Run) -> None:
     run("tls", "ca", "create", "-name-constraint", "-additional-name-constraint", "bar.baz")
     found = load("consul-agent-ca.pem").extensions.get_extension_for_class(x509.NameConstraints)
     assert found.critical
@@ -146,7 +146,7 @@ def test_a_constrained_authority_signs_for_its_domains_only(run: Run) -> None:
         (("-nope",), "flag provided but not defined: -nope"),
     ],
 )
-def test_what_cannot_be_made_is_refused_with_the_reason_and_leaves_no_file(
+def test_invalid_request_is_rejected_and_writes_no_file(
     run: Run, args: tuple[str, ...], text: str
 ) -> None:
     run("tls", "ca", "create")
@@ -159,7 +159,7 @@ def test_what_cannot_be_made_is_refused_with_the_reason_and_leaves_no_file(
     assert set(Path().iterdir()) == before
 
 
-def test_an_authority_that_has_expired_does_not_sign() -> None:
+def test_expired_ca_does_not_sign() -> None:
     from svcmesh.net.tls.certificates import (
         CertificateError,
         Purpose,

@@ -42,7 +42,7 @@ def agent(api: StubApi, monkeypatch: pytest.MonkeyPatch) -> None:
         ),
     ],
 )
-def test_parameters_that_do_not_fit_the_type_are_refused(
+def test_parameters_that_do_not_fit_the_type_are_rejected(
     run: Run, api: StubApi, args: tuple[str, ...], text: str
 ) -> None:
     result = run("watch", *args)
@@ -50,13 +50,13 @@ def test_parameters_that_do_not_fit_the_type_are_refused(
     assert api.requests == []
 
 
-def test_without_a_type_the_usage_follows(run: Run) -> None:
+def test_missing_type_prints_the_usage(run: Run) -> None:
     result = run("watch")
     assert result.status == 1
     assert result.err.startswith("Watch type must be specified\n\nUsage: svcmesh watch")
 
 
-def test_without_an_agent_it_ends(run: Run) -> None:
+def test_watch_fails_without_an_agent(run: Run) -> None:
     result = run("watch", "-type=nodes", "-http-addr=127.0.0.1:1")
     assert result.status == 1
     assert result.err.startswith('Error querying Consul agent: Get "http://127.0.0.1:1/v1/agent/')
@@ -79,7 +79,9 @@ def test_without_an_agent_it_ends(run: Run) -> None:
         (("-type=keyprefix", "-prefix=w/"), "/v1/kv/w/?recurse="),
     ],
 )
-def test_a_type_asks_its_endpoint(run: Run, api: StubApi, args: tuple[str, ...], path: str) -> None:
+def test_each_type_queries_its_endpoint(
+    run: Run, api: StubApi, args: tuple[str, ...], path: str
+) -> None:
     api.answer(path.partition("?")[0], [])
     result = run("watch", *args)
     assert (result.status, result.out, result.err) == (0, "[]\n", "")
@@ -93,12 +95,12 @@ def test_without_a_child_the_result_is_printed_once_with_four_spaces(
     assert run("watch", "-type=services").out == '{\n    "consul": []\n}\n'
 
 
-def test_a_key_that_is_not_there_is_null(run: Run, api: StubApi) -> None:
+def test_missing_key_prints_null(run: Run, api: StubApi) -> None:
     api.answer("/v1/kv/none", "", status=404)
     assert run("watch", "-type=key", "-key=none").out == "null\n"
 
 
-def test_checks_get_the_fields_that_the_api_leaves_out(run: Run, api: StubApi) -> None:
+def test_checks_get_the_fields_that_the_api_omits(run: Run, api: StubApi) -> None:
     api.answer("/v1/health/state/any", [{"CheckID": "serfHealth", "Definition": {}}])
     definition = json.loads(run("watch", "-type=checks").out)[0]["Definition"]
     assert definition == {
@@ -107,7 +109,7 @@ def test_checks_get_the_fields_that_the_api_leaves_out(run: Run, api: StubApi) -
     }  # fmt: skip
 
 
-def test_a_service_has_its_fields_in_the_order_of_consuls_tool(run: Run, api: StubApi) -> None:
+def test_service_fields_are_in_consul_cli_order(run: Run, api: StubApi) -> None:
     service = {"ID": "w", "Service": "web", "Tags": [], "Address": "", "Meta": {}, "Port": 80,
                "Weights": {}, "Proxy": {}, "Connect": {}, "CreateIndex": 1}  # fmt: skip
     api.answer("/v1/health/service/web", [{"Node": {}, "Service": service, "Checks": []}])
@@ -134,7 +136,7 @@ def test_a_child_gets_every_new_result_as_one_line_and_its_index(
     assert api.paths()[1:] == [NODES, f"{NODES}?index=5", f"{NODES}?index=5", f"{NODES}?index=6"]
 
 
-def test_an_index_that_goes_back_is_asked_for_anew(run: Run, api: StubApi) -> None:
+def test_decreasing_index_restarts_the_query(run: Run, api: StubApi) -> None:
     for name, index in (("n1", 50), ("n2", 3), ("n3", 4)):
         api.then(NODES, [{"Node": name}], index=index)
     run("watch", "-type=nodes", "test $CONSUL_INDEX != 4")
@@ -163,7 +165,7 @@ def test_a_child_gets_new_events_only(run: Run, api: StubApi, tmp_path: Path) ->
         (("-shell=false", "false"), "Error executing handler: exit status 1"),
     ],
 )
-def test_a_child_that_fails_ends_the_watch(
+def test_failed_child_stops_the_watch(
     run: Run, api: StubApi, args: tuple[str, ...], text: str
 ) -> None:
     api.answer(NODES, [], index=5)
@@ -171,7 +173,7 @@ def test_a_child_that_fails_ends_the_watch(
     assert (result.status, result.err) == (1, f"{text}\n")
 
 
-def test_a_failure_is_told_and_asked_again_later_and_later(
+def test_failed_query_is_logged_and_retried_with_backoff(
     run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pauses: list[float] = []
@@ -188,7 +190,7 @@ def test_a_failure_is_told_and_asked_again_later_and_later(
     )
 
 
-def test_what_the_agent_does_not_do_is_not_asked_for_again(run: Run, api: StubApi) -> None:
+def test_unsupported_endpoint_is_not_retried(run: Run, api: StubApi) -> None:
     api.answer("/v1/kv/k", "not supported yet: the key/value store", status=501)
     result = run("watch", "-type=key", "-key=k")
     assert (result.status, result.out) == (1, "")
@@ -196,7 +198,7 @@ def test_what_the_agent_does_not_do_is_not_asked_for_again(run: Run, api: StubAp
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGQUIT])
-def test_ending_it_is_no_failure_and_ends_the_child(
+def test_signal_terminates_the_child_and_exits_with_0(
     api: StubApi, number: signal.Signals, tmp_path: Path
 ) -> None:
     api.answer(NODES, [], index=5)
@@ -210,7 +212,7 @@ def test_ending_it_is_no_failure_and_ends_the_child(
         wait_until(lambda: not pipe.is_held, what="the child is gone")
 
 
-def test_keys_are_printed_as_consul_s_tool_orders_them(run: Run, api: StubApi) -> None:
+def test_key_fields_are_in_consul_cli_order(run: Run, api: StubApi) -> None:
     entry = {
         "LockIndex": 0, "Key": "w/k", "Flags": 0, "Value": "dg==", "CreateIndex": 24,
         "ModifyIndex": 25,
@@ -222,7 +224,7 @@ def test_keys_are_printed_as_consul_s_tool_orders_them(run: Run, api: StubApi) -
     api.answer("/v1/agent/self", {})
     api.answer("/v1/kv/w/k", [entry], index=25)
     api.answer("/v1/kv/w/", [{**entry, "Session": "s"}], index=25)
-    one = json.loads(run("watch", "-type=key", "-key=w/k").out)
-    assert list(one.items()) == list(expected.items())
-    (each,) = json.loads(run("watch", "-type=keyprefix", "-prefix=w/").out)
-    assert list(each.items()) == list({**expected, "Session": "s"}.items())
+    key_result = json.loads(run("watch", "-type=key", "-key=w/k").out)
+    assert list(key_result.items()) == list(expected.items())
+    (prefix_result,) = json.loads(run("watch", "-type=keyprefix", "-prefix=w/").out)
+    assert list(prefix_result.items()) == list({**expected, "Session": "s"}.items())

@@ -21,7 +21,7 @@ FOUND = {
 }
 
 
-def test_a_timeline_is_one_line_for_each_step(run: Run, api: StubApi) -> None:
+def test_timeline_has_one_line_per_step(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/why/n7", FOUND)
     result = run("why", "n7")
     assert result.status == 0
@@ -33,12 +33,12 @@ def test_a_timeline_is_one_line_for_each_step(run: Run, api: StubApi) -> None:
     ]
 
 
-def test_json_is_the_answer_of_the_api(run: Run, api: StubApi) -> None:
+def test_json_format_prints_the_api_response(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/why/n7", FOUND)
     assert json.loads(run("why", "-format=json", "n7").out) == FOUND
 
 
-def test_a_node_nobody_doubted_says_so(run: Run, api: StubApi) -> None:
+def test_empty_timeline_is_reported(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/why/n7", {**FOUND, "Status": "alive", "Timeline": []})
     assert "no record of any suspicion" in run("why", "n7").out
 
@@ -50,7 +50,7 @@ def test_an_unknown_node_is_an_error(run: Run, api: StubApi) -> None:
     assert "No member" in result.err
 
 
-def test_without_a_node_the_usage_is_missing_its_argument(run: Run) -> None:
+def test_missing_name_is_an_error(run: Run) -> None:
     assert run("why").status == 1
 
 
@@ -80,7 +80,7 @@ SERVICE = "/v1/agent/why/service/web-1"
 MEMBER = check("member", "serfHealth", "passing", SeenBy="n1", Since=None)
 
 
-def test_a_service_that_is_answered_says_what_was_looked_at(run: Run, api: StubApi) -> None:
+def test_healthy_service_lists_its_checks(run: Run, api: StubApi) -> None:
     api.answer(SERVICE, instance(MEMBER))
     headline, line = run("why", "web-1").out.splitlines()
     assert headline == "web-1 (web) on n2 at [::1]:80: included in DNS"
@@ -88,7 +88,7 @@ def test_a_service_that_is_answered_says_what_was_looked_at(run: Run, api: StubA
     assert line == "  its node is alive, according to n1"
 
 
-def test_prepared_queries_for_an_instance_are_named(run: Run, api: StubApi) -> None:
+def test_prepared_queries_for_an_instance_are_listed(run: Run, api: StubApi) -> None:
     queries = [{"ID": "1", "Name": "near-web"}, {"ID": "2", "Name": "web-anywhere"}]
     api.answer(SERVICE, instance(MEMBER, Queries=queries))
     *_, line = run("why", "web-1").out.splitlines()
@@ -98,9 +98,7 @@ def test_prepared_queries_for_an_instance_are_named(run: Run, api: StubApi) -> N
     assert line == "  prepared queries for it: near-web, web-anywhere, and more"
 
 
-def test_what_keeps_a_service_out_comes_with_since_when_by_whom_and_what_it_said(
-    run: Run, api: StubApi
-) -> None:
+def test_excluding_check_shows_its_time_observer_and_output(run: Run, api: StubApi) -> None:
     before = {"At": "2023-11-14T21:00:00.000Z", "From": "critical", "To": "passing"}
     critical = check(
         "service", "c", "critical", Excludes=True, Output="refused\n\ntwice\n",
@@ -122,7 +120,7 @@ def test_what_keeps_a_service_out_comes_with_since_when_by_whom_and_what_it_said
     assert lines[6] == "      disk swap"
 
 
-def test_a_failed_member_comes_with_its_accusers(run: Run, api: StubApi) -> None:
+def test_failed_member_shows_its_suspicion_timeline(run: Run, api: StubApi) -> None:
     failed = check("member", "serfHealth", "critical", SeenBy="n1", Excludes=True)
     api.answer(SERVICE, instance(failed, Member=FOUND))
     lines = run("why", "web-1").out.splitlines()
@@ -138,7 +136,9 @@ def test_an_external_node_has_no_agent(run: Run, api: StubApi) -> None:
     ]
 
 
-def test_a_name_is_a_service_first_and_flags_say_otherwise(run: Run, api: StubApi) -> None:
+def test_name_is_tried_as_a_service_first_unless_a_flag_overrides_it(
+    run: Run, api: StubApi
+) -> None:
     api.answer("/v1/agent/why/service/n7", instance(MEMBER))
     api.answer("/v1/agent/why/n7", FOUND)
     assert run("why", "n7").out.startswith("web-1 ")
@@ -148,19 +148,19 @@ def test_a_name_is_a_service_first_and_flags_say_otherwise(run: Run, api: StubAp
     assert (result.status, result.err) == (1, "Only one of -node or -service may be provided\n")
 
 
-def test_a_service_that_is_not_there_is_an_error(run: Run, api: StubApi) -> None:
+def test_unknown_service_is_an_error(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/why/service/x", "No service", status=404)
     result = run("why", "-service", "x")
     assert result.status == 1
     assert "No service" in result.err
 
 
-def test_a_check_that_passes_at_this_moment_shows_that_it_flaps(run: Run, api: StubApi) -> None:
+def test_passing_check_shows_its_history_if_it_is_flapping(run: Run, api: StubApi) -> None:
     now = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%S}Z"
     step = {"At": now, "From": "passing", "To": "critical"}
-    for changes, is_unsteady in ((2, False), (4, True)):
+    for changes, is_flapping in ((2, False), (4, True)):
         api.answer(SERVICE, instance(check("service", "c", "passing", History=[step] * changes)))
-        assert ("before: " in run("why", "web-1").out) is is_unsteady
+        assert ("before: " in run("why", "web-1").out) is is_flapping
 
 
 def test_problems_of_the_node_come_last(run: Run, api: StubApi) -> None:
@@ -172,7 +172,7 @@ def test_problems_of_the_node_come_last(run: Run, api: StubApi) -> None:
     assert run("why", "n7").out.endswith("\n\nDEGRADED     DNS on n7: no recursor answers\n")
 
 
-def test_a_node_calls_nobody(run: Run, api: StubApi) -> None:
+def test_from_cannot_be_combined_with_node(run: Run, api: StubApi) -> None:
     result = run("why", "-from=web", "-node", "n1")
     assert (result.status, api.requests) == (1, [])
     assert result.err == "-node may not be provided with -from: intentions apply to services\n"

@@ -18,7 +18,9 @@ def files(tmp_path: Path) -> Path:
     return folder
 
 
-def test_a_host_that_can_go_over(run: Run, api: StubApi, files: Path, tmp_path: Path) -> None:
+def test_migratable_host_passes_and_nothing_is_changed(
+    run: Run, api: StubApi, files: Path, tmp_path: Path
+) -> None:
     write_consul_dir(tmp_path / "consul")
     api.answer("/v1/agent/self", {})
     api.answer("/v1/catalog/service/consul", [])
@@ -40,7 +42,7 @@ def test_a_host_that_can_go_over(run: Run, api: StubApi, files: Path, tmp_path: 
     assert {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()} == before
 
 
-def test_servers_that_answer_are_those_to_ask_and_need_no_token(
+def test_reachable_servers_are_suggested_and_probed_without_a_token(
     run: Run, api: StubApi, files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     where = api.address.removeprefix("http://")
@@ -53,12 +55,12 @@ def test_servers_that_answer_are_those_to_ask_and_need_no_token(
     result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
     assert f'servers  = ["{where}"]' in result.out
     assert "Required before migrating" not in result.out
-    (asked,) = (one for one in api.requests if one.path == "/v1/status/leader")
-    assert "X-Consul-Token" not in asked.headers
+    (probe,) = (one for one in api.requests if one.path == "/v1/status/leader")
+    assert "X-Consul-Token" not in probe.headers
     assert 'service "web": EnableTagOverride' in result.out
 
 
-def test_a_client_that_no_server_answers_is_told_what_to_set_there(
+def test_unreachable_servers_produce_configuration_advice(
     run: Run, api: StubApi, files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cli.migrate.check.HTTP_PORT", 1)
@@ -74,14 +76,14 @@ def test_a_client_that_no_server_answers_is_told_what_to_set_there(
     assert "services=0 other checks=0 watches=1" in result.out
 
 
-def test_a_host_that_is_over_is_not_taken_for_consuls(run: Run, api: StubApi, files: Path) -> None:
+def test_migrated_host_is_not_mistaken_for_consul(run: Run, api: StubApi, files: Path) -> None:
     api.answer("/v1/agent/self", {"Member": {"Tags": {"svcmesh": "1"}}})
     result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
     assert "A svcmesh agent is already running on this host" in result.out
     assert api.paths() == ["/v1/agent/self"]
 
 
-def test_what_consuls_command_line_has_is_no_secret_to_us(
+def test_settings_from_the_consul_command_line_are_detected(
     run: Run, api: StubApi, tmp_path: Path
 ) -> None:
     """Debian's unit sets the data directory with a flag instead of in the files."""
@@ -99,9 +101,7 @@ def test_what_consuls_command_line_has_is_no_secret_to_us(
     assert f'data_dir = "{tmp_path}/the \\"old\\" consul"' in result.out
 
 
-def test_what_keeps_a_host_with_consul_ends_with_1(
-    run: Run, api: StubApi, files: Path, tmp_path: Path
-) -> None:
+def test_blocking_problem_exits_with_1(run: Run, api: StubApi, files: Path, tmp_path: Path) -> None:
     write_consul_dir(tmp_path / "consul", services=(WORKER, SIDECAR))
     (files / "more.hcl").write_text('alt_domain = "example.org"')
     result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
@@ -113,7 +113,7 @@ def test_what_keeps_a_host_with_consul_ends_with_1(
     assert "`svcmesh connect envoy -proxy-id=side-sidecar-proxy`" in result.out
 
 
-def test_a_folder_that_is_not_there_is_named(run: Run, tmp_path: Path) -> None:
+def test_missing_config_directory_is_reported(run: Run, tmp_path: Path) -> None:
     result = run("migrate", "check", f"-config-dir={tmp_path / NODE_ID}")
     assert result.status == 1
     assert NODE_ID in result.err

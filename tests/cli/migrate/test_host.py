@@ -68,9 +68,9 @@ def answer(api: StubApi, **itself: object) -> None:
     api.answer("/v1/agent/checks", {})
 
 
-def said(number: int, **word: object) -> dict[str, object]:
+def store_event(number: int, **fields: object) -> dict[str, object]:
     """Return a user event as the servers send it during the store cutover."""
-    payload = base64.b64encode(json.dumps(word).encode()).decode()
+    payload = base64.b64encode(json.dumps(fields).encode()).decode()
     return {"ID": str(number), "Name": "svcmesh-store", "Payload": payload}
 
 
@@ -83,10 +83,10 @@ def test_consul_leader_host_migrates_after_the_cutover(
     api.answer("/v1/catalog/node/web-1", {"Services": {"worker-7": {}}})
     api.answer("/v1/event/fire/svcmesh-host", {"ID": "1"})
     events = [
-        said(1, say="moved"),  # from an earlier cutover
-        said(2, say="who"),
-        said(3, say="end", attempt=1, leader="web-1"),
-        said(4, say="moved"),
+        store_event(1, say="moved"),  # from an earlier cutover
+        store_event(2, say="who"),
+        store_event(3, say="end", attempt=1, leader="web-1"),
+        store_event(4, say="moved"),
     ]
     for count in range(1, len(events) + 1):
         api.then("/v1/event/list", events[:count], index=count)
@@ -156,7 +156,7 @@ def test_unreachable_servers_leave_consul_running(
         ("own/takeover/copy-wanted {0}/own/takeover/copy.part", "cannot write below"),
     ],
 )
-def test_a_host_that_nobody_takes_over_is_consuls_again_as_it_was(
+def test_failed_takeover_rolls_the_host_back(
     run: Run,
     api: StubApi,
     config: Path,
@@ -209,7 +209,7 @@ def test_ctrl_c_during_the_switch_is_ignored(
     assert result.out == "web-1 has been migrated to svcmesh\n"
 
 
-def test_without_an_agent_of_ours_nothing_is_ended(
+def test_missing_svcmesh_agent_leaves_consul_running(
     run: Run, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cli.migrate.migrate_host.STARTS_S", 0.0)
@@ -219,7 +219,7 @@ def test_without_an_agent_of_ours_nothing_is_ended(
     assert not (tmp_path / "ended").exists()
 
 
-def test_who_has_not_gone_over_cannot_go_back(run: Run, config: Path, tmp_path: Path) -> None:
+def test_rollback_of_an_unmigrated_host_fails(run: Run, config: Path, tmp_path: Path) -> None:
     result = run("migrate", "host", "-back", *flags(tmp_path, config))
     assert (result.status, result.err) == (1, "This host has not been migrated\n")
 
@@ -237,7 +237,7 @@ def test_rollback_starts_consul_even_if_registrations_are_unreadable(
     assert (tmp_path / "started").exists()
 
 
-def test_what_consuls_agent_does_not_take_is_named_and_it_has_its_host_all_the_same(
+def test_rollback_reports_changes_that_consul_rejects(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cli.migrate.rollback_host.SERVERS_S", 0.0)
@@ -258,7 +258,7 @@ def test_what_consuls_agent_does_not_take_is_named_and_it_has_its_host_all_the_s
 
 
 @pytest.mark.parametrize("is_refused", [False, True])
-def test_nobody_goes_back_alone_when_the_store_has_moved(
+def test_host_rollback_is_rejected_after_the_cutover(
     run: Run, api: StubApi, config: Path, tmp_path: Path, *, is_refused: bool
 ) -> None:
     data_dir = DataDir(tmp_path / "own")
@@ -275,7 +275,7 @@ def test_nobody_goes_back_alone_when_the_store_has_moved(
     assert not (tmp_path / "started").exists()
 
 
-def test_the_host_of_a_consul_server_goes_back_with_the_store_and_all_that_is_in_it(
+def test_server_host_rolls_back_with_the_exported_state(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data_dir = DataDir(tmp_path / "own")
@@ -285,11 +285,11 @@ def test_the_host_of_a_consul_server_goes_back_with_the_store_and_all_that_is_in
     Handover(tmp_path / "own").say_over()
     answer(api, Server=True)
     api.answer("/v1/agent/service/deregister/worker-7", "")
-    consuls = api.answers.pop("/v1/agent/self")
-    words = ["2:svcmesh"] * 4 + ["3:returning"] * 2 + ["4:returned"]
-    for word in words:
+    consul_responses = api.answers.pop("/v1/agent/self")
+    states = ["2:svcmesh"] * 4 + ["3:returning"] * 2 + ["4:returned"]
+    for word in states:
         api.then("/v1/agent/self", {"Member": {"Tags": {"counts": word}}})
-    api.answers["/v1/agent/self"] += consuls
+    api.answers["/v1/agent/self"] += consul_responses
     voters = {"id-1": "10.0.0.1:8300"}
     offer = {"Edition": 3, "Bytes": 4, "Index": 90, "Term": 2, "Voters": voters}
     ahead = {**offer, "Edition": 7000, "Voters": {}, "After": 0, "Gone": []}
@@ -304,9 +304,7 @@ def test_the_host_of_a_consul_server_goes_back_with_the_store_and_all_that_is_in
     assert (tmp_path / "started").exists()
 
 
-def test_a_configuration_without_an_agent_of_consuls_says_what_is_missing(
-    run: Run, tmp_path: Path
-) -> None:
+def test_configuration_without_consul_data_dir_is_reported(run: Run, tmp_path: Path) -> None:
     (tmp_path / "own.hcl").write_text('data_dir = "/x" bind_addr = "127.0.0.1"')
     result = run("migrate", "host", *flags(tmp_path, tmp_path / "own.hcl"))
     assert result.status == 1

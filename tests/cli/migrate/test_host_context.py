@@ -16,10 +16,10 @@ from svcmesh.config import load_config
         ('addresses { http = "unix:///run/consul.sock" }', "unix:///run/consul.sock"),
     ],
 )
-def test_it_is_asked_where_its_configuration_has_the_http_api(hcl: str, address: str) -> None:
+def test_agent_address_comes_from_the_configuration(hcl: str, address: str) -> None:
     assert agent_address(load_config({"dev": True, "hcl": [hcl]}, [])) == address
 
 
-def test_one_without_the_http_api_cannot_be_asked() -> None:
+def test_disabled_http_api_is_an_error() -> None:
     with pytest.raises(CommandError, match="HTTP API is disabled"):
         agent_address(load_config({"dev": True, "hcl": ["ports { http = -1 }"]}, []))

@@ -25,11 +25,11 @@ cat {folder}/run/consul.service.d/*.conf >> {folder}/calls 2>/dev/null
 
 @pytest.fixture
 def unit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SystemdUnit:
-    stand_in(tmp_path, monkeypatch)
+    fake_systemctl(tmp_path, monkeypatch)
     return SystemdUnit("consul.service", runtime=tmp_path / "run", local=tmp_path / "etc")
 
 
-def stand_in(
+def fake_systemctl(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, refused: str = "nothing", pid: int = 7
 ) -> None:
     program = tmp_path / "bin/systemctl"
@@ -43,7 +43,7 @@ def calls(tmp_path: Path) -> list[str]:
     return (tmp_path / "calls").read_text().splitlines()
 
 
-def test_a_unit_is_killed_and_nothing_is_tidied_up_before_another_has_its_place(
+def test_unit_is_killed_and_cleanup_waits_until_the_next_start(
     unit: SystemdUnit, tmp_path: Path
 ) -> None:
     unit.end()
@@ -59,20 +59,20 @@ def test_a_unit_is_killed_and_nothing_is_tidied_up_before_another_has_its_place(
     assert not (tmp_path / "run/consul.service.d").exists()
 
 
-def test_a_unit_that_does_not_run_is_not_what_has_to_end(
+def test_killing_a_unit_that_is_not_running_fails(
     unit: SystemdUnit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    stand_in(tmp_path, monkeypatch, pid=0)
+    fake_systemctl(tmp_path, monkeypatch, pid=0)
     with pytest.raises(CommandError, match=r"consul\.service is not running.* -unit"):
         unit.end()
     assert calls(tmp_path) == ["show --property=MainPID --value consul.service"]
 
 
 @pytest.mark.parametrize("refused", ["nothing", "mask"])
-def test_nobody_starts_a_unit_by_unmasking_it_until_it_is_to_start(
+def test_start_condition_stays_until_the_unit_is_started(
     unit: SystemdUnit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refused: str
 ) -> None:
-    stand_in(tmp_path, monkeypatch, refused=refused)
+    fake_systemctl(tmp_path, monkeypatch, refused=refused)
     unit.keep_away(tmp_path / "over")
     (condition,) = (tmp_path / "etc/consul.service.d").iterdir()
     assert f"ConditionPathExists=!{tmp_path}/over" in condition.read_text()
@@ -84,7 +84,7 @@ def test_nobody_starts_a_unit_by_unmasking_it_until_it_is_to_start(
     assert not condition.exists()
 
 
-def test_lines_of_shell_do_the_same_and_say_when_they_fail(tmp_path: Path) -> None:
+def test_shell_commands_run_and_report_failures(tmp_path: Path) -> None:
     program = CommandController(f"echo ended > {tmp_path}/said", "exit 3")
     program.end()
     assert (tmp_path / "said").read_text() == "ended\n"
@@ -93,22 +93,20 @@ def test_lines_of_shell_do_the_same_and_say_when_they_fail(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("line", ["sleep 9", "trap '' TERM; sleep 9"])
-def test_a_line_that_does_not_return_is_not_waited_for_without_end(
-    monkeypatch: pytest.MonkeyPatch, line: str
-) -> None:
+def test_hanging_shell_command_times_out(monkeypatch: pytest.MonkeyPatch, line: str) -> None:
     monkeypatch.setattr("cli.migrate.process_control.RETURNS_S", 0.1)
     with pytest.raises(CommandError, match="-stop: timed out"):
         CommandController(line, "true").end()
 
 
-def test_how_consuls_agent_is_ended_is_said_once_and_whole() -> None:
+def test_incomplete_or_conflicting_flags_are_rejected() -> None:
     with pytest.raises(CommandError, match="both -stop and -start"):
         consul_program("true", None, None)
     with pytest.raises(CommandError, match="either -unit, or"):
         consul_program("true", "true", "consul-agent")
 
 
-def test_our_agent_is_ended_by_the_lock_of_its_folder(tmp_path: Path) -> None:
+def test_svcmesh_agent_is_found_by_its_data_directory_lock_and_killed(tmp_path: Path) -> None:
     with svcmesh_ended(tmp_path):
         pass
     holding = (

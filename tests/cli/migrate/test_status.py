@@ -11,8 +11,14 @@ def member(name: str, status: int = 1, **tags: str) -> dict[str, object]:
 
 
 CONSUL_SERVER = member("s1", role="consul", port="8300")
-GUEST = {"role": "node", "svcmesh": "0.1.0", "svcmesh_server": "1", "counts": "0:", "store": "1"}
-SERVERS = [member(name, id=name, expect="3", **GUEST) for name in ("h1", "h2", "h3")]
+COEXISTENCE_TAGS = {
+    "role": "node",
+    "svcmesh": "0.1.0",
+    "svcmesh_server": "1",
+    "counts": "0:",
+    "store": "1",
+}
+SERVERS = [member(name, id=name, expect="3", **COEXISTENCE_TAGS) for name in ("h1", "h2", "h3")]
 
 
 @pytest.fixture(autouse=True)
@@ -25,12 +31,12 @@ def rows(out: str) -> dict[str, str]:
     return {line.split()[0]: line for line in table.splitlines() if line}
 
 
-def test_every_host_is_named_with_what_is_next_there(run: Run, api: StubApi) -> None:
+def test_every_host_is_listed_with_its_next_step(run: Run, api: StubApi) -> None:
     members = [CONSUL_SERVER, *SERVERS, member("h4", role="node"), member("gone", 3, role="node")]
     api.answer("/v1/agent/members", members)
     api.then("/v1/event/list", [])
-    says = base64.b64encode(b'{"say":"waits","node":"s1"}').decode()
-    api.then("/v1/event/list", [{"ID": "1", "Payload": says}])
+    payload = base64.b64encode(b'{"say":"waits","node":"s1"}').decode()
+    api.then("/v1/event/list", [{"ID": "1", "Payload": payload}])
     api.answer("/v1/event/fire/svcmesh-store", {"ID": "2"})
     result = run("migrate", "status")
     assert (result.status, result.err) == (0, "")
@@ -41,11 +47,11 @@ def test_every_host_is_named_with_what_is_next_there(run: Run, api: StubApi) -> 
     assert found["h4"].endswith("svcmesh migrate host")
     assert "gone" not in result.out
     assert "h4 is still Consul's" in result.out
-    (asked,) = (one for one in api.requests if one.method == "PUT")
-    assert asked.body == {"say": "who", "attempt": 0, "leader": ""}
+    (roll_call,) = (one for one in api.requests if one.method == "PUT")
+    assert roll_call.body == {"say": "who", "attempt": 0, "leader": ""}
 
 
-def test_a_consul_server_where_nothing_waits_is_missing(run: Run, api: StubApi) -> None:
+def test_consul_server_without_a_waiting_migration_is_reported(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/members", [CONSUL_SERVER, *SERVERS[:1]])
     api.answer("/v1/event/list", [])
     api.answer("/v1/event/fire/svcmesh-store", {"ID": "2"})
@@ -54,7 +60,7 @@ def test_a_consul_server_where_nothing_waits_is_missing(run: Run, api: StubApi) 
     assert "it takes 3 servers with bootstrap_expect = 3, and there is h1" in result.out
 
 
-def test_afterwards_only_late_hosts_are_left(run: Run, api: StubApi) -> None:
+def test_after_the_cutover_only_unmigrated_hosts_have_a_next_step(run: Run, api: StubApi) -> None:
     tags = {"role": "consul", "svcmesh": "0.1.0", "counts": "2:svcmesh"}
     moved = [member(f"h{n}", id=f"{n}", **tags) for n in range(3)]
     api.answer("/v1/agent/members", [*moved, member("late", role="node")])
@@ -65,9 +71,7 @@ def test_afterwards_only_late_hosts_are_left(run: Run, api: StubApi) -> None:
     assert api.paths() == ["/v1/agent/members"]
 
 
-def test_when_the_configuration_names_consul_no_more_our_store_counts(
-    run: Run, api: StubApi
-) -> None:
+def test_svcmesh_store_is_authoritative_without_coexistence_mode(run: Run, api: StubApi) -> None:
     tags = {"role": "consul", "svcmesh": "0.1.0", "svcmesh_server": "1"}
     api.answer("/v1/agent/members", [member(f"h{n}", id=f"{n}", **tags) for n in range(3)])
     result = run("migrate", "status")
@@ -86,7 +90,7 @@ def test_when_the_configuration_names_consul_no_more_our_store_counts(
         ("returning", 3, "Start svcmesh on h1, h2, h3, and the operation resumes automatically."),
     ],
 )  # fmt: skip
-def test_who_lost_svcmeshs_servers_while_the_store_moved_is_told_what_to_do(
+def test_svcmesh_quorum_loss_during_the_cutover_prints_advice(
     run: Run, api: StubApi, phase: str, failed: int, advice: str | None
 ) -> None:
     tags = {"role": "consul", "svcmesh": "0.1.0", "counts": f"1:{phase}"}
@@ -109,15 +113,15 @@ def test_who_lost_svcmeshs_servers_while_the_store_moved_is_told_what_to_do(
         ),
     ],
 )
-def test_who_lost_consuls_servers_is_told_what_to_do(
+def test_consul_quorum_loss_prints_advice(
     run: Run, api: StubApi, phase: str, left: int, advice: str | None
 ) -> None:
     tags = {"role": "consul", "port": "8300"}
     # If Consul did not start after a rollback, the member's tags are still svcmesh's.
     over = {"role": "node", "svcmesh": "0.1.0", "counts": "3:returned"} if phase else tags
     consuls = [member(f"s{n}", *([] if n <= left else [4]), **over) for n in (1, 2, 3)]
-    ours = member("h1", **GUEST | {"counts": f"3:{phase}"})
-    api.answer("/v1/agent/members", [*consuls, ours])
+    svcmesh_member = member("h1", **COEXISTENCE_TAGS | {"counts": f"3:{phase}"})
+    api.answer("/v1/agent/members", [*consuls, svcmesh_member])
     api.answer("/v1/event/list", [])
     api.answer("/v1/event/fire/svcmesh-store", {"ID": "2"})
     result = run("migrate", "status")
@@ -125,10 +129,10 @@ def test_who_lost_consuls_servers_is_told_what_to_do(
     assert advice is None or result.out.endswith(f"{advice}\n")
 
 
-def test_hosts_of_consuls_servers_may_be_those_that_are_missing(run: Run, api: StubApi) -> None:
-    single = SERVERS[0] | {"Tags": {**GUEST, "id": "h1", "expect": "1"}}
+def test_too_few_servers_warning_mentions_the_consul_servers(run: Run, api: StubApi) -> None:
+    single = SERVERS[0] | {"Tags": {**COEXISTENCE_TAGS, "id": "h1", "expect": "1"}}
     api.answer("/v1/agent/members", [CONSUL_SERVER, single])
     api.answer("/v1/event/list", [])
     api.answer("/v1/event/fire/svcmesh-store", {"ID": "2"})
-    said = run("migrate", "status").out
-    assert "1 of 3 servers: its store stops if one fails, unless the Consul servers" in said
+    output = run("migrate", "status").out
+    assert "1 of 3 servers: its store stops if one fails, unless the Consul servers" in output

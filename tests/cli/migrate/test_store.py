@@ -12,7 +12,7 @@ from tests.cli.conftest import Run, StubApi
         (["-back", "-skip=nodes"], "-skip cannot be combined with -back"),
     ],
 )
-def test_flags_that_would_do_nothing_are_refused(
+def test_ineffective_flag_combinations_are_rejected(
     run: Run, api: StubApi, flags: list[str], message: str
 ) -> None:
     result = run("migrate", "store", *flags)
@@ -22,13 +22,15 @@ def test_flags_that_would_do_nothing_are_refused(
 
 
 @pytest.mark.parametrize("flags", [[], ["-back"], ["-back", "-force"]])
-def test_who_asks_an_agent_of_consuls_is_told_so(run: Run, api: StubApi, flags: list[str]) -> None:
+def test_running_against_a_consul_agent_is_reported(
+    run: Run, api: StubApi, flags: list[str]
+) -> None:
     result = run("migrate", "store", *flags)
     assert (result.status, len(api.requests)) == (1, 1)
     assert result.err == "That is a Consul agent: run this against a migrated agent\n"
 
 
-def test_a_move_is_told_line_by_line_until_it_has_failed(run: Run, api: StubApi) -> None:
+def test_progress_is_printed_until_the_cutover_fails(run: Run, api: StubApi) -> None:
     begun = {"ID": "m", "Lines": ["Copied 3 keys"], "Over": False, "Failure": ""}
     api.answer("/v1/agent/store-move", begun)
     api.answer("/v1/agent/store-move/m", {**begun, "Lines": ["..."], "Over": True, "Failure": "x"})
