@@ -73,10 +73,10 @@ def test_why_a_service_is_missing(agents: tuple[Svcmesh, Svcmesh]) -> None:
         return svcmesh(first, "why", "why-1").stdout
 
     wait_until(lambda: "why-1 (why) on n2" in told(), what="it is known")
-    assert "at 127.0.49.3:80: DNS leaves it out" in told()
+    assert "at 127.0.49.3:80: excluded from DNS" in told()
     assert "service:why-1" in told()
     second.http("/v1/agent/check/pass/service:why-1", method="PUT")
-    wait_until(lambda: "DNS answers with it" in told(), what="it passes")
+    wait_until(lambda: "included in DNS" in told(), what="it passes")
     assert svcmesh(second, "maint", "-enable", "-reason=disk swap").returncode == 0
     wait_until(lambda: "disk swap" in told(), what="maintenance is known")
     assert "because its node is in maintenance, since " in told()
