@@ -145,7 +145,8 @@ def service_report(found: dict[str, Json]) -> Iterator[str]:
         # Older agents do not send this field.
         if queries := instance.get("Queries"):
             more = ", and more" if instance.get("MoreQueries") else ""
-            yield f"  prepared queries for it: {', '.join(query['Name'] for query in queries)}{more}"
+            names = ", ".join(query["Name"] for query in queries)
+            yield f"  prepared queries for it: {names}{more}"
 
 
 def _headline(instance: dict[str, Json]) -> str:
