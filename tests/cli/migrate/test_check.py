@@ -95,7 +95,7 @@ def test_settings_from_the_consul_command_line_are_detected(
     api.answer("/v1/agent/self", {"DebugConfig": debug})
     result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={folder}")
     assert "command line):\n  server = true\n" in result.out
-    assert "addresses.http: this Consul server answers its own host only" in result.out
+    assert "addresses.http: this Consul server accepts HTTP only from its own host" in result.out
     assert "data_dir cannot be empty" not in result.out
     assert "registered at runtime: services=1 checks=4" in result.out
     assert f'data_dir = "{tmp_path}/the \\"old\\" consul"' in result.out
@@ -108,7 +108,7 @@ def test_blocking_problem_exits_with_1(run: Run, api: StubApi, files: Path, tmp_
     assert result.status == 1
     unasked, first, differently = result.out.split("\n\n")[:3]
     assert "CONSUL_HTTP_TOKEN:\n  Unexpected response code: 404" in unasked
-    assert 'service "side-sidecar-proxy": sidecars are told by ports.grpc' in first
+    assert 'service "side-sidecar-proxy": sidecars need ports.grpc' in first
     assert 'set domain = "consul"' in differently
     assert "`svcmesh connect envoy -proxy-id=side-sidecar-proxy`" in result.out
 

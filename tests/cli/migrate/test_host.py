@@ -107,7 +107,7 @@ def test_migration_that_would_lose_something_leaves_consul_running(
     answer(api, Datacenter="dc9")
     result = run("migrate", "host", *flags(tmp_path, config))
     assert result.status == 1
-    assert 'datacenter is "dc1": Consul\'s agent has "dc9"' in result.err
+    assert 'datacenter is "dc1": the Consul agent has "dc9"' in result.err
     assert 'service "of-a-file": is in Consul\'s configuration files' in result.err
     assert not (tmp_path / "ended").exists()
     assert Handover(tmp_path / "own").go is None
@@ -153,7 +153,7 @@ def test_unreachable_servers_leave_consul_running(
     ("left", "why"),
     [
         ("ended", "the svcmesh agent did not take over"),
-        ("own/takeover/copy-wanted {0}/own/takeover/copy.part", "cannot write below"),
+        ("own/takeover/copy-wanted {0}/own/takeover/copy.part", "cannot write to"),
     ],
 )
 def test_failed_takeover_rolls_the_host_back(

@@ -46,7 +46,7 @@ def test_every_host_is_listed_with_its_next_step(run: Run, api: StubApi) -> None
     assert found["h1"].endswith("-")
     assert found["h4"].endswith("svcmesh migrate host")
     assert "gone" not in result.out
-    assert "h4 is still Consul's" in result.out
+    assert "h4 is still running Consul" in result.out
     (roll_call,) = (one for one in api.requests if one.method == "PUT")
     assert roll_call.body == {"say": "who", "attempt": 0, "leader": ""}
 
@@ -56,8 +56,8 @@ def test_consul_server_without_a_waiting_migration_is_reported(run: Run, api: St
     api.answer("/v1/event/list", [])
     api.answer("/v1/event/fire/svcmesh-store", {"ID": "2"})
     result = run("migrate", "status")
-    assert "Nothing would end Consul's server on s1" in result.out
-    assert "it takes 3 servers with bootstrap_expect = 3, and there is h1" in result.out
+    assert "Nothing is ready to stop the Consul server on s1" in result.out
+    assert "it needs 3 servers with bootstrap_expect = 3, and only h1 is alive" in result.out
 
 
 def test_after_the_cutover_only_unmigrated_hosts_have_a_next_step(run: Run, api: StubApi) -> None:

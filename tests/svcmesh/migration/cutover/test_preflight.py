@@ -54,7 +54,7 @@ def test_consul_servers_need_an_address_and_a_waiting_command() -> None:
 def test_missing_svcmesh_servers_are_reported() -> None:
     first = member("h1", **COEXISTENCE_TAGS, svcmesh_server="1", id="1", expect="3", store="1")
     assert "set server and bootstrap_expect" in (missing_store(POOL) or "")
-    assert "takes 3 servers" in (missing_store([*POOL, first]) or "")
+    assert "needs 3 servers" in (missing_store([*POOL, first]) or "")
     of_a_group = member("h2", **COEXISTENCE_TAGS, svcmesh_server="1", id="2", store="1:group")
     assert missing_store([first, of_a_group]) is None
 
