@@ -178,7 +178,7 @@ class HttpApi:
         """Handle an internal GET request locally, without forwarding it to the upstream.
 
         Raises:
-            ApiError: The endpoint's.
+            ApiError: The handler failed.
         """
         path, query, params = split_target(target)
         route, rest = await self._router.find("GET", path, query)

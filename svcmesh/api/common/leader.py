@@ -1,6 +1,6 @@
 """Forwarding of ACL and service mesh requests to the Raft leader.
 
-Writes to replicated records go on to the primary datacenter. Requests are packed as in
+Writes to replicated records are sent to the primary datacenter. Requests are packed as in
 `forwarding.py`, and the receiving server authorizes them again.
 """
 

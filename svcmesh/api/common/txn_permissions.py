@@ -52,7 +52,7 @@ def judge_operations(
 def result_test(call: Call) -> Callable[[Any], bool] | None:
     """Return a predicate that hides unreadable `get-tree` results, or None if none is needed."""
     is_readable = sight_of(call).named(Resource.KEY, lambda result: result[0][0])
-    return is_readable and (lambda one: isinstance(one, dict) or is_readable(one))
+    return is_readable and (lambda result: isinstance(result, dict) or is_readable(result))
 
 
 def _missing(

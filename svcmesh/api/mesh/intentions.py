@@ -33,14 +33,14 @@ FAILED: Final = "Bad request: Failed to decode request body"
 
 _FILTERED: Final[Schema] = {
     "ID": Text(lambda intention: intention.id),
-    "Description": Text(lambda one: one.description),
-    "SourceName": Text(lambda one: one.source),
-    "DestinationName": Text(lambda one: one.destination),
+    "Description": Text(lambda intention: intention.description),
+    "SourceName": Text(lambda intention: intention.source),
+    "DestinationName": Text(lambda intention: intention.destination),
     "SourceNS": Text(lambda _: "default"),
     "DestinationNS": Text(lambda _: "default"),
     "SourceType": Text(lambda _: "consul"),
-    "Action": Text(lambda one: one.action),
-    "Meta": ValueMap(lambda one: one.meta, Text()),
+    "Action": Text(lambda intention: intention.action),
+    "Meta": ValueMap(lambda intention: intention.meta, Text()),
 }
 
 

@@ -109,8 +109,8 @@ def test_a_name_may_have_characters_that_nobody_sees(text: str) -> None:
 @pytest.mark.parametrize(
     ("method", "path", "what"),
     [
-        ("GET", "/v1/discovery-chain/web", "there are no discovery chains"),
-        ("GET", "/v1/internal/ui/gateway-intentions/web", "there are no gateways"),
+        ("GET", "/v1/discovery-chain/web", "discovery chains are not supported"),
+        ("GET", "/v1/internal/ui/gateway-intentions/web", "gateways are not supported"),
     ],
 )  # fmt: skip
 def test_what_svcmesh_lacks_is_refused_in_words(method: str, path: str, what: str) -> None:
