@@ -207,7 +207,10 @@ def _definition(given: object) -> dict[str, object]:
         definition[key] = fields.boolean(key)
     definition["Header"] = fields.string_lists_map("Header")
     definition["ScriptArgs"] = fields.strings("ScriptArgs")
-    definition["TTL"] = round(_duration_s(fields, "TTL") * 1e9)
+    ttl_ns = _duration_s(fields, "TTL") * 1e9
+    if abs(ttl_ns) >= 2**63:
+        raise fields.error("Definition.TTL: expected a duration that fits in 64-bit nanoseconds")
+    definition["TTL"] = round(ttl_ns)
     # What else is there goes without a word, as in Consul, here and nowhere else.
     return {key: value for key, value in definition.items() if not is_empty(value)}
 

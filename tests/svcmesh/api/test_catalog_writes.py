@@ -365,3 +365,14 @@ async def test_an_agents_service_and_its_checks_have_one_index(
     body = {"Name": "web", "Checks": [{"TTL": "10s"}, {"TTL": "20s"}]}
     assert (await client.put("/v1/agent/service/register", body)).status == 200
     assert agent.view.index == index + 1
+
+
+@pytest.mark.parametrize("ttl_ns", [2**70, -(2**70), 1e300])
+async def test_out_of_range_check_ttl_is_rejected(
+    client: Client, agent: FakeAgent, ttl_ns: float
+) -> None:
+    check = {"Name": "c", "Definition": {"TTL": ttl_ns}}
+    answer = await client.put("/v1/catalog/register", {"Node": "e", "Address": "a", "Check": check})
+    assert answer.status == 400
+    assert answer.text.startswith("Definition.TTL: expected a duration")
+    assert agent.view.node("e") is None
