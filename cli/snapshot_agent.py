@@ -56,9 +56,7 @@ def agent(
     access: ApiConnection = ACCESS,
     interval: float = flag("How often to save a snapshot.", default="1h"),
     local_path: str | None = flag("Backup directory. Default: the current directory.", "directory"),
-    lock_key: str = flag(
-        "KV key of the lock that selects the active host.", "key", default=LOCK_KEY
-    ),
+    lock_key: str = flag("KV key of the leader lock.", "key", default=LOCK_KEY),
     service: str = flag(
         "Service to register, whose check reports the backup status. Empty for none.",
         "name",

@@ -57,11 +57,11 @@ def create_authority(
     days: int = flag("Number of days the CA is valid.", "int", parse=_days, default="1825"),
     domain: str = flag("Domain of the cluster, used in the file names.", default=DOMAIN),
     name_constraint: bool = flag(
-        "Restrict the CA to names under -domain, localhost and any -additional-name-constraint. "
-        "This cannot be added later."
+        "Restrict the CA to localhost, the cluster domain and the domains given with "
+        "-additional-name-constraint. This cannot be added later."
     ),
 ) -> None:
-    """Create a CA in the current directory: DOMAIN-agent-ca.pem and DOMAIN-agent-ca-key.pem.
+    """Create a CA in the current directory, saved as DOMAIN-agent-ca.pem and -key.pem.
 
     Anyone with the CA key can issue server certificates. Do not store it on hosts that run agents.
     """
