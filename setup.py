@@ -1,4 +1,4 @@
-"""Has every build know its revision. All else is in pyproject.toml."""
+"""Record the Git revision in every build. All other build settings are in pyproject.toml."""
 
 from pathlib import Path
 from runpy import run_path

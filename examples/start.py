@@ -1,10 +1,10 @@
-"""Start the agents of a folder beside this script and show what to try. Ctrl-C ends them.
+"""Start the agents of an example and print commands to try. Press Ctrl-C to stop them.
 
     python examples/start.py local-cluster
 
-Each JSON file is the configuration of one agent, which uses the default ports on an address of its
-own; its data is in a temporary folder. `try.txt` is shown when all of them are up: when every agent
-has every service of its data center and knows every data center.
+Each JSON file in the example's directory configures one agent. Every agent uses the default ports
+on its own loopback address and a temporary data directory. `try.txt` is printed once every agent
+lists all datacenters and all services of its own datacenter.
 """
 
 import argparse
@@ -39,7 +39,7 @@ def get(config: Config, path: str) -> Any:  # noqa: ANN401  # JSON
 
 
 def is_up(config: Config, configs: Mapping[str, Config]) -> bool:
-    """Whether an agent knows all that there is."""
+    """Return True if the agent lists all datacenters and all services of its own datacenter."""
     mine = datacenter(config)
     services = {
         service["name"]
@@ -58,7 +58,7 @@ def is_up(config: Config, configs: Mapping[str, Config]) -> bool:
 def wait_until_up(
     configs: Mapping[str, Config], agents: Mapping[str, subprocess.Popen[bytes]], logs: Path
 ) -> None:
-    """Return when every agent is up; exit with what went wrong otherwise."""
+    """Wait until all agents are ready. Exit with an error if one stops or `START_S` elapses."""
     give_up_at = time.monotonic() + START_S
     waiting = set(configs)
     while waiting:
@@ -73,16 +73,16 @@ def wait_until_up(
 
 
 def run(folder: Path, data: Path) -> None:
-    """Start the agents, show what to try, and wait for Ctrl-C."""
+    """Start the agents, print the commands to try, and wait for Ctrl-C."""
     program = [sys.executable, "-m", "cli"]
     beside = Path(sys.executable).with_name("svcmesh")
     files = {path.stem: path for path in sorted(folder.glob("*.json"))}
     configs = {name: json.loads(path.read_text()) for name, path in files.items()}
     for config in configs.values():
-        # Ours would end, and those that answer be taken for them.
+        # Otherwise the new agent would fail to bind, and the running one would be mistaken for it.
         with contextlib.suppress(OSError):
             get(config, "/v1/status/leader")
-            sys.exit(f"an agent is running at {config['client_addr']} already")
+            sys.exit(f"an agent is already running at {config['client_addr']}")
     agents: dict[str, subprocess.Popen[bytes]] = {}
     try:
         for name, path in files.items():
@@ -92,7 +92,7 @@ def run(folder: Path, data: Path) -> None:
                     [*program, "agent", *flags],
                     stdout=log,
                     stderr=subprocess.STDOUT,
-                    # Ctrl-C is for this script, which then ends the agents one by one.
+                    # Only this script receives Ctrl-C. It then stops the agents itself.
                     start_new_session=True,
                 )
         wait_until_up(configs, agents, data)
@@ -100,7 +100,7 @@ def run(folder: Path, data: Path) -> None:
         shown = str(beside) if beside.exists() else " ".join(program)
         pids = {name: process.pid for name, process in agents.items()}
         print("\n" + text.format(svcmesh=shown, pid=pids))
-        print(f"Logs and data: {data}\nCtrl-C ends all of it.", flush=True)
+        print(f"Logs and data: {data}\nPress Ctrl-C to stop all agents.", flush=True)
         while True:
             signal.pause()
     except KeyboardInterrupt:
@@ -119,10 +119,10 @@ def run(folder: Path, data: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("folder", help="such as local-cluster")
-    folder = HERE / parser.parse_args().folder
+    parser.add_argument("example", help="directory name of the example, such as local-cluster")
+    directory = HERE / parser.parse_args().example
     with tempfile.TemporaryDirectory(prefix="svcmesh-", ignore_cleanup_errors=True) as data:
-        run(folder, Path(data))
+        run(directory, Path(data))
 
 
 if __name__ == "__main__":

@@ -1,11 +1,11 @@
-# An image for any user and a read-only root. From the root of the repository:
+# An image that runs as any user and with a read-only root filesystem. From the repository root:
 #
 #   docker build -f packaging/Dockerfile -t svcmesh --build-arg REVISION=$(git rev-parse --short HEAD) .
 #   docker run --network host --read-only --user 1234 -v svcmesh:/data svcmesh agent -data-dir=/data \
 #       -retry-join=10.0.0.1
 #
-# With --build-arg BASE=python:3.13-alpine it is smaller, and has no regular expressions in filters and
-# templates: there is no build of google-re2 for Alpine.
+# With --build-arg BASE=python:3.13-alpine the image is smaller, but filters and templates do not support
+# regular expressions, because google-re2 has no wheel for Alpine.
 
 ARG BASE=python:3.13-slim
 

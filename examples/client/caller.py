@@ -1,8 +1,9 @@
-"""Calls `hello` once a second, each time an instance that the client picks.
+"""Call the `hello` service once a second, with client-side load balancing.
 
     python examples/client/caller.py
 
-Start and stop some of `service.py` meanwhile, or the agent: calls go on with what is known.
+While it runs, start and stop instances of `service.py`. If you stop the agent, calls continue with
+the cached list of instances.
 """
 
 import argparse
@@ -24,7 +25,7 @@ TRIES = 3
 
 
 async def call(session: aiohttp.ClientSession, picker: Picker) -> str:
-    """Ask one instance, and another one when it fails."""
+    """Call one instance, and retry on a different instance if the request fails."""
     tried: list[Instance] = []
     for _ in range(TRIES):
         try:
@@ -34,16 +35,16 @@ async def call(session: aiohttp.ClientSession, picker: Picker) -> str:
                     answer.raise_for_status()
                     return await answer.text()
         except NoInstanceError:
-            return "no instance is known"
+            return "no instance is available"
         except (aiohttp.ClientError, TimeoutError) as error:
             print(f"  {tried[-1].authority}: {error}")
-    return "nobody answered"
+    return "all attempts failed"
 
 
 async def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--agent", help="address of the agent's HTTP API; default 127.0.0.1:8500")
-    parser.add_argument("--cache", type=Path, help="folder to keep what is known in")
+    parser.add_argument("--cache", type=Path, help="directory for the instance cache")
     parser.add_argument("--calls", type=int, default=10**9)
     options = parser.parse_args()
     config = ClientConfig(cache_dir=options.cache)
@@ -55,7 +56,7 @@ async def main() -> None:
     ):
         for _ in range(options.calls):
             answer = await call(session, picker)
-            stale = " (stale: the agent does not answer)" if picker.freshness.is_stale else ""
+            stale = " (stale: the agent is unreachable)" if picker.freshness.is_stale else ""
             print(answer.strip() + stale, flush=True)
             await asyncio.sleep(1)
 

@@ -1,9 +1,9 @@
-"""A small web service that registers itself with the agent on this host, and leaves again.
+"""A small web service that registers with the local agent and deregisters on exit.
 
-    python examples/client/service.py            # as often as you like; each takes a free port
-    python examples/client/service.py --fail     # one that answers every request with 503
+    python examples/client/service.py            # run several; each uses a free port
+    python examples/client/service.py --fail     # respond to every request with 503
 
-Ctrl-C ends it; the agent forgets it at once. After kill -9, its check turns critical within 10 s.
+Ctrl-C stops and deregisters the instance. After kill -9, its check turns critical within 10 s.
 """
 
 import argparse
@@ -27,7 +27,7 @@ def main() -> None:
             self.wfile.write(f"hello from port {server.server_port}\n".encode())
 
         def log_message(self, format: str, *args: object) -> None:
-            """Keep quiet."""
+            """Suppress the access log."""
 
     server = ThreadingHTTPServer((options.host, 0), Handler)
     registration = Registration(
@@ -35,11 +35,11 @@ def main() -> None:
     )
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with Client(options.agent) as client, client.register(registration):
-        print(f"hello is registered, and listens on port {server.server_port}", flush=True)
+        print(f"hello is registered and listening on port {server.server_port}", flush=True)
         try:
             server.serve_forever()
         except KeyboardInterrupt:
-            print("leaving")
+            print("deregistering")
         finally:
             server.server_close()
 

@@ -1,4 +1,4 @@
-# Services that register themselves with the agent of their host.
+# The local agent registers these containers as services automatically.
 services:
   web:
     image: nginx:alpine

@@ -1,6 +1,6 @@
-"""A web service that registers by Eureka's protocol. It needs `pip install py-eureka-client`.
+"""A web service that registers through the Eureka API. Requires `pip install py-eureka-client`.
 
-python examples/eureka/shop.py      # as often as you like; each takes a free port
+python examples/eureka/shop.py      # run several; each uses a free port
 """
 
 import asyncio
@@ -31,7 +31,7 @@ async def main() -> None:
         instance_port=server.server_port,
     )
     await client.start()
-    print(f"shop is registered, and listens on port {server.server_port}", flush=True)
+    print(f"shop is registered and listening on port {server.server_port}", flush=True)
     try:
         await asyncio.Event().wait()
     finally:

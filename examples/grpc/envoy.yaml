@@ -1,4 +1,4 @@
-# Envoy in front of the service `web`, whose instances it follows by the agent on 127.0.0.2.
+# Envoy as a load balancer for the service `web`. It gets the instances from the agent on 127.0.0.2.
 node: {id: front, cluster: any}
 dynamic_resources:
   ads_config:
@@ -7,11 +7,11 @@ dynamic_resources:
     grpc_services:
     - envoy_grpc:
         cluster_name: agent
-        # When the agent was away, it is asked again after a second, and not after up to 30.
+        # Reconnect to the agent within a second. Envoy's default backoff is up to 30 seconds.
         retry_policy: {retry_back_off: {base_interval: 0.2s, max_interval: 1s}}
 static_resources:
   clusters:
-  - name: web                     # the service, as DNS would know it: `blue.web` has those with the tag `blue`
+  - name: web                     # the service name, as in DNS: `blue.web` selects instances with the tag `blue`
     type: EDS
     eds_cluster_config: {eds_config: {ads: {}, resource_api_version: V3}}
   - name: agent

@@ -1,5 +1,5 @@
-# Alerts for Prometheus: copy to /etc/prometheus/rules/ and name it in rule_files.
-# They expect every agent as a target, of a job for each data center.
+# Prometheus alerting rules. Copy this file to /etc/prometheus/rules/ and list it in rule_files.
+# The rules expect one job per datacenter, with every agent as a target.
 
 groups:
   - name: svcmesh
@@ -9,37 +9,38 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: Prometheus watches no agent, so no other alert here can fire
-          action: See scrape_configs, and whether its jobs are called svcmesh-... as these rules expect.
+          summary: Prometheus has no svcmesh targets, so no other svcmesh alert can fire
+          action: Check scrape_configs. These rules expect job names that start with svcmesh.
 
       - alert: SvcmeshAgentDown
         expr: up{job=~"svcmesh.*"} == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: Prometheus gets no metrics of the agent on {{ $labels.instance }}
+          summary: Prometheus cannot scrape the agent on {{ $labels.instance }}
           action: >-
-            If `svcmesh members` works there, it may refuse Prometheus: with access control on, that
-            needs a token (authorization in scrape_configs). If the host is up, see why the agent
-            ended: journalctl -u svcmesh. If it is gone for good, run `svcmesh force-leave NODE`.
+            If `svcmesh members` works on that host, the agent may be denying the scrape: with ACLs
+            enabled, Prometheus needs a token (authorization in scrape_configs). If the agent has
+            stopped, check `journalctl -u svcmesh`. If the host is permanently gone, run
+            `svcmesh force-leave NODE`.
 
       - alert: SvcmeshOutage
         expr: max by (job, subject) (consul_problems{severity="outage"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} of {{ $labels.subject }} cannot be used by anybody"
-          action: "`svcmesh doctor` names them with causes and what to do, and so does the web page."
+          summary: "{{ $labels.job }} has {{ $value }} outages of type {{ $labels.subject }}"
+          action: Run `svcmesh doctor` or open the web UI to list the outages with their causes and fixes.
 
-      # What has an alert of its own here is left out.
+      # Excludes nodes and backups, which have their own alerts.
       - alert: SvcmeshProblems
         expr: max by (job, subject) (consul_problems{severity=~"degraded|flapping|warning",subject!~"node|backups"}) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} problems of {{ $labels.subject }}"
+          summary: "{{ $labels.job }} has {{ $value }} problems of type {{ $labels.subject }}"
           action: >-
-            `svcmesh doctor` names them with causes and what to do. Run it where this is above 0:
+            To list the problems with their causes and fixes, run `svcmesh doctor` on an agent where this is above 0:
             consul_problems{subject="{{ $labels.subject }}"}
 
       - alert: SvcmeshMemberFailed
@@ -47,10 +48,10 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} agents of {{ $labels.job }} have failed"
-          action: "`svcmesh members -status=failed` names them, `svcmesh why NODE` says what was seen."
+          summary: "{{ $value }} agents in {{ $labels.job }} have failed"
+          action: List them with `svcmesh members -status=failed`. `svcmesh why NODE` shows how a failure was detected.
 
-      # Servers that are all down have no metrics: that there were some in the last week is enough.
+      # If all servers are down, the metric is absent. Also fire if it existed within the last week.
       - alert: SvcmeshNoLeader
         expr: >-
           sum by (job) (consul_server_isLeader) == 0
@@ -59,18 +60,18 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: Keys, sessions and locks of {{ $labels.job }} cannot be written; no server leads
+          summary: "{{ $labels.job }} has no Raft leader, so KV, session and lock writes fail"
           action: >-
-            `svcmesh doctor` on a server says why: others are down, or do not reach each other. If a
-            majority is lost for good, follow "Losing the majority" in docs/consistent-store.md.
+            Run `svcmesh doctor` on a server to see whether the other servers are down or unreachable.
+            If quorum is permanently lost, follow "Losing the majority" in docs/consistent-store.md.
 
       - alert: SvcmeshServersUnhealthy
         expr: min by (job) (consul_autopilot_healthy) == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: A server of {{ $labels.job }} is not well
-          action: "`svcmesh operator autopilot state` says which, `svcmesh doctor` on it why."
+          summary: A server in {{ $labels.job }} is unhealthy
+          action: Find the server with `svcmesh operator autopilot state`, then run `svcmesh doctor` on it.
 
       - alert: SvcmeshNoServerToSpare
         expr: >-
@@ -79,17 +80,17 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: The next server of {{ $labels.job }} that fails stops keys, sessions and locks
-          action: "Bring back the server that is missing, or replace it: docs/consistent-store.md."
+          summary: "{{ $labels.job }} will lose quorum if one more server fails"
+          action: "Restart or replace the missing server. See docs/consistent-store.md."
 
       - alert: SvcmeshLeaderChanges
         expr: sum by (job) (increase(consul_raft_state_leader[1h])) > 3
         labels: { severity: warning }
         annotations:
-          summary: Servers of {{ $labels.job }} keep taking over from each other
+          summary: The Raft leader of {{ $labels.job }} changes frequently
           action: >-
-            Look for slow disks (SvcmeshDiskSlow), busy hosts (SvcmeshStalls), and with
-            `svcmesh doctor` for a network that loses packets.
+            Check for slow disks (SvcmeshDiskSlow) and overloaded hosts (SvcmeshStalls), and run
+            `svcmesh doctor` to check for packet loss.
 
       - alert: SvcmeshDiskSlow
         expr: >-
@@ -99,48 +100,48 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: The disk of {{ $labels.instance }} takes {{ $value | humanize }} ms for a write
-          action: Every write of a key waits for it. Move data_dir to a faster disk, or what disturbs it away.
+          summary: Raft log writes on {{ $labels.instance }} take {{ $value | humanize }} ms on average
+          action: Slow log writes delay KV writes. Move data_dir to a faster disk, or move other I/O off this disk.
 
       - alert: SvcmeshCatalogBehind
         expr: consul_catalog_lag_s > 10
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} answers with a catalog that is {{ $value }} s old"
-          action: "`svcmesh consistency` shows what it misses, `svcmesh doctor` what keeps it from its peers."
+          summary: The catalog on {{ $labels.instance }} lags behind its peers by {{ $value }} s
+          action: Run `svcmesh consistency` to see which updates are missing, and `svcmesh doctor` to find the cause.
 
       - alert: SvcmeshStalls
         expr: consul_runtime_loop_longest_stall > 500
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: The agent on {{ $labels.instance }} stands still for {{ $value }} ms at a time
+          summary: The agent's event loop on {{ $labels.instance }} stalls for up to {{ $value }} ms
           action: >-
-            See whether its host is short of processor time or memory, or its disk is slow (`svcmesh
-            doctor` there). Give it more, or less to do.
+            Run `svcmesh doctor` on that host, and check for CPU or memory pressure and a slow disk.
+            Add resources or reduce the load.
 
       - alert: SvcmeshRequestsRefused
         expr: sum by (instance) (rate(consul_http_refused_total[5m])) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Clients of {{ $labels.instance }} ask for more than it takes
-          action: Its log says which limit and who; docs/limits.md what it is and how to raise it.
+          summary: The agent on {{ $labels.instance }} is rejecting HTTP requests that exceed a limit
+          action: The agent's log identifies the limit and the client. See docs/limits.md for how to raise the limit.
 
       - alert: SvcmeshCertificateEnds
         expr: consul_agent_tls_cert_expiry < 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}
-          action: "Put a new one in its place and run `svcmesh reload`: docs/tls.md."
+          summary: The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
+          action: "Replace the certificate and run `svcmesh reload`. See docs/tls.md."
 
       - alert: SvcmeshCertificateEnded
         expr: consul_agent_tls_cert_expiry <= 0
         labels: { severity: critical }
         annotations:
-          summary: The certificate of {{ $labels.instance }} has expired, and others refuse it
-          action: "Put a new one in its place and run `svcmesh reload`: docs/tls.md."
+          summary: The TLS certificate of {{ $labels.instance }} has expired, so peers reject it
+          action: "Replace the certificate and run `svcmesh reload`. See docs/tls.md."
 
       - alert: SvcmeshDiskFull
         expr: >-
@@ -149,13 +150,13 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: The disk with data_dir of {{ $labels.instance }} has {{ $value | humanize1024 }}B left
-          action: When it is full, nothing can be registered there, and a server takes no part in the store.
+          summary: The data_dir disk on {{ $labels.instance }} has {{ $value | humanize1024 }}B left
+          action: Free disk space. With a full disk, the agent cannot register services and a server cannot take part in Raft.
 
       - alert: SvcmeshBackupsFail
         expr: max by (job) (consul_problems{subject="backups",severity!="maintenance"}) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: Backups of {{ $labels.job }} fail, or are not made any more
-          action: "`svcmesh doctor` says on which host, and journalctl -u svcmesh-snapshot there why."
+          summary: Backups of {{ $labels.job }} are failing or have stopped
+          action: Find the host with `svcmesh doctor`, then check `journalctl -u svcmesh-snapshot` on it.

@@ -1,38 +1,38 @@
-# /etc/svcmesh.d/svcmesh.hcl, the same on every host that is not a server. Settings that are not here
-# have defaults that suit most: docs/configuration.md has them all.
+# /etc/svcmesh.d/svcmesh.hcl for client agents, identical on every host. The defaults of all other
+# settings suit most clusters; see docs/configuration.md.
 
 datacenter = "dc1"
 data_dir   = "/var/lib/svcmesh"
 
-# Where other agents reach this one. With several private networks: {{ GetInterfaceIP "eth1" }}
+# The address that other agents connect to. With several private networks, use {{ GetInterfaceIP "eth1" }}
 bind_addr = "{{ GetPrivateIP }}"
 
-# The servers. Names will do, too.
+# The servers' IP addresses or host names.
 retry_join = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 
-# A restart of the agent, as in an upgrade, is none of its services: they stay in DNS. Before you
-# switch a host off for good, run `svcmesh leave`.
+# Keep this host's services in DNS while the agent restarts, for example during an upgrade. Run
+# `svcmesh leave` before you shut a host down permanently.
 leave_on_terminate = false
 
-# The same as on the servers.
+# The gossip encryption key. It must match the servers' key.
 encrypt = "PASTE THE KEY HERE"
 
-# Encrypts calls, and makes sure that they reach a server of yours (docs/tls.md).
+# Encrypt RPC traffic and verify the servers' certificates (docs/tls.md).
 ca_file                = "/etc/svcmesh.d/tls/consul-agent-ca.pem"
 cert_file              = "/etc/svcmesh.d/tls/agent.pem"
 key_file               = "/etc/svcmesh.d/tls/agent-key.pem"
 verify_outgoing        = true
 verify_server_hostname = true
 
-# HTTP (8500) and DNS (8600) are for programs on this host.
+# Only local applications can reach the HTTP API (8500) and DNS (8600).
 client_addr = "127.0.0.1"
 ui_config {
-  enabled = true # from your own machine: ssh -L 8500:127.0.0.1:8500 HOST, then http://127.0.0.1:8500/ui/
+  enabled = true # for remote access: ssh -L 8500:127.0.0.1:8500 HOST, then open http://127.0.0.1:8500/ui/
 }
 dns_config {
-  enable_truncate = true # the host's own resolver asks for them (docs/dns.md)
+  enable_truncate = true # lets resolvers fetch all instances over TCP (docs/dns.md)
 }
 
-# To run programs as health checks, also loosen the service's sandbox: see
+# To use script checks, also relax the systemd sandbox: see
 # /usr/share/svcmesh/script-checks.conf.
 # enable_local_script_checks = true

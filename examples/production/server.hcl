@@ -1,21 +1,21 @@
-# /etc/svcmesh.d/svcmesh.hcl, the same on all three servers. Settings that are not here have defaults
-# that suit most: docs/configuration.md has them all.
+# /etc/svcmesh.d/svcmesh.hcl for servers, identical on all three. The defaults of all other settings
+# suit most clusters; see docs/configuration.md.
 
 datacenter = "dc1"
 data_dir   = "/var/lib/svcmesh"
 
-# Where other agents reach this one. With several private networks: {{ GetInterfaceIP "eth1" }}
+# The address that other agents connect to. With several private networks, use {{ GetInterfaceIP "eth1" }}
 bind_addr = "{{ GetPrivateIP }}"
 
-# The servers, this one included. Names will do, too.
+# List the IP addresses or host names of all servers, including this one.
 server           = true
 bootstrap_expect = 3
 retry_join       = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 
-# Encrypts gossip. Create it once with `svcmesh keygen`; every agent needs the same.
+# The gossip encryption key. Generate it once with `svcmesh keygen` and use it on every agent.
 encrypt = "PASTE THE KEY HERE"
 
-# Encrypts calls, and lets in only who has a certificate of your own authority (docs/tls.md).
+# Encrypt RPC traffic and accept only peers with a certificate signed by your CA (docs/tls.md).
 ca_file                = "/etc/svcmesh.d/tls/consul-agent-ca.pem"
 cert_file              = "/etc/svcmesh.d/tls/agent.pem"
 key_file               = "/etc/svcmesh.d/tls/agent-key.pem"
@@ -23,11 +23,11 @@ verify_incoming        = true
 verify_outgoing        = true
 verify_server_hostname = true
 
-# HTTP (8500) and DNS (8600) are for programs on this host.
+# Only local applications can reach the HTTP API (8500) and DNS (8600).
 client_addr = "127.0.0.1"
 ui_config {
-  enabled = true # from your own machine: ssh -L 8500:127.0.0.1:8500 HOST, then http://127.0.0.1:8500/ui/
+  enabled = true # for remote access: ssh -L 8500:127.0.0.1:8500 HOST, then open http://127.0.0.1:8500/ui/
 }
 dns_config {
-  enable_truncate = true # the host's own resolver asks for them (docs/dns.md)
+  enable_truncate = true # lets resolvers fetch all instances over TCP (docs/dns.md)
 }

@@ -1,9 +1,9 @@
 #!/bin/bash
-# Packages the last commit for this Debian's Python: packaging/debian/build.sh PYTHON FOLDER
-# PYTHON has pip. The same commit gives the same package.
+# Builds a reproducible Debian package of the last commit, for the system's Python version.
+# Usage: packaging/debian/build.sh PYTHON OUTPUT_DIR   (PYTHON must have pip)
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-python=$(realpath -s "$1") folder=$(realpath "$2")
+python=$(realpath -s "$1") output_dir=$(realpath "$2")
 umask 022
 export SOURCE_DATE_EPOCH PYTHONHASHSEED=0 PYTHONDONTWRITEBYTECODE=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
@@ -21,7 +21,7 @@ version=$(sed -n 's/^__version__.*"\(.*\)"/\1/p' svcmesh/__init__.py)+git$count.
 install -d "$root"/{DEBIAN,etc/svcmesh.d/examples} "$root"/usr/{bin,lib/systemd/system} \
     "$root"/usr/share/{svcmesh,doc,man,bash-completion/completions,zsh/vendor-completions}
 
-# The program with all that it needs, in an environment of its own.
+# Install svcmesh and its dependencies into a private virtual environment.
 /usr/bin/python3 -m venv --without-pip "$root$home"
 "$python" -m pip wheel --quiet --no-deps --wheel-dir "$work" .
 "$python" -m pip --python "$root$home/bin/python" install --quiet --no-compile \
@@ -45,7 +45,7 @@ ln -s "$home/bin/svcmesh" "$root/usr/bin/svcmesh"
 /usr/bin/python3 -m compileall -q \
     --invalidation-mode unchecked-hash -s "$root" -p / "$site"
 
-# What belongs to the system.
+# Install documentation, systemd units, shell completions and example configuration.
 mv "$root$home/share/doc/svcmesh" "$root/usr/share/doc/"
 ln -s /usr/share/doc/svcmesh "$root$home/share/doc/svcmesh"
 cp LICENSE "$root/usr/share/doc/svcmesh/copyright"
@@ -71,5 +71,5 @@ sed "s/@MINOR@/$minor/; s/@NEXT@/$((minor + 1))/; s/@VERSION@/$version/; s/@ARCH
 install -m 755 packaging/debian/{postinst,prerm,postrm} "$root/DEBIAN/"
 (cd "$root" && find usr -type f -print0 | sort -z | xargs -0 md5sum) >"$root/DEBIAN/md5sums"
 
-mkdir -p "$folder"
-dpkg-deb --root-owner-group -Zxz -z0 --build "$root" "$folder/svcmesh_${version}_$architecture.deb"
+mkdir -p "$output_dir"
+dpkg-deb --root-owner-group -Zxz -z0 --build "$root" "$output_dir/svcmesh_${version}_$architecture.deb"
