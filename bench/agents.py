@@ -1,6 +1,6 @@
-"""Agents of one program on 127.0.0.2 and up, for the measurements beside this.
+"""Helpers that run agents on 127.0.0.2 and higher addresses for the benchmarks.
 
-The program takes Consul's agent flags, so a real Consul can be measured in the same way.
+Only flags that Consul also accepts are used, so Consul can be measured in the same way.
 """
 
 import contextlib
@@ -28,15 +28,15 @@ SUSPICION_WORDS = ("suspect", "member failed")
 
 @dataclass(frozen=True)
 class Program:
-    """What is run, and how many of the agents are servers."""
+    """The agent executable to run, its flags, and how many of the agents are servers."""
 
     command: str = ".venv/bin/svcmesh"
     servers: int = 1
     domain: str = "consul"
     more: tuple[str, ...] = ()
-    """Flags beyond those that all have."""
+    """Flags to pass to every agent in addition to the standard ones."""
     first: int = 0
-    """The number of the first one, where another data center has those before."""
+    """Offset of the agents' numbers and addresses, so that several clusters can run together."""
 
     @staticmethod
     def add_options(parser: ArgumentParser) -> None:
@@ -46,7 +46,7 @@ class Program:
 
 
 class Agent:
-    """One agent with all ports at their defaults on its own address."""
+    """An agent process that uses the default ports on its own loopback address."""
 
     def __init__(self, number: int, program: Program, folder: Path) -> None:
         self.number, self.name = number, f"n{program.first + number}"
@@ -67,14 +67,14 @@ class Agent:
             self.process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
 
     def again(self) -> "Agent":
-        """The same agent, started once more."""
+        """Start a new process with the same name, address and data directory."""
         return Agent(self.number, self._program, self._folder)
 
     def kill(self) -> None:
         self.process.kill()
         self.process.wait()
 
-    def http(self, path: str, method: str = "GET", body: object = None) -> Any:  # noqa: ANN401 -- whatever JSON says
+    def http(self, path: str, method: str = "GET", body: object = None) -> Any:  # noqa: ANN401 -- arbitrary JSON
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(f"http://{self.address}:8500{path}", data, method=method)
         with urllib.request.urlopen(request, timeout=10) as answer:
@@ -85,7 +85,7 @@ class Agent:
         self.http("/v1/agent/service/register", "PUT", {"Name": name, "Port": 80, **more})
 
     def register_many(self) -> None:
-        """Register 20 services of three instances, `svc0` and on."""
+        """Register 20 services, `svc0` to `svc19`, with three instances each."""
         for number in range(60):
             which, one = divmod(number, 3)
             address = f"10.0.{which}.{one + 1}"
@@ -102,7 +102,7 @@ class Agent:
         return {}
 
     def answers(self, name: str) -> int:
-        """Number of A records, -1 without an answer."""
+        """Query DNS for `name` and return the number of A records, or -1 without a response."""
         labels = b"".join(bytes([len(part)]) + part.encode() for part in name.split("."))
         header = struct.pack(">HHHHHH", random.randrange(65536), 0x0100, 1, 0, 0, 0)
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
@@ -121,29 +121,29 @@ class Agent:
         return cpu_s(self.process.pid)
 
     def longest_stall_ms(self) -> float:
-        """How long the event loop stood still at the most in the last ten seconds."""
+        """Return the longest event loop stall in the agent's 10-second metrics interval."""
         metrics = self.http("/v1/agent/metrics")
         stalls = [s for s in metrics["Samples"] if s["Name"].endswith("runtime.loop_stall")]
         return round(max((s["Max"] for s in stalls), default=0.0), 1)
 
     def suspicions(self) -> list[str]:
-        """Lines of the log that speak of a suspect or failed member."""
+        """Return the agent's log lines that mention a suspect or failed member."""
         lines = self.log.read_text(errors="replace").splitlines()
         return [f"{self.name}: {line}" for line in lines if any(w in line for w in SUSPICION_WORDS)]
 
 
 def cpu_s(pid: int) -> float:
-    """Processor time that a process has taken."""
+    """Return the user and system CPU time that a process has used, in seconds."""
     stat = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(stat[11]) + int(stat[12])) / os.sysconf("SC_CLK_TCK")
 
 
 @contextlib.contextmanager
 def running(count: int, program: Program) -> Iterator[list[Agent]]:
-    """So many agents, which need not have found each other yet.
+    """Start `count` agents and yield them without waiting for them to form a cluster.
 
-    Those in the list at the end are killed: an agent that is started once more takes the place of
-    the old one there.
+    On exit, every agent in the yielded list is killed. If you restart an agent, replace its entry
+    in the list.
     """
     agents: list[Agent] = []
     with tempfile.TemporaryDirectory(prefix="agents-") as name:
@@ -159,7 +159,10 @@ def running(count: int, program: Program) -> Iterator[list[Agent]]:
 
 
 def wait_for_each_other(agents: list[Agent], limit_s: float = 120.0) -> Times:
-    """Until every agent lists all as alive; the seconds since the first was started."""
+    """Wait until every agent lists all agents as alive.
+
+    Return each agent's time in seconds, measured from the start of the first agent.
+    """
     count = len(agents)
 
     def holds(agent: Agent) -> bool:
@@ -167,7 +170,7 @@ def wait_for_each_other(agents: list[Agent], limit_s: float = 120.0) -> Times:
 
     took = until(holds, agents, agents[0].started_at, limit_s, 0.1)
     if None in took.values():
-        raise SystemExit(f"the agents do not find each other: {took}")
+        raise SystemExit(f"the agents did not form a cluster in time: {took}")
     return took
 
 
@@ -178,7 +181,10 @@ def until(
     limit_s: float,
     every_s: float = 0.005,
 ) -> Times:
-    """Seconds from `since` until `holds` is true of each agent; None past the limit."""
+    """Poll `condition` and return, by agent name, the seconds from `since` until it held.
+
+    The value is None for agents that did not meet the condition within `limit_s`.
+    """
     waiting, took = list(agents), Times()
     while waiting and time.monotonic() - since < limit_s:
         for agent in list(waiting):
@@ -190,7 +196,7 @@ def until(
 
 
 def spread(runs: list[Times]) -> dict[str, object]:
-    """First, median and last over all agents, and the median over runs of the last agent."""
+    """Return the minimum, median and maximum time, and the median of each run's maximum."""
     known = sorted(t for run in runs for t in run.values() if t is not None)
     missed = sum(t is None for run in runs for t in run.values())
     if not known:

@@ -1,12 +1,11 @@
-"""An agent with much to do: does it still answer DNS at once, and does nobody suspect it?
+"""Measure DNS latency and false suspicions on an agent with many blocking queries.
 
     bench/busy_agent.py --services 1000 --watchers 5 --changes 100 --seconds 30
 
-So many clients follow each service of one agent by blocking queries and ask again as soon as they
-have an answer. So many changes a second are spread over the services, all metrics are read every
-second, and two other agents watch over the first. Meanwhile DNS is asked for a service a hundred
-times a second, and the time of every answer is taken. Clients, changes and DNS questions have a
-process each, so that none waits for another.
+`--watchers` clients watch each service of one agent with blocking queries. `--changes` updates per
+second are spread over the services, metrics are scraped every second, and two other agents probe
+the first. In the meantime, 100 DNS queries per second are sent and timed. Watchers, updates and DNS
+queries each run in their own process, so that they do not delay each other.
 """
 
 import argparse
@@ -25,7 +24,7 @@ DNS_PAUSE_S = 0.01
 
 
 def follow(agent: Agent, names: list[str], each: int, ready: object, told: object) -> None:
-    """Wait for changes of every service, for ever; counts the answers."""
+    """Watch every service indefinitely, and count the responses in `responses`."""
     poll, followers = select.epoll(), dict[int, Watcher]()
     for name in names:
         index = index_of(agent, f"/v1/health/service/{name}")
@@ -46,7 +45,7 @@ def follow(agent: Agent, names: list[str], each: int, ready: object, told: objec
 
 
 def change(agent: Agent, names: list[str], per_s: int, done: object) -> None:
-    """Register the services anew, one after the other, and read all metrics every second."""
+    """Re-register the services round-robin, and scrape the metrics every second."""
     connection = HTTPConnection(agent.address, 8500)
     began_at, number = time.monotonic(), 0
     while True:
@@ -62,7 +61,7 @@ def change(agent: Agent, names: list[str], per_s: int, done: object) -> None:
 
 
 def ask_dns(agent: Agent, seconds: float) -> list[float]:
-    """Milliseconds until each answer, the quickest first; half a second stands for none."""
+    """Return the sorted DNS latencies in milliseconds. A timeout counts as 500 ms."""
     took_ms: list[float] = []
     ends_at = time.monotonic() + seconds
     while time.monotonic() < ends_at:
@@ -89,7 +88,7 @@ def measure(agents: list[Agent], options: argparse.Namespace) -> dict[str, objec
     ]
     try:
         load[0].start()
-        assert ready.wait(120), "the clients do not get their answers"
+        assert ready.wait(120), "the watchers did not start in time"
         load[1].start()
         time.sleep(2)
         cpu_s, changed, answers = agent.cpu_s(), changes.value, told.value
@@ -115,8 +114,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", 1)[0])
     parser.add_argument("--bin", default=Program.command)
     parser.add_argument("--services", type=int, default=1000)
-    parser.add_argument("--watchers", type=int, default=5, help="of each service")
-    parser.add_argument("--changes", type=int, default=100, help="a second, over all services")
+    parser.add_argument("--watchers", type=int, default=5, help="blocking queries per service")
+    parser.add_argument("--changes", type=int, default=100, help="total updates per second")
     parser.add_argument("--seconds", type=float, default=30)
     options = parser.parse_args()
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

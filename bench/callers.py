@@ -1,9 +1,9 @@
-"""What clients of xDS and of Eureka cost their agent, and how soon those of xDS hear of a change.
+"""Measure the cost of xDS and Eureka clients to an agent, and the xDS update latency.
 
     bench/callers.py --clients 1000 --seconds 20
 
-Each client of xDS has a connection of its own. Those of Eureka renew their lease and read changes
-every 30 seconds, while one instance a second registers anew.
+Each xDS client has its own connection. Eureka clients renew their lease and fetch the delta every
+30 seconds, while one instance per second re-registers.
 """
 
 import argparse
@@ -29,12 +29,12 @@ ADDRESS = "127.0.85.1"
 EUREKA = f"http://{ADDRESS}:8761/eureka/apps"
 CHANGES = 5
 NETWORK = b"10.9.9."
-"""Of the instances that come."""
+"""Address prefix of the instances that the benchmark registers."""
 PERIOD_S = 30
 
 
 def frame(kind: int, stream: int, content: bytes) -> bytes:
-    """Write one of HTTP/2."""
+    """Encode an HTTP/2 frame."""
     return len(content).to_bytes(3, "big") + bytes((kind, 0)) + stream.to_bytes(4, "big") + content
 
 
@@ -47,7 +47,7 @@ def cpu_s(process: psutil.Process) -> float:
 
 
 class Follower(XdsClient):
-    """Answers each change as gRPC's client does, with a ping and a receipt."""
+    """An xDS client that responds to each update as gRPC does, with a ping and an ACK."""
 
     heard_at = 0.0
 
@@ -63,7 +63,7 @@ class Follower(XdsClient):
 
 
 async def xds(agent: Svcmesh, process: psutil.Process, count: int) -> None:
-    """Connect, and change the service that all of them follow."""
+    """Connect `count` xDS clients that watch one service, then change it and time the updates."""
     before = process.memory_info().rss
     loop = asyncio.get_running_loop()
     clients: list[Follower] = []
@@ -72,7 +72,7 @@ async def xds(agent: Svcmesh, process: psutil.Process, count: int) -> None:
         clients.append(client)
     await asyncio.sleep(2)
     each_kb = (process.memory_info().rss - before) / count / 1e3
-    print(f"{count} clients of xDS: {each_kb:.0f} kB of memory each")
+    print(f"{count} xDS clients: {each_kb:.0f} kB of memory each")
     for number in range(CHANGES):
         address = f"{NETWORK.decode()}{number}"
         began, cpu, own_cpu = time.monotonic(), cpu_s(process), time.process_time()
@@ -83,14 +83,14 @@ async def xds(agent: Svcmesh, process: psutil.Process, count: int) -> None:
         told_ms, heard_ms = 1e3 * (cpu_s(process) - cpu), 1e3 * (time.process_time() - own_cpu)
         await asyncio.sleep(1)
         print(
-            f"  the last one hears of a change after {last_ms:.0f} ms. Until then the agent works "
-            f"{told_ms:.0f} ms and the clients {heard_ms:.0f} ms; "
-            f"with all receipts, the agent {1e3 * (cpu_s(process) - cpu):.0f} ms"
+            f"  last client updated after {last_ms:.0f} ms. CPU time until then: agent "
+            f"{told_ms:.0f} ms, clients {heard_ms:.0f} ms; "
+            f"agent including all ACKs: {1e3 * (cpu_s(process) - cpu):.0f} ms"
         )
 
 
 async def eureka(process: psutil.Process, count: int, seconds: int) -> None:
-    """Register, then renew and read changes as clients do."""
+    """Register `count` Eureka instances, then renew their leases and fetch deltas."""
 
     def instance(number: int) -> dict[str, Any]:
         address = f"10.1.{number // 250}.{number % 250}"
@@ -128,7 +128,7 @@ async def eureka(process: psutil.Process, count: int, seconds: int) -> None:
                     tasks.create_task(register(turn % count))
                 await asyncio.sleep(began + turn * PERIOD_S / count - time.monotonic())
         share = 100 * (cpu_s(process) - cpu) / (time.monotonic() - began)
-        print(f"{count} clients of Eureka: {share:.1f} % of a core")
+        print(f"{count} Eureka clients: {share:.1f} % of a core")
 
 
 async def main() -> None:

@@ -1,11 +1,11 @@
-"""Do ten thousand HTTP checks on one agent keep their schedule, without stalling its loop?
+"""Measure scheduling delay and event loop stalls with 10,000 HTTP checks on one agent.
 
     bench/checks.py --checks 10000 --interval-s 10 --seconds 30
 
-A real check table and runner in one process, and in another a small HTTP server as what they probe.
-Every probe's start is compared with when it was due; the loop's stalls are measured by a timer
-that is due every 2 ms. `stolen` is how long the system ran others instead of us: on a shared
-machine a stall of that size says nothing about the agent.
+One process runs a real check table and runner, and another runs the HTTP server that they probe.
+Each probe's start is compared with its due time. Event loop stalls are measured with a 2 ms timer.
+`stolen` is the time that the process spent waiting for a CPU: on a shared machine, stalls of that
+size are not caused by the agent.
 """
 
 import argparse
@@ -49,7 +49,7 @@ def serve(port_to: Connection) -> None:
 
 
 class TimedTable(CheckTable):
-    """Notes how late each probe starts."""
+    """A check table that records how late each probe starts."""
 
     late_s: list[float]
 
@@ -62,7 +62,7 @@ class TimedTable(CheckTable):
 
 
 def waited_s() -> float:
-    """How long this process was runnable and did not run."""
+    """Return the total seconds that this process was runnable but waiting for a CPU."""
     return int(Path("/proc/self/schedstat").read_text().split()[1]) / 1e9
 
 
@@ -83,9 +83,9 @@ async def measure(port: int, count: int, interval_s: float, seconds: float) -> N
         runner.carry_out(table.put(definition, now=loop.time()))
         if number % 100 == 0:
             await asyncio.sleep(0)
-    # Twice around: after that every check has its phase.
+    # Wait two intervals, so that every check has settled into its schedule.
     await asyncio.sleep(2 * interval_s)
-    # As the agent does once it runs.
+    # The agent does the same after startup.
     gc.collect()
     gc.freeze()
     table.late_s.clear()
@@ -104,12 +104,12 @@ async def measure(port: int, count: int, interval_s: float, seconds: float) -> N
     print(f"{count} HTTP checks every {interval_s:g} s, for {seconds:g} s")
     due, cost_us = count * seconds / interval_s, busy / probes * 1e6
     print(f"  probes            {probes}, due {due:.0f}; {passing} passing")
-    print(f"  processor         {busy / seconds:.1%} of a core, {cost_us:.0f} us a probe")
+    print(f"  CPU               {busy / seconds:.1%} of a core, {cost_us:.0f} us a probe")
     print(f"  late, ms          p50 {at(late, 0.5)}, p99 {at(late, 0.99)}, max {at(late, 1)}")
     own = sorted(stall - stolen for stall, stolen in stalls)
     every = sorted(stall for stall, _ in stalls)
     print(f"  stalls, ms        p50 {at(every, 0.5)}, p99 {at(every, 0.99)}, max {at(every, 1)}")
-    print(f"    of our own      p50 {at(own, 0.5)}, p99 {at(own, 0.99)}, max {at(own, 1)}")
+    print(f"    without stolen   p50 {at(own, 0.5)}, p99 {at(own, 0.99)}, max {at(own, 1)}")
     print(f"  stolen            {(waited_s() - waited) / seconds:.1%} of the time")
 
 

@@ -1,10 +1,11 @@
-"""Whether requests fail while instances come and go: through the local HAProxy, or a gRPC channel.
+"""Count failed requests through HAProxy or a gRPC channel while instances are replaced.
 
     bench/churn.py haproxy --seconds 120
     bench/churn.py grpc --seconds 120
 
-Every second another instance takes the place of the oldest of ten. Most are deregistered, serve for
-2 s more and stop. One in ten is killed without a word: what was under way on it may fail.
+Every second, a new instance replaces the oldest of ten. Most instances are deregistered, keep
+serving for 2 s and then stop. One in ten is killed without deregistering, so its in-flight requests
+may fail.
 """
 
 import argparse
@@ -36,7 +37,7 @@ TEMPLATE = Path(__file__).parents[1] / "examples" / "templates" / "haproxy.cfg.j
 PORT = 9000
 RUNNING = 10
 PLACES = 13
-"""Ids and ports, which are used again."""
+"""The number of service IDs and ports, which are reused round-robin."""
 KILLED_EACH = 10
 SERVES_ON_S = 2.0
 REQUESTS_PER_S = 500
@@ -46,10 +47,10 @@ TIMEOUT_S = 10.0
 ERRORS = (aiohttp.ClientError, grpc.aio.AioRpcError, TimeoutError)
 
 Ask = Callable[[], Awaitable[bytes]]
-"""One request; the name of the instance that answered."""
+"""Sends one request and returns the name of the instance that responded."""
 
 
-# -- instances, each a process -------------------------------------------------------------------
+# -- service instances, one process each
 
 
 def serve_http(port: int, name: str) -> None:
@@ -87,14 +88,14 @@ class Instance(Struct):
     name: str
     process: ForkServerProcess
     left_at: float = 0.0
-    """When it was deregistered."""
+    """Monotonic time of deregistration, or 0 if the instance was not deregistered."""
     ended_at: float = 0.0
     asked_at: float = 0.0
-    """When the last request began that it answered."""
+    """Monotonic start time of the latest request that the instance served."""
 
 
 class Instances:
-    """Those of one service, from the first to the last."""
+    """Starts and stops the instances of the service. `all` includes the stopped ones."""
 
     def __init__(self, agent: Svcmesh, serve: Callable[[int, str], None]) -> None:
         self._agent, self._serve = agent, serve
@@ -132,7 +133,7 @@ class Instances:
         one.ended_at = time.monotonic()
 
 
-# -- ways to them ----------------------------------------------------------------------------------
+# -- load balancers
 
 
 @asynccontextmanager
@@ -150,7 +151,7 @@ async def by_haproxy(folder: Path) -> AsyncIterator[Ask]:
         async with aiohttp.ClientSession(timeout=timeout, raise_for_status=True) as http:
 
             async def ask() -> bytes:
-                # A GET that gets no answer would be sent again, and not be counted.
+                # Use POST: the client would retry a failed GET, which hides the failure.
                 async with http.post(f"http://{ADDRESS}:8080/") as answer:
                     return await answer.read()
 
@@ -170,7 +171,7 @@ async def by_grpc(folder: Path) -> AsyncIterator[Ask]:
 WAYS = {"haproxy": (by_haproxy, serve_http), "grpc": (by_grpc, serve_grpc)}
 
 
-# -- the run ---------------------------------------------------------------------------------------
+# -- measurement
 
 
 class Failure(Struct):
@@ -180,7 +181,7 @@ class Failure(Struct):
 
 
 async def load(ask: Ask, instances: Instances, seconds: int) -> list[Failure]:
-    """Send requests, each at its time, however long others take."""
+    """Send requests at a fixed rate without waiting for responses, and return the failures."""
     failures: list[Failure] = []
     late_s = 0.0
 
@@ -208,13 +209,13 @@ async def load(ask: Ask, instances: Instances, seconds: int) -> list[Failure]:
 def report(failures: list[Failure], instances: list[Instance]) -> None:
     left = [one for one in instances if one.left_at]
     on_s = sorted(one.asked_at - one.left_at for one in left)
-    print(f"{len(left)} instances left; after that the last request to them began")
+    print(f"{len(left)} instances deregistered; the last request to each began")
     print(f"  {1e3 * on_s[len(on_s) // 2]:.0f} ms later (median), at most {1e3 * on_s[-1]:.0f} ms")
     killed = [one.ended_at for one in instances if one.ended_at and not one.left_at]
     under_way = [
         one for one in failures if any(one.began_at <= at <= one.ended_at + 0.1 for at in killed)
     ]
-    print(f"{len(killed)} instances killed; {len(under_way)} requests under way then failed")
+    print(f"{len(killed)} instances killed; {len(under_way)} in-flight requests failed")
     others = [one for one in failures if one not in under_way]
     print(f"{len(others)} other requests failed")
     for one in others[:20]:
@@ -226,7 +227,7 @@ def report(failures: list[Failure], instances: list[Instance]) -> None:
 
 
 async def wait_for_all(ask: Ask) -> None:
-    """Return when every instance has answered."""
+    """Wait until every instance has served a request."""
     answered: set[bytes] = set()
     async with asyncio.timeout(60):
         while len(answered) < RUNNING:

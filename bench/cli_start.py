@@ -1,7 +1,7 @@
-"""What starting costs: an agent until its first HTTP answer, and commands from start to end.
+"""Measure the startup cost of an agent (to its first HTTP response) and of CLI commands.
 
-An agent's processor time depends on what else the machine does, so that of a Python that imports
-three modules is measured beside it.
+CPU time depends on the machine's load, so a Python process that imports three modules is measured
+as a baseline.
 """
 
 import argparse
@@ -23,7 +23,7 @@ COMMANDS = [
 
 
 def started(program: str, folder: str) -> subprocess.Popen[bytes]:
-    """An agent that has answered its first request."""
+    """Start an agent and wait for its first HTTP response."""
     agent = subprocess.Popen(
         [program, "agent", "-dev", "-bind", ADDRESS, "-client", ADDRESS],
         cwd=folder, stdout=subprocess.DEVNULL,
@@ -34,11 +34,11 @@ def started(program: str, folder: str) -> subprocess.Popen[bytes]:
             return agent
         except OSError:
             time.sleep(0.01)
-    raise SystemExit(f"the agent ended with {agent.returncode}")
+    raise SystemExit(f"the agent exited with status {agent.returncode}")
 
 
 def processor_s(pid: int) -> float:
-    """What all threads of a process have spent."""
+    """Return the CPU time used by all threads of a process, in seconds."""
     tasks = Path(f"/proc/{pid}/task").iterdir()
     return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks) / 1e9
 
@@ -61,10 +61,10 @@ def resident_mb(pid: int) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--runs", type=int, default=11)
-    parser.add_argument("--idle", type=float, default=10, help="seconds until memory is looked at")
+    parser.add_argument("--idle", type=float, default=10, help="seconds before measuring memory")
     options = parser.parse_args()
     program = str(Path(sys.executable).with_name("svcmesh"))
-    # Modules are compiled once, as in any installation.
+    # Allow bytecode caching, as in a normal installation.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     with tempfile.TemporaryDirectory() as folder:
         spent, python = [], []
@@ -76,8 +76,8 @@ def main() -> None:
             agent.wait()
         agent = started(program, folder)
         try:
-            print("processor time, median and least:")
-            for what, took in (("agent until its first answer", spent), ("bare Python", python)):
+            print("CPU time, median and minimum:")
+            for what, took in (("agent until first response", spent), ("bare Python", python)):
                 print(f"  {what:28} {statistics.median(took):.2f} s  {min(took):.2f} s")
             time.sleep(options.idle)
             print(f"agent after {options.idle:g} s: {resident_mb(agent.pid):.1f} MB resident")

@@ -1,6 +1,6 @@
-"""Run N agents of one program on 127.0.0.2 and up, and measure how the cluster behaves.
+"""Measure cluster start, registration propagation, idle cost and failure detection.
 
-The program takes Consul's agent flags, so a real Consul can be measured in the same way:
+The agents run on 127.0.0.2 and higher addresses. Consul can be measured in the same way:
 
     bench/cluster.py --bin .venv/bin/svcmesh --agents 10
     bench/cluster.py --bin consul --agents 10

@@ -1,19 +1,19 @@
-"""Two data centers on a slow link: what is asked across, a cut, and servers that are killed.
+"""Test two datacenters on a slow link: remote queries, a partition, and killed servers.
 
-    bench/datacenters.py                      # all of it, about five minutes; needs root
+    bench/datacenters.py                      # all parts, about five minutes; requires root
     bench/datacenters.py --tls --parts reads
 
-Parts, with what is expected of them:
+The parts and their expected results:
 
-- `dns`: `NAME.service.dc2` asked of a client in dc1, each name for the first time: within 1.2 round
-  trips. A prepared query whose instances turn critical in dc1 answers those of dc2 within 1 s.
-- `cut`: the link is cut for `--cut` seconds: dc1's own DNS is no slower than 1.5 times its usual
-  99th percentile, and names of dc2 that are new here are answered within 30 s of its return.
-- `reads`: `--reads` reads of catalog and keys of dc2 while one server after another is killed with
-  -9 and started again: no errors. Meanwhile writes, each of which makes a key: one that returned
-  success is there once, one that failed never, one whose outcome is unknown at most once.
+- `dns`: a client agent in dc1 resolves an uncached `NAME.service.dc2` within 1.2 round trips. A
+  prepared query whose dc1 instances turn critical returns the dc2 instances within 1 s.
+- `cut`: the link is down for `--cut` seconds. The p99 latency of local DNS in dc1 stays within 1.5
+  times its usual value, and uncached dc2 names resolve within 30 s of the link's recovery.
+- `reads`: `--reads` catalog and KV reads in dc2 succeed while servers are killed with SIGKILL and
+  restarted one at a time. Concurrent writes each create a key, which must exist exactly once if the
+  write succeeded, not at all if it failed, and at most once if the outcome is unknown.
 
-Exit code 1 when anything was not as expected.
+The exit status is 1 if any expectation is not met.
 """
 
 import argparse
@@ -59,7 +59,7 @@ def spread(values: list[float]) -> Result:
 
 
 def connecting_s(address: str) -> float:
-    """What a connection takes: a round trip of two kernels."""
+    """Return the seconds that a TCP connect takes, which is one round trip without the agent."""
     began_at = time.perf_counter()
     with socket.create_connection((address, 8500), timeout=5.0):
         return time.perf_counter() - began_at
@@ -91,7 +91,7 @@ def measure_dns(dcs: TwoDataCenters) -> Result:
         "link_alone_in_round_trips": spread(link),
         "kept_ms": round(kept * 1000, 2),
         "failover_s": round(measure_failover(dcs), 3),
-        # What the link itself is late, on a busy machine, is not ours.
+        # Scale the limit by the link's own delay, which grows on a busy machine.
         "is_good": all(
             quantile(took, share) <= limit * max(1.0, quantile(link, share)) for share in (0.5, 0.9)
         ),
@@ -106,15 +106,15 @@ def measure_failover(dcs: TwoDataCenters) -> float:
     query = {"Name": "pay", "Service": {"Service": "pay", "Failover": {"NearestN": 1}}}
     asked.http("/v1/query", "POST", query)
     name = "pay.query.svcmesh"
-    until(lambda: asked.dig(name).addresses == ("10.9.1.1",), 10.0, "the query answers dc1")
+    until(lambda: asked.dig(name).addresses == ("10.9.1.1",), 10.0, "query returns dc1")
     here.clients[1].http("/v1/agent/service/maintenance/pay?enable=true", "PUT")
     return until(
-        lambda: asked.dig(name).addresses == ("10.9.2.2",), 10.0, "it fails over", every_s=0.005
+        lambda: asked.dig(name).addresses == ("10.9.2.2",), 10.0, "failover to dc2", every_s=0.005
     )
 
 
 def dns_times(asked: Agent, name: str, seconds: float) -> tuple[list[float], int]:
-    """How long each query took at a steady rate, and how many had no good answer."""
+    """Query `name` at a steady rate. Return the latencies and the number of failed queries."""
     took, failed, ends_at = [], 0, time.monotonic() + seconds
     while time.monotonic() < ends_at:
         try:
@@ -139,7 +139,7 @@ def measure_cut(dcs: TwoDataCenters, seconds: float) -> Result:
     stopped = threading.Event()
 
     def ask_across() -> None:
-        """What goes on besides: names of the other data center, those that are known and others."""
+        """Generate background DNS queries for existing and nonexistent names in dc2."""
         while not stopped.wait(0.05):
             for name in ("remote", f"unknown{random.randrange(1000)}"):
                 try:
@@ -159,7 +159,7 @@ def measure_cut(dcs: TwoDataCenters, seconds: float) -> Result:
     dcs.mend()
     healed_s = until(
         lambda: asked.dig("later.service.dc2.svcmesh", 1.0).addresses == ("10.9.2.3",),
-        120.0, "a new name of dc2 is answered", every_s=0.1,
+        120.0, "an uncached dc2 name resolves", every_s=0.1,
     )  # fmt: skip
     ratio = quantile(during, 0.99) / quantile(usual, 0.99)
     return {
@@ -177,7 +177,7 @@ def measure_cut(dcs: TwoDataCenters, seconds: float) -> Result:
 
 
 class Load:
-    """Reads and writes of dc2 by way of the clients of dc1."""
+    """Sends reads and writes to dc2 through the client agents of dc1."""
 
     def __init__(self, dcs: TwoDataCenters, reads: int) -> None:
         here, there = dcs.dcs
@@ -258,8 +258,8 @@ def measure_reads(dcs: TwoDataCenters, reads: int) -> Result:
                 kills.append(victim.name)
                 load.is_over.wait(DEAD_S)
                 victim.start()
-                until(lambda s=victim: bool(s.http("/v1/status/leader")), 60.0, "it is back")
-                # Its data center is whole again before the next one dies.
+                until(lambda s=victim: bool(s.http("/v1/status/leader")), 60.0, "server restart")
+                # Wait for full recovery before killing the next server.
                 until(lambda: _are_well(dcs), 60.0, "all servers are alive")
 
     killer = threading.Thread(target=kill_servers)
@@ -284,12 +284,12 @@ def measure_reads(dcs: TwoDataCenters, reads: int) -> Result:
         "killed": kills,
         "writes": {
             "succeeded": len(load.succeeded),
-            "said not to have happened": len(load.refused),
-            "said to be unknown": len(load.unknown),
-            "of those there": sum(times[one] for one in load.unknown),
-            "succeeded but not there once": len(lost),
-            "refused but there": len(ghosts),
-            "there twice": len(doubled),
+            "reported as failed": len(load.refused),
+            "outcome unknown": len(load.unknown),
+            "unknown and stored": sum(times[one] for one in load.unknown),
+            "succeeded but not stored once": len(lost),
+            "failed but stored": len(ghosts),
+            "stored twice": len(doubled),
         },
         "is_good": not (load.errors or lost or ghosts or doubled) and len(kills) > 0,
     }
@@ -312,12 +312,12 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--bin", default=".venv/bin/svcmesh")
-    parser.add_argument("--rtt", type=float, default=60.0, help="milliseconds of a round trip")
+    parser.add_argument("--rtt", type=float, default=60.0, help="round-trip time in ms")
     parser.add_argument("--tls", action="store_true")
     parser.add_argument("--parts", default="dns,cut,reads")
     parser.add_argument("--cut", type=float, default=120.0, help="seconds")
     parser.add_argument("--reads", type=int, default=10_000)
-    parser.add_argument("--prefix", default="dcs", help="of the names of network namespaces")
+    parser.add_argument("--prefix", default="dcs", help="network namespace name prefix")
     parser.add_argument("--inside", help=argparse.SUPPRESS)
     options = parser.parse_args()
     folder = Path(options.inside or tempfile.mkdtemp(prefix="datacenters-"))
@@ -327,7 +327,7 @@ def main() -> None:
     )
     if not options.inside:
         with dcs.networks():
-            # Measured from inside dc1: its agents are asked without a detour.
+            # Rerun inside dc1's namespace, so that requests to its agents avoid the slow link.
             again = [sys.executable, *sys.argv, "--inside", str(folder)]
             code = subprocess.call(["ip", "netns", "exec", dcs.dcs[0].namespace, *again])
         sys.exit(code)

@@ -1,11 +1,11 @@
-"""The search of the web page in a large cluster: for how long does it keep agents from all else?
+"""Measure how long the web UI's search blocks the event loop in a large cluster.
 
     bench/finding.py --instances 10000 --services 2000 --keys 50000
 
-A client is asked for what an alert may name. It searches the catalog itself, and has its server
-search the keys. Both note what each pass of their event loops takes of the processor, since nobody
-else is answered in that time: other programs do not change it. At the end the server is killed, to
-see what is found without any.
+Search terms that could come from an alert are sent to a client agent. It searches the catalog
+locally and has its server search the KV store. Both agents record the CPU time of each event loop
+iteration, during which no other request is served. CPU time is unaffected by other processes.
+Finally the server is killed, to show what the search finds without servers.
 """
 
 import argparse
@@ -30,16 +30,16 @@ PER_NODE = 10
 PER_TRANSACTION = 64
 TIMES = 5
 NOTED_S = 0.001
-"""Shorter passes are not noted."""
+"""Shorter event loop iterations are not recorded."""
 TEXTS = ("web-77", "10.0.3.7:8003", "canary", "team=shop", "refused", "dark-mode", "e")
-"""An id, an address, a tag, metadata, an output, a key, and what nearly everything has."""
+"""Search terms: an ID, address, tag, metadata, check output, key, and a very common letter."""
 
 
 def run_agent(log: str, arguments: list[str]) -> int:
-    """Be an agent that notes its long passes, each with its time."""
+    """Run an agent that writes the timestamp and CPU time of slow loop iterations to `log`."""
     from cli.main import main as run
 
-    passes = Path(log).open("w", buffering=1)  # noqa: SIM115 -- as long as we live
+    passes = Path(log).open("w", buffering=1)  # noqa: SIM115 -- stays open until exit
     loop = asyncio.BaseEventLoop
     run_once = loop._run_once
 
@@ -56,7 +56,7 @@ def run_agent(log: str, arguments: list[str]) -> int:
 
 
 class Noting(Svcmesh):
-    """An agent that is started so."""
+    """An agent that is started through `run_agent`, so that it records slow loop iterations."""
 
     def begin(self) -> None:
         self.passes = self.log.with_suffix(".passes")
@@ -115,14 +115,14 @@ def measure(options: argparse.Namespace, folder: Path) -> None:
     with ended_afterwards(server, client):
         for agent in (server, client):
             agent.wait_until_up()
-        wait_until(lambda: server.http("/v1/status/leader"), what="it leads")
+        wait_until(lambda: server.http("/v1/status/leader"), what="a leader")
         send(server.address, instances(options.instances, options.services))
         send(server.address, keys(options.keys))
         wait_until(
             lambda: client.http("/v1/agent/overview")["Instances"] > options.instances,
             what="the client knows all instances",
         )
-        time.sleep(5)  # for what is written and counted afterwards
+        time.sleep(5)  # let background writes and counting finish
 
         def ask(text: str, place: str) -> None:
             took_ms, began_utc = list[float](), time.time()
@@ -132,7 +132,7 @@ def measure(options: argparse.Namespace, folder: Path) -> None:
                 took_ms.append(1e3 * (time.monotonic() - began_at))
             print(
                 f"{text:14} in {place:14}: {statistics.median(took_ms):4.0f} ms, "
-                f"{sum(found['Totals'].values())} found; longest pass "
+                f"{sum(found['Totals'].values())} found; longest loop iteration "
                 f"{client.longest_ms(began_utc):.1f} ms on the client, "
                 f"{server.longest_ms(began_utc):.1f} ms on the server"
             )
@@ -143,7 +143,7 @@ def measure(options: argparse.Namespace, folder: Path) -> None:
         server.kill()
         for text in TEXTS:
             found = client.http(f"/v1/agent/find?text={quote(text)}")
-            print(f"{text:14} without servers: {found['Totals']}, not {found['Missing']}")
+            print(f"{text:14} without servers: {found['Totals']}, missing {found['Missing']}")
 
 
 def main() -> None:

@@ -1,12 +1,11 @@
-"""Processor time for each question, when questions differ: by DNS and HTTP.
+"""Measure the CPU time per DNS and HTTP query when the queries vary.
 
     first_answers.py [--bin .venv/bin/svcmesh] [--bin consul] [--only dns,http]
 
-30,000 questions of each kind, at random, about 2,000 services of three instances. The same few,
-asked again and again, say little of the way that an answer takes. Processor time says about the
-same on a busy machine, where rates do not; the second column has it as a multiple of the floor.
-That is a name server of ten lines that looks nothing up: what receiving and sending cost. Needs
-dnsperf and wrk.
+Sends 30,000 random DNS queries of each type, and random HTTP queries, for 2,000 services with three
+instances each. Repeating the same few queries would mostly measure caches. Unlike request rates,
+CPU time is fairly stable on a busy machine. The second column is relative to a baseline: a ten-line
+DNS server that only receives and sends. Requires dnsperf and wrk.
 """
 
 import argparse
@@ -49,7 +48,7 @@ def service() -> str:
 
 
 def mixed(name: str) -> str:
-    """In random letter case, as unbound and Google's resolvers ask."""
+    """Randomize the case of `name`, as Unbound and Google's resolvers do."""
     return "".join(letter.upper() if RNG.random() < 0.5 else letter for letter in name)
 
 
@@ -58,7 +57,7 @@ DNS: dict[str, Callable[[], str]] = {
     "A in random case": lambda: mixed(f"{service()}.service.consul") + " A",
     "SRV": lambda: f"{service()}.service.consul SRV",
     "unknown service": lambda: f"x{RNG.randrange(10**9)}.service.consul A",
-    "AAAA, which none has": lambda: f"{service()}.service.consul AAAA",
+    "AAAA, no records": lambda: f"{service()}.service.consul AAAA",
     "with a tag": lambda: f"t{RNG.randrange(2)}.{service()}.service.consul A",
     "SRV by RFC 2782": lambda: f"_{service()}._t1.service.consul SRV",
     "node": lambda: f"h{RNG.randrange(50)}.node.consul A",
@@ -75,7 +74,7 @@ HTTP = {
 
 
 def fill(agent: Agent) -> None:
-    """Register the services on 50 nodes, and a query for each of them."""
+    """Register the services on 50 nodes, and a prepared query template that matches them."""
     for number in range(SERVICES):
         node = f"h{number % 50}"
         services = [
@@ -143,7 +142,7 @@ def main() -> None:
     parser.add_argument("--only", default="dns,http")
     options = parser.parse_args()
     floor = floor_us()
-    print(f"floor {floor:.1f} us")
+    print(f"baseline {floor:.1f} us")
     for command in options.bin or [Program.command]:
         with running(1, Program(command)) as [agent]:
             until(lambda one: bool(one.http("/v1/status/leader")), [agent], time.monotonic(), 30)

@@ -1,9 +1,9 @@
-"""What a server of Consul's has to do for guests, and for as many of Consul's own clients.
+"""Compare the load on a Consul server from coexistence-mode agents and Consul client agents.
 
     CONSUL_BINARY=consul bench/guests.py --hosts 20 --watched 20 --seconds 30
 
-On each host somebody waits for changes of each watched service, of which one changes every second.
-With --https guests ask by that.
+Each host runs a blocking query for every watched service, and one service changes per second. The
+kind `guests` is svcmesh in coexistence mode. With --https, it connects to the server over HTTPS.
 """
 
 import argparse
@@ -28,11 +28,11 @@ SERVER = "127.0.86.1"
 STARTED_AT_ONCE = 2
 CA = "consul-agent-ca.pem"
 MANY = "-hcl=limits { http_max_conns_per_client = 10000 }"
-"""Here all hosts have one address."""
+"""Raises the per-client limit, because all hosts connect from the same loopback address."""
 
 
 def consul(name: str, address: str, folder: Path, *flags: str) -> Child:
-    """Start an agent of Consul's."""
+    """Start a Consul agent."""
     program = os.environ.get("CONSUL_BINARY") or shutil.which("consul")
     assert program, "no Consul binary: put one into PATH, or its path into CONSUL_BINARY"
     command = [program, "agent", f"-node={name}", f"-bind={address}", f"-client={address}"]
@@ -40,7 +40,7 @@ def consul(name: str, address: str, folder: Path, *flags: str) -> Child:
 
 
 def certificates(folder: Path) -> str:
-    """Make an authority and a certificate for the server; its settings."""
+    """Create a CA and a server certificate, and return the `-hcl` flag that configures them."""
     for what in (["ca", "create"], ["cert", "create", "-server", "-dc", "dc1"]):
         subprocess.run([sys.executable, "-m", "cli", "tls", *what], cwd=folder, check=True)
     files = {"ca_file": CA, "cert_file": "dc1-server-consul-0.pem"}
@@ -50,7 +50,7 @@ def certificates(folder: Path) -> str:
 
 
 def guest(name: str, address: str, folder: Path, *flags: str) -> Child:
-    """Start one of ours."""
+    """Start a svcmesh agent in coexistence mode."""
     command = [sys.executable, "-m", "cli", "agent", "-node", name, "-bind", address]
     block = f'-hcl=consul {{ servers = ["{SERVER}:8500"] }}'
     if (folder / CA).exists():
@@ -60,7 +60,7 @@ def guest(name: str, address: str, folder: Path, *flags: str) -> Child:
 
 
 async def answers(session: aiohttp.ClientSession, url: str) -> None:
-    """Wait until an agent has something to answer."""
+    """Poll `url` until it returns status 200 with a body other than an empty JSON string."""
     while True:
         with contextlib.suppress(aiohttp.ClientError, OSError, TimeoutError):
             async with session.get(url) as answer:
@@ -70,7 +70,7 @@ async def answers(session: aiohttp.ClientSession, url: str) -> None:
 
 
 async def watch(session: aiohttp.ClientSession, url: str, heard: Counter[str]) -> None:
-    """Follow a service as clients do."""
+    """Run blocking queries on `url` indefinitely, and count the responses by status."""
     index = "0"
     while True:
         async with session.get(url, params={"index": index, "wait": "60s"}) as answer:
@@ -80,7 +80,7 @@ async def watch(session: aiohttp.ClientSession, url: str, heard: Counter[str]) -
 
 
 async def change(session: aiohttp.ClientSession, watched: int) -> None:
-    """Register one instance anew each second."""
+    """Re-register one service instance every second."""
     number = 0
     while True:
         service = {"Service": f"s{number % watched}", "Port": 1 + number % 9999}
@@ -92,7 +92,7 @@ async def change(session: aiohttp.ClientSession, watched: int) -> None:
 
 
 async def measure(kind: str, options: argparse.Namespace, folder: Path, server: Child) -> None:
-    """Print what the server does for hosts of one kind."""
+    """Start the hosts' agents and print the server's connections, CPU usage and memory."""
     process = psutil.Process(server.process.pid)
     start = guest if kind == "guests" else consul
     connector = aiohttp.TCPConnector(limit=0)
@@ -120,19 +120,18 @@ async def measure(kind: str, options: argparse.Namespace, folder: Path, server: 
             used_s = sum(process.cpu_times()[:2]) - before
             connections = [one for one in process.net_connections("tcp") if one.raddr]
             memory = process.memory_info().rss / 2**20
-            assert not changing.done(), "nothing has changed any more"
+            assert not changing.done(), "the task that changes services has stopped"
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
     print(
         f"{kind:8} {len(connections)} connections, {used_s / options.seconds:.1%} of a core, "
         f"{memory:.0f} MB, "
-        f"{heard['200'] / options.seconds:.0f} answers a second"
+        f"{heard['200'] / options.seconds:.0f} responses per second"
     )
 
 
 def main() -> None:
-    """Measure both."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--hosts", type=int, default=20)
     parser.add_argument("--watched", type=int, default=20)

@@ -1,8 +1,8 @@
-"""What a server and a client that have nothing to do take of the processor, and what wakes them.
+"""Measure the CPU usage and wakeups of an idle server and an idle client agent.
 
     bench/idle.py --bin .venv/bin/svcmesh --bin /elsewhere/bin/svcmesh
 
-Several programs run side by side, so that a busy machine is the same for all of them.
+Several executables run concurrently, so that the machine's load affects them equally.
 """
 
 import argparse
@@ -17,7 +17,7 @@ SETTLE_S = 20.0
 
 
 def wakeups(agent: Agent) -> int:
-    """How often a thread of its waited, and was woken."""
+    """Return the number of voluntary context switches of all the agent's threads."""
     tasks = Path(f"/proc/{agent.process.pid}/task")
     texts = [status.read_text() for status in tasks.glob("*/status")]
     return sum(int(text.partition("\nvoluntary_ctxt_switches:")[2].split()[0]) for text in texts)

@@ -1,12 +1,11 @@
-"""A million keys of 100 bytes: memory, stalls of the loop during snapshots, time to restart.
+"""Measure memory, snapshot stalls and restart time with a million 100-byte keys.
 
     bench/kv_million.py --bin .venv/bin/svcmesh [--servers 3] [--keys 1000000]
 
-Loads the keys by transactions, then compares how late the agent's loop ran what was due (its own
-metric `runtime.loop_stall`) in a quiet time, while the store is saved to a file, and while it is
-saved under a load of writes. At the end the server is killed with -9 and started again: how long
-until it answers for a key. Every phase has its peak of resident memory. On a busy machine the quiet
-time has stalls as well: what counts is by how much the others are longer.
+Loads the keys with transactions, then compares the `runtime.loop_stall` metric while idle, during a
+snapshot, and during a snapshot with concurrent writes. Finally the server is killed with SIGKILL
+and restarted, and the time until it serves a key is measured. Peak resident memory is reported for
+each phase. A busy machine also causes stalls while idle, so compare the other phases with that one.
 """
 
 import argparse
@@ -27,9 +26,9 @@ VALUE = b"v" * 100
 PER_TRANSACTION = 64
 WRITERS = 8
 INTERVAL_S = 10.0
-"""Of the agent's metrics."""
+"""The length of the agent's metrics interval."""
 QUIET_S = 22.0
-"""At least two whole intervals."""
+"""Duration of the idle phase. It covers two metrics intervals."""
 
 
 def address(number: int) -> str:
@@ -57,7 +56,7 @@ def resident_mb(process: subprocess.Popen[bytes], name: str = "VmRSS") -> int:
 
 
 async def until_answered(session: aiohttp.ClientSession, path: str, *, within_s: float) -> float:
-    """How long until a path answers with 200."""
+    """Poll `path` until it returns status 200, and return the elapsed seconds."""
     began_at = time.monotonic()
     while time.monotonic() < began_at + within_s:
         try:
@@ -68,11 +67,11 @@ async def until_answered(session: aiohttp.ClientSession, path: str, *, within_s:
         except aiohttp.ClientError:
             pass
         await asyncio.sleep(0.05)
-    raise SystemExit(f"no answer to {path}")
+    raise SystemExit(f"timed out waiting for {path}")
 
 
 class Stalls:
-    """The longest stall of the agent's loop in each interval of its metrics that has ended."""
+    """Tracks the agent's longest event loop stall in each completed metrics interval."""
 
     def __init__(self, session: aiohttp.ClientSession) -> None:
         self._session = session
@@ -88,7 +87,7 @@ class Stalls:
         self._by_interval[found["Timestamp"]] = worst
 
     async def during(self, work: Awaitable[object]) -> float:
-        """The longest stall while something goes on, in milliseconds."""
+        """Await `work` and return the longest stall during it, in milliseconds."""
         await asyncio.sleep(INTERVAL_S)
         await self.look()
         known = set(self._by_interval)
@@ -97,14 +96,14 @@ class Stalls:
             await asyncio.wait([task], timeout=INTERVAL_S / 4)
             await self.look()
         await task
-        # What the interval says that was running when it ended.
+        # Also include the metrics interval in which the work finished.
         await asyncio.sleep(INTERVAL_S + 1)
         await self.look()
         return round(max(w for at, w in self._by_interval.items() if at not in known), 1)
 
 
 async def load(session: aiohttp.ClientSession, numbers: range) -> None:
-    """Write keys, many at a time."""
+    """Write one key for each of `numbers`, in concurrent transactions."""
     value = base64.b64encode(VALUE).decode()
     starts = iter(range(numbers.start, numbers.stop, PER_TRANSACTION))
 
@@ -122,7 +121,7 @@ async def load(session: aiohttp.ClientSession, numbers: range) -> None:
 
 
 async def save(session: aiohttp.ClientSession) -> int:
-    """Save the store; the size of the file."""
+    """Download a snapshot and return its size in bytes."""
     size = 0
     async with session.get(url("/v1/snapshot")) as answer:
         assert answer.status == 200, await answer.text()

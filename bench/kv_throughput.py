@@ -1,7 +1,7 @@
-"""Three servers: reads and writes of single keys a second through the leader and a follower.
+"""Measure single-key KV throughput on three servers, through the leader and a follower.
 
-Needs wrk. Reported for each: requests a second, latencies, and what a request costs each server in
-processor time, which says most on a busy machine. `--bin consul` measures Consul the same way.
+Reports requests per second, latencies, and each server's CPU time per request, which is the most
+reliable figure on a busy machine. `--bin consul` measures Consul. Requires wrk.
 """
 
 import argparse
@@ -36,7 +36,7 @@ def accepts_writes(agent: Agent) -> bool:
 
 
 def wrk(agent: Agent, connections: int, seconds: int, script: Path | None) -> dict[str, object]:
-    """Load one server; what wrk says."""
+    """Run wrk against one server and return its request rate, latencies and errors."""
     options = ["-s", str(script)] if script else []
     path = "/" if script else "/v1/kv/bench/a"
     said = subprocess.run(

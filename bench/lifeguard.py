@@ -1,13 +1,15 @@
-"""Lifeguard's experiment in the simulator (Dadgar et al., arXiv 1707.00788, section V).
+"""Run the Lifeguard experiment in the simulator (Dadgar et al., arXiv 1707.00788, section V).
 
-128 members; C of them are blocked from processing messages for periods D, at intervals I, for two
-minutes. Every failure that is told of another member than those C is a false positive. Three
-detectors: SWIM alone, Lifeguard, and our default.
+For two minutes, C of 128 members are blocked from processing messages for periods of length D,
+separated by intervals of length I. A failure reported for a member outside those C is a false
+positive at a healthy member. Three failure detectors are compared: plain SWIM, Lifeguard, and the
+svcmesh default.
 
-With --crash one of the C really dies, and its host refuses connections: how soon is that known?
+With --crash, one of the C members crashes and its host refuses connections, and the time to detect
+that is measured.
 
     python bench/lifeguard.py                     the part of the grid that bench/README.md shows
-    python bench/lifeguard.py --grid full         all of the paper's 432 points; hours
+    python bench/lifeguard.py --grid full         all of the paper's 432 points; takes hours
     python bench/lifeguard.py --crash
 """
 
@@ -31,8 +33,7 @@ MEMBERS = 128
 LASTS_S = 120.0
 QUIET_S = 15.0
 SERVICE_S = 50e-6
-"""What a member works on each message: a process that is given 1 ms between two blocks gets
-through 20 of them."""
+"""Processing time per message. A member that runs for 1 ms between blocks handles 20 messages."""
 
 C_ALL = (1, 4, 8, 12, 16, 20, 24, 28, 32)
 D_ALL_MS = (128, 512, 2048, 8192, 16384, 32768)
@@ -58,7 +59,7 @@ def ours(alpha: int) -> SwimConfig:
 
 
 def _plain() -> dict[str, bool]:
-    """Without what we have beyond Lifeguard's paper, as far as it is built."""
+    """Return settings that disable svcmesh's extensions to the Lifeguard paper."""
     return {
         name: False
         for name in ("crash_evidence", "own_stalls", "fair_hearing")
@@ -135,11 +136,11 @@ def main() -> None:
         "--mode",
         choices=("block", "pause"),
         default="block",
-        help="block: messages wait and timers go on, as in the paper; pause: no processor at all",
+        help="block: messages queue but timers run, as in the paper; pause: nothing runs",
     )
     parser.add_argument("--crash", action="store_true")
-    parser.add_argument("--each", action="store_true", help="a line for every point")
-    parser.add_argument("--json", metavar="FILE", help="write the totals there")
+    parser.add_argument("--each", action="store_true", help="print a line for every point")
+    parser.add_argument("--json", metavar="FILE", help="write the totals to FILE")
     options = parser.parse_args()
     names = options.detector or list(DETECTORS)
     totals = {name: Totals() for name in names}

@@ -1,4 +1,4 @@
-"""The service mesh: how fast intentions count, and what sidecars cost their agent.
+"""Measure intention propagation, the cost of sidecars to their agent, and CA rotation.
 
 bench/mesh.py intentions --agents 20
 bench/mesh.py sidecars --envoy /path/to/envoy --count 50
@@ -30,16 +30,16 @@ from cli.envoy_process import envoy_arguments
 UPSTREAMS = 3
 FIRST_PORT = 30000
 REQUESTS_PER_S = 500
-"""In each data center, by so many callers:"""
+"""The request rate in each datacenter, shared among `CALLERS` threads."""
 CALLERS = 10
 ROOT_S = 12.0
-"""Between two roots: by then all have certificates of the last one."""
+"""Seconds between CA rotations, long enough for all leaf certificates to be reissued."""
 FOLLOWS = 'primary_datacenter = "dc1"'
 MESH = ("-grpc-port=8502", "-hcl", "connect { enabled = true }")
 
 
 def intentions(options: argparse.Namespace) -> dict[str, object]:
-    """Seconds from the answer to a changed intention until every agent decides by it."""
+    """Measure the time from writing an intention until every agent enforces it."""
     program = Program(servers=min(3, options.agents), more=MESH)
     with running(options.agents, program) as agents:
         wait_for_each_other(agents)
@@ -64,14 +64,14 @@ def intentions(options: argparse.Namespace) -> dict[str, object]:
 
 
 def processor_s(agent: Agent) -> float:
-    """Processor time so far, to the microsecond."""
+    """Return the CPU time that the agent has used, in seconds, with microsecond precision."""
     tasks = Path(f"/proc/{agent.process.pid}/task").glob("*/schedstat")
     return sum(int(one.read_text().split()[0]) for one in tasks) / 1e9
 
 
 @contextmanager
 def sidecars_of(agent: Agent, envoy: str) -> Iterator[int]:
-    """An Envoy for each sidecar that is registered."""
+    """Run an Envoy for each sidecar registered on `agent`, and yield their number."""
     found = [one for one in agent.http("/v1/agent/services").values() if one.get("Kind")]
     children: list[subprocess.Popen[bytes]] = []
     with TemporaryDirectory(prefix="mesh-") as folder:
@@ -115,7 +115,7 @@ def is_told(agent: Agent, port: int) -> bool:
 
 
 def sidecars(options: argparse.Namespace) -> dict[str, object]:
-    """Processor time of an agent for all of its sidecars, and for a change that concerns one."""
+    """Measure an agent's CPU time to configure all sidecars, and to update one of them."""
     count = options.count
     with running(2, Program(more=MESH)) as (server, agent):
         wait_for_each_other([server, agent])
@@ -170,7 +170,7 @@ class Answer(BaseHTTPRequestHandler):
 
 @contextmanager
 def two_datacenters() -> Iterator[list[Agent]]:
-    """One server in each; the second follows the first."""
+    """Run two datacenters with one server each. dc1 is the primary datacenter."""
     second = (*MESH, "-datacenter=dc2", "-retry-join-wan=127.0.0.2", "-hcl", FOLLOWS)
     with running(1, Program(more=MESH)) as (one,):
         until(lambda it: bool(it.http("/v1/status/leader")), [one], time.monotonic(), 30)
@@ -188,7 +188,7 @@ def has_certificate(agent: Agent) -> bool:
 
 
 def roots(options: argparse.Namespace) -> dict[str, object]:
-    """Requests that fail in two data centers while one root after another signs."""
+    """Count failed requests in two datacenters during repeated CA rotations."""
     counts: Counter[str] = Counter()
     with two_datacenters() as agents, ExitStack() as started:
         protocol = {"Kind": "service-defaults", "Name": "db", "Protocol": "http"}
@@ -223,7 +223,7 @@ def roots(options: argparse.Namespace) -> dict[str, object]:
 
 
 def certificates(options: argparse.Namespace) -> dict[str, object]:
-    """How long a new root takes to reach 10,000 certificates, and what it costs three servers."""
+    """Measure the time and server CPU usage to reissue leaf certificates after a CA rotation."""
     program, hosts = Program(servers=3, more=MESH), options.agents
     with running(3 + hosts, program) as agents:
         wait_for_each_other(agents)
@@ -245,7 +245,7 @@ def certificates(options: argparse.Namespace) -> dict[str, object]:
         waiting = set(serials)
         while waiting and time.monotonic() - began < 600:
             time.sleep(5)
-            # One of each agent shows how far it is.
+            # For each agent, stop checking at the first certificate that is not yet reissued.
             for agent in clients:
                 while left := [key for key in waiting if key[0] is agent]:
                     key = left[0]

@@ -1,10 +1,10 @@
-"""The web page in Chromium: its first view, a long list, and what a tab costs on a busy cluster.
+"""Measure the web UI in Chromium: first load, filtering a long list, and an open tab's cost.
 
     bench/page.py --instances 10000 --minutes 10
 
-One agent; the instances are on nodes without an agent, ten on each. While the tab is watched, five
-checks a second change their status. The agent's share of a core is measured without the tab and
-with it, for a tenth of the time and for the rest.
+Runs one agent. The instances are on external nodes, ten per node. While the tab is open, five
+checks per second change status. The agent's CPU usage is measured without the tab for a tenth of
+`--minutes`, and then with it for `--minutes`.
 """
 
 import argparse
@@ -34,7 +34,7 @@ FIRST_VIEW = """new Promise((resolve) => {
             .reduce((sum, one) => sum + one.transferSize, 0),
     });
     const observer = new PerformanceObserver(note);
-    // Later, since what is there has not been painted yet.
+    // Wait, because the content has not been painted yet.
     setTimeout(() => observer.observe({type: "largest-contentful-paint", buffered: true}), 200);
 })"""
 
@@ -47,7 +47,7 @@ KEY_STROKE = """(() => {
 
 
 class Checks:
-    """Registers instances, and changes their checks."""
+    """Registers instances and changes the status of their checks."""
 
     def __init__(self, count: int) -> None:
         self._count = count
@@ -76,7 +76,7 @@ class Checks:
 
 
 def share_of_core(agent: Svcmesh, checks: Checks, duration_s: float) -> float:
-    """What the agent takes while checks change, in percent."""
+    """Change checks for `duration_s` and return the agent's CPU usage in percent of a core."""
     process = psutil.Process(agent.process.pid)
     before, began = sum(process.cpu_times()[:2]), time.monotonic()
     checks.change_for(duration_s)
@@ -84,7 +84,7 @@ def share_of_core(agent: Svcmesh, checks: Checks, duration_s: float) -> float:
 
 
 def worked_ms(page: Page) -> float:
-    """What the page's thread has worked so far; a busy machine does not change it."""
+    """Return the CPU time that the page's main thread has used, in milliseconds."""
     metrics = page.call("Performance.getMetrics")["metrics"]
     return 1e3 * next(float(one["value"]) for one in metrics if one["name"] == "TaskDuration")
 
@@ -99,7 +99,7 @@ def measure(options: argparse.Namespace, folder: Path) -> None:
     root = f"http://{ADDRESS}:8500/ui/"
     with ended_afterwards(agent), Browser(folder) as browser:
         agent.wait_until_up()
-        wait_until(lambda: agent.http("/v1/status/leader"), what="it leads")
+        wait_until(lambda: agent.http("/v1/status/leader"), what="a leader")
         checks = Checks(options.instances)
         for number in range(20):
             checks.put(number, "passing")
@@ -117,7 +117,7 @@ def measure(options: argparse.Namespace, folder: Path) -> None:
             statistics.median(view[key] for view in views) for key in ("ms", "work_ms")
         )
         size_kb = views[0]["bytes"] / 1e3
-        print(f"first view: {first_ms:.0f} ms, {work_ms:.0f} ms of work, {size_kb:.0f} kB")
+        print(f"first view: {first_ms:.0f} ms, {work_ms:.0f} ms CPU, {size_kb:.0f} kB")
 
         duration_s = 60 * options.minutes
         alone = share_of_core(agent, checks, duration_s / 10)
@@ -146,7 +146,7 @@ def measure(options: argparse.Namespace, folder: Path) -> None:
         assert page.run("document.querySelectorAll('.rows li').length") < 100
         print(
             f"a letter in the filter of {options.instances} instances: "
-            f"{statistics.median(strokes):.0f} ms of work, {max(strokes):.0f} at most"
+            f"{statistics.median(strokes):.0f} ms CPU, {max(strokes):.0f} at most"
         )
 
 

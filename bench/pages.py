@@ -1,8 +1,8 @@
-"""Many open pages: what they cost an agent with 200 problems and another change each second.
+"""Measure the cost of many open web UI tabs, with 200 problems and one change per second.
 
     bench/pages.py --pages 50 --seconds 20
 
-Each page is a client that asks for the first screen as the real one does (`ui/files/live.js`).
+Each tab is simulated by a client that polls the overview as `ui/files/live.js` does.
 """
 
 import argparse
@@ -24,7 +24,7 @@ BASE = f"http://{ADDRESS}:8500/v1"
 PROBLEMS = 200
 PACE_S = 0.7
 BYTES_PER_S = 1_000_000
-"""After each answer a page pauses, longer by a second for so many."""
+"""A tab pauses for `PACE_S` after each response, plus one second per this many bytes."""
 
 
 async def fail(session: aiohttp.ClientSession, number: int, status: str) -> None:
@@ -40,7 +40,7 @@ async def fail(session: aiohttp.ClientSession, number: int, status: str) -> None
 
 
 async def look(session: aiohttp.ClientSession, answers: list[int]) -> None:
-    """Be one page."""
+    """Simulate one tab, and append the size of each changed response to `sizes`."""
     index = ""
     while True:
         wait = {"index": index, "wait": "60s"} if index else {}
@@ -74,7 +74,7 @@ async def measure(process: psutil.Process, pages: int, duration_s: float) -> Non
             task.cancel()
         print(
             f"{pages} pages: {watched:.1f} % of a core, {alone:.1f} % without them; "
-            f"{len(answers) / duration_s:.0f} answers a second, {answers[-1] / 1e3:.0f} kB each "
+            f"{len(answers) / duration_s:.0f} responses per second, {answers[-1] / 1e3:.0f} kB each "
             "before compression"
         )
 
@@ -88,7 +88,7 @@ def main() -> None:
         agent = Svcmesh("n1", ADDRESS, Path(folder), "-server", "-bootstrap", "-ui")
         with ended_afterwards(agent):
             agent.wait_until_up()
-            wait_until(lambda: agent.http("/v1/status/leader"), what="it leads")
+            wait_until(lambda: agent.http("/v1/status/leader"), what="a leader")
             process = psutil.Process(agent.process.pid)
             asyncio.run(measure(process, options.pages, options.seconds))
 

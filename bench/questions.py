@@ -1,9 +1,10 @@
-"""What each kind of question by HTTP costs a server, here and in another program.
+"""Compare the server CPU time of each type of HTTP request between executables.
 
     questions.py --bin consul --bin .venv/bin/svcmesh [--rounds 3] [WORD ...]
 
-Asks for everything that does not change much, or only for paths with one of the words, by 16
-connections. Shown is the processor time for each, and compared with the first program. Needs wrk.
+Sends each request type over 16 connections. Only requests that change little state are included.
+WORD restricts the run to paths that contain it. Prints the CPU time per request and its ratio to
+the first executable. Requires wrk.
 """
 
 import argparse
@@ -67,7 +68,7 @@ QUESTIONS = [
 
 
 def is_filled(agent: Agent) -> bool:
-    """Whether it has 20 services of three instances, a check, a query, and 201 keys."""
+    """Create 20 services, a check, a prepared query and 201 keys. Return True on success."""
     try:
         agent.register_many()
         check = {"Name": "alive", "TTL": "600s", "Status": "passing"}
@@ -81,7 +82,7 @@ def is_filled(agent: Agent) -> bool:
 
 
 def ask(agent: Agent, question: tuple[str, ...]) -> float:
-    """Ask for a second; the processor time for each, in microseconds."""
+    """Repeat a request for one second and return the CPU microseconds per request."""
     method, path, *body = question
     script = ASK.format(
         json.dumps(method), json.dumps(path), json.dumps(body[0]) if body else "nil"

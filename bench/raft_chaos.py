@@ -1,19 +1,25 @@
-"""Kill, stop and cut off servers of the consistent store under load; was any promise broken?
+"""Check the KV store's guarantees while servers are killed, paused and partitioned under load.
 
-Three servers of a program with Consul's agent flags; clients that write, compare, read and lock:
+Runs three servers of any executable that accepts Consul's agent flags, and clients that write,
+check-and-set, read and lock:
 
     bench/raft_chaos.py --bin .venv/bin/svcmesh --seconds 600
 
-Every `--every` seconds one server, mostly the leader, is killed with -9 and started again, stopped
-and continued, or cut off from the others while clients still reach it. For cuts each server gets a
-network namespace of its own, which needs root; `--faults kill,stop` runs on loopback.
+Every `--every` seconds one server, usually the leader, is killed with SIGKILL and restarted, paused
+and resumed, or partitioned from the other servers while clients can still reach it. Partitions use
+one network namespace per server, which requires root; `--faults kill,stop` runs on loopback.
 
-Checked: the history of each key is linearizable, `consistent` and default reads included (that of a
-key which is not goes into `--folder`); no acknowledged write is missing at the end; nobody had the
-lock beside another, and its index rose; all servers end with the same state. Reported: how soon
-after each fault of a leader a write that was asked for after it was acknowledged. That says
-something only where a killed server is back before the next fault, not on a machine that is far too
-busy. Exit code 1 when anything was broken.
+The script checks that:
+
+- each key's history is linearizable, including `consistent` and default reads (a failing history is
+  written to `--folder`);
+- no acknowledged write is missing at the end;
+- no two clients held a lock at the same time, and its lock index increased;
+- all servers end with the same state.
+
+It also reports the time from each leader fault until a write sent after the fault is acknowledged.
+That figure is meaningful only if a killed server is back before the next fault, which may not hold
+on an overloaded machine. The exit status is 1 if any check fails.
 """
 
 import argparse
@@ -44,7 +50,7 @@ from tests.svcmesh.raft.linearizability import inexplicable_keys
 
 SERVERS = 3
 LOCKERS = 3
-"""For each of two locks: one by plain requests, one by the client library."""
+"""Clients per lock. One lock uses raw HTTP requests, and the other uses the client library."""
 HUB, LINK, NETWORK = "chaos-hub", "chaos", "10.79.0"
 NOBODY = "02:00:00:00:00:79"
 STARTING_S_MAX = 60.0
@@ -61,7 +67,7 @@ def island(number: int) -> str:
 
 @contextlib.contextmanager
 def islands() -> Iterator[None]:
-    """A namespace for each server and one for the clients, on one network."""
+    """Create a network namespace for each server and one for the clients, joined by a bridge."""
     names = [HUB, *(island(number) for number in range(1, SERVERS + 1))]
     try:
         for name in names:
@@ -83,7 +89,7 @@ def islands() -> Iterator[None]:
 
 
 class Server:
-    """One server, and what can happen to it."""
+    """A server process, with methods to inject and repair faults."""
 
     def __init__(self, number: int, options: argparse.Namespace, folder: Path) -> None:
         self.number, self._options, self._folder = number, options, folder
@@ -103,7 +109,7 @@ class Server:
             self.process = subprocess.Popen(self._command, stdout=log, stderr=subprocess.STDOUT)
 
     def ask(self, path: str, timeout_s: float = 1.0) -> object:
-        """The JSON at a path; None without an answer."""
+        """Return the JSON response for `path`, or None if the request fails."""
         with contextlib.suppress(OSError, ValueError):
             url = f"http://{self.address}:8500{path}"
             with urllib.request.urlopen(url, timeout=timeout_s) as answer:
@@ -130,7 +136,7 @@ class Server:
                 self._cut(is_cut=False)
 
     def _cut(self, *, is_cut: bool) -> None:
-        """Send what is for other servers, and theirs for us, to nobody's hardware address."""
+        """Drop or restore traffic with the other servers, using ARP entries for an unused MAC."""
         for other in range(1, SERVERS + 1):
             if other == self.number:
                 continue
@@ -141,7 +147,7 @@ class Server:
 
 
 def leader_of(servers: list[Server]) -> Server | None:
-    """Whom most servers take for the leader."""
+    """Return the server that most servers report as the leader, or None."""
     named = Counter(str(server.ask("/v1/status/leader") or "") for server in servers)
     named.pop("", None)
     if not named:
@@ -151,7 +157,7 @@ def leader_of(servers: list[Server]) -> Server | None:
 
 
 async def wait_for_group(servers: list[Server]) -> None:
-    """Until all servers vote and agree on the leader."""
+    """Wait until every server reports that all servers are voters."""
     ends_at = time.monotonic() + STARTING_S_MAX
     while time.monotonic() < ends_at:
         await asyncio.sleep(0.2)
@@ -162,11 +168,11 @@ async def wait_for_group(servers: list[Server]) -> None:
         ]
         if voters == [SERVERS] * SERVERS:
             return
-    raise SystemExit("the servers did not form a group")
+    raise SystemExit("the servers did not form a Raft cluster")
 
 
 async def find_leader(servers: list[Server], until: float) -> Server | None:
-    """Who leads; busy servers may take a while to say so."""
+    """Poll for the leader. Return None if none is known by the monotonic time `until`."""
     while (leader := await asyncio.to_thread(leader_of, servers)) is None:
         if time.monotonic() > until:
             return None
@@ -177,7 +183,7 @@ async def find_leader(servers: list[Server], until: float) -> Server | None:
 async def break_things(
     servers: list[Server], ends_at: float, options: argparse.Namespace
 ) -> list[tuple[float, str, bool]]:
-    """One fault after another; when, which, and whether it was the leader's."""
+    """Inject faults one at a time. Return each one's time, type and whether it hit the leader."""
     rng, done = Random(options.seed), list[tuple[float, str, bool]]()
     kinds = options.faults.split(",")
     next_at = time.monotonic() + options.every / 2
@@ -195,7 +201,7 @@ async def break_things(
 
 
 async def final_state(servers: list[Server]) -> list[object]:
-    """What each server has by itself, once they agree or have had their time to."""
+    """Return each server's local KV entries, after waiting up to 20 s for them to match."""
     states: list[object] = []
     ends_at = time.monotonic() + 20.0
     while time.monotonic() < ends_at:
@@ -207,7 +213,7 @@ async def final_state(servers: list[Server]) -> list[object]:
 
 
 def gaps_s(record: Record, faults: list[tuple[float, str, bool]]) -> dict[str, list[float]]:
-    """By kind of fault of a leader: until a write that was asked for afterwards had succeeded."""
+    """Return, by fault type, the seconds from each leader fault until a new write succeeded."""
     found: dict[str, list[float]] = {}
     for at, fault, is_leader in faults:
         after = [returned for asked, returned in record.written_at if asked > at]
@@ -217,8 +223,8 @@ def gaps_s(record: Record, faults: list[tuple[float, str, bool]]) -> dict[str, l
 
 
 def lock_problems(record: Record) -> list[str]:
-    """Times at which two had a lock, and where its index did not rise."""
-    found = [f"the lock was lost before its time: {each}" for each in record.stolen]
+    """Describe every lock that was lost early, held twice, or whose index did not increase."""
+    found = [f"the lock was lost before its session expired: {each}" for each in record.stolen]
     for lock in (RAW_LOCK, CLIENT_LOCK):
         holds = sorted((h for h in record.holds if h.lock == lock), key=lambda h: h.begins_at)
         last: Hold | None = None
@@ -226,7 +232,7 @@ def lock_problems(record: Record) -> list[str]:
             last = one if last is None or one.ends_at > last.ends_at else last
             if other.begins_at < last.ends_at:
                 found.append(f"{lock}: {last} and {other} at once")
-            # Who never learned that it was let go has it still, at the same index.
+            # A client whose release failed can still hold the lock, at the same index.
             may_stay = lock == RAW_LOCK and other.client == one.client
             if other.fence < one.fence + (not may_stay):
                 found.append(f"{lock}: the index went from {one} to {other}")
@@ -294,7 +300,9 @@ def main() -> None:
     parser.add_argument("--every", type=float, default=5, help="seconds between two faults")
     parser.add_argument("--faults", default="kill,stop,cut")
     parser.add_argument("--faults-max", type=int, default=1_000_000)
-    parser.add_argument("--leader-share", type=float, default=0.7, help="of all faults")
+    parser.add_argument(
+        "--leader-share", type=float, default=0.7, help="fraction of faults aimed at the leader"
+    )
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--folder", type=Path, help="keep logs and data here")
     parser.add_argument("--inside", dest="is_inside", action="store_true", help=argparse.SUPPRESS)

@@ -1,7 +1,7 @@
-"""Clients of the consistent store that note what they asked, when, and what they were told.
+"""KV clients for `raft_chaos.py` that record each operation with its times and result.
 
-Used by `raft_chaos.py`. Each asks whichever server it likes. An answer that says that nothing was
-done counts as refused; anything else that is no success leaves the outcome of a write unknown.
+Each request goes to a random server. A request counts as rejected only if it certainly had no
+effect. After any other failure, the outcome of a write is unknown.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from tests.svcmesh.raft.linearizability import Operation
 ANSWER_TIMEOUT_S = 12.0
 KEYS = 6
 WINDOW_S = 5.0
-"""Keys are others after so long, which keeps the history of each short."""
+"""Clients switch to new keys after this many seconds, which keeps each key's history short."""
 TTL_S = 10.0
 HELD_S = 0.3
 RAW_LOCK, CLIENT_LOCK = "chaos-lock", "chaos-client-lock"
@@ -29,16 +29,16 @@ CLIENT_WAIT_S = 5.0
 
 
 class RefusedError(Exception):
-    """Certainly not done."""
+    """The request failed and certainly had no effect."""
 
 
 class UnknownError(Exception):
-    """Done or not."""
+    """The request failed, but may have taken effect."""
 
 
 @dataclass
 class Hold:
-    """A time in which a client was sure to have a lock."""
+    """An interval during which a client certainly held a lock."""
 
     lock: str
     client: int
@@ -49,24 +49,24 @@ class Hold:
 
 @dataclass
 class Record:
-    """What all clients together know."""
+    """The observations of all clients."""
 
     operations: list[Operation] = field(default_factory=list)
     holds: list[Hold] = field(default_factory=list)
     stolen: list[str] = field(default_factory=list)
-    """Locks that somebody had no more before the end of the session's time."""
+    """Descriptions of locks that a client lost before its session's TTL expired."""
     acknowledged: list[tuple[str, float]] = field(default_factory=list)
-    """Keys that are written once and never again, and when they were asked for."""
+    """Acknowledged writes of keys that are written only once, as (key, send time)."""
     written_at: list[tuple[float, float]] = field(default_factory=list)
-    """Of every acknowledged write: asked, returned."""
+    """The send and return times of every acknowledged write."""
     outcomes: Counter[str] = field(default_factory=Counter)
     longest_s: float = 0.0
-    """The longest that anybody waited for any answer."""
+    """The longest duration of any request, in seconds."""
     next_value: int = 0
 
 
 class Client:
-    """One client with connections of its own."""
+    """A KV client with its own HTTP connections."""
 
     def __init__(self, number: int, addresses: list[str], record: Record, seed: int) -> None:
         self.number, self.record = number, record
@@ -75,14 +75,14 @@ class Client:
         self._http = aiohttp.ClientSession(
             timeout=aiohttp.ClientTimeout(total=ANSWER_TIMEOUT_S, connect=1.0)
         )
-        # It would send a PUT again whose connection has ended, and tell us of the second only.
+        # Otherwise aiohttp retries a PUT whose connection closed and reports only the retry.
         self._http._retry_connection = False
 
     async def close(self) -> None:
         await self._http.close()
 
     async def run(self, ends_at: float, pause_s: float) -> None:
-        """Read and write until then."""
+        """Run random reads and writes until the monotonic time `ends_at`."""
         while time.monotonic() < ends_at:
             chosen = self._rng.random()
             window = int((time.monotonic() - self._began_at) / WINDOW_S)
@@ -100,16 +100,17 @@ class Client:
             await asyncio.sleep(pause_s * self._rng.random() * 2)
 
     async def run_probe(self, ends_at: float) -> None:
-        """Write again and again, to notice when that is possible; the server is always the same.
+        """Write continuously, to detect when writes succeed again after a fault.
 
-        The other clients all end up waiting for a server that is stopped, one after the other.
+        A probe client has only one server address. The other clients choose servers at random, so
+        they all end up blocked on a paused server.
         """
         while time.monotonic() < ends_at:
             await self.add()
             await asyncio.sleep(0.05)
 
     async def run_lock(self, ends_at: float) -> None:
-        """Take and give back one lock until then."""
+        """Repeatedly acquire and release a lock with raw HTTP requests until `ends_at`."""
         while time.monotonic() < ends_at:
             await asyncio.sleep(0.05)
             session = ""
@@ -118,12 +119,12 @@ class Client:
                 session = await self._make_session()
                 await self._lock_with(session, began_at, ends_at)
             except (RefusedError, UnknownError):
-                # A release that is still on its way would undo a later acquisition with the same
-                # session: that is over, and the next one is another.
+                # An in-flight release could undo a later acquisition by the same session, so
+                # destroy the session and use a new one.
                 await self._destroy_session(session)
 
     async def run_client_lock(self, ends_at: float) -> None:
-        """The same by the client library, which decides itself for how long it has the lock."""
+        """Repeatedly acquire and release a lock with the client library until `ends_at`."""
         config = LockConfig(ttl_s=TTL_S, lock_delay_s=0.0)
         while time.monotonic() < ends_at:
             await asyncio.sleep(0.05 * self._rng.random())
@@ -147,7 +148,7 @@ class Client:
             now = time.monotonic()
             if now - renewed_at > TTL_S / 3:
                 if await self._ask("PUT", f"/v1/session/renew/{session}") is None:
-                    raise RefusedError("the session is over")
+                    raise RefusedError("the session has expired")
                 renewed_at = now
             is_ours = await self._ask("PUT", f"/v1/kv/{RAW_LOCK}?acquire={session}", b"x")
             if is_ours is not True:
@@ -155,10 +156,10 @@ class Client:
             acquired_at = time.monotonic()
             entry = await self._read(RAW_LOCK, "consistent")
             if time.monotonic() >= renewed_at + TTL_S:
-                raise UnknownError("too late to have anything for certain")
+                raise UnknownError("the session may have expired")
             if entry.get("Session") != session:
                 self.record.stolen.append(f"client {self.number}, session {session}: {entry}")
-                raise RefusedError("the lock is somebody else's")
+                raise RefusedError("another session holds the lock")
             await asyncio.sleep(HELD_S * self._rng.random())
             ends = min(time.monotonic(), renewed_at + TTL_S)
             fence = int(str(entry["LockIndex"]))
@@ -173,7 +174,7 @@ class Client:
         await self._note("put", key, (value,), f"/v1/kv/{key}", value)
 
     async def compare(self, key: str) -> None:
-        """Write a new value if nobody has since we looked."""
+        """Read `key`, then write a new value with check-and-set."""
         try:
             seen = await self._read(key, "consistent")
         except (RefusedError, UnknownError):
@@ -183,7 +184,7 @@ class Client:
         await self._note("cas", key, (_value(seen), value), f"/v1/kv/{key}?cas={index}", value)
 
     async def add(self) -> None:
-        """Write a key of its own."""
+        """Write a new key that is never written again."""
         key = f"chaos-once/{self._new_value()}"
         asked_at = time.monotonic()
         try:
@@ -194,7 +195,7 @@ class Client:
         self.record.written_at.append((asked_at, time.monotonic()))
 
     async def get(self, key: str, mode: str) -> None:
-        """Read a key."""
+        """Read `key` with the consistency mode `mode`, and record the result."""
         operation = Operation(self.number, key, "get", (), time.monotonic())
         try:
             operation.result = _value(await self._read(key, mode))
@@ -224,13 +225,13 @@ class Client:
         return self.record.next_value
 
     async def _make_session(self) -> str:
-        # No checks: what is looked at here is the time that the session has.
+        # Use no health checks, so that only the TTL can invalidate the session.
         wanted = {"TTL": f"{TTL_S:.0f}s", "LockDelay": "0s", "Checks": [], "Behavior": "release"}
         made = await self._ask("PUT", "/v1/session/create", json.dumps(wanted).encode())
         return str(made["ID"])
 
     async def _destroy_session(self, session: str) -> None:
-        """End a session for certain, or leave it to its time."""
+        """Destroy a session, retrying until that succeeds or twice its TTL has passed."""
         ends_at = time.monotonic() + 2 * TTL_S
         while session and time.monotonic() < ends_at:
             with contextlib.suppress(RefusedError, UnknownError):

@@ -1,11 +1,10 @@
-"""How long a snapshot of Consul's takes to restore: by Consul itself, and by svcmesh.
+"""Compare the time that Consul and svcmesh take to restore a Consul snapshot.
 
     bench/restore.py --consul /usr/bin/consul [--file FILE] [--keys 100000] [--instances 5000]
 
-Fills a Consul with keys (80 MB of values) and with instances on nodes without an agent, has it save
-a snapshot, and restores that in turns into new servers of both programs, of which each has its data
-on disk. With `--file` the snapshot is kept, or taken if it is there. Seconds of processor time say
-more than those of the clock while others use the machine.
+Fills a Consul server with keys (80 MB of values) and external services, saves a snapshot, and
+restores it alternately into new Consul and svcmesh servers that store their data on disk. `--file`
+caches the snapshot between runs. On a shared machine, CPU time is more reliable than elapsed time.
 """
 
 import argparse
@@ -21,7 +20,7 @@ from urllib.request import Request, urlopen
 from agents import Agent, Program, running
 
 BATCH = 64
-"""Operations that Consul takes in one transaction."""
+"""The maximum number of operations in a Consul transaction."""
 PER_NODE = 10
 SERVICES = 200
 SIZES = (0, 5, 20, 60, 200, 200, 1000, 1000, 4000)
@@ -74,7 +73,7 @@ def restore(program: Program, snapshot: bytes, options: argparse.Namespace) -> d
             json.loads(ask(agent, "GET", path)) for path in ("/v1/kv/?keys", "/v1/catalog/services")
         )
     if len(keys) != options.keys or len(services) <= min(SERVICES, options.instances):
-        raise SystemExit(f"{len(keys)} keys and {len(services)} services came back")
+        raise SystemExit(f"{len(keys)} keys and {len(services)} services were restored")
     return {"s": round(took[0], 1), "processor_s": round(took[1], 1)}
 
 

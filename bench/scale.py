@@ -1,17 +1,18 @@
-"""100,000 service instances of 1,000 origins on one agent, and a fresh agent that joins it.
+"""Measure an agent with 100,000 service instances from 1,000 origins, and a new agent's sync.
 
     bench/scale.py --origins 1000 --instances 100 --checks 1
 
-The origins are members that only answer pings: one process answers for all of them, on addresses
-of 127.1/16. A loader, a member that speaks the catalog's protocol, hands the first agent each
-origin's records and leaves. Then a second agent joins the first. Reported: the first agent's
-memory, the time from the second agent's start until it has every instance, and how long the second
-agent took to answer pings meanwhile.
+An origin is a simulated member that owns catalog records and only answers pings. One process
+answers for all origins, on addresses in 127.1/16. A loader member sends every origin's records to
+the first agent over the catalog protocol, and leaves. A second agent then joins the first. The
+script reports the first agent's memory, the time from the second agent's start until it has every
+instance, and its ping latency during that time.
 
     bench/scale.py --origins 5000 --instances 1 --changes 500
 
-With `--changes` there is no second agent. The origins hand the first one so many changes instead,
-each as often as an agent in a pool of that size hears of it: what one costs a host.
+With `--changes`, no second agent runs. The script instead measures the cost of a catalog change: it
+sends that many changes to the first agent, each as many times as an agent in a pool of that size
+would receive it.
 """
 
 import argparse
@@ -54,7 +55,6 @@ NAMES = 200
 EPOCH = 1_700_000_000_000
 PAGE_BYTES = 32_768
 TOLD = 20
-"""Members in one packet."""
 IP_PKTINFO = 8
 PROBE_INTERVAL_S = 0.02
 CHANGE_INTERVAL_S = 0.05
@@ -82,7 +82,7 @@ def origin_tags(number: int, options: argparse.Namespace) -> dict[str, str]:
         wan_join_addr="",
     )
     if not options.changes:
-        # Bound in the catalog, but nobody asks it for records.
+        # Without this tag the member is still in the catalog, but agents do not sync with it.
         del tags["svcmesh"]
     return tags
 
@@ -140,7 +140,7 @@ def origin_log(number: int, options: argparse.Namespace) -> Log:
 
 
 class Origins:
-    """Answers every ping to an origin, and pings the second agent to see how soon it answers."""
+    """Answers pings for all origins, and pings the second agent to measure its latency."""
 
     def __init__(self) -> None:
         self.sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -149,11 +149,11 @@ class Origins:
         self.sock.setblocking(False)
         self.sock.bind(("0.0.0.0", ORIGIN_PORT))
         self.listener = socket.create_server(("0.0.0.0", ORIGIN_PORT), backlog=128)
-        """Origins are up by TCP too, but have nothing to say there."""
+        """Makes the origins reachable over TCP. Connections are never served."""
         self.codec = PacketCodec(PoolConfig(), None, new_nonce=lambda: bytes(12))
         self.latencies_s: list[float] = []
         self.heard = self.heard_bytes = 0
-        """Of the catalog."""
+        """The number and total size of the catalog messages received."""
         self._asked_at: dict[int, float] = {}
         self._number = 0
         asyncio.get_running_loop().add_reader(self.sock, self._answer)
@@ -165,7 +165,7 @@ class Origins:
         self.sock.sendto(self.codec.encode((encode_message(message),), crc=False), (host, 8301))
 
     def unanswered_s(self) -> float:
-        """How long the oldest ping without an answer has waited."""
+        """Return the age in seconds of the oldest unanswered ping, or 0 if there is none."""
         return time.monotonic() - min(self._asked_at.values(), default=time.monotonic())
 
     def _answer(self) -> None:
@@ -199,12 +199,12 @@ def start(
         return subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
 
 
-def get(host: str, path: str) -> Any:  # noqa: ANN401 -- whatever JSON says
+def get(host: str, path: str) -> Any:  # noqa: ANN401 -- arbitrary JSON
     with urllib.request.urlopen(f"http://{host}:8500{path}", timeout=10) as answer:
         return json.load(answer)
 
 
-async def ask(host: str, path: str) -> Any:  # noqa: ANN401 -- whatever JSON says
+async def ask(host: str, path: str) -> Any:  # noqa: ANN401 -- arbitrary JSON
     return await asyncio.to_thread(get, host, path)
 
 
@@ -221,7 +221,7 @@ async def until(what: str, within_s: float, is_so: Any) -> float:  # noqa: ANN40
 
 
 async def load(options: argparse.Namespace) -> None:
-    """Bring all origins, as members and with their records, to the first agent."""
+    """Announce all origins to the first agent as members, then send it their records."""
     tags = local_tags(
         version="0",
         node_id=str(uuid.uuid4()),
@@ -244,7 +244,7 @@ async def load(options: argparse.Namespace) -> None:
     await gossip.join([f"{FIRST}:8301"])
     codec = PacketCodec(PoolConfig(), None, new_nonce=lambda: bytes(12))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        # Twice, as a busy machine loses some.
+        # Send everything twice, because a busy machine drops some packets.
         for first in (*range(0, options.origins, TOLD), *range(0, options.origins, TOLD)):
             told = range(first, min(first + TOLD, options.origins))
             parts = [encode_message(origin_alive(number, options)) for number in told]
@@ -275,7 +275,7 @@ async def has_members(host: str, options: argparse.Namespace) -> bool:
 
 
 async def is_complete(host: str, options: argparse.Namespace) -> bool:
-    """Whether all instances of the last origins' names are there; then all of the others'."""
+    """Return True if the agent has all instances. Services loaded last are checked first."""
     wanted = options.origins * options.instances // NAMES
     last = [(options.origins * options.instances - k) % NAMES for k in (1, 50, 100)]
     for number in (*last, *range(NAMES)):
@@ -304,7 +304,7 @@ def cpu_s(pid: int) -> float:
 async def measure_changes(
     origins: Origins, pid: int, options: argparse.Namespace
 ) -> dict[str, object]:
-    """What the first agent spends on changes that it hears of from several peers, and passes on."""
+    """Measure the first agent's cost to receive each change from several peers and forward it."""
     names = [f"node-{number}" for number in range(options.origins)]
     times = len(rumor_targets(names, ReplicaConfig(), rng=Random(1)))
     await asyncio.sleep(SETTLE_S)
@@ -387,9 +387,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", 1)[0])
     parser.add_argument("--bin", default=".venv/bin/svcmesh")
     parser.add_argument("--origins", type=int, default=1000)
-    parser.add_argument("--instances", type=int, default=100, help="of each origin")
-    parser.add_argument("--checks", type=int, default=0, help="of each instance")
-    parser.add_argument("--changes", type=int, default=0, help="heard of by one agent")
+    parser.add_argument("--instances", type=int, default=100, help="instances per origin")
+    parser.add_argument("--checks", type=int, default=0, help="checks per instance")
+    parser.add_argument("--changes", type=int, default=0, help="catalog changes to send")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="scale-") as folder:
         print(json.dumps(asyncio.run(measure(options, Path(folder))), indent=1))

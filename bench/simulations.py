@@ -1,8 +1,7 @@
-"""The large simulations: do the pools do what they must, and what does each take?
+"""Run the large simulations and report their results, run time and memory.
 
-Runs every scenario of `bench/simulations` (or those that are named), one after the other in a
-process of its own, and says what came of it, its time and its memory. All together take more than
-an hour of one core; `event-5000` wants 8 GB.
+Runs the given scenarios from `bench/simulations`, or all of them, one at a time in separate
+processes. All together take more than an hour on one core, and `event-5000` needs 8 GB.
 """
 
 import argparse

@@ -1,12 +1,12 @@
-"""A slow wire: passes frames between two interfaces, each after a while. Linux, needs root.
+"""Forward frames between two interfaces with a fixed delay. Requires Linux and root.
 
-`tc netem` does this better where the kernel has it; this needs no module. Both interfaces are the
-far ends of virtual pairs whose near ends are in the namespaces to be joined:
+This replaces `tc netem` on kernels without that module. Each interface is one end of a veth pair
+whose other end is in one of the namespaces to connect:
 
     ip netns exec WIRE python3 bench/slow_link.py --delay 30 left right
 
-Frames go with the header that says what is left to be done to them (PACKET_VNET_HDR), so checksums
-and segments that the sender left to its card are right on the other side.
+Frames keep their offload header (PACKET_VNET_HDR), so that checksum and segmentation offload still
+work across the link.
 """
 
 import argparse
@@ -24,7 +24,7 @@ WAITING_MAX = 100_000
 
 
 def opened(interface: str) -> socket.socket:
-    """A socket that sees every frame of an interface."""
+    """Return a non-blocking socket that receives every frame on `interface`."""
     sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
     sock.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 24)

@@ -1,8 +1,9 @@
-"""How long programs wait while the store moves from a Consul server to ours, and back.
+"""Measure how long writes are paused during a store cutover from Consul and its rollback.
 
     CONSUL_BINARY=consul bench/store_move.py --keys 100000 --writes 100
 
-With one server of ours, on a loopback of its own (`ip netns exec`), since ports are fixed.
+Uses one svcmesh server. The ports are fixed, so run it in its own network namespace (`ip netns
+exec`).
 """
 
 import argparse
@@ -26,18 +27,17 @@ from tests.interop.test_from_consul import Host
 THEIRS, OURS = [f"127.0.85.{number}" for number in (1, 2, 3)], "127.0.85.9"
 BATCH = 64
 SIZES = (0, 5, 20, 60, 200, 200, 1000, 1000, 4000)
-"""Of values, in bytes."""
+"""Value sizes in bytes, chosen at random."""
 WRITERS = 4
 
 
 def put(address: str, path: str, body: bytes) -> bytes:
-    """Write to an agent."""
     url = f"http://{address}:8500{path}"
     return fetch(urllib.request.Request(url, body, method="PUT"))
 
 
 def fill(count: int) -> None:
-    """Write so many keys to Consul."""
+    """Write `count` keys to Consul."""
     rng = random.Random(1)
     for start in range(0, count, BATCH):
         operations = []
@@ -49,7 +49,7 @@ def fill(count: int) -> None:
 
 
 class Programs:
-    """Write all the time, so many keys a second; `waited_s` is the longest since it was reset."""
+    """Threads that write `writes` keys per second and record the maximum latency in `waited_s`."""
 
     def __init__(self, writes: int) -> None:
         self.waited_s, self.count = 0.0, 0
@@ -78,7 +78,7 @@ class Programs:
 
 
 def move(*flags: str) -> None:
-    """Move the store as soon as nothing is missing, and print what is said."""
+    """Retry `svcmesh migrate store` until it succeeds, and print its output."""
     command = [sys.executable, "-m", "cli", "migrate", "store", f"-http-addr={OURS}:8500", *flags]
     done: list[subprocess.CompletedProcess[str]] = []
 
@@ -91,7 +91,7 @@ def move(*flags: str) -> None:
 
 
 def measure(keys: int, writes: int, servers: int, folder: Path) -> None:
-    """Move it there and back."""
+    """Run a cutover and a rollback under write load, and print the longest write of each."""
     hosts = []
     for number, address in enumerate(THEIRS[:servers]):
         (folder / f"s{number}").mkdir()
@@ -107,7 +107,7 @@ def measure(keys: int, writes: int, servers: int, folder: Path) -> None:
     successors = [Child([*command, str(one.ours)], one.ours.with_suffix(".log")) for one in hosts]
     with ended_afterwards(guest, *successors), ThreadPoolExecutor() as others:
         try:
-            wait_until(lambda: put(OURS, "/v1/kv/first", b"1") == b"true", what="a guest")
+            wait_until(lambda: put(OURS, "/v1/kv/first", b"1") == b"true", what="the first write")
             fill(keys)
             for one in successors:
                 wait_until(lambda one=one: " ready: " in one.output(), what=one.output)
@@ -122,18 +122,17 @@ def measure(keys: int, writes: int, servers: int, folder: Path) -> None:
                     time.sleep(5)
                     rate = programs.count / (time.monotonic() - began_at)
                     print(f"{way}: the longest write took {programs.waited_s:.1f} s", end="")
-                    print(f", {rate:.0f} a second")
+                    print(f", {rate:.0f} per second")
         finally:
             for host in hosts:
                 host.end()
 
 
 def main() -> None:
-    """Measure both ways."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=100_000)
-    parser.add_argument("--writes", type=int, default=100, help="a second")
-    parser.add_argument("--servers", type=int, default=1, choices=(1, 3), help="of Consul's")
+    parser.add_argument("--writes", type=int, default=100, help="writes per second")
+    parser.add_argument("--servers", type=int, default=1, choices=(1, 3), help="Consul servers")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
         measure(options.keys, options.writes, options.servers, Path(name))

@@ -1,11 +1,12 @@
-"""Simulated storms by the thousand, on all cores: Raft, groups of servers, the catalog.
+"""Run thousands of randomized fault simulations of Raft and the catalog on all cores.
 
     bench/storms.py --seeds 10000 [--first 0] [--workers 2] [--done FILE]
 
-A storm is a test's: crashes that lose what was not synced, lost disks, partitions, lost and doubled
-messages, clocks that run apart; then calm, and the checkers. A failed seed is printed with the
-command that replays it. With `--done`, finished blocks of seeds are noted in a file, and not run
-again: a run that was broken off goes on where it was. Exit code 1 when any seed failed.
+A storm is a seeded simulation from the test suite. It injects crashes that lose unsynced data, lost
+disks, partitions, lost and duplicated messages, and clock drift, then lets the system recover and
+checks its invariants. A failed seed is printed with the command that replays it. With `--done`,
+passed blocks of seeds are recorded in a file and skipped on the next run, so an interrupted run
+resumes. The exit status is 1 if any seed failed.
 """
 
 import argparse
@@ -23,21 +24,21 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 
 class Storm(NamedTuple):
-    """A function that takes a seed, and what else it is given."""
+    """A simulation function that takes a seed, and its keyword arguments."""
 
     module: str
     function: str
     options: Mapping[str, int] = {}
     every: int = 1
-    """One seed in so many: those of the catalog take seconds each."""
+    """Run only seeds divisible by this number. Catalog simulations take seconds per seed."""
 
     def run(self, seed: int) -> None:
-        """Raise whatever goes wrong."""
+        """Run the simulation with `seed`. A failure raises an exception."""
         function = getattr(import_module(self.module), self.function)
         function(seed, **self.options)
 
     def replay(self, seed: int) -> str:
-        """The command that runs it again."""
+        """Return the shell command that replays the simulation with `seed`."""
         arguments = ", ".join([str(seed), *(f"{key}={self.options[key]}" for key in self.options)])
         call = f"from {self.module} import {self.function}; {self.function}({arguments})"
         return f"python -c '{call}'"
@@ -57,11 +58,11 @@ STORMS = (
     Storm(f"{CATALOG}.test_hostile", "bombard", {"messages": 4000}, every=20),
 )
 BLOCK = 20
-"""Seeds that a worker runs in a row."""
+"""The number of consecutive seeds in one worker task."""
 
 
 def run_block(first: int) -> tuple[int, list[str]]:
-    """The storms of a block that failed: how, and how to run them again."""
+    """Run a block of seeds. Return `first` and each failure's replay command and traceback."""
     failed = []
     for seed in range(first, first + BLOCK):
         for storm in STORMS:
@@ -69,7 +70,7 @@ def run_block(first: int) -> tuple[int, list[str]]:
                 continue
             try:
                 storm.run(seed)
-            # Whatever a storm raises is what this is looking for.
+            # Any exception is a failure to report.
             except Exception:
                 failed.append(f"{storm.replay(seed)}\n{traceback.format_exc()}")
     return first, failed
@@ -80,7 +81,7 @@ def main() -> None:
     parser.add_argument("--seeds", type=int, default=10_000, help="in blocks of 20")
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument("--workers", type=int, default=os.cpu_count() or 1)
-    parser.add_argument("--done", type=Path, help="notes which blocks are done")
+    parser.add_argument("--done", type=Path, help="file that records the passed blocks")
     options = parser.parse_args()
     done: set[int] = set()
     if options.done is not None and options.done.exists():

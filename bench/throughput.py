@@ -1,12 +1,12 @@
-"""What several programs, such as two releases, take for questions that come again and again.
+"""Compare the throughput and CPU time of repeated requests between executables.
 
     throughput.py --bin consul --bin .venv/bin/svcmesh [--servers 3] [--traced] [--only dns,http,kv]
 
-For each load: processor time of all servers for each question, which a busy machine hardly changes,
-and questions a second, which need an idle one. In brackets: compared with the first program. The
-servers of each are started, and the first one loaded, in turn; shown are medians. With `--traced`
-every request has a header of its own value, as behind a proxy or with tracing. Needs dnsperf and
-wrk.
+For each workload, prints the CPU time of all servers per request, which is stable on a busy
+machine, and requests per second, which requires an idle one. Ratios to the first executable are in
+parentheses. The executables run alternately, the load goes to the first server, and the results are
+medians. With `--traced`, every request has a unique header value, as with a proxy or distributed
+tracing. Requires dnsperf and wrk.
 """
 
 import argparse
@@ -56,7 +56,7 @@ KINDS = sorted({load.partition(",")[0] for load in (*DNS, *HTTP)})
 
 
 def kinds(text: str) -> list[str]:
-    """Kinds of loads, as `--only` names them."""
+    """Parse the comma-separated workload types of `--only`."""
     found = text.split(",")
     if not set(found) <= set(KINDS):
         raise argparse.ArgumentTypeError(f"expected some of {','.join(KINDS)}: {text!r}")
@@ -64,7 +64,7 @@ def kinds(text: str) -> list[str]:
 
 
 def is_filled(agent: Agent) -> bool:
-    """Whether it has 20 services of three instances and a key."""
+    """Create 20 services with three instances each and one key. Return True on success."""
     try:
         agent.register_many()
         return agent.http("/v1/kv/bench/a", "PUT", "hello") is True
@@ -73,7 +73,7 @@ def is_filled(agent: Agent) -> bool:
 
 
 def by_http(agent: Agent, load: str, headers: str, seconds: int) -> int:
-    """How many requests were answered."""
+    """Run an HTTP workload and return the number of completed requests."""
     path, script, connections = HTTP[load]
     with tempfile.NamedTemporaryFile("w", suffix=".lua") as file:
         file.write(headers + script)
@@ -89,7 +89,7 @@ def by_http(agent: Agent, load: str, headers: str, seconds: int) -> int:
 
 
 def by_dns(agent: Agent, load: str, seconds: int) -> int:
-    """How many questions were answered."""
+    """Run a DNS workload and return the number of NOERROR and NXDOMAIN responses."""
     with tempfile.NamedTemporaryFile("w") as names:
         names.write("\n".join(DNS[load]) + "\n")
         names.flush()

@@ -1,8 +1,8 @@
-"""Two data centers of three servers and two clients each, in network namespaces, on a slow link.
+"""Two datacenters with three servers and two client agents each, connected by a slow link.
 
-A data center is a namespace; its agents have addresses of their own there. The link between the two
-(`slow_link.py`) delays what goes over it by half a round trip each way, and can be cut.
-With TLS, one authority has signed a certificate for the servers and one for the clients of each.
+Each datacenter is a network namespace in which every agent has its own address. The link
+(`slow_link.py`) delays frames by half the round-trip time in each direction, and can be cut. With
+TLS, one CA signs a server certificate and a client certificate for each datacenter.
 """
 
 import contextlib
@@ -25,21 +25,19 @@ NAMES = ("dc1", "dc2")
 NETWORK = "10.80"
 
 
-def run(command: str, **options: Any) -> None:  # noqa: ANN401 -- subprocess's
+def run(command: str, **options: Any) -> None:  # noqa: ANN401 -- passed to subprocess.run
     subprocess.run(shlex.split(command), check=True, **options)
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """Of DNS."""
-
     rcode: int
     addresses: tuple[str, ...]
     took_s: float
 
 
 class Agent:
-    """One agent, started with `start`."""
+    """An agent process. It does not run until `start` is called."""
 
     def __init__(self, command: list[str], name: str, address: str, log: Path) -> None:
         self._command, self.name, self.address, self.log = command, name, address, log
@@ -57,10 +55,10 @@ class Agent:
     def http(
         self, path: str, method: str = "GET", body: object = None, timeout_s: float = 15.0
     ) -> Any:  # noqa: ANN401 -- JSON
-        """The JSON of an answer.
+        """Send an HTTP request and return the decoded JSON, or None if the body is empty.
 
         Raises:
-            OSError: There is none, or its status is not 200 (`urllib.error.HTTPError`).
+            OSError: The request failed or returned an error status (`urllib.error.HTTPError`).
         """
         data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         url = f"http://{self.address}:8500{path}"
@@ -70,10 +68,10 @@ class Agent:
         return json.loads(content) if content.strip() else None
 
     def dig(self, name: str, timeout_s: float = 5.0) -> Answer:
-        """The A records of a name.
+        """Query the agent for the A records of `name`.
 
         Raises:
-            OSError: No answer in time.
+            OSError: No response arrived within `timeout_s`.
         """
         labels = b"".join(bytes([len(part)]) + part.encode() for part in name.split("."))
         query_id = random.randrange(65536)
@@ -87,7 +85,7 @@ class Agent:
         count, at = int.from_bytes(reply[6:8], "big"), 12 + len(labels) + 5
         addresses = []
         for _ in range(count):
-            # An owner is a pointer, or the name written out.
+            # The owner name is either a compression pointer or the full name.
             at += 2 if reply[at] >= 0xC0 else len(labels) + 1
             kind, length = struct.unpack_from(">HxxxxxxH", reply, at)
             at += 10
@@ -99,7 +97,7 @@ class Agent:
 
 @dataclass(slots=True)
 class DataCenter:
-    """Its servers and clients."""
+    """A datacenter's network namespace and agents."""
 
     name: str
     namespace: str
@@ -112,7 +110,7 @@ class DataCenter:
 
 
 class TwoDataCenters:
-    """Both, running; `prefix` begins the names of the namespaces."""
+    """Manages both datacenters and their link. Namespace names start with `prefix`."""
 
     def __init__(
         self, program: str, folder: Path, *, prefix: str, rtt_ms: float, tls: bool
@@ -151,17 +149,17 @@ class TwoDataCenters:
             (dc.servers if is_server else dc.clients).append(agent)
 
     def start(self) -> None:
-        """Start all agents, and wait until they know each other.
+        """Start the link and all agents, and wait until both datacenters are federated.
 
         Raises:
-            TimeoutError: They do not.
+            TimeoutError: They were not federated, with leaders, within two minutes.
         """
         if self._tls:
             self._make_certificates()
         self.mend()
         for agent in self.agents:
             agent.start()
-        until(self._is_together, 120.0, "the data centers are joined and have leaders")
+        until(self._is_together, 120.0, "the datacenters are joined and have leaders")
 
     def _is_together(self) -> bool:
         for here, there in (self.dcs, self.dcs[::-1]):
@@ -203,7 +201,7 @@ class TwoDataCenters:
 
     @contextlib.contextmanager
     def networks(self) -> Iterator[None]:
-        """The namespaces, joined by a wire that passes nothing yet; needs root."""
+        """Create the network namespaces, with the link down. Requires root."""
         try:
             run(f"ip netns add {self._wire}")
             for number, dc in enumerate(self.dcs, 1):
@@ -222,13 +220,13 @@ class TwoDataCenters:
                 subprocess.run(["ip", "netns", "delete", name], check=False)
 
     def cut(self) -> None:
-        """Lose everything that goes over the link, from now on."""
+        """Drop all traffic between the datacenters until `restore_link` is called."""
         if self._link is not None:
             self._link.kill()
             self._link.wait()
 
     def mend(self) -> None:
-        """Let it pass again, or for the first time."""
+        """Start forwarding traffic between the datacenters."""
         script = Path(__file__).with_name("slow_link.py")
         delay_ms = self.rtt_s * 1000 / 2
         command = f"ip netns exec {self._wire} {sys.executable} {script} --delay {delay_ms}"
@@ -236,10 +234,10 @@ class TwoDataCenters:
 
 
 def until(holds: Callable[[], bool], limit_s: float, what: str, every_s: float = 0.2) -> float:
-    """Wait until it holds; the seconds that took.
+    """Poll until `condition` is true, and return the elapsed seconds.
 
     Raises:
-        TimeoutError: It does not within the limit.
+        TimeoutError: The condition was not met within `limit_s`.
     """
     began_at = time.monotonic()
     while time.monotonic() - began_at < limit_s:

@@ -1,10 +1,10 @@
-"""The WAN pool of two data centers whose link is cut and comes back: who sees whom, and when.
+"""Measure failure detection and recovery in the WAN pool when two datacenters are partitioned.
 
-    bench/wan_cut.py [--cut 120]                # about a minute more than the cut; needs root
+    bench/wan_cut.py [--cut 120]                # takes about a minute more; requires root
 
-Meanwhile a service is registered in dc2: when is it in dc1's summaries after the link's return?
-Expected: the other data center's servers fail and nothing else; within 30 s of the return every
-server sees every other one alive. Exit code 1 when that was not so.
+During the partition, a service is registered in dc2. The script reports how soon after recovery it
+appears in dc1's service summaries. Only remote servers may be declared failed, and within 30 s of
+recovery every server must see all others as alive. Otherwise the exit status is 1.
 """
 
 import argparse
@@ -21,18 +21,18 @@ ALIVE, FAILED = 1, 4
 
 
 def statuses(agent: Agent, datacenter: str) -> set[int]:
-    """Of the servers of a data center in the WAN pool, as a server sees them."""
+    """Return the WAN member statuses of `datacenter`'s servers, as seen by `agent`."""
     members = agent.http("/v1/agent/members?wan=1")
     return {one["Status"] for one in members if one["Tags"]["dc"] == datacenter}
 
 
 def sees(here: DataCenter, there: DataCenter, status: int) -> bool:
-    """Whether every server has all servers of the other data center so."""
+    """Return True if every server in `local` sees every server in `remote` with `status`."""
     return all(statuses(server, there.name) == {status} for server in here.servers)
 
 
 def failures(dc: DataCenter) -> int:
-    """How often an agent has declared one of its own data center failed, in either pool."""
+    """Count log lines in which an agent declares a member of its own datacenter failed."""
     return sum(
         f": {what} failed: {dc.name}-" in line
         for agent in dc.agents
@@ -55,7 +55,7 @@ def measure(dcs: TwoDataCenters, program: str, cut_s: float) -> dict[str, object
     register = f"{program} services register -name=made-meanwhile -port=1"
     register += f" -http-addr={there.clients[0].address}:8500"
     run(f"ip netns exec {there.namespace} {register}")
-    # From here only our own side can be asked.
+    # During the partition, only the local datacenter is reachable.
     while time.monotonic() - began_at < cut_s:
         if failed_s is None and sees(here, there, FAILED):
             failed_s = round(time.monotonic() - began_at, 1)
@@ -63,7 +63,9 @@ def measure(dcs: TwoDataCenters, program: str, cut_s: float) -> dict[str, object
     dcs.mend()
     mended_at = time.monotonic()
     told_s = until(
-        lambda: all(knows(agent, "made-meanwhile") for agent in here.agents), 120.0, "told"
+        lambda: all(knows(agent, "made-meanwhile") for agent in here.agents),
+        120.0,
+        "service in dc1",
     )
     until(lambda: sees(here, there, ALIVE) and sees(there, here, ALIVE), 120.0, "all see all alive")
     healed_s = time.monotonic() - mended_at
@@ -84,7 +86,7 @@ def main() -> None:
     )
     parser.add_argument("--bin", default=".venv/bin/svcmesh")
     parser.add_argument("--cut", type=float, default=120.0, help="seconds")
-    parser.add_argument("--prefix", default="wancut", help="of the names of network namespaces")
+    parser.add_argument("--prefix", default="wancut", help="network namespace name prefix")
     parser.add_argument("--inside", help=argparse.SUPPRESS)
     options = parser.parse_args()
     folder = Path(options.inside or tempfile.mkdtemp(prefix="wan-cut-"))

@@ -1,12 +1,12 @@
-"""Thousands of blocking queries parked on one agent: who wakes, how soon, and what they cost idle.
+"""Measure the wakeup latency and idle cost of thousands of blocking queries on one agent.
 
     bench/watchers.py --watchers 5000 --names 1
 
-Starts one agent, parks the queries on `/v1/health/service/svcN` over so many names, waits, and then
-changes one service: every watcher of that name must get an answer, none of the others. Reports the
-delays from just before the registration was sent to when the answer was read, the agent's longest
-loop stall, and its processor time and memory while the watchers were parked. The watchers are plain
-sockets on one epoll, which read 5,000 answers faster than the agent writes them.
+Starts blocking queries on `/v1/health/service/svcN`, spread over `--names` services, and then
+changes one service. Only that service's watchers must get a response. Reports the latency from just
+before the registration to each response, the agent's longest event loop stall, and its CPU usage
+and memory while the queries block. The watchers are plain sockets on one epoll, so they read 5,000
+responses faster than the agent writes them.
 """
 
 import argparse
@@ -34,7 +34,7 @@ class Watcher:
         self.answered_at = 0.0
 
     def ask(self, index: str) -> None:
-        """Wait for the next change after `index`."""
+        """Send a blocking query for the next change after `index`."""
         path = f"/v1/health/service/{self.name}?index={index}&wait=5m"
         self.socket.sendall(f"GET {path} HTTP/1.1\r\nHost: {self._host}\r\n\r\n".encode())
 
@@ -50,7 +50,7 @@ class Watcher:
 
 
 class Watchers:
-    """All of them, and the epoll that they are read by."""
+    """Reads the responses of many watchers with one epoll."""
 
     def __init__(self, watchers: list[Watcher]) -> None:
         self._by_fd = {watcher.socket.fileno(): watcher for watcher in watchers}
@@ -59,7 +59,7 @@ class Watchers:
             self._poll.register(fd, select.EPOLLIN)
 
     def read_for(self, seconds: float) -> None:
-        """Take what comes."""
+        """Read incoming data into the watchers' buffers for `seconds`."""
         ends_at = time.monotonic() + seconds
         while (left_s := ends_at - time.monotonic()) > 0:
             for fd, _ in self._poll.poll(left_s, 64):
@@ -78,7 +78,7 @@ def change(
     registering.start()
     all_.read_for(1.0)
     registering.join()
-    # Until the metrics' interval of the change is over.
+    # Wait until the metrics interval that contains the change has ended.
     all_.read_for(10.0)
     asked = [watcher for watcher in everybody if watcher.name == name]
     woken = [watcher for watcher in everybody if watcher.answered_at]
@@ -112,7 +112,7 @@ def measure(agent: Agent, options: argparse.Namespace) -> dict[str, object]:
             name = names[each % options.names]
             everybody.append(Watcher(agent, name, indexes[name]))
             if each % 100 == 99:
-                # In turns: the agent accepts only so many connections at a time.
+                # Let the agent catch up, so that its accept queue does not overflow.
                 agent.http("/v1/status/leader")
         all_ = Watchers(everybody)
         all_.read_for(2.0)
@@ -123,7 +123,7 @@ def measure(agent: Agent, options: argparse.Namespace) -> dict[str, object]:
                 "idle_cpu_percent": round(100 * (agent.cpu_s() - cpu_s) / options.idle, 2),
                 "kB_per_watcher": round(1024 * (rss_mb - before_mb) / options.watchers, 1),
             }
-        # So that only the change's stalls are in that interval, and not those of parking.
+        # Start a new metrics interval, to exclude stalls caused by opening the connections.
         all_.read_for(10.0)
         name = f"svc{number % options.names}"
         rounds.append(change(agent, everybody, all_, name, 81 + number))
