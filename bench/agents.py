@@ -77,8 +77,8 @@ class Agent:
     def http(self, path: str, method: str = "GET", body: object = None) -> Any:  # noqa: ANN401 -- arbitrary JSON
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(f"http://{self.address}:8500{path}", data, method=method)
-        with urllib.request.urlopen(request, timeout=10) as answer:
-            content = answer.read()
+        with urllib.request.urlopen(request, timeout=10) as response:
+            content = response.read()
         return json.loads(content) if content.strip() else None
 
     def register(self, name: str, **more: object) -> None:
@@ -87,9 +87,9 @@ class Agent:
     def register_many(self) -> None:
         """Register 20 services, `svc0` to `svc19`, with three instances each."""
         for number in range(60):
-            which, one = divmod(number, 3)
-            address = f"10.0.{which}.{one + 1}"
-            self.register(f"svc{which}", ID=f"svc{number}", Address=address, Tags=["v1"])
+            service, instance = divmod(number, 3)
+            address = f"10.0.{service}.{instance + 1}"
+            self.register(f"svc{service}", ID=f"svc{number}", Address=address, Tags=["v1"])
 
     def answers_http(self) -> bool:
         with contextlib.suppress(OSError):
@@ -165,17 +165,17 @@ def wait_for_each_other(agents: list[Agent], limit_s: float = 120.0) -> Times:
     """
     count = len(agents)
 
-    def holds(agent: Agent) -> bool:
+    def sees_all_alive(agent: Agent) -> bool:
         return list(agent.members().values()).count(1) == count
 
-    took = until(holds, agents, agents[0].started_at, limit_s, 0.1)
+    took = until(sees_all_alive, agents, agents[0].started_at, limit_s, 0.1)
     if None in took.values():
         raise SystemExit(f"the agents did not form a cluster in time: {took}")
     return took
 
 
 def until(
-    holds: Callable[[Agent], bool],
+    condition: Callable[[Agent], bool],
     agents: list[Agent],
     since: float,
     limit_s: float,
@@ -188,14 +188,14 @@ def until(
     waiting, took = list(agents), Times()
     while waiting and time.monotonic() - since < limit_s:
         for agent in list(waiting):
-            if holds(agent):
+            if condition(agent):
                 took[agent.name] = time.monotonic() - since
                 waiting.remove(agent)
         time.sleep(every_s)
     return took | dict.fromkeys((agent.name for agent in waiting), None)
 
 
-def spread(runs: list[Times]) -> dict[str, object]:
+def summarize_times(runs: list[Times]) -> dict[str, object]:
     """Return the minimum, median and maximum time, and the median of each run's maximum."""
     known = sorted(t for run in runs for t in run.values() if t is not None)
     missed = sum(t is None for run in runs for t in run.values())

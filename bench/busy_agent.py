@@ -23,12 +23,14 @@ from watchers import Watcher, index_of
 DNS_PAUSE_S = 0.01
 
 
-def follow(agent: Agent, names: list[str], each: int, ready: object, told: object) -> None:
+def watch_services(
+    agent: Agent, names: list[str], watchers_per_service: int, ready: object, told: object
+) -> None:
     """Watch every service indefinitely, and count the responses in `responses`."""
     poll, followers = select.epoll(), dict[int, Watcher]()
     for name in names:
         index = index_of(agent, f"/v1/health/service/{name}")
-        for _ in range(each):
+        for _ in range(watchers_per_service):
             follower = Watcher(agent, name, index)
             followers[follower.socket.fileno()] = follower
             poll.register(follower.socket.fileno(), select.EPOLLIN)
@@ -60,7 +62,7 @@ def change(agent: Agent, names: list[str], per_s: int, done: object) -> None:
         time.sleep(max(0.0, began_at + number / per_s - time.monotonic()))
 
 
-def ask_dns(agent: Agent, seconds: float) -> list[float]:
+def measure_dns(agent: Agent, seconds: float) -> list[float]:
     """Return the sorted DNS latencies in milliseconds. A timeout counts as 500 ms."""
     took_ms: list[float] = []
     ends_at = time.monotonic() + seconds
@@ -77,13 +79,15 @@ def measure(agents: list[Agent], options: argparse.Namespace) -> dict[str, objec
     agent, names = agents[0], [f"svc{number}" for number in range(options.services)]
     for name in names:
         agent.register(name)
-    ready, told, changes = (
+    ready, responses, changes = (
         multiprocessing.Event(),
         multiprocessing.Value("L", 0),
         multiprocessing.Value("L", 0),
     )
     load = [
-        multiprocessing.Process(target=follow, args=(agent, names, options.watchers, ready, told)),
+        multiprocessing.Process(
+            target=watch_services, args=(agent, names, options.watchers, ready, responses)
+        ),
         multiprocessing.Process(target=change, args=(agent, names, options.changes, changes)),
     ]
     try:
@@ -91,11 +95,11 @@ def measure(agents: list[Agent], options: argparse.Namespace) -> dict[str, objec
         assert ready.wait(120), "the watchers did not start in time"
         load[1].start()
         time.sleep(2)
-        cpu_s, changed, answers = agent.cpu_s(), changes.value, told.value
-        took_ms = ask_dns(agent, options.seconds)
+        cpu_s, changed, answers = agent.cpu_s(), changes.value, responses.value
+        took_ms = measure_dns(agent, options.seconds)
         return {
             "changes_per_s": round((changes.value - changed) / options.seconds),
-            "answers_per_s": round((told.value - answers) / options.seconds),
+            "answers_per_s": round((responses.value - answers) / options.seconds),
             "dns_answers": len(took_ms),
             "dns_median_ms": round(statistics.median(took_ms), 2),
             "dns_99_of_100_ms": round(took_ms[len(took_ms) * 99 // 100], 2),

@@ -39,7 +39,7 @@ def frame(kind: int, stream: int, content: bytes) -> bytes:
 
 
 _REQUEST = text(3, "web") + text(4, ENDPOINTS)
-RECEIPT = frame(6, 0, bytes(8)) + frame(0, 1, b"\0" + len(_REQUEST).to_bytes(4, "big") + _REQUEST)
+ACK = frame(6, 0, bytes(8)) + frame(0, 1, b"\0" + len(_REQUEST).to_bytes(4, "big") + _REQUEST)
 
 
 def cpu_s(process: psutil.Process) -> float:
@@ -59,7 +59,7 @@ class Follower(XdsClient):
     def data_received(self, data: bytes) -> None:
         if NETWORK in data:
             self.heard_at = time.monotonic()
-            self._write(RECEIPT)
+            self._write(ACK)
 
 
 async def xds(agent: Svcmesh, process: psutil.Process, count: int) -> None:
@@ -80,11 +80,11 @@ async def xds(agent: Svcmesh, process: psutil.Process, count: int) -> None:
         while any(one.heard_at < began for one in clients):  # noqa: ASYNC110  # polled
             await asyncio.sleep(0.01)
         last_ms = 1e3 * (max(one.heard_at for one in clients) - began)
-        told_ms, heard_ms = 1e3 * (cpu_s(process) - cpu), 1e3 * (time.process_time() - own_cpu)
+        agent_ms, clients_ms = 1e3 * (cpu_s(process) - cpu), 1e3 * (time.process_time() - own_cpu)
         await asyncio.sleep(1)
         print(
             f"  last client updated after {last_ms:.0f} ms. CPU time until then: agent "
-            f"{told_ms:.0f} ms, clients {heard_ms:.0f} ms; "
+            f"{agent_ms:.0f} ms, clients {clients_ms:.0f} ms; "
             f"agent including all ACKs: {1e3 * (cpu_s(process) - cpu):.0f} ms"
         )
 

@@ -24,7 +24,7 @@ from svcmesh.services.checks.table import CheckConfig, CheckEffect, CheckTable, 
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.probes.http import HttpProbe
 
-ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\nConnection: close\r\n\r\nok\n"
+RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\nConnection: close\r\n\r\nok\n"
 TICK_S = 0.002
 
 
@@ -34,7 +34,7 @@ class Target(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         assert isinstance(self.transport, asyncio.Transport)
-        self.transport.write(ANSWER)
+        self.transport.write(RESPONSE)
         self.transport.close()
 
 
@@ -105,16 +105,21 @@ async def measure(port: int, count: int, interval_s: float, seconds: float) -> N
     due, cost_us = count * seconds / interval_s, busy / probes * 1e6
     print(f"  probes            {probes}, due {due:.0f}; {passing} passing")
     print(f"  CPU               {busy / seconds:.1%} of a core, {cost_us:.0f} us a probe")
-    print(f"  late, ms          p50 {at(late, 0.5)}, p99 {at(late, 0.99)}, max {at(late, 1)}")
+    print(f"  late, ms          {percentiles(late)}")
     own = sorted(stall - stolen for stall, stolen in stalls)
     every = sorted(stall for stall, _ in stalls)
-    print(f"  stalls, ms        p50 {at(every, 0.5)}, p99 {at(every, 0.99)}, max {at(every, 1)}")
-    print(f"    without stolen   p50 {at(own, 0.5)}, p99 {at(own, 0.99)}, max {at(own, 1)}")
+    print(f"  stalls, ms        {percentiles(every)}")
+    print(f"    without stolen   {percentiles(own)}")
     print(f"  stolen            {(waited_s() - waited) / seconds:.1%} of the time")
 
 
-def at(values: list[float], share: float) -> str:
+def quantile_ms(values: list[float], share: float) -> str:
     return f"{1000 * values[min(len(values) - 1, int(len(values) * share))]:.1f}"
+
+
+def percentiles(values: list[float]) -> str:
+    median, p99, largest = (quantile_ms(values, share) for share in (0.5, 0.99, 1))
+    return f"p50 {median}, p99 {p99}, max {largest}"
 
 
 def main() -> None:

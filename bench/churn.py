@@ -36,17 +36,17 @@ ADDRESS = "127.0.87.2"
 TEMPLATE = Path(__file__).parents[1] / "examples" / "templates" / "haproxy.cfg.j2"
 PORT = 9000
 RUNNING = 10
-PLACES = 13
+SLOTS = 13
 """The number of service IDs and ports, which are reused round-robin."""
 KILLED_EACH = 10
-SERVES_ON_S = 2.0
+DRAIN_S = 2.0
 REQUESTS_PER_S = 500
 REQUEST_S = 0.01
 TIMEOUT_S = 10.0
 
 ERRORS = (aiohttp.ClientError, grpc.aio.AioRpcError, TimeoutError)
 
-Ask = Callable[[], Awaitable[bytes]]
+SendRequest = Callable[[], Awaitable[bytes]]
 """Sends one request and returns the name of the instance that responded."""
 
 
@@ -105,39 +105,39 @@ class Instances:
 
     async def start_one(self) -> None:
         number = len(self.all)
-        place = number % PLACES
-        if number >= PLACES:
-            await asyncio.to_thread(self.all[number - PLACES].process.join)
+        slot = number % SLOTS
+        if number >= SLOTS:
+            await asyncio.to_thread(self.all[number - SLOTS].process.join)
         name = str(number)
-        process = self._processes.Process(target=self._serve, args=(PORT + place, name))
+        process = self._processes.Process(target=self._serve, args=(PORT + slot, name))
         process.start()
         self.all.append(Instance(name, process))
         await asyncio.to_thread(
             self._agent.register,
             Name="web",
-            ID=f"web-{place}",
+            ID=f"web-{slot}",
             Address=ADDRESS,
-            Port=PORT + place,
-            Check={"TCP": f"{ADDRESS}:{PORT + place}", "Interval": "1s"},
+            Port=PORT + slot,
+            Check={"TCP": f"{ADDRESS}:{PORT + slot}", "Interval": "1s"},
         )
 
     async def end_one(self, number: int) -> None:
-        one = self.all[number]
+        instance = self.all[number]
         if number % KILLED_EACH != KILLED_EACH - 1:
-            path = f"/v1/agent/service/deregister/web-{number % PLACES}"
+            path = f"/v1/agent/service/deregister/web-{number % SLOTS}"
             await asyncio.to_thread(self._agent.http, path, method="PUT")
-            one.left_at = time.monotonic()
-            await asyncio.sleep(SERVES_ON_S)
-        one.process.kill()
-        await asyncio.to_thread(one.process.join)
-        one.ended_at = time.monotonic()
+            instance.left_at = time.monotonic()
+            await asyncio.sleep(DRAIN_S)
+        instance.process.kill()
+        await asyncio.to_thread(instance.process.join)
+        instance.ended_at = time.monotonic()
 
 
 # -- load balancers
 
 
 @asynccontextmanager
-async def by_haproxy(folder: Path) -> AsyncIterator[Ask]:
+async def via_haproxy(folder: Path) -> AsyncIterator[SendRequest]:
     source, file = folder / "haproxy.cfg.j2", folder / "haproxy.cfg"
     text = TEMPLATE.read_text().replace("127.0.0.2", ADDRESS).replace("/tmp", str(folder))
     source.write_text(text)
@@ -159,7 +159,7 @@ async def by_haproxy(folder: Path) -> AsyncIterator[Ask]:
 
 
 @asynccontextmanager
-async def by_grpc(folder: Path) -> AsyncIterator[Ask]:
+async def via_grpc(folder: Path) -> AsyncIterator[SendRequest]:
     bootstrap = folder / "bootstrap.json"
     bootstrap.write_text(snippet("gRPC", ADDRESS))
     os.environ["GRPC_XDS_BOOTSTRAP"] = str(bootstrap)
@@ -168,7 +168,7 @@ async def by_grpc(folder: Path) -> AsyncIterator[Ask]:
         yield lambda: call(b"", timeout=TIMEOUT_S)
 
 
-WAYS = {"haproxy": (by_haproxy, serve_http), "grpc": (by_grpc, serve_grpc)}
+BALANCERS = {"haproxy": (via_haproxy, serve_http), "grpc": (via_grpc, serve_grpc)}
 
 
 # -- measurement
@@ -180,12 +180,12 @@ class Failure(Struct):
     why: str
 
 
-async def load(ask: Ask, instances: Instances, seconds: int) -> list[Failure]:
+async def load(ask: SendRequest, instances: Instances, seconds: int) -> list[Failure]:
     """Send requests at a fixed rate without waiting for responses, and return the failures."""
     failures: list[Failure] = []
     late_s = 0.0
 
-    async def one() -> None:
+    async def request() -> None:
         began_at = time.monotonic()
         try:
             name = await ask()
@@ -201,7 +201,7 @@ async def load(ask: Ask, instances: Instances, seconds: int) -> list[Failure]:
             due_at = start_at + number / REQUESTS_PER_S
             await asyncio.sleep(due_at - time.monotonic())
             late_s = max(late_s, time.monotonic() - due_at)
-            requests.create_task(one())
+            requests.create_task(request())
     print(f"{seconds * REQUESTS_PER_S} requests, sent at most {1e3 * late_s:.0f} ms late")
     return failures
 
@@ -212,11 +212,11 @@ def report(failures: list[Failure], instances: list[Instance]) -> None:
     print(f"{len(left)} instances deregistered; the last request to each began")
     print(f"  {1e3 * on_s[len(on_s) // 2]:.0f} ms later (median), at most {1e3 * on_s[-1]:.0f} ms")
     killed = [one.ended_at for one in instances if one.ended_at and not one.left_at]
-    under_way = [
+    in_flight = [
         one for one in failures if any(one.began_at <= at <= one.ended_at + 0.1 for at in killed)
     ]
-    print(f"{len(killed)} instances killed; {len(under_way)} in-flight requests failed")
-    others = [one for one in failures if one not in under_way]
+    print(f"{len(killed)} instances killed; {len(in_flight)} in-flight requests failed")
+    others = [one for one in failures if one not in in_flight]
     print(f"{len(others)} other requests failed")
     for one in others[:20]:
         last = max((at for at in killed if at < one.began_at), default=0.0)
@@ -226,7 +226,7 @@ def report(failures: list[Failure], instances: list[Instance]) -> None:
         )
 
 
-async def wait_for_all(ask: Ask) -> None:
+async def wait_for_all(ask: SendRequest) -> None:
     """Wait until every instance has served a request."""
     answered: set[bytes] = set()
     async with asyncio.timeout(60):
@@ -238,7 +238,7 @@ async def wait_for_all(ask: Ask) -> None:
 
 
 async def run(way: str, seconds: int, folder: Path) -> None:
-    reach, serve = WAYS[way]
+    reach, serve = BALANCERS[way]
     agent = Svcmesh("n1", ADDRESS, folder, "-server", "-bootstrap", "-grpc-port=8502")
     async with AsyncExitStack() as stack:
         stack.enter_context(ended_afterwards(agent))
@@ -252,7 +252,7 @@ async def run(way: str, seconds: int, folder: Path) -> None:
         await wait_for_all(ask)
         async with asyncio.TaskGroup() as tasks:
             requests = tasks.create_task(load(ask, instances, seconds))
-            for number in range(seconds - int(SERVES_ON_S) - 1):
+            for number in range(seconds - int(DRAIN_S) - 1):
                 await asyncio.sleep(1)
                 await instances.start_one()
                 tasks.create_task(instances.end_one(number))
@@ -261,7 +261,7 @@ async def run(way: str, seconds: int, folder: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("way", choices=WAYS)
+    parser.add_argument("way", choices=BALANCERS)
     parser.add_argument("--seconds", type=int, default=120)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:

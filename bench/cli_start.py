@@ -22,7 +22,7 @@ COMMANDS = [
 ]  # fmt: skip
 
 
-def started(program: str, folder: str) -> subprocess.Popen[bytes]:
+def start_agent(program: str, folder: str) -> subprocess.Popen[bytes]:
     """Start an agent and wait for its first HTTP response."""
     agent = subprocess.Popen(
         [program, "agent", "-dev", "-bind", ADDRESS, "-client", ADDRESS],
@@ -37,7 +37,7 @@ def started(program: str, folder: str) -> subprocess.Popen[bytes]:
     raise SystemExit(f"the agent exited with status {agent.returncode}")
 
 
-def processor_s(pid: int) -> float:
+def cpu_s(pid: int) -> float:
     """Return the CPU time used by all threads of a process, in seconds."""
     tasks = Path(f"/proc/{pid}/task").iterdir()
     return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks) / 1e9
@@ -70,11 +70,11 @@ def main() -> None:
         spent, python = [], []
         for _ in range(options.runs):
             python.append(bare_python_s())
-            agent = started(program, folder)
-            spent.append(processor_s(agent.pid))
+            agent = start_agent(program, folder)
+            spent.append(cpu_s(agent.pid))
             agent.kill()
             agent.wait()
-        agent = started(program, folder)
+        agent = start_agent(program, folder)
         try:
             print("CPU time, median and minimum:")
             for what, took in (("agent until first response", spent), ("bare Python", python)):

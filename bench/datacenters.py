@@ -71,25 +71,25 @@ def register(agent: Agent, name: str, address: str) -> None:
 
 
 def measure_dns(dcs: TwoDataCenters) -> Result:
-    here, there = dcs.dcs
-    asked, other = here.clients[0], there.clients[0]
+    local, remote = dcs.dcs
+    client, other = local.clients[0], remote.clients[0]
     names = [f"fresh{number}" for number in range(FRESH_NAMES)]
     for name in names:
         register(other, name, "10.9.2.2")
     time.sleep(1.0)
     took, link = [], []
     for name in names:
-        answer = asked.dig(f"{name}.service.dc2.svcmesh")
+        answer = client.dig(f"{name}.service.dc2.svcmesh")
         assert answer.addresses == ("10.9.2.2",), answer
         took.append(answer.took_s / dcs.rtt_s)
         link.append(connecting_s(other.address) / dcs.rtt_s)
         time.sleep(0.1)
-    kept = asked.dig(f"{names[-1]}.service.dc2.svcmesh").took_s
+    cached_s = client.dig(f"{names[-1]}.service.dc2.svcmesh").took_s
     limit = 1.2
     return {
         "uncached_in_round_trips": spread(took),
         "link_alone_in_round_trips": spread(link),
-        "kept_ms": round(kept * 1000, 2),
+        "kept_ms": round(cached_s * 1000, 2),
         "failover_s": round(measure_failover(dcs), 3),
         # Scale the limit by the link's own delay, which grows on a busy machine.
         "is_good": all(
@@ -99,17 +99,17 @@ def measure_dns(dcs: TwoDataCenters) -> Result:
 
 
 def measure_failover(dcs: TwoDataCenters) -> float:
-    here, there = dcs.dcs
-    asked = here.clients[0]
-    register(here.clients[1], "pay", "10.9.1.1")
-    register(there.clients[0], "pay", "10.9.2.2")
+    local, remote = dcs.dcs
+    client = local.clients[0]
+    register(local.clients[1], "pay", "10.9.1.1")
+    register(remote.clients[0], "pay", "10.9.2.2")
     query = {"Name": "pay", "Service": {"Service": "pay", "Failover": {"NearestN": 1}}}
-    asked.http("/v1/query", "POST", query)
+    client.http("/v1/query", "POST", query)
     name = "pay.query.svcmesh"
-    until(lambda: asked.dig(name).addresses == ("10.9.1.1",), 10.0, "query returns dc1")
-    here.clients[1].http("/v1/agent/service/maintenance/pay?enable=true", "PUT")
+    until(lambda: client.dig(name).addresses == ("10.9.1.1",), 10.0, "query returns dc1")
+    local.clients[1].http("/v1/agent/service/maintenance/pay?enable=true", "PUT")
     return until(
-        lambda: asked.dig(name).addresses == ("10.9.2.2",), 10.0, "failover to dc2", every_s=0.005
+        lambda: client.dig(name).addresses == ("10.9.2.2",), 10.0, "failover to dc2", every_s=0.005
     )
 
 
@@ -128,37 +128,37 @@ def dns_times(asked: Agent, name: str, seconds: float) -> tuple[list[float], int
 
 
 def measure_cut(dcs: TwoDataCenters, seconds: float) -> Result:
-    here, there = dcs.dcs
-    asked = here.clients[0]
-    register(here.clients[1], "local", "10.9.1.1")
-    register(there.clients[1], "remote", "10.9.2.2")
-    register(there.clients[1], "later", "10.9.2.3")
+    local, remote = dcs.dcs
+    client = local.clients[0]
+    register(local.clients[1], "local", "10.9.1.1")
+    register(remote.clients[1], "remote", "10.9.2.2")
+    register(remote.clients[1], "later", "10.9.2.3")
     time.sleep(1.0)
-    assert asked.dig("remote.service.dc2.svcmesh").addresses
+    assert client.dig("remote.service.dc2.svcmesh").addresses
     counted: Counter[str] = Counter()
     stopped = threading.Event()
 
-    def ask_across() -> None:
+    def query_remote() -> None:
         """Generate background DNS queries for existing and nonexistent names in dc2."""
         while not stopped.wait(0.05):
             for name in ("remote", f"unknown{random.randrange(1000)}"):
                 try:
-                    answer = asked.dig(f"{name}.service.dc2.svcmesh", timeout_s=4.0)
+                    answer = client.dig(f"{name}.service.dc2.svcmesh", timeout_s=4.0)
                     counted[f"{name[:7]} rcode {answer.rcode}"] += 1
                 except OSError:
                     counted[f"{name[:7]} silent"] += 1
 
-    across = threading.Thread(target=ask_across)
+    across = threading.Thread(target=query_remote)
     across.start()
-    usual, _ = dns_times(asked, "local.service.svcmesh", min(seconds, 30.0))
+    usual, _ = dns_times(client, "local.service.svcmesh", min(seconds, 30.0))
     dcs.cut()
     counted.clear()
-    during, failed = dns_times(asked, "local.service.svcmesh", seconds)
+    during, failed = dns_times(client, "local.service.svcmesh", seconds)
     stopped.set()
     across.join()
     dcs.mend()
     healed_s = until(
-        lambda: asked.dig("later.service.dc2.svcmesh", 1.0).addresses == ("10.9.2.3",),
+        lambda: client.dig("later.service.dc2.svcmesh", 1.0).addresses == ("10.9.2.3",),
         120.0, "an uncached dc2 name resolves", every_s=0.1,
     )  # fmt: skip
     ratio = quantile(during, 0.99) / quantile(usual, 0.99)
@@ -216,7 +216,7 @@ class Load:
                 if not found:
                     self.errors.append(f"{path}: empty")
             except OSError as error:
-                self.errors.append(f"{path}: {words_of(error)}")
+                self.errors.append(f"{path}: {error_text(error)}")
             self.took.append(time.perf_counter() - began_at)
 
     def _write(self, number: int) -> None:
@@ -228,27 +228,27 @@ class Load:
                 client.http(path, "PUT", written.encode(), timeout_s=30.0)
                 self.succeeded.append(written)
             except OSError as error:
-                text = words_of(error)
+                text = error_text(error)
                 is_unknown = any(word in text for word in UNKNOWN_WORDS)
                 (self.unknown if is_unknown else self.refused).append(written)
             time.sleep(0.02)
 
 
-def words_of(error: OSError) -> str:
+def error_text(error: OSError) -> str:
     if isinstance(error, urllib.error.HTTPError):
         return error.read().decode("utf-8", "replace")
     return str(error)
 
 
 def measure_reads(dcs: TwoDataCenters, reads: int) -> Result:
-    here, there = dcs.dcs
-    register(there.clients[0], "steady", "10.9.2.2")
-    here.clients[0].http("/v1/kv/steady?dc=dc2", "PUT", b"1")
+    local, remote = dcs.dcs
+    register(remote.clients[0], "steady", "10.9.2.2")
+    local.clients[0].http("/v1/kv/steady?dc=dc2", "PUT", b"1")
     load = Load(dcs, reads)
     kills: list[str] = []
 
     def kill_servers() -> None:
-        servers = [*there.servers, *here.servers]
+        servers = [*remote.servers, *local.servers]
         random.shuffle(servers)
         while not load.is_over.is_set():
             for victim in servers:
@@ -260,14 +260,14 @@ def measure_reads(dcs: TwoDataCenters, reads: int) -> Result:
                 victim.start()
                 until(lambda s=victim: bool(s.http("/v1/status/leader")), 60.0, "server restart")
                 # Wait for full recovery before killing the next server.
-                until(lambda: _are_well(dcs), 60.0, "all servers are alive")
+                until(lambda: _all_members_alive(dcs), 60.0, "all servers are alive")
 
     killer = threading.Thread(target=kill_servers)
     killer.start()
     load.run()
     killer.join()
-    until(lambda: bool(there.servers[0].http("/v1/status/leader")), 30.0, "dc2 has a leader")
-    entries = there.clients[0].http("/v1/kv/log/?recurse") or []
+    until(lambda: bool(remote.servers[0].http("/v1/status/leader")), 30.0, "dc2 has a leader")
+    entries = remote.clients[0].http("/v1/kv/log/?recurse") or []
     times = Counter(_value(entry) for entry in entries)
     lost = [one for one in load.succeeded if times[one] != 1]
     ghosts = [one for one in load.refused if times[one] != 0]
@@ -295,7 +295,7 @@ def measure_reads(dcs: TwoDataCenters, reads: int) -> Result:
     }
 
 
-def _are_well(dcs: TwoDataCenters) -> bool:
+def _all_members_alive(dcs: TwoDataCenters) -> bool:
     return all(
         member["Status"] == 1
         for dc in dcs.dcs

@@ -29,7 +29,7 @@ ADDRESS = "127.0.87."
 PER_NODE = 10
 PER_TRANSACTION = 64
 TIMES = 5
-NOTED_S = 0.001
+MIN_RECORDED_S = 0.001
 """Shorter event loop iterations are not recorded."""
 TEXTS = ("web-77", "10.0.3.7:8003", "canary", "team=shop", "refused", "dark-mode", "e")
 """Search terms: an ID, address, tag, metadata, check output, key, and a very common letter."""
@@ -43,19 +43,19 @@ def run_agent(log: str, arguments: list[str]) -> int:
     loop = asyncio.BaseEventLoop
     run_once = loop._run_once
 
-    def noted(self: asyncio.BaseEventLoop) -> None:
+    def timed_run_once(self: asyncio.BaseEventLoop) -> None:
         began_s = time.thread_time()
         run_once(self)
         took_s = time.thread_time() - began_s
-        if took_s > NOTED_S:
+        if took_s > MIN_RECORDED_S:
             passes.write(f"{time.time()} {took_s}\n")
 
-    loop._run_once = noted
+    loop._run_once = timed_run_once
     sys.argv = ["svcmesh", *arguments]
     return run()
 
 
-class Noting(Svcmesh):
+class InstrumentedAgent(Svcmesh):
     """An agent that is started through `run_agent`, so that it records slow loop iterations."""
 
     def begin(self) -> None:
@@ -82,7 +82,7 @@ def instances(count: int, services: int) -> Iterator[tuple[str, object]]:
     for number in range(count):
         node, place = divmod(number, PER_NODE)
         service = f"{('web', 'orders', 'mail', 'db')[number % 4]}-{number % services}"
-        is_out = number % 200 == 0
+        is_critical = number % 200 == 0
         yield "/v1/catalog/register", {
             "Node": f"app-{node:04}", "Address": f"10.0.{node // 250}.{node % 250}",
             "Service": {
@@ -92,8 +92,8 @@ def instances(count: int, services: int) -> Iterator[tuple[str, object]]:
             },
             "Check": {
                 "CheckID": f"c{place}", "Name": "HTTP", "ServiceID": f"{service}-{node}",
-                "Status": "critical" if is_out else "passing",
-                "Output": "connection refused" if is_out else "HTTP GET: 200 OK",
+                "Status": "critical" if is_critical else "passing",
+                "Output": "connection refused" if is_critical else "HTTP GET: 200 OK",
             },
         }  # fmt: skip
 
@@ -110,8 +110,8 @@ def keys(count: int) -> Iterator[tuple[str, object]]:
 
 
 def measure(options: argparse.Namespace, folder: Path) -> None:
-    server = Noting("s1", f"{ADDRESS}1", folder, "-server", "-bootstrap")
-    client = Noting("c1", f"{ADDRESS}2", folder, "-retry-join", server.address)
+    server = InstrumentedAgent("s1", f"{ADDRESS}1", folder, "-server", "-bootstrap")
+    client = InstrumentedAgent("c1", f"{ADDRESS}2", folder, "-retry-join", server.address)
     with ended_afterwards(server, client):
         for agent in (server, client):
             agent.wait_until_up()
@@ -124,7 +124,7 @@ def measure(options: argparse.Namespace, folder: Path) -> None:
         )
         time.sleep(5)  # let background writes and counting finish
 
-        def ask(text: str, place: str) -> None:
+        def search(text: str, place: str) -> None:
             took_ms, began_utc = list[float](), time.time()
             for _ in range(TIMES):
                 began_at = time.monotonic()
@@ -138,8 +138,8 @@ def measure(options: argparse.Namespace, folder: Path) -> None:
             )
 
         for text in TEXTS:
-            ask(text, "catalog,store")
-        ask("share", "values")
+            search(text, "catalog,store")
+        search("share", "values")
         server.kill()
         for text in TEXTS:
             found = client.http(f"/v1/agent/find?text={quote(text)}")

@@ -20,10 +20,10 @@ from random import Random
 from agents import Agent, Program, cpu_s, running, until
 
 SERVICES = 2000
-QUESTIONS = 30_000
+QUERIES = 30_000
 RNG = Random(3)
 
-FLOOR = """
+BASELINE_SERVER = """
 import asyncio, socket
 s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 s.bind(("127.0.0.2", 8600))
@@ -47,14 +47,14 @@ def service() -> str:
     return f"svc{RNG.randrange(SERVICES)}"
 
 
-def mixed(name: str) -> str:
+def randomize_case(name: str) -> str:
     """Randomize the case of `name`, as Unbound and Google's resolvers do."""
     return "".join(letter.upper() if RNG.random() < 0.5 else letter for letter in name)
 
 
 DNS: dict[str, Callable[[], str]] = {
     "A": lambda: f"{service()}.service.consul A",
-    "A in random case": lambda: mixed(f"{service()}.service.consul") + " A",
+    "A in random case": lambda: randomize_case(f"{service()}.service.consul") + " A",
     "SRV": lambda: f"{service()}.service.consul SRV",
     "unknown service": lambda: f"x{RNG.randrange(10**9)}.service.consul A",
     "AAAA, no records": lambda: f"{service()}.service.consul AAAA",
@@ -96,41 +96,41 @@ def fill(agent: Agent) -> None:
     agent.http("/v1/query", "POST", query)
 
 
-def by_dns(pid: int, ask: Callable[[], str]) -> float:
+def dns_cost_us(pid: int, ask: Callable[[], str]) -> float:
     with tempfile.NamedTemporaryFile("w") as names:
-        names.write("\n".join(ask() for _ in range(QUESTIONS)) + "\n")
+        names.write("\n".join(ask() for _ in range(QUERIES)) + "\n")
         names.flush()
         before = cpu_s(pid)
-        said = subprocess.run(
+        output = subprocess.run(
             ["dnsperf", "-s", "127.0.0.2", "-p", "8600", "-d", names.name, "-c", "4", "-e",
              "-n", "1", "-Q", "900000"],
             capture_output=True, text=True, check=True,
         ).stdout  # fmt: skip
         spent_s = cpu_s(pid) - before
-    good = sum(int(count) for count in re.findall(r"(?:NOERROR|NXDOMAIN) (\d+)", said))
-    assert good > QUESTIONS * 0.95, said
+    good = sum(int(count) for count in re.findall(r"(?:NOERROR|NXDOMAIN) (\d+)", output))
+    assert good > QUERIES * 0.95, output
     return spent_s / good * 1e6
 
 
-def by_http(pid: int, path: str) -> float:
+def http_cost_us(pid: int, path: str) -> float:
     with tempfile.NamedTemporaryFile("w", suffix=".lua") as script:
         script.write(f"request = function() return wrk.format('GET', {path}) end")
         script.flush()
         before = cpu_s(pid)
-        said = subprocess.run(
+        output = subprocess.run(
             ["wrk", "-t1", "-c8", "-d3", "-s", script.name, "http://127.0.0.2:8500/"],
             capture_output=True, text=True, check=True,
         ).stdout  # fmt: skip
         spent_s = cpu_s(pid) - before
-    assert "Non-2xx" not in said, said
-    return spent_s / int(said.partition(" requests in")[0].split()[-1]) * 1e6
+    assert "Non-2xx" not in output, output
+    return spent_s / int(output.partition(" requests in")[0].split()[-1]) * 1e6
 
 
-def floor_us() -> float:
-    server = subprocess.Popen([sys.executable, "-c", FLOOR])
+def baseline_us() -> float:
+    server = subprocess.Popen([sys.executable, "-c", BASELINE_SERVER])
     try:
         time.sleep(1)
-        return min(by_dns(server.pid, DNS["A"]) for _ in range(3))
+        return min(dns_cost_us(server.pid, DNS["A"]) for _ in range(3))
     finally:
         server.kill()
         server.wait()
@@ -141,7 +141,7 @@ def main() -> None:
     parser.add_argument("--bin", action="append", help="may be repeated")
     parser.add_argument("--only", default="dns,http")
     options = parser.parse_args()
-    floor = floor_us()
+    floor = baseline_us()
     print(f"baseline {floor:.1f} us")
     for command in options.bin or [Program.command]:
         with running(1, Program(command)) as [agent]:
@@ -149,10 +149,10 @@ def main() -> None:
             fill(agent)
             print(command)
             for kind, ask in DNS.items() if "dns" in options.only else ():
-                cost = by_dns(agent.process.pid, ask)
+                cost = dns_cost_us(agent.process.pid, ask)
                 print(f"  {kind:20} {cost:6.1f} us {cost / floor:5.1f}", flush=True)
             for kind, path in HTTP.items() if "http" in options.only else ():
-                print(f"  {kind:20} {by_http(agent.process.pid, path):6.1f} us", flush=True)
+                print(f"  {kind:20} {http_cost_us(agent.process.pid, path):6.1f} us", flush=True)
 
 
 main()

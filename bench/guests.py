@@ -27,7 +27,7 @@ from tests.interop.processes import Child, ended_afterwards
 SERVER = "127.0.86.1"
 STARTED_AT_ONCE = 2
 CA = "consul-agent-ca.pem"
-MANY = "-hcl=limits { http_max_conns_per_client = 10000 }"
+CONNECTION_LIMIT = "-hcl=limits { http_max_conns_per_client = 10000 }"
 """Raises the per-client limit, because all hosts connect from the same loopback address."""
 
 
@@ -49,7 +49,7 @@ def certificates(folder: Path) -> str:
     return f"-hcl={lines} ports {{ https = 8501 }}"
 
 
-def guest(name: str, address: str, folder: Path, *flags: str) -> Child:
+def coexisting_agent(name: str, address: str, folder: Path, *flags: str) -> Child:
     """Start a svcmesh agent in coexistence mode."""
     command = [sys.executable, "-m", "cli", "agent", "-node", name, "-bind", address]
     block = f'-hcl=consul {{ servers = ["{SERVER}:8500"] }}'
@@ -59,24 +59,24 @@ def guest(name: str, address: str, folder: Path, *flags: str) -> Child:
     return Child([*command, *more], folder / f"{name}.log")
 
 
-async def answers(session: aiohttp.ClientSession, url: str) -> None:
+async def wait_for_response(session: aiohttp.ClientSession, url: str) -> None:
     """Poll `url` until it returns status 200 with a body other than an empty JSON string."""
     while True:
         with contextlib.suppress(aiohttp.ClientError, OSError, TimeoutError):
-            async with session.get(url) as answer:
-                if answer.status == 200 and await answer.read() != b'""':
+            async with session.get(url) as response:
+                if response.status == 200 and await response.read() != b'""':
                     return
         await asyncio.sleep(0.2)
 
 
-async def watch(session: aiohttp.ClientSession, url: str, heard: Counter[str]) -> None:
+async def watch(session: aiohttp.ClientSession, url: str, statuses: Counter[str]) -> None:
     """Run blocking queries on `url` indefinitely, and count the responses by status."""
     index = "0"
     while True:
-        async with session.get(url, params={"index": index, "wait": "60s"}) as answer:
-            await answer.read()
-            index = answer.headers.get("X-Consul-Index", "0")
-            heard[str(answer.status)] += 1
+        async with session.get(url, params={"index": index, "wait": "60s"}) as response:
+            await response.read()
+            index = response.headers.get("X-Consul-Index", "0")
+            statuses[str(response.status)] += 1
 
 
 async def change(session: aiohttp.ClientSession, watched: int) -> None:
@@ -94,27 +94,27 @@ async def change(session: aiohttp.ClientSession, watched: int) -> None:
 async def measure(kind: str, options: argparse.Namespace, folder: Path, server: Child) -> None:
     """Start the hosts' agents and print the server's connections, CPU usage and memory."""
     process = psutil.Process(server.process.pid)
-    start = guest if kind == "guests" else consul
+    start = coexisting_agent if kind == "guests" else consul
     connector = aiohttp.TCPConnector(limit=0)
     async with aiohttp.ClientSession(connector=connector) as session:
-        await answers(session, f"http://{SERVER}:8500/v1/status/leader")
+        await wait_for_response(session, f"http://{SERVER}:8500/v1/status/leader")
         changing = asyncio.create_task(change(session, options.watched))
         await asyncio.sleep(1.0 + options.watched)
-        hosts, tasks, heard = list[Child](), [changing], Counter[str]()
+        hosts, tasks, statuses = list[Child](), [changing], Counter[str]()
         with contextlib.ExitStack() as ending:
             for number in range(options.hosts):
                 address = f"127.0.86.{10 + number}"
                 hosts.append(start(f"h{number}", address, folder, f"-retry-join={SERVER}"))
                 ending.enter_context(ended_afterwards(hosts[-1]))
                 if number % STARTED_AT_ONCE:
-                    await answers(session, f"http://{address}:8500/v1/catalog/nodes")
+                    await wait_for_response(session, f"http://{address}:8500/v1/catalog/nodes")
             for number in range(options.hosts):
                 at = f"http://127.0.86.{10 + number}:8500"
-                await answers(session, f"{at}/v1/catalog/nodes")
+                await wait_for_response(session, f"{at}/v1/catalog/nodes")
                 urls = (f"{at}/v1/health/service/s{one}" for one in range(options.watched))
-                tasks += [asyncio.create_task(watch(session, url, heard)) for url in urls]
+                tasks += [asyncio.create_task(watch(session, url, statuses)) for url in urls]
             await asyncio.sleep(10.0)
-            heard.clear()
+            statuses.clear()
             before = sum(process.cpu_times()[:2])
             await asyncio.sleep(options.seconds)
             used_s = sum(process.cpu_times()[:2]) - before
@@ -127,7 +127,7 @@ async def measure(kind: str, options: argparse.Namespace, folder: Path, server: 
     print(
         f"{kind:8} {len(connections)} connections, {used_s / options.seconds:.1%} of a core, "
         f"{memory:.0f} MB, "
-        f"{heard['200'] / options.seconds:.0f} responses per second"
+        f"{statuses['200'] / options.seconds:.0f} responses per second"
     )
 
 
@@ -141,7 +141,7 @@ def main() -> None:
     options = parser.parse_args()
     for kind in options.kinds:
         with tempfile.TemporaryDirectory() as name:
-            flags = ["-server", "-bootstrap-expect=1", MANY]
+            flags = ["-server", "-bootstrap-expect=1", CONNECTION_LIMIT]
             if options.https:
                 flags.append(certificates(Path(name)))
             server = consul("server", SERVER, Path(name), *flags)

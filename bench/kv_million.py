@@ -125,8 +125,8 @@ async def save(session: aiohttp.ClientSession) -> int:
     size = 0
     async with session.get(url("/v1/snapshot")) as answer:
         assert answer.status == 200, await answer.text()
-        async for piece in answer.content.iter_chunked(1 << 18):
-            size += len(piece)
+        async for chunk in answer.content.iter_chunked(1 << 18):
+            size += len(chunk)
     return size
 
 

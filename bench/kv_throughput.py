@@ -24,7 +24,7 @@ end
 LOADS = {"get_16": 16, "put_1": 1, "put_16": 16, "put_64": 64}
 
 
-def leads(agent: Agent) -> bool:
+def is_leader(agent: Agent) -> bool:
     return str(agent.http("/v1/status/leader")).startswith(agent.address + ":")
 
 
@@ -39,23 +39,23 @@ def wrk(agent: Agent, connections: int, seconds: int, script: Path | None) -> di
     """Run wrk against one server and return its request rate, latencies and errors."""
     options = ["-s", str(script)] if script else []
     path = "/" if script else "/v1/kv/bench/a"
-    said = subprocess.run(
+    output = subprocess.run(
         ["wrk", "-t1", f"-c{connections}", f"-d{seconds}", "--latency", *options,
          f"http://{agent.address}:8500{path}"],
         capture_output=True, text=True, check=True,
     ).stdout  # fmt: skip
     found = {
-        "per_s": re.search(r"Requests/sec:\s+([\d.]+)", said),
-        "p50": re.search(r"\s50%\s+([\d.]+\w+)\n", said),
-        "p99": re.search(r"\s99%\s+([\d.]+\w+)\n", said),
-        "wrong": re.search(r"Non-2xx or 3xx responses: (\d+)|Socket errors: (.*)", said),
+        "per_s": re.search(r"Requests/sec:\s+([\d.]+)", output),
+        "p50": re.search(r"\s50%\s+([\d.]+\w+)\n", output),
+        "p99": re.search(r"\s99%\s+([\d.]+\w+)\n", output),
+        "wrong": re.search(r"Non-2xx or 3xx responses: (\d+)|Socket errors: (.*)", output),
     }
     shown: dict[str, object] = {name: match[1] for name, match in found.items() if match}
     return {**shown, "per_s": round(float(str(shown.get("per_s", 0))))}
 
 
 def measure(agents: list[Agent], options: argparse.Namespace, script: Path) -> dict[str, object]:
-    leader = next(agent for agent in agents if leads(agent))
+    leader = next(agent for agent in agents if is_leader(agent))
     follower, other = (agent for agent in agents if agent is not leader)
     results: dict[str, object] = {}
     for place, agent in (("leader", leader), ("follower", follower)):

@@ -2,7 +2,7 @@
 
 For two minutes, C of 128 members are blocked from processing messages for periods of length D,
 separated by intervals of length I. A failure reported for a member outside those C is a false
-positive at a healthy member. Three failure detectors are compared: plain SWIM, Lifeguard, and the
+positive. Three failure detectors are compared: plain SWIM, Lifeguard, and the
 svcmesh default.
 
 With --crash, one of the C members crashes and its host refuses connections, and the time to detect
@@ -54,7 +54,7 @@ def lifeguard(alpha: int) -> SwimConfig:
     return replace(lan(), **_plain(), suspicion_mult=alpha)
 
 
-def ours(alpha: int) -> SwimConfig:
+def svcmesh_default(alpha: int) -> SwimConfig:
     return replace(lan(), suspicion_mult=alpha)
 
 
@@ -67,7 +67,7 @@ def _plain() -> dict[str, bool]:
     }
 
 
-DETECTORS = {"SWIM": swim, "Lifeguard": lifeguard, "default": ours}
+DETECTORS = {"SWIM": swim, "Lifeguard": lifeguard, "default": svcmesh_default}
 
 
 @dataclass

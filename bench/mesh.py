@@ -34,7 +34,7 @@ REQUESTS_PER_S = 500
 CALLERS = 10
 ROOT_S = 12.0
 """Seconds between CA rotations, long enough for all leaf certificates to be reissued."""
-FOLLOWS = 'primary_datacenter = "dc1"'
+SECONDARY_CONFIG = 'primary_datacenter = "dc1"'
 MESH = ("-grpc-port=8502", "-hcl", "connect { enabled = true }")
 
 
@@ -105,7 +105,7 @@ def register(agent: Agent, name: str, port: int, upstreams: dict[str, int]) -> N
     agent.register(name, Port=port, Connect={"SidecarService": sidecar})
 
 
-def is_told(agent: Agent, port: int) -> bool:
+def is_listening(agent: Agent, port: int) -> bool:
     with suppress(OSError):
         connection = HTTPConnection(agent.address, port, timeout=1)
         connection.connect()
@@ -131,7 +131,7 @@ def sidecars(options: argparse.Namespace) -> dict[str, object]:
         with sidecars_of(agent, options.envoy):
             waiting = [FIRST_PORT + number for number in range(count * UPSTREAMS)]
             while waiting and time.monotonic() - began < 120:
-                waiting = [port for port in waiting if not is_told(agent, port)]
+                waiting = [port for port in waiting if not is_listening(agent, port)]
                 time.sleep(0.2)
             served_s, took_s = processor_s(agent) - before, time.monotonic() - began
             time.sleep(15)
@@ -171,7 +171,7 @@ class Answer(BaseHTTPRequestHandler):
 @contextmanager
 def two_datacenters() -> Iterator[list[Agent]]:
     """Run two datacenters with one server each. dc1 is the primary datacenter."""
-    second = (*MESH, "-datacenter=dc2", "-retry-join-wan=127.0.0.2", "-hcl", FOLLOWS)
+    second = (*MESH, "-datacenter=dc2", "-retry-join-wan=127.0.0.2", "-hcl", SECONDARY_CONFIG)
     with running(1, Program(more=MESH)) as (one,):
         until(lambda it: bool(it.http("/v1/status/leader")), [one], time.monotonic(), 30)
         with running(1, Program(more=second, first=1)) as (other,):
@@ -200,7 +200,7 @@ def roots(options: argparse.Namespace) -> dict[str, object]:
             register(agent, "db", 8080, {})
             register(agent, "web", 81, {"db": FIRST_PORT})
             started.enter_context(sidecars_of(agent, options.envoy))
-        until(lambda one: is_told(one, FIRST_PORT), agents, time.monotonic(), 30)
+        until(lambda one: is_listening(one, FIRST_PORT), agents, time.monotonic(), 30)
         time.sleep(3)
         ends_at, serials = time.monotonic() + options.roots * ROOT_S, set()
         callers = [
@@ -230,13 +230,13 @@ def certificates(options: argparse.Namespace) -> dict[str, object]:
         servers, clients = agents[:3], agents[3:]
         serials: dict[tuple[Agent, str], str] = {}
 
-        def ask(agent: Agent) -> None:
+        def request_certificates(agent: Agent) -> None:
             for number in range(options.certificates // hosts):
                 path = f"/v1/agent/connect/ca/leaf/{agent.name}-{number}"
                 serials[agent, path] = agent.http(path)["SerialNumber"]
 
         with ThreadPoolExecutor(8) as pool:
-            list(pool.map(ask, clients))
+            list(pool.map(request_certificates, clients))
         time.sleep(5)
         before, began = [processor_s(one) for one in servers], time.monotonic()
         servers[0].http(
@@ -276,9 +276,9 @@ def call(address: str, ends_at: float, counts: Counter[str]) -> None:
         next_at += CALLERS / REQUESTS_PER_S
         try:
             connection.request("GET", "/")
-            answer = connection.getresponse()
-            said = answer.read().decode(errors="replace")
-            counts["answered" if answer.status == 200 else f"{answer.status} {said[:200]}"] += 1
+            response = connection.getresponse()
+            body = response.read().decode(errors="replace")
+            counts["answered" if response.status == 200 else f"{response.status} {body[:200]}"] += 1
         except (OSError, HTTPException) as error:
             counts[repr(error)] += 1
             connection.close()

@@ -145,7 +145,7 @@ def measure(options: argparse.Namespace, folder: Path) -> None:
             strokes.append(worked_ms(page) - before_ms)
         assert page.run("document.querySelectorAll('.rows li').length") < 100
         print(
-            f"a letter in the filter of {options.instances} instances: "
+            f"a keystroke in the filter of {options.instances} instances: "
             f"{statistics.median(strokes):.0f} ms CPU, {max(strokes):.0f} at most"
         )
 

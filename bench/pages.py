@@ -27,7 +27,7 @@ BYTES_PER_S = 1_000_000
 """A tab pauses for `PACE_S` after each response, plus one second per this many bytes."""
 
 
-async def fail(session: aiohttp.ClientSession, number: int, status: str) -> None:
+async def set_check_status(session: aiohttp.ClientSession, number: int, status: str) -> None:
     name = f"s{number}"
     body = {
         "Node": f"m{number // 10}", "Address": "10.0.0.1",
@@ -35,19 +35,19 @@ async def fail(session: aiohttp.ClientSession, number: int, status: str) -> None
         "Check": {"CheckID": name, "Name": "c", "ServiceID": name, "Status": status,
                   "Output": f"connection refused: db-{name}.example.com"},
     }  # fmt: skip
-    async with session.put(f"{BASE}/catalog/register", json=body) as answer:
-        assert answer.ok, await answer.text()
+    async with session.put(f"{BASE}/catalog/register", json=body) as response:
+        assert response.ok, await response.text()
 
 
-async def look(session: aiohttp.ClientSession, answers: list[int]) -> None:
+async def watch_overview(session: aiohttp.ClientSession, answers: list[int]) -> None:
     """Simulate one tab, and append the size of each changed response to `sizes`."""
     index = ""
     while True:
         wait = {"index": index, "wait": "60s"} if index else {}
-        async with session.get(f"{BASE}/agent/overview", params=wait) as answer:
-            body = await answer.read()
-        if index != answer.headers["X-Consul-Index"]:
-            index = answer.headers["X-Consul-Index"]
+        async with session.get(f"{BASE}/agent/overview", params=wait) as response:
+            body = await response.read()
+        if index != response.headers["X-Consul-Index"]:
+            index = response.headers["X-Consul-Index"]
             answers.append(len(body))
             await asyncio.sleep(PACE_S + len(body) / BYTES_PER_S)
 
@@ -55,26 +55,26 @@ async def look(session: aiohttp.ClientSession, answers: list[int]) -> None:
 async def measure(process: psutil.Process, pages: int, duration_s: float) -> None:
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as session:
         for number in range(PROBLEMS):
-            await fail(session, number, "critical")
+            await set_check_status(session, number, "critical")
 
         async def share() -> float:
             before, began_at = sum(process.cpu_times()[:2]), time.monotonic()
-            is_well = False
+            is_passing = False
             while time.monotonic() - began_at < duration_s:
-                is_well = not is_well
-                await fail(session, PROBLEMS, "passing" if is_well else "critical")
+                is_passing = not is_passing
+                await set_check_status(session, PROBLEMS, "passing" if is_passing else "critical")
                 await asyncio.sleep(1)
             return 100 * (sum(process.cpu_times()[:2]) - before) / (time.monotonic() - began_at)
 
         alone = await share()
         answers: list[int] = []
-        tasks = [asyncio.create_task(look(session, answers)) for _ in range(pages)]
+        tasks = [asyncio.create_task(watch_overview(session, answers)) for _ in range(pages)]
         watched = await share()
         for task in tasks:
             task.cancel()
         print(
             f"{pages} pages: {watched:.1f} % of a core, {alone:.1f} % without them; "
-            f"{len(answers) / duration_s:.0f} responses per second, {answers[-1] / 1e3:.0f} kB each "
+            f"{len(answers) / duration_s:.0f} responses/s, {answers[-1] / 1e3:.0f} kB each "
             "before compression"
         )
 

@@ -17,8 +17,8 @@ from collections import defaultdict
 
 from agents import Agent, Program, running, until
 
-ASK = "request = function() return wrk.format({}, {}, nil, {}) end"
-QUESTIONS = [
+WRK_SCRIPT = "request = function() return wrk.format({}, {}, nil, {}) end"
+REQUESTS = [
     ("GET", "/v1/kv/a"),
     ("GET", "/v1/kv/a?raw"),
     ("GET", "/v1/kv/a?stale"),
@@ -67,7 +67,7 @@ QUESTIONS = [
 ]
 
 
-def is_filled(agent: Agent) -> bool:
+def populate(agent: Agent) -> bool:
     """Create 20 services, a check, a prepared query and 201 keys. Return True on success."""
     try:
         agent.register_many()
@@ -81,21 +81,21 @@ def is_filled(agent: Agent) -> bool:
         return False
 
 
-def ask(agent: Agent, question: tuple[str, ...]) -> float:
+def cost_us(agent: Agent, question: tuple[str, ...]) -> float:
     """Repeat a request for one second and return the CPU microseconds per request."""
     method, path, *body = question
-    script = ASK.format(
+    script = WRK_SCRIPT.format(
         json.dumps(method), json.dumps(path), json.dumps(body[0]) if body else "nil"
     )
     with tempfile.NamedTemporaryFile("w", suffix=".lua") as file:
         file.write(script)
         file.flush()
         before_s = agent.cpu_s()
-        said = subprocess.run(
+        output = subprocess.run(
             ["wrk", "-t1", "-c16", "-d1", "-s", file.name, f"http://{agent.address}:8500"],
             capture_output=True, text=True, check=True,
         ).stdout  # fmt: skip
-    count = int(said.partition(" requests in")[0].split()[-1])
+    count = int(output.partition(" requests in")[0].split()[-1])
     return (agent.cpu_s() - before_s) / count * 1e6
 
 
@@ -105,21 +105,21 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("words", nargs="*")
     options = parser.parse_args()
-    questions = [
-        one for one in QUESTIONS if not options.words or any(w in one[1] for w in options.words)
+    requests = [
+        one for one in REQUESTS if not options.words or any(w in one[1] for w in options.words)
     ]
     found: defaultdict[tuple[tuple[str, ...], str], list[float]] = defaultdict(list)
     for _ in range(options.rounds):
         for command in options.bin:
             with running(1, Program(command)) as agents:
-                until(is_filled, agents, time.monotonic(), 60)
+                until(populate, agents, time.monotonic(), 60)
                 time.sleep(2)
-                for question in questions:
-                    found[question, command].append(ask(agents[0], question))
-    for question in questions:
-        costs = [statistics.median(found[question, command]) for command in options.bin]
+                for request in requests:
+                    found[request, command].append(cost_us(agents[0], request))
+    for request in requests:
+        costs = [statistics.median(found[request, command]) for command in options.bin]
         shown = "  ".join(f"{cost:7.0f} us ({cost / costs[0]:.2f})" for cost in costs)
-        print(f"{shown}  {question[0]} {question[1]}", flush=True)
+        print(f"{shown}  {request[0]} {request[1]}", flush=True)
 
 
 if __name__ == "__main__":

@@ -52,7 +52,7 @@ SERVERS = 3
 LOCKERS = 3
 """Clients per lock. One lock uses raw HTTP requests, and the other uses the client library."""
 HUB, LINK, NETWORK = "chaos-hub", "chaos", "10.79.0"
-NOBODY = "02:00:00:00:00:79"
+UNUSED_MAC = "02:00:00:00:00:79"
 STARTING_S_MAX = 60.0
 FAULT_S = 2.5
 
@@ -61,14 +61,14 @@ def run(command: str) -> None:
     subprocess.run(shlex.split(command), check=True)
 
 
-def island(number: int) -> str:
+def namespace_name(number: int) -> str:
     return f"chaos-{number}"
 
 
 @contextlib.contextmanager
-def islands() -> Iterator[None]:
+def network_namespaces() -> Iterator[None]:
     """Create a network namespace for each server and one for the clients, joined by a bridge."""
-    names = [HUB, *(island(number) for number in range(1, SERVERS + 1))]
+    names = [HUB, *(namespace_name(number) for number in range(1, SERVERS + 1))]
     try:
         for name in names:
             run(f"ip netns add {name}")
@@ -77,7 +77,7 @@ def islands() -> Iterator[None]:
         run(f"ip -n {HUB} address add {NETWORK}.254/24 dev bridge")
         run(f"ip -n {HUB} link set bridge up")
         for number in range(1, SERVERS + 1):
-            name, port = island(number), f"port{number}"
+            name, port = namespace_name(number), f"port{number}"
             run(f"ip link add {LINK} netns {name} type veth peer {port} netns {HUB}")
             run(f"ip -n {name} address add {NETWORK}.{number}/24 dev {LINK}")
             run(f"ip -n {name} link set {LINK} up")
@@ -100,7 +100,7 @@ class Server:
         flags += ["-data-dir", str(folder / f"s{number}"), "-retry-interval", "1s"]
         for other in range(1, SERVERS + 1):
             flags += ["-retry-join", f"{network}.{other}"]
-        prefix = ["ip", "netns", "exec", island(number)] if options.is_inside else []
+        prefix = ["ip", "netns", "exec", namespace_name(number)] if options.is_inside else []
         self._command = [*prefix, *shlex.split(options.bin), *flags]
         self.start()
 
@@ -112,8 +112,8 @@ class Server:
         """Return the JSON response for `path`, or None if the request fails."""
         with contextlib.suppress(OSError, ValueError):
             url = f"http://{self.address}:8500{path}"
-            with urllib.request.urlopen(url, timeout=timeout_s) as answer:
-                return json.loads(answer.read())
+            with urllib.request.urlopen(url, timeout=timeout_s) as response:
+                return json.loads(response.read())
         return None
 
     def begin(self, fault: str) -> None:
@@ -142,8 +142,8 @@ class Server:
                 continue
             for here, there in ((self.number, other), (other, self.number)):
                 verb = "replace" if is_cut else "delete"
-                to = f"lladdr {NOBODY} nud permanent" if is_cut else ""
-                run(f"ip -n {island(here)} neighbour {verb} {NETWORK}.{there} dev {LINK} {to}")
+                to = f"lladdr {UNUSED_MAC} nud permanent" if is_cut else ""
+                run(f"ip -n {namespace_name(here)} neigh {verb} {NETWORK}.{there} dev {LINK} {to}")
 
 
 def leader_of(servers: list[Server]) -> Server | None:
@@ -156,7 +156,7 @@ def leader_of(servers: list[Server]) -> Server | None:
     return next((server for server in servers if server.address == address), None)
 
 
-async def wait_for_group(servers: list[Server]) -> None:
+async def wait_for_cluster(servers: list[Server]) -> None:
     """Wait until every server reports that all servers are voters."""
     ends_at = time.monotonic() + STARTING_S_MAX
     while time.monotonic() < ends_at:
@@ -180,7 +180,7 @@ async def find_leader(servers: list[Server], until: float) -> Server | None:
     return leader
 
 
-async def break_things(
+async def inject_faults(
     servers: list[Server], ends_at: float, options: argparse.Namespace
 ) -> list[tuple[float, str, bool]]:
     """Inject faults one at a time. Return each one's time, type and whether it hit the leader."""
@@ -243,7 +243,7 @@ async def measure(options: argparse.Namespace, folder: Path) -> dict[str, object
     servers = [Server(number, options, folder) for number in range(1, SERVERS + 1)]
     record, clients = Record(), list[Client]()
     try:
-        await wait_for_group(servers)
+        await wait_for_cluster(servers)
         addresses = [server.address for server in servers]
         clients = [Client(n, addresses, record, options.seed) for n in range(options.clients)]
         probes = [
@@ -256,7 +256,7 @@ async def measure(options: argparse.Namespace, folder: Path) -> dict[str, object
         work += [client.run_client_lock(ends_at) for client in clients[LOCKERS : 2 * LOCKERS]]
         work += [client.run(ends_at, options.pause) for client in clients[2 * LOCKERS :]]
         clients += probes
-        faults, *_ = await asyncio.gather(break_things(servers, ends_at, options), *work)
+        faults, *_ = await asyncio.gather(inject_faults(servers, ends_at, options), *work)
         states = await final_state(servers)
         for key in sorted({operation.key for operation in record.operations}):
             await clients[0].get(key, "consistent")
@@ -308,7 +308,7 @@ def main() -> None:
     parser.add_argument("--inside", dest="is_inside", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if "cut" in options.faults.split(",") and not options.is_inside:
-        with islands():
+        with network_namespaces():
             again = ["ip", "netns", "exec", HUB, sys.executable, *sys.argv, "--inside"]
             raise SystemExit(subprocess.run(again, check=False).returncode)
     folder = options.folder or Path(tempfile.mkdtemp(prefix="raft-chaos-"))

@@ -28,11 +28,11 @@ RAW_LOCK, CLIENT_LOCK = "chaos-lock", "chaos-client-lock"
 CLIENT_WAIT_S = 5.0
 
 
-class RefusedError(Exception):
+class RejectedError(Exception):
     """The request failed and certainly had no effect."""
 
 
-class UnknownError(Exception):
+class UnknownOutcomeError(Exception):
     """The request failed, but may have taken effect."""
 
 
@@ -118,7 +118,7 @@ class Client:
                 began_at = time.monotonic()
                 session = await self._make_session()
                 await self._lock_with(session, began_at, ends_at)
-            except (RefusedError, UnknownError):
+            except (RejectedError, UnknownOutcomeError):
                 # An in-flight release could undo a later acquisition by the same session, so
                 # destroy the session and use a new one.
                 await self._destroy_session(session)
@@ -147,49 +147,51 @@ class Client:
             await asyncio.sleep(0.05 * self._rng.random())
             now = time.monotonic()
             if now - renewed_at > TTL_S / 3:
-                if await self._ask("PUT", f"/v1/session/renew/{session}") is None:
-                    raise RefusedError("the session has expired")
+                if await self._request("PUT", f"/v1/session/renew/{session}") is None:
+                    raise RejectedError("the session has expired")
                 renewed_at = now
-            is_ours = await self._ask("PUT", f"/v1/kv/{RAW_LOCK}?acquire={session}", b"x")
-            if is_ours is not True:
+            acquired = await self._request("PUT", f"/v1/kv/{RAW_LOCK}?acquire={session}", b"x")
+            if acquired is not True:
                 continue
             acquired_at = time.monotonic()
             entry = await self._read(RAW_LOCK, "consistent")
             if time.monotonic() >= renewed_at + TTL_S:
-                raise UnknownError("the session may have expired")
+                raise UnknownOutcomeError("the session may have expired")
             if entry.get("Session") != session:
                 self.record.stolen.append(f"client {self.number}, session {session}: {entry}")
-                raise RefusedError("another session holds the lock")
+                raise RejectedError("another session holds the lock")
             await asyncio.sleep(HELD_S * self._rng.random())
             ends = min(time.monotonic(), renewed_at + TTL_S)
             fence = int(str(entry["LockIndex"]))
             self.record.holds.append(Hold(RAW_LOCK, self.number, fence, acquired_at, ends))
-            await self._ask("PUT", f"/v1/kv/{RAW_LOCK}?release={session}", b"x")
+            await self._request("PUT", f"/v1/kv/{RAW_LOCK}?release={session}", b"x")
 
     # -- operations -----------------------------------------------------------------------------
 
     async def put(self, key: str) -> None:
         """Write a new value."""
         value = self._new_value()
-        await self._note("put", key, (value,), f"/v1/kv/{key}", value)
+        await self._record_write("put", key, (value,), f"/v1/kv/{key}", value)
 
     async def compare(self, key: str) -> None:
         """Read `key`, then write a new value with check-and-set."""
         try:
             seen = await self._read(key, "consistent")
-        except (RefusedError, UnknownError):
+        except (RejectedError, UnknownOutcomeError):
             return
         value = self._new_value()
         index = seen.get("ModifyIndex", 0)
-        await self._note("cas", key, (_value(seen), value), f"/v1/kv/{key}?cas={index}", value)
+        await self._record_write(
+            "cas", key, (_value(seen), value), f"/v1/kv/{key}?cas={index}", value
+        )
 
     async def add(self) -> None:
         """Write a new key that is never written again."""
         key = f"chaos-once/{self._new_value()}"
         asked_at = time.monotonic()
         try:
-            await self._ask("PUT", f"/v1/kv/{key}", b"1")
-        except (RefusedError, UnknownError):
+            await self._request("PUT", f"/v1/kv/{key}", b"1")
+        except (RejectedError, UnknownOutcomeError):
             return
         self.record.acknowledged.append((key, asked_at))
         self.record.written_at.append((asked_at, time.monotonic()))
@@ -199,21 +201,21 @@ class Client:
         operation = Operation(self.number, key, "get", (), time.monotonic())
         try:
             operation.result = _value(await self._read(key, mode))
-        except (RefusedError, UnknownError):
+        except (RejectedError, UnknownOutcomeError):
             return
         operation.returned_at = time.monotonic()
         self.record.operations.append(operation)
 
-    async def _note(
+    async def _record_write(
         self, kind: str, key: str, argument: tuple[int, ...], path: str, value: int
     ) -> None:
         operation = Operation(self.number, key, kind, argument, time.monotonic())
         self.record.operations.append(operation)
         try:
-            operation.result = await self._ask("PUT", path, b"%d" % value)
-        except RefusedError:
+            operation.result = await self._request("PUT", path, b"%d" % value)
+        except RejectedError:
             operation.is_refused = True
-        except UnknownError:
+        except UnknownOutcomeError:
             pass
         else:
             operation.returned_at = time.monotonic()
@@ -227,49 +229,51 @@ class Client:
     async def _make_session(self) -> str:
         # Use no health checks, so that only the TTL can invalidate the session.
         wanted = {"TTL": f"{TTL_S:.0f}s", "LockDelay": "0s", "Checks": [], "Behavior": "release"}
-        made = await self._ask("PUT", "/v1/session/create", json.dumps(wanted).encode())
+        made = await self._request("PUT", "/v1/session/create", json.dumps(wanted).encode())
         return str(made["ID"])
 
     async def _destroy_session(self, session: str) -> None:
         """Destroy a session, retrying until that succeeds or twice its TTL has passed."""
         ends_at = time.monotonic() + 2 * TTL_S
         while session and time.monotonic() < ends_at:
-            with contextlib.suppress(RefusedError, UnknownError):
-                await self._ask("PUT", f"/v1/session/destroy/{session}")
+            with contextlib.suppress(RejectedError, UnknownOutcomeError):
+                await self._request("PUT", f"/v1/session/destroy/{session}")
                 return
             await asyncio.sleep(0.1)
 
     async def _read(self, key: str, mode: str) -> dict[str, object]:
-        found = await self._ask("GET", f"/v1/kv/{key}?{mode}")
+        found = await self._request("GET", f"/v1/kv/{key}?{mode}")
         return found[0] if found else {}
 
-    async def _ask(self, method: str, path: str, body: bytes | None = None) -> object:
+    async def _request(self, method: str, path: str, body: bytes | None = None) -> object:
         address = self._rng.choice(self._addresses)
         began_at = time.monotonic()
         outcome = "unknown"
         try:
-            async with self._http.request(method, f"http://{address}:8500{path}", data=body) as got:
-                content = await got.read()
-                if got.status == 404:
+            async with self._http.request(
+                method, f"http://{address}:8500{path}", data=body
+            ) as response:
+                content = await response.read()
+                if response.status == 404:
                     outcome = "answered"
                     return None
-                if got.status == 200:
+                if response.status == 200:
                     outcome = "answered"
                     return json.loads(content) if content.strip() else None
                 text = content.decode()
                 if "No cluster leader" in text or "invalid session" in text:
                     outcome = "refused"
-                    raise RefusedError(text)
+                    raise RejectedError(text)
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             outcome = "refused"
-            raise RefusedError(str(error)) from error
+            raise RejectedError(str(error)) from error
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise UnknownError(str(error)) from error
+            raise UnknownOutcomeError(str(error)) from error
         finally:
             self.record.outcomes[f"{method} {outcome}"] += 1
             waited_s = time.monotonic() - began_at
             self.record.longest_s = max(self.record.longest_s, waited_s)
-        raise UnknownError(text)
+        raise UnknownOutcomeError(text)
 
 
 def _value(entry: dict[str, object]) -> int:

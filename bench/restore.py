@@ -42,35 +42,36 @@ def operations(keys: int, instances: int) -> Iterator[dict[str, object]]:
         yield {"Check": {"Verb": "set", "Check": {**about, "ServiceID": service["ID"]}}}
 
 
-def ask(agent: Agent, method: str, path: str, body: bytes | None = None) -> bytes:
+def send(agent: Agent, method: str, path: str, body: bytes | None = None) -> bytes:
     request = Request(f"http://{agent.address}:8500{path}", body, method=method)
-    with urlopen(request, timeout=600) as answer:
-        return bytes(answer.read())
+    with urlopen(request, timeout=600) as response:
+        return bytes(response.read())
 
 
-def until_led(agent: Agent) -> None:
-    while len(ask(agent, "GET", "/v1/status/leader")) < 5:
+def wait_for_leader(agent: Agent) -> None:
+    while len(send(agent, "GET", "/v1/status/leader")) < 5:
         time.sleep(0.1)
 
 
 def save(program: Program, options: argparse.Namespace) -> bytes:
     with running(1, program) as (agent,):
-        until_led(agent)
+        wait_for_leader(agent)
         waiting = list(operations(options.keys, options.instances))
         for start in range(0, len(waiting), BATCH):
             body = json.dumps(waiting[start : start + BATCH]).encode()
-            ask(agent, "PUT", "/v1/txn", body)
-        return ask(agent, "GET", "/v1/snapshot")
+            send(agent, "PUT", "/v1/txn", body)
+        return send(agent, "GET", "/v1/snapshot")
 
 
 def restore(program: Program, snapshot: bytes, options: argparse.Namespace) -> dict[str, float]:
     with running(1, program) as (agent,):
-        until_led(agent)
+        wait_for_leader(agent)
         before, began_at = agent.cpu_s(), time.monotonic()
-        ask(agent, "PUT", "/v1/snapshot", snapshot)
+        send(agent, "PUT", "/v1/snapshot", snapshot)
         took = time.monotonic() - began_at, agent.cpu_s() - before
         keys, services = (
-            json.loads(ask(agent, "GET", path)) for path in ("/v1/kv/?keys", "/v1/catalog/services")
+            json.loads(send(agent, "GET", path))
+            for path in ("/v1/kv/?keys", "/v1/catalog/services")
         )
     if len(keys) != options.keys or len(services) <= min(SERVICES, options.instances):
         raise SystemExit(f"{len(keys)} keys and {len(services)} services were restored")

@@ -54,7 +54,7 @@ ORIGIN_PORT = 8401
 NAMES = 200
 EPOCH = 1_700_000_000_000
 PAGE_BYTES = 32_768
-TOLD = 20
+MEMBERS_PER_PACKET = 20
 IP_PKTINFO = 8
 PROBE_INTERVAL_S = 0.02
 CHANGE_INTERVAL_S = 0.05
@@ -154,19 +154,19 @@ class Origins:
         self.latencies_s: list[float] = []
         self.heard = self.heard_bytes = 0
         """The number and total size of the catalog messages received."""
-        self._asked_at: dict[int, float] = {}
+        self._sent_at: dict[int, float] = {}
         self._number = 0
         asyncio.get_running_loop().add_reader(self.sock, self._answer)
 
     def ping(self, host: str, node: str) -> None:
         self._number += 1
-        self._asked_at[self._number] = time.monotonic()
+        self._sent_at[self._number] = time.monotonic()
         message = Ping(SeqNo(self._number), MemberName(node))
         self.sock.sendto(self.codec.encode((encode_message(message),), crc=False), (host, 8301))
 
     def unanswered_s(self) -> float:
         """Return the age in seconds of the oldest unanswered ping, or 0 if there is none."""
-        return time.monotonic() - min(self._asked_at.values(), default=time.monotonic())
+        return time.monotonic() - min(self._sent_at.values(), default=time.monotonic())
 
     def _answer(self) -> None:
         for _ in range(64):
@@ -183,8 +183,8 @@ class Origins:
                 elif isinstance(message, UserMessage) and message.payload[0] == CATALOG_BYTE:
                     self.heard += 1
                     self.heard_bytes += len(data) + UDP_HEADERS_BYTES
-                elif isinstance(message, Ack) and message.seq_no in self._asked_at:
-                    asked_at = self._asked_at.pop(message.seq_no)
+                elif isinstance(message, Ack) and message.seq_no in self._sent_at:
+                    asked_at = self._sent_at.pop(message.seq_no)
                     self.latencies_s.append(time.monotonic() - asked_at)
 
 
@@ -204,15 +204,15 @@ def get(host: str, path: str) -> Any:  # noqa: ANN401 -- arbitrary JSON
         return json.load(answer)
 
 
-async def ask(host: str, path: str) -> Any:  # noqa: ANN401 -- arbitrary JSON
+async def get_async(host: str, path: str) -> Any:  # noqa: ANN401 -- arbitrary JSON
     return await asyncio.to_thread(get, host, path)
 
 
-async def until(what: str, within_s: float, is_so: Any) -> float:  # noqa: ANN401 -- a coroutine function
+async def until(what: str, within_s: float, condition: Any) -> float:  # noqa: ANN401 -- a coroutine function
     began_at = time.monotonic()
     while time.monotonic() - began_at < within_s:
         try:
-            if await is_so():
+            if await condition():
                 return time.monotonic() - began_at
         except OSError:
             await asyncio.sleep(0.1)
@@ -245,9 +245,12 @@ async def load(options: argparse.Namespace) -> None:
     codec = PacketCodec(PoolConfig(), None, new_nonce=lambda: bytes(12))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         # Send everything twice, because a busy machine drops some packets.
-        for first in (*range(0, options.origins, TOLD), *range(0, options.origins, TOLD)):
-            told = range(first, min(first + TOLD, options.origins))
-            parts = [encode_message(origin_alive(number, options)) for number in told]
+        for first in (
+            *range(0, options.origins, MEMBERS_PER_PACKET),
+            *range(0, options.origins, MEMBERS_PER_PACKET),
+        ):
+            numbers = range(first, min(first + MEMBERS_PER_PACKET, options.origins))
+            parts = [encode_message(origin_alive(number, options)) for number in numbers]
             sock.sendto(codec.encode(parts, crc=False), (FIRST, 8301))
             await asyncio.sleep(0.02)
     await until("members", 300, lambda: has_members(FIRST, options))
@@ -271,7 +274,7 @@ async def load(options: argparse.Namespace) -> None:
 
 
 async def has_members(host: str, options: argparse.Namespace) -> bool:
-    return len(await ask(host, "/v1/agent/members")) >= options.origins + 1
+    return len(await get_async(host, "/v1/agent/members")) >= options.origins + 1
 
 
 async def is_complete(host: str, options: argparse.Namespace) -> bool:
@@ -279,7 +282,7 @@ async def is_complete(host: str, options: argparse.Namespace) -> bool:
     wanted = options.origins * options.instances // NAMES
     last = [(options.origins * options.instances - k) % NAMES for k in (1, 50, 100)]
     for number in (*last, *range(NAMES)):
-        rows = await ask(host, f"/v1/catalog/service/svc{number}")
+        rows = await get_async(host, f"/v1/catalog/service/svc{number}")
         if len(rows) < wanted:
             return False
     return True
@@ -320,10 +323,10 @@ async def measure_changes(
         service = ServiceRecord(id="new", name="new", port=change % 65536, tags=("primary",))
         entry = Entry(body_key(service), after + 1, encode_body(service), service)
         page = Page(False, log.origin, 0, 0, after, after + 1, False, (entry,))
-        for teller in range(times):
+        for sender in range(times):
             pages = Pages((page,), is_answer=False, pass_on=True)
             wall_ms = time.time_ns() // 1_000_000
-            envelope = Envelope(names[teller], origin_id(teller), wall_ms, pages)
+            envelope = Envelope(names[sender], origin_id(sender), wall_ms, pages)
             message = encode_message(UserMessage(encode_envelope(envelope)))
             data = origins.codec.encode((message,), crc=False)
             origins.sock.sendto(data, (FIRST, 8301))
@@ -347,7 +350,7 @@ async def measure(options: argparse.Namespace, folder: Path) -> dict[str, object
     origins = Origins()
     processes = [start("first", FIRST, folder, options, "-server", "-bootstrap-expect=1")]
     try:
-        await until("the first agent answers", 20, lambda: ask(FIRST, "/v1/agent/self"))
+        await until("the first agent answers", 20, lambda: get_async(FIRST, "/v1/agent/self"))
         empty_mb = rss_mb(processes[0].pid)
         await load(options)
         loaded_mb = rss_mb(processes[0].pid)
@@ -356,7 +359,7 @@ async def measure(options: argparse.Namespace, folder: Path) -> dict[str, object
             return memory | await measure_changes(origins, processes[0].pid, options)
         began_at = time.monotonic()
         processes.append(start("second", SECOND, folder, options, "-retry-join", FIRST))
-        await until("the second agent answers", 20, lambda: ask(SECOND, "/v1/agent/self"))
+        await until("the second agent answers", 20, lambda: get_async(SECOND, "/v1/agent/self"))
         probing = asyncio.create_task(probe(origins))
         await until("the second agent has all", 120, lambda: is_complete(SECOND, options))
         took_s = time.monotonic() - began_at

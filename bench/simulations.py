@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-ONE = """
+RUN_SCENARIO = """
 import json, resource, sys, time
 sys.path.insert(0, sys.argv[2])
 from svcmesh.simulate.results import summarize
@@ -47,7 +47,7 @@ def main() -> int:
         path = HERE / "simulations" / f"{name}.toml"
         began = time.monotonic()
         done = subprocess.run(
-            [sys.executable, "-c", ONE, str(path), str(HERE.parent)],
+            [sys.executable, "-c", RUN_SCENARIO, str(path), str(HERE.parent)],
             stdout=subprocess.PIPE,
             check=True,
         )

@@ -23,7 +23,7 @@ FRAME_BYTES_MAX = 1 << 17
 WAITING_MAX = 100_000
 
 
-def opened(interface: str) -> socket.socket:
+def open_raw_socket(interface: str) -> socket.socket:
     """Return a non-blocking socket that receives every frame on `interface`."""
     sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
     sock.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
@@ -38,7 +38,7 @@ def main() -> None:
     parser.add_argument("--delay", type=float, required=True, help="one way, milliseconds")
     parser.add_argument("interfaces", nargs=2)
     options = parser.parse_args()
-    ends = [opened(name) for name in options.interfaces]
+    ends = [open_raw_socket(name) for name in options.interfaces]
     other = {ends[0]: ends[1], ends[1]: ends[0]}
     waiting: list[tuple[float, int, socket.socket, bytes]] = []
     number = 0

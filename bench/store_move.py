@@ -24,7 +24,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from tests.interop.processes import Child, Svcmesh, ended_afterwards, fetch, wait_until
 from tests.interop.test_from_consul import Host
 
-THEIRS, OURS = [f"127.0.85.{number}" for number in (1, 2, 3)], "127.0.85.9"
+CONSUL_ADDRESSES, SVCMESH_ADDRESS = [f"127.0.85.{number}" for number in (1, 2, 3)], "127.0.85.9"
 BATCH = 64
 SIZES = (0, 5, 20, 60, 200, 200, 1000, 1000, 4000)
 """Value sizes in bytes, chosen at random."""
@@ -45,7 +45,7 @@ def fill(count: int) -> None:
             value = base64.b64encode(rng.randbytes(rng.choice(SIZES))).decode()
             key = f"config/app-{number % 500}/setting-{number}"
             operations.append({"KV": {"Verb": "set", "Key": key, "Value": value}})
-        put(THEIRS[0], "/v1/txn", json.dumps(operations).encode())
+        put(CONSUL_ADDRESSES[0], "/v1/txn", json.dumps(operations).encode())
 
 
 class Programs:
@@ -70,7 +70,7 @@ class Programs:
         number, due_at = 0, time.monotonic()
         while not self._is_over.is_set():
             began_at = time.monotonic()
-            put(OURS, f"/v1/kv/config/app-{number % 500}/live-{writer}", b"%d" % number)
+            put(SVCMESH_ADDRESS, f"/v1/kv/config/app-{number % 500}/live-{writer}", b"%d" % number)
             self.waited_s = max(self.waited_s, time.monotonic() - began_at)
             self.count, number = self.count + 1, number + 1
             due_at = max(due_at + self._pause_s, began_at)
@@ -79,7 +79,15 @@ class Programs:
 
 def move(*flags: str) -> None:
     """Retry `svcmesh migrate store` until it succeeds, and print its output."""
-    command = [sys.executable, "-m", "cli", "migrate", "store", f"-http-addr={OURS}:8500", *flags]
+    command = [
+        sys.executable,
+        "-m",
+        "cli",
+        "migrate",
+        "store",
+        f"-http-addr={SVCMESH_ADDRESS}:8500",
+        *flags,
+    ]
     done: list[subprocess.CompletedProcess[str]] = []
 
     def has_moved() -> bool:
@@ -93,21 +101,26 @@ def move(*flags: str) -> None:
 def measure(keys: int, writes: int, servers: int, folder: Path) -> None:
     """Run a cutover and a rollback under write load, and print the longest write of each."""
     hosts = []
-    for number, address in enumerate(THEIRS[:servers]):
+    for number, address in enumerate(CONSUL_ADDRESSES[:servers]):
         (folder / f"s{number}").mkdir()
         settings = {"server": True, "bootstrap_expect": servers}
         hosts.append(
-            Host(folder / f"s{number}", f"s{number}", address, joins=THEIRS[0], **settings)
+            Host(
+                folder / f"s{number}", f"s{number}", address, joins=CONSUL_ADDRESSES[0], **settings
+            )
         )
         subprocess.run(["/bin/sh", "-c", hosts[-1].start], check=True)
-    asked = json.dumps([f"{address}:8500" for address in THEIRS[:servers]])
-    more = ("-server", "-bootstrap-expect=1", f"-hcl=consul {{ servers = {asked} }}")
-    guest = Svcmesh("ours", OURS, folder, f"-retry-join={THEIRS[0]}", *more)
+    server_list = json.dumps([f"{address}:8500" for address in CONSUL_ADDRESSES[:servers]])
+    more = ("-server", "-bootstrap-expect=1", f"-hcl=consul {{ servers = {server_list} }}")
+    agent = Svcmesh("ours", SVCMESH_ADDRESS, folder, f"-retry-join={CONSUL_ADDRESSES[0]}", *more)
     command = [sys.executable, "-m", "cli", "agent", "-config-file"]
     successors = [Child([*command, str(one.ours)], one.ours.with_suffix(".log")) for one in hosts]
-    with ended_afterwards(guest, *successors), ThreadPoolExecutor() as others:
+    with ended_afterwards(agent, *successors), ThreadPoolExecutor() as others:
         try:
-            wait_until(lambda: put(OURS, "/v1/kv/first", b"1") == b"true", what="the first write")
+            wait_until(
+                lambda: put(SVCMESH_ADDRESS, "/v1/kv/first", b"1") == b"true",
+                what="the first write",
+            )
             fill(keys)
             for one in successors:
                 wait_until(lambda one=one: " ready: " in one.output(), what=one.output)

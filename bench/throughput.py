@@ -63,7 +63,7 @@ def kinds(text: str) -> list[str]:
     return found
 
 
-def is_filled(agent: Agent) -> bool:
+def populate(agent: Agent) -> bool:
     """Create 20 services with three instances each and one key. Return True on success."""
     try:
         agent.register_many()
@@ -72,33 +72,33 @@ def is_filled(agent: Agent) -> bool:
         return False
 
 
-def by_http(agent: Agent, load: str, headers: str, seconds: int) -> int:
+def run_wrk(agent: Agent, load: str, headers: str, seconds: int) -> int:
     """Run an HTTP workload and return the number of completed requests."""
     path, script, connections = HTTP[load]
     with tempfile.NamedTemporaryFile("w", suffix=".lua") as file:
         file.write(headers + script)
         file.flush()
-        said = subprocess.run(
+        output = subprocess.run(
             ["wrk", "-t1", f"-c{connections}", f"-d{seconds}", "-s", file.name,
              f"http://{agent.address}:8500{path}"],
             capture_output=True, text=True, check=True,
         ).stdout  # fmt: skip
-    if "Non-2xx" in said or "Socket errors" in said:
-        raise SystemExit(f"{load}: {said}")
-    return int(re.findall(r"(\d+) requests in", said)[0])
+    if "Non-2xx" in output or "Socket errors" in output:
+        raise SystemExit(f"{load}: {output}")
+    return int(re.findall(r"(\d+) requests in", output)[0])
 
 
-def by_dns(agent: Agent, load: str, seconds: int) -> int:
+def run_dnsperf(agent: Agent, load: str, seconds: int) -> int:
     """Run a DNS workload and return the number of NOERROR and NXDOMAIN responses."""
     with tempfile.NamedTemporaryFile("w") as names:
         names.write("\n".join(DNS[load]) + "\n")
         names.flush()
-        said = subprocess.run(
+        output = subprocess.run(
             ["dnsperf", "-s", agent.address, "-p", "8600", "-d", names.name, "-c", "8", "-e",
              "-l", str(seconds), "-Q", "900000"],
             capture_output=True, text=True, check=True,
         ).stdout  # fmt: skip
-    return sum(int(count) for count in re.findall(r"(?:NOERROR|NXDOMAIN) (\d+)", said))
+    return sum(int(count) for count in re.findall(r"(?:NOERROR|NXDOMAIN) (\d+)", output))
 
 
 def main() -> None:
@@ -117,14 +117,14 @@ def main() -> None:
         for command in options.bin:
             with running(options.servers, Program(command, options.servers)) as agents:
                 agent = agents[0]
-                until(is_filled, [agent], time.monotonic(), 60)
+                until(populate, [agent], time.monotonic(), 60)
                 time.sleep(2)
                 for load in loads:
                     before_s, began_at = sum(map(Agent.cpu_s, agents)), time.monotonic()
                     if load in DNS:
-                        count = by_dns(agent, load, options.seconds)
+                        count = run_dnsperf(agent, load, options.seconds)
                     else:
-                        count = by_http(agent, load, headers, options.seconds)
+                        count = run_wrk(agent, load, headers, options.seconds)
                     spent_us = (sum(map(Agent.cpu_s, agents)) - before_s) / count * 1e6
                     found[load, command].append((spent_us, count / (time.monotonic() - began_at)))
     for load in loads:

@@ -30,7 +30,7 @@ def run(command: str, **options: Any) -> None:  # noqa: ANN401 -- passed to subp
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class DnsResponse:
     rcode: int
     addresses: tuple[str, ...]
     took_s: float
@@ -67,7 +67,7 @@ class Agent:
             content = answer.read()
         return json.loads(content) if content.strip() else None
 
-    def dig(self, name: str, timeout_s: float = 5.0) -> Answer:
+    def dig(self, name: str, timeout_s: float = 5.0) -> DnsResponse:
         """Query the agent for the A records of `name`.
 
         Raises:
@@ -92,7 +92,7 @@ class Agent:
             if kind == 1:
                 addresses.append(socket.inet_ntoa(reply[at : at + length]))
             at += length
-        return Answer(reply[3] & 15, tuple(addresses), took_s)
+        return DnsResponse(reply[3] & 15, tuple(addresses), took_s)
 
 
 @dataclass(slots=True)
@@ -159,16 +159,16 @@ class TwoDataCenters:
         self.mend()
         for agent in self.agents:
             agent.start()
-        until(self._is_together, 120.0, "the datacenters are joined and have leaders")
+        until(self._is_federated, 120.0, "the datacenters are joined and have leaders")
 
-    def _is_together(self) -> bool:
-        for here, there in (self.dcs, self.dcs[::-1]):
-            for agent in here.agents:
+    def _is_federated(self) -> bool:
+        for local, remote in (self.dcs, self.dcs[::-1]):
+            for agent in local.agents:
                 if sorted(agent.http("/v1/catalog/datacenters")) != sorted(NAMES):
                     return False
                 if len(agent.http("/v1/catalog/nodes")) != SERVERS + CLIENTS:
                     return False
-                if not agent.http(f"/v1/status/leader?dc={there.name}"):
+                if not agent.http(f"/v1/status/leader?dc={remote.name}"):
                     return False
         return all(len(s.http("/v1/agent/members?wan=1")) == SERVERS * 2 for s in self._servers())
 
@@ -184,10 +184,10 @@ class TwoDataCenters:
     def _make_certificates(self) -> None:
         run(shlex.join([*self._program, "tls", "ca", "create"]), cwd=self._folder)
         for dc in self.dcs:
-            for who in ("server", "client"):
-                command = [*self._program, "tls", "cert", "create", f"-{who}", "-dc", dc.name]
+            for role in ("server", "client"):
+                command = [*self._program, "tls", "cert", "create", f"-{role}", "-dc", dc.name]
                 run(shlex.join(command), cwd=self._folder)
-                stem = self._folder / f"{dc.name}-{who}-consul-0"
+                stem = self._folder / f"{dc.name}-{role}-consul-0"
                 settings = {
                     "ca_file": str(self._folder / "consul-agent-ca.pem"),
                     "cert_file": f"{stem}.pem",
@@ -196,7 +196,7 @@ class TwoDataCenters:
                     "verify_outgoing": True,
                     "verify_server_hostname": True,
                 }
-                path = self._folder / f"{dc.name}-{who == 'server'}.json"
+                path = self._folder / f"{dc.name}-{role == 'server'}.json"
                 path.write_text(json.dumps(settings))
 
     @contextlib.contextmanager
@@ -233,7 +233,7 @@ class TwoDataCenters:
         self._link = subprocess.Popen([*shlex.split(command), *NAMES])
 
 
-def until(holds: Callable[[], bool], limit_s: float, what: str, every_s: float = 0.2) -> float:
+def until(condition: Callable[[], bool], limit_s: float, what: str, every_s: float = 0.2) -> float:
     """Poll until `condition` is true, and return the elapsed seconds.
 
     Raises:
@@ -242,7 +242,7 @@ def until(holds: Callable[[], bool], limit_s: float, what: str, every_s: float =
     began_at = time.monotonic()
     while time.monotonic() - began_at < limit_s:
         with contextlib.suppress(OSError):
-            if holds():
+            if condition():
                 return time.monotonic() - began_at
         time.sleep(every_s)
     raise TimeoutError(f"not within {limit_s:.0f} s: {what}")

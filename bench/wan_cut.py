@@ -26,9 +26,9 @@ def statuses(agent: Agent, datacenter: str) -> set[int]:
     return {one["Status"] for one in members if one["Tags"]["dc"] == datacenter}
 
 
-def sees(here: DataCenter, there: DataCenter, status: int) -> bool:
+def sees(here: DataCenter, remote: DataCenter, status: int) -> bool:
     """Return True if every server in `local` sees every server in `remote` with `status`."""
-    return all(statuses(server, there.name) == {status} for server in here.servers)
+    return all(statuses(server, remote.name) == {status} for server in here.servers)
 
 
 def failures(dc: DataCenter) -> int:
@@ -46,35 +46,39 @@ def knows(agent: Agent, service: str) -> bool:
 
 
 def measure(dcs: TwoDataCenters, program: str, cut_s: float) -> dict[str, object]:
-    here, there = dcs.dcs
-    assert sees(here, there, ALIVE)
-    assert sees(there, here, ALIVE)
+    local, remote = dcs.dcs
+    assert sees(local, remote, ALIVE)
+    assert sees(remote, local, ALIVE)
     began_at = time.monotonic()
     dcs.cut()
     failed_s: float | None = None
     register = f"{program} services register -name=made-meanwhile -port=1"
-    register += f" -http-addr={there.clients[0].address}:8500"
-    run(f"ip netns exec {there.namespace} {register}")
+    register += f" -http-addr={remote.clients[0].address}:8500"
+    run(f"ip netns exec {remote.namespace} {register}")
     # During the partition, only the local datacenter is reachable.
     while time.monotonic() - began_at < cut_s:
-        if failed_s is None and sees(here, there, FAILED):
+        if failed_s is None and sees(local, remote, FAILED):
             failed_s = round(time.monotonic() - began_at, 1)
         time.sleep(1.0)
     dcs.mend()
-    mended_at = time.monotonic()
-    told_s = until(
-        lambda: all(knows(agent, "made-meanwhile") for agent in here.agents),
+    restored_at = time.monotonic()
+    propagated_s = until(
+        lambda: all(knows(agent, "made-meanwhile") for agent in local.agents),
         120.0,
         "service in dc1",
     )
-    until(lambda: sees(here, there, ALIVE) and sees(there, here, ALIVE), 120.0, "all see all alive")
-    healed_s = time.monotonic() - mended_at
-    failed_at_home = failures(here) + failures(there)
+    until(
+        lambda: sees(local, remote, ALIVE) and sees(remote, local, ALIVE),
+        120.0,
+        "all see all alive",
+    )
+    healed_s = time.monotonic() - restored_at
+    failed_at_home = failures(local) + failures(remote)
     return {
         "cut_s": cut_s,
         "all_failed_after_s": failed_s,
         "failed_at_home": failed_at_home,
-        "service_known_after_s": round(told_s, 1),
+        "service_known_after_s": round(propagated_s, 1),
         "healed_s": round(healed_s, 1),
         "is_good": failed_at_home == 0 and healed_s <= 30,
     }

@@ -69,22 +69,22 @@ class Watchers:
 
 
 def change(
-    agent: Agent, everybody: list[Watcher], all_: Watchers, name: str, port: int
+    agent: Agent, watchers: list[Watcher], reader: Watchers, name: str, port: int
 ) -> dict[str, object]:
-    for watcher in everybody:
+    for watcher in watchers:
         watcher.data, watcher.answered_at = b"", 0.0
     changed_at = time.monotonic()
     registering = threading.Thread(target=lambda: agent.register(name, Port=port))
     registering.start()
-    all_.read_for(1.0)
+    reader.read_for(1.0)
     registering.join()
     # Wait until the metrics interval that contains the change has ended.
-    all_.read_for(10.0)
-    asked = [watcher for watcher in everybody if watcher.name == name]
-    woken = [watcher for watcher in everybody if watcher.answered_at]
+    reader.read_for(10.0)
+    affected = [watcher for watcher in watchers if watcher.name == name]
+    woken = [watcher for watcher in watchers if watcher.answered_at]
     delays_s = [watcher.answered_at - changed_at for watcher in woken]
     return {
-        "asked_for_it": len(asked),
+        "asked_for_it": len(affected),
         "answered_of_them": len([w for w in woken if w.name == name and w.has_whole_answer]),
         "answered_of_others": len([w for w in woken if w.name != name]),
         "median_ms": round(1e3 * statistics.median(delays_s), 1) if woken else None,
@@ -107,27 +107,27 @@ def measure(agent: Agent, options: argparse.Namespace) -> dict[str, object]:
     for number in range(options.rounds):
         names = [f"svc{n}" for n in range(options.names)]
         indexes = {name: index_of(agent, f"/v1/health/service/{name}") for name in names}
-        everybody = []
+        watchers = []
         for each in range(options.watchers):
             name = names[each % options.names]
-            everybody.append(Watcher(agent, name, indexes[name]))
+            watchers.append(Watcher(agent, name, indexes[name]))
             if each % 100 == 99:
                 # Let the agent catch up, so that its accept queue does not overflow.
                 agent.http("/v1/status/leader")
-        all_ = Watchers(everybody)
-        all_.read_for(2.0)
+        reader = Watchers(watchers)
+        reader.read_for(2.0)
         if not idle:
             cpu_s, rss_mb = agent.cpu_s(), agent.rss_mb()
-            all_.read_for(options.idle)
+            reader.read_for(options.idle)
             idle = {
                 "idle_cpu_percent": round(100 * (agent.cpu_s() - cpu_s) / options.idle, 2),
                 "kB_per_watcher": round(1024 * (rss_mb - before_mb) / options.watchers, 1),
             }
         # Start a new metrics interval, to exclude stalls caused by opening the connections.
-        all_.read_for(10.0)
+        reader.read_for(10.0)
         name = f"svc{number % options.names}"
-        rounds.append(change(agent, everybody, all_, name, 81 + number))
-        for watcher in everybody:
+        rounds.append(change(agent, watchers, reader, name, 81 + number))
+        for watcher in watchers:
             watcher.socket.close()
         time.sleep(1)
     return {"watchers": options.watchers, "names": options.names, **idle, "changes": rounds}

@@ -34,17 +34,17 @@ def datacenter(config: Config) -> str:
 
 def get(config: Config, path: str) -> Any:  # noqa: ANN401  # JSON
     url = f"http://{config['client_addr']}:8500{path}"
-    with urllib.request.urlopen(url, timeout=1) as answer:
-        return json.load(answer)
+    with urllib.request.urlopen(url, timeout=1) as response:
+        return json.load(response)
 
 
 def is_up(config: Config, configs: Mapping[str, Config]) -> bool:
     """Return True if the agent lists all datacenters and all services of its own datacenter."""
-    mine = datacenter(config)
+    local_datacenter = datacenter(config)
     services = {
         service["name"]
         for other in configs.values()
-        if datacenter(other) == mine
+        if datacenter(other) == local_datacenter
         for service in other["services"]
     }
     with contextlib.suppress(urllib.error.URLError, OSError):
@@ -59,14 +59,14 @@ def wait_until_up(
     configs: Mapping[str, Config], agents: Mapping[str, subprocess.Popen[bytes]], logs: Path
 ) -> None:
     """Wait until all agents are ready. Exit with an error if one stops or `START_S` elapses."""
-    give_up_at = time.monotonic() + START_S
+    deadline = time.monotonic() + START_S
     waiting = set(configs)
     while waiting:
         for name, process in agents.items():
             if process.poll() is not None:
                 log = (logs / f"{name}.log").read_text()
                 sys.exit(f"{log}\n{name} has stopped; is another agent using its address?")
-        if time.monotonic() > give_up_at:
+        if time.monotonic() > deadline:
             sys.exit(f"not ready after {START_S:.0f} s: {', '.join(sorted(waiting))}; see {logs}")
         waiting = {name for name in waiting if not is_up(configs[name], configs)}
         time.sleep(0.05)
@@ -75,7 +75,7 @@ def wait_until_up(
 def run(folder: Path, data: Path) -> None:
     """Start the agents, print the commands to try, and wait for Ctrl-C."""
     program = [sys.executable, "-m", "cli"]
-    beside = Path(sys.executable).with_name("svcmesh")
+    executable = Path(sys.executable).with_name("svcmesh")
     files = {path.stem: path for path in sorted(folder.glob("*.json"))}
     configs = {name: json.loads(path.read_text()) for name, path in files.items()}
     for config in configs.values():
@@ -97,9 +97,9 @@ def run(folder: Path, data: Path) -> None:
                 )
         wait_until_up(configs, agents, data)
         text = (folder / "try.txt").read_text()
-        shown = str(beside) if beside.exists() else " ".join(program)
+        command = str(executable) if executable.exists() else " ".join(program)
         pids = {name: process.pid for name, process in agents.items()}
-        print("\n" + text.format(svcmesh=shown, pid=pids))
+        print("\n" + text.format(svcmesh=command, pid=pids))
         print(f"Logs and data: {data}\nPress Ctrl-C to stop all agents.", flush=True)
         while True:
             signal.pause()

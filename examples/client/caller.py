@@ -21,19 +21,19 @@ from svcmesh.client import (
     Picker,
 )
 
-TRIES = 3
+MAX_ATTEMPTS = 3
 
 
 async def call(session: aiohttp.ClientSession, picker: Picker) -> str:
     """Call one instance, and retry on a different instance if the request fails."""
     tried: list[Instance] = []
-    for _ in range(TRIES):
+    for _ in range(MAX_ATTEMPTS):
         try:
             with picker.use(avoid=tried) as endpoint:
                 tried.append(endpoint)
-                async with session.get(endpoint.url("/")) as answer:
-                    answer.raise_for_status()
-                    return await answer.text()
+                async with session.get(endpoint.url("/")) as response:
+                    response.raise_for_status()
+                    return await response.text()
         except NoInstanceError:
             return "no instance is available"
         except (aiohttp.ClientError, TimeoutError) as error:
@@ -55,9 +55,9 @@ async def main() -> None:
         aiohttp.ClientSession(timeout=timeout) as session,
     ):
         for _ in range(options.calls):
-            answer = await call(session, picker)
+            result = await call(session, picker)
             stale = " (stale: the agent is unreachable)" if picker.freshness.is_stale else ""
-            print(answer.strip() + stale, flush=True)
+            print(result.strip() + stale, flush=True)
             await asyncio.sleep(1)
 
 
