@@ -1,4 +1,4 @@
-"""What holds for every test: a busy machine is no verdict, and a simulated scenario has a seed."""
+"""Shared test setup: tolerance for busy machines, async tests, and the simulation seed."""
 
 import asyncio
 import inspect
@@ -14,7 +14,7 @@ from tests.patience import DEADLINE_S, have_patience
 settings.register_profile(
     "svcmesh",
     deadline=None,
-    # The same examples in every run, so that nobody's change is blamed for what another one broke.
+    # Use the same examples in every run, so that a failure is reproducible.
     derandomize=True,
     max_examples=50,
     suppress_health_check=[HealthCheck.too_slow],
@@ -31,16 +31,16 @@ SEED_VARIABLE = "SVCMESH_SEED"
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Give workers that run real programs side by side a network each: addresses are fixed."""
+    """Give each parallel interop worker its own network namespace, since addresses are fixed."""
     if hasattr(config, "workerinput") and config.option.markexpr == "interop":
         enter_own_network()
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
-    """Run a test that is a coroutine, in an event loop of its own, and see that no task is left.
+    """Run a coroutine test in a new event loop, and fail if it leaks tasks.
 
-    If a fixture is an asynchronous context manager, the test gets what entering it gives.
+    Fixtures that are asynchronous context managers are entered, and the test receives the result.
     """
     test = pyfuncitem.obj
     if not inspect.iscoroutinefunction(test):
@@ -54,9 +54,9 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
                     given[name] = await opened.enter_async_context(value)
             await test(**given)
         if left := asyncio.all_tasks() - {asyncio.current_task()}:
-            # The other side of closed connections ends by itself.
+            # Give the handlers of closed connections time to finish.
             _, left = await asyncio.wait(left, timeout=10.0)
-            assert not left, f"they outlive the test: {left}"
+            assert not left, f"tasks still running after the test: {left}"
 
     asyncio.run(main())
     return True
@@ -64,7 +64,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 
 @pytest.fixture
 def seed(request: pytest.FixtureRequest) -> int:
-    """The scenario's seed: from the environment to replay one, else always the same."""
+    """Return the simulation seed: `SVCMESH_SEED` if it is set, otherwise a constant."""
     value = int(os.environ.get(SEED_VARIABLE, "20240607"))
     replay = f"{SEED_VARIABLE}={value} pytest '{request.node.nodeid}'"
     request.node.add_report_section("call", "seed", f"replay with: {replay}")

@@ -1,4 +1,4 @@
-"""What is left of things that have ended, while the garbage collector rests."""
+"""Find leaked objects while the garbage collector is disabled."""
 
 import gc
 from collections.abc import Callable, Iterator
@@ -7,14 +7,14 @@ from contextlib import contextmanager
 
 @contextmanager
 def made_since(*kinds: type) -> Iterator[Callable[[], list[object]]]:
-    """Give a function that finds what is of these kinds, was made since, and is still there."""
+    """Disable the collector and yield a function that lists new, live instances of `kinds`."""
 
     def found() -> list[object]:
         return [thing for thing in gc.get_objects() if isinstance(thing, kinds)]
 
     gc.collect()
     gc.disable()
-    # Kept, so that nothing new is taken for one of them.
+    # Keep these alive, so that new objects cannot reuse their IDs.
     before = found()
     known = set(map(id, before))
     try:

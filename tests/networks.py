@@ -1,4 +1,4 @@
-"""Addresses that no other process of a test run uses."""
+"""Loopback addresses and network namespaces that isolate parallel test processes."""
 
 import ctypes
 import fcntl
@@ -13,8 +13,11 @@ CLONE_NEWNET = 0x40000000
 SIOCSIFFLAGS, IFF_UP = 0x8914, 1
 
 OWN_ADDRESS = str(IPv4Address("127.84.0.0") + os.getpid() % 0xFFFF)
-"""Of this process alone. For usual ports, and for one that is let go and taken again: at 127.0.0.1
-somebody else might have got it meanwhile."""
+"""A loopback address that only this process uses.
+
+Use it for default ports and for ports that are released and bound again, which another process
+could take on 127.0.0.1.
+"""
 
 
 def has_ipv6() -> bool:
@@ -30,12 +33,12 @@ needs_ipv6 = pytest.mark.skipif(not has_ipv6(), reason="this host has no IPv6")
 
 
 def enter_own_network() -> None:
-    """Leave the host's network for an empty one, where all of 127.0.0.0/8 is ours. Needs root.
+    """Move this process into a new network namespace with only loopback. Requires root.
 
-    For programs that are started at fixed addresses.
+    This lets parallel workers start programs on the same fixed addresses.
     """
     if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET):
         error = ctypes.get_errno()
-        raise OSError(error, f"no network of its own for this worker: {os.strerror(error)}")
+        raise OSError(error, f"cannot create a network namespace: {os.strerror(error)}")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         fcntl.ioctl(sock, SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", IFF_UP))

@@ -1,9 +1,9 @@
-"""An event loop whose clock does not count what a busy machine takes from it, and waiting on it.
+"""An event loop whose clock ignores scheduling delays, and a helper to poll on it.
 
-Tests run with short timeouts, so that they are quick. A process that gets no CPU for a moment would
-find all of them over at once when it goes on: leases lost, peers failed, calls given up, and
-nothing of that says anything about the code. Here the clock goes on by no more than was to be
-waited for and a little, so what should have happened within a time still does.
+Tests use short timeouts to run quickly. If the process got no CPU for a moment, all of them would
+expire together when it resumed, causing lost leases, failed peers and timed-out calls that say
+nothing about the code. This clock advances by at most the requested wait plus a small margin, so
+events still happen within their expected time.
 """
 
 import asyncio
@@ -12,14 +12,14 @@ import time
 from collections.abc import Callable
 
 DEADLINE_S = 60.0
-"""How long `until` waits for what never comes."""
+"""The timeout of `until` and of coroutine tests."""
 
 LATE_S_MAX = 0.01
-"""How much later than asked for a wait may end, and how long what is done in between may take."""
+"""The most that the clock advances beyond a requested wait, or between two readings."""
 
 
 class PatientSelector(selectors.DefaultSelector):
-    """Tells `clock` how long it was to wait, and that it did."""
+    """A selector that reports the start, end and timeout of each wait to `clock`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -34,11 +34,11 @@ class PatientSelector(selectors.DefaultSelector):
 
 
 class TurnClock:
-    """Monotonic seconds, less those in which nobody could do anything."""
+    """A monotonic clock that excludes time during which the process was stalled."""
 
     def __init__(self) -> None:
         self._real_at = self._own_at = time.monotonic()
-        """When it was looked at last, by the system's clock and by ours."""
+        """The time of the last reading, on the system clock and on this clock."""
 
     def now(self) -> float:
         self._go_on(LATE_S_MAX)
@@ -51,7 +51,7 @@ class TurnClock:
         self._go_on(float("inf") if timeout_s is None else max(0.0, timeout_s) + LATE_S_MAX)
 
     def _go_on(self, s_max: float) -> None:
-        # Another thread may have looked later.
+        # Another thread may have read the clock more recently.
         real_at = max(time.monotonic(), self._real_at)
         self._own_at += min(real_at - self._real_at, s_max)
         self._real_at = real_at
@@ -68,13 +68,13 @@ class PatientLoop(asyncio.SelectorEventLoop):
 
 
 def have_patience() -> None:
-    """From now on every new loop is a patient one."""
-    # Not by a policy: Python 3.14 warns of those.
+    """Make `asyncio.new_event_loop` return a `PatientLoop` from now on."""
+    # Event loop policies are deprecated in Python 3.14, so patch the function instead.
     asyncio.new_event_loop = asyncio.events.new_event_loop = PatientLoop
 
 
 async def until(condition: Callable[[], object]) -> None:
-    """Wait for what must become true soon; look often."""
+    """Poll until `condition` is true. Raise TimeoutError after `DEADLINE_S`."""
     async with asyncio.timeout(DEADLINE_S):
-        while not condition():  # noqa: ASYNC110  # what is awaited has no event of its own
+        while not condition():  # noqa: ASYNC110 -- there is no event to await
             await asyncio.sleep(0.005)

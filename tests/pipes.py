@@ -1,11 +1,11 @@
-"""Whether somebody still runs who has a file open, however he was started."""
+"""Detect whether a process is still running, by whether it keeps a named pipe open."""
 
 import os
 from pathlib import Path
 
 
 class Held:
-    """A named pipe that somebody else opens for writing."""
+    """A named pipe. `is_held` is True while another process has it open for writing."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -21,7 +21,7 @@ class Held:
     @property
     def is_held(self) -> bool:
         try:
-            # It has an end only when nobody can write to it.
+            # The read returns EOF only if there are no writers.
             return os.read(self._reading, 1) != b""
         except BlockingIOError:
             return True

@@ -1,7 +1,7 @@
-"""How much an event loop does in one go, while others wait for it.
+"""Measure how much work an event loop does in one iteration.
 
-Counted in lines of Python, and not timed: a slower or busier machine runs the same ones. What C
-does within one call is not seen; `bench/busy_agent.py` measures the time of everything.
+Work is counted in executed lines of Python, so the result does not depend on the machine's speed or
+load. Time spent inside C calls is not counted; `bench/busy_agent.py` measures real time.
 """
 
 import asyncio
@@ -18,12 +18,11 @@ from svcmesh.lib.loop import time_slicing
 from tests.patience import PatientLoop, PatientSelector
 
 LOOKS_IN_A_SLICE = 4
-"""How often long work looks at the clock before its slice is over, here; in earnest it may be
-hundreds of times."""
+"""How often a long task reads the fake clock per time slice. A real clock allows hundreds."""
 
 
 class CountingSelector(PatientSelector):
-    """Counts the lines that were run between its waits."""
+    """A selector that records the most lines executed between two of its waits."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -42,7 +41,10 @@ class CountingSelector(PatientSelector):
 
 
 def longest_turn(main: Callable[[Callable[[], None]], Coroutine[None, None, None]]) -> int:
-    """Run `main`; the most lines in one turn of its loop, since it called what it is given."""
+    """Run `main` and return the most lines executed in one event loop iteration.
+
+    `main` receives a function that it calls to start the counting.
+    """
     selector = CountingSelector()
     clock = count(step=time_slicing.SLICE_S / LOOKS_IN_A_SLICE)
 

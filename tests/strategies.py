@@ -1,4 +1,4 @@
-"""What property tests of several rooms draw."""
+"""Hypothesis strategies shared by the tests of several packages."""
 
 from typing import TypeVar
 
@@ -8,8 +8,8 @@ T = TypeVar("T")
 
 
 def values(kind: type[T], **fields: st.SearchStrategy[object]) -> st.SearchStrategy[T]:
-    """Values with these fields drawn, and the defaults of all others.
+    """Return a strategy for `kind` that draws `fields` and uses defaults for all other fields.
 
-    `st.builds` draws the others too where the type is a `msgspec.Struct`.
+    `st.builds` would also draw the other fields of a `msgspec.Struct`.
     """
     return st.fixed_dictionaries(fields).map(lambda drawn: kind(**drawn))

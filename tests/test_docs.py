@@ -1,4 +1,4 @@
-"""What texts refer to exists: pages, headings, and sections of the gossip protocol."""
+"""Check that the pages, headings, modules and protocol sections that docs refer to exist."""
 
 import re
 import tomllib
@@ -11,7 +11,7 @@ PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("bench/*.md")]
 
 
 def anchors(page: Path) -> set[str]:
-    """The headings of a page, as links name them."""
+    """Return the link anchors of a page's headings."""
     headings = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 

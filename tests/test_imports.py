@@ -1,4 +1,4 @@
-"""The arrows between the packages (docs/architecture.md, "The house")."""
+"""Check the import rules between packages (docs/architecture.md)."""
 
 import ast
 from collections.abc import Iterator
@@ -27,7 +27,7 @@ MAY_IMPORT = {
 
 
 def imported_modules(path: Path) -> Iterator[tuple[str, str]]:
-    """Every (module, imported name) of a file, wherever in it the import stands."""
+    """Yield (module, imported name) for every import in a file, including nested imports."""
     for node in ast.walk(ast.parse(path.read_text())):
         if isinstance(node, ast.Import):
             yield from ((alias.name, "") for alias in node.names)

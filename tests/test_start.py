@@ -1,4 +1,4 @@
-"""What an agent loads before it serves; whoever starts a thousand of them pays for each module."""
+"""Check that agent startup does not import modules that it may never need."""
 
 import subprocess
 import sys
@@ -14,13 +14,13 @@ print(*sys.modules)
 SERVING = "import sys, cli.main, cli.agent, svcmesh.agent.process; print(*sys.modules)"
 
 NEEDED_LATER = {
-    # By commands, by the client, by a few kinds of checks, by those who have turned something on.
+    # Used only by commands, the client library, some check types and optional features.
     *("aiohttp", "cryptography", "dnslib", "h2", "prometheus_client", "psutil", "re2", "rich"),
-    # Of the standard library what brings much with it.
+    # Standard library modules that are expensive to import.
     *("bz2", "difflib", "email", "gzip", "html", "http.client", "logging.handlers", "lzma"),
     *("multiprocessing", "pickle", "shutil", "statistics", "tarfile", "tempfile", "unittest"),
     *("urllib.request", "xml"),
-    # Our own.
+    # Optional svcmesh packages.
     *(
         "svcmesh.client",
         "svcmesh.lib.golang.hcl",
@@ -38,20 +38,20 @@ NEEDED_LATER = {
         "svcmesh.services.probes.docker_api",
         "svcmesh.integrations.xds",
     ),
-    # By who asks what is wrong, or for other things that few ask an agent.
+    # Used only by diagnostics and rarely called endpoints.
     *(
         "svcmesh.diagnostics.root_cause",
         "svcmesh.diagnostics.findings",
         "svcmesh.diagnostics.instances",
     ),
     *(f"svcmesh.api.{name}" for name in SELDOM),
-    # By servers.
+    # Used only by servers.
     *("svcmesh.store.log", "svcmesh.raft.machine", "svcmesh.store.server.server"),
 }
 
 
 def loaded(program: str) -> set[str]:
-    """The modules that a program has when it prints them."""
+    """Run the Python source `program` and return the module names that it prints."""
     run = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=True
     )

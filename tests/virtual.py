@@ -1,6 +1,6 @@
-"""An event loop in virtual time: it never sleeps, and one seed gives one history.
+"""A deterministic event loop that runs in virtual time and never sleeps.
 
-For code that waits, and has no sockets and threads.
+Use it for code that waits on timers but uses no sockets or threads.
 """
 
 import asyncio
@@ -12,18 +12,18 @@ T = TypeVar("T")
 
 
 class _Selector(selectors.SelectSelector):
-    """Finds nothing, and lets the time pass that it was given."""
+    """A selector that returns no events and advances virtual time by the timeout."""
 
     now = 0.0
 
     def select(self, timeout: float | None = None) -> list[Any]:
-        assert timeout is not None, "everybody waits for something that never comes"
+        assert timeout is not None, "deadlock: all tasks are waiting and no timer is pending"
         self.now += max(0.0, timeout)
         return []
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """Begins at 0 s."""
+    """An event loop whose virtual clock starts at 0."""
 
     def __init__(self) -> None:
         self._virtual = _Selector()
@@ -38,6 +38,6 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 
 def run(main: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine as `asyncio.run` does."""
+    """Run a coroutine like `asyncio.run`, but in virtual time."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(main)

@@ -1,6 +1,6 @@
-"""What a program or a script can rely on: Python names, commands with their flags, settings.
+"""Describe and compare the public API: Python names, commands, flags and settings.
 
-`python -m tests.promises.surface > tests/promises/VERSION/surface.json` writes down a release's.
+To record a release, run `python -m tests.promises.surface > tests/promises/VERSION/surface.json`.
 """
 
 import contextlib
@@ -22,8 +22,8 @@ PACKAGES = ("svcmesh.client", "gossip", "dnsserver")
 SHOWN_DUNDERS = ("__enter__", "__aenter__", "__iter__", "__aiter__")
 
 
-def parameters(thing: Any) -> list[Any] | None:  # whatever is exported
-    """Name, kind, and whether it has a default; None where Python can't tell."""
+def parameters(thing: Any) -> list[Any] | None:  # any exported object
+    """Return each parameter's name, kind and whether it has a default; None if unavailable."""
     try:
         found = inspect.signature(thing).parameters.values()
     except (TypeError, ValueError):
@@ -60,14 +60,14 @@ def describe(thing: object) -> dict[str, object]:
         return {
             "new": None if is_plain else parameters(thing),
             "members": members(thing),
-            # For `replace`, `asdict` and their like.
+            # Callers may rely on `dataclasses.replace` and `asdict`.
             "dataclass": dataclasses.is_dataclass(thing),
         }
     return {"call": parameters(thing)} if callable(thing) else {"value": True}
 
 
 def commands() -> dict[str, list[str]]:
-    """Every command with its flags, as `-help` shows them."""
+    """Return the flags of every command, parsed from its `-help` output."""
     found, todo = {}, [()]
     while todo:
         path = todo.pop()
@@ -101,31 +101,31 @@ def lacking_parameters(where: str, old: list, new: list | None) -> Iterator[str]
         if kind.startswith("VAR_"):
             continue
         if name not in kinds and "VAR_KEYWORD" not in kinds.values():
-            yield f"{where}: parameter {name} is gone"
+            yield f"{where}: parameter {name} was removed"
         elif has_default and name in required:
-            yield f"{where}: parameter {name} must be given now"
+            yield f"{where}: parameter {name} is now required"
         elif kind.startswith("POSITIONAL") and positional[at : at + 1] != [name]:
-            yield f"{where}: parameter {name} is elsewhere"
+            yield f"{where}: parameter {name} changed position"
     for name in sorted(required - {name for name, _, _ in old}):
-        yield f"{where}: new parameter {name} must be given"
+        yield f"{where}: new parameter {name} is required"
 
 
 def lacking(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
-    """What `old` had and `new` lacks, a sentence each."""
+    """Yield a message for each backward-incompatible change from `old` to `new`."""
     for package, names in old["python"].items():
         for name, was in names.items():
             where, now = f"{package}.{name}", new["python"].get(package, {}).get(name)
             if now is None:
-                yield f"{where} is gone"
+                yield f"{where} was removed"
                 continue
             for key in ("new", "call"):
                 if was.get(key) is not None:
                     yield from lacking_parameters(where, was[key], now.get(key))
             if was.get("dataclass") and not now.get("dataclass"):
-                yield f"{where} is no dataclass any more"
+                yield f"{where} is no longer a dataclass"
             for member, what in was.get("members", {}).items():
                 if member not in now.get("members", {}):
-                    yield f"{where}.{member} is gone"
+                    yield f"{where}.{member} was removed"
                 elif isinstance(what, list):
                     is_now = now["members"][member]
                     called = is_now if isinstance(is_now, list) else None
@@ -133,10 +133,11 @@ def lacking(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
     for command, flags in old["commands"].items():
         now = new["commands"].get(command)
         if now is None:
-            yield f"svcmesh {command}: the command is gone"
+            yield f"svcmesh {command}: the command was removed"
         else:
-            yield from (f"svcmesh {command} -{flag} is gone" for flag in set(flags) - set(now))
-    yield from (f"setting {key} is gone" for key in set(old["settings"]) - set(new["settings"]))
+            yield from (f"svcmesh {command} -{flag} was removed" for flag in set(flags) - set(now))
+    for key in set(old["settings"]) - set(new["settings"]):
+        yield f"setting {key} was removed"
 
 
 if __name__ == "__main__":

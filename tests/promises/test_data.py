@@ -1,7 +1,7 @@
-"""What was stored with an earlier release opens, whole, and its HTTP routes are there.
+"""Check that data stored by earlier releases still loads, and that their HTTP routes exist.
 
-`data.tar.gz` of a release holds the folders of three servers and a client, a snapshot, and what
-they answered then (`answers.json`).
+A release's `data.tar.gz` contains the data directories of three servers and a client agent, a
+snapshot, and the API responses at the time (`answers.json`).
 """
 
 import base64
@@ -68,7 +68,7 @@ def test_data_directories_of_a_release_open_whole(stored: Path) -> None:
         for part, ask in ANSWERS.items():
             wait_until(
                 lambda ask=ask, part=part: ask(servers[0], client) == promised[part],
-                what=lambda ask=ask: f"as it was; now {ask(servers[0], client)}",
+                what=lambda ask=ask: f"the recorded response; got {ask(servers[0], client)}",
             )
 
 
@@ -98,7 +98,7 @@ def test_a_snapshot_of_a_release_is_restored_and_every_route_is_there(stored: Pa
 
 
 def allowed(server: Svcmesh, path: str) -> str:
-    """Which methods a route has, by asking only."""
+    """Return a route's `Allow` header from an OPTIONS request, or "" on an HTTP error."""
     target = f"{path}x" if path.endswith("/") and path != "/" else path
     request = urllib.request.Request(f"http://{server.address}:8500{target}", method="OPTIONS")
     try:

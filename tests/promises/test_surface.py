@@ -1,4 +1,4 @@
-"""Programs and scripts written against an earlier release go on working."""
+"""Check that the public API stays backward compatible with earlier releases."""
 
 import copy
 import json
@@ -37,9 +37,9 @@ def test_what_is_gone_or_called_otherwise_is_named() -> None:
     del client["members"]["lock"]
     client["new"].append(["owner", "KEYWORD_ONLY", False])
     assert set(lacking(old, new)) == {
-        "svcmesh kv put: the command is gone",
-        "svcmesh members -wan is gone",
-        "setting datacenter is gone",
-        "svcmesh.client.AsyncClient.lock is gone",
-        "svcmesh.client.AsyncClient: new parameter owner must be given",
+        "svcmesh kv put: the command was removed",
+        "svcmesh members -wan was removed",
+        "setting datacenter was removed",
+        "svcmesh.client.AsyncClient.lock was removed",
+        "svcmesh.client.AsyncClient: new parameter owner is required",
     }
