@@ -23,7 +23,7 @@ class PatientSelector(selectors.DefaultSelector):
 
     def __init__(self) -> None:
         super().__init__()
-        self.clock = TurnClock()
+        self.clock = StallFreeClock()
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         self.clock.begin_wait()
@@ -33,7 +33,7 @@ class PatientSelector(selectors.DefaultSelector):
             self.clock.end_wait(timeout)
 
 
-class TurnClock:
+class StallFreeClock:
     """A monotonic clock that excludes time during which the process was stalled."""
 
     def __init__(self) -> None:
@@ -41,16 +41,16 @@ class TurnClock:
         """The time of the last reading, on the system clock and on this clock."""
 
     def now(self) -> float:
-        self._go_on(LATE_S_MAX)
+        self._advance(LATE_S_MAX)
         return self._own_at
 
     def begin_wait(self) -> None:
-        self._go_on(LATE_S_MAX)
+        self._advance(LATE_S_MAX)
 
     def end_wait(self, timeout_s: float | None) -> None:
-        self._go_on(float("inf") if timeout_s is None else max(0.0, timeout_s) + LATE_S_MAX)
+        self._advance(float("inf") if timeout_s is None else max(0.0, timeout_s) + LATE_S_MAX)
 
-    def _go_on(self, s_max: float) -> None:
+    def _advance(self, s_max: float) -> None:
         # Another thread may have read the clock more recently.
         real_at = max(time.monotonic(), self._real_at)
         self._own_at += min(real_at - self._real_at, s_max)

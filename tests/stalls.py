@@ -17,7 +17,7 @@ import pytest
 from svcmesh.lib.loop import time_slicing
 from tests.patience import PatientLoop, PatientSelector
 
-LOOKS_IN_A_SLICE = 4
+CLOCK_READS_PER_SLICE = 4
 """How often a long task reads the fake clock per time slice. A real clock allows hundreds."""
 
 
@@ -46,7 +46,7 @@ def longest_turn(main: Callable[[Callable[[], None]], Coroutine[None, None, None
     `main` receives a function that it calls to start the counting.
     """
     selector = CountingSelector()
-    clock = count(step=time_slicing.SLICE_S / LOOKS_IN_A_SLICE)
+    clock = count(step=time_slicing.SLICE_S / CLOCK_READS_PER_SLICE)
 
     def watch() -> None:
         sys.settrace(selector.trace)

@@ -17,7 +17,7 @@ def anchors(page: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_links_lead_somewhere(page: Path) -> None:
+def test_relative_links_and_anchors_exist(page: Path) -> None:
     for target in re.findall(r"\]\((?!https?:)([^)]+)\)", page.read_text()):
         name, _, anchor = target.partition("#")
         found = (page.parent / name) if name else page
@@ -25,7 +25,7 @@ def test_links_lead_somewhere(page: Path) -> None:
         assert not anchor or anchor in anchors(found), target
 
 
-def test_what_the_manual_links_to_is_installed_with_it() -> None:
+def test_link_targets_are_installed_with_the_manual() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     folders = project["tool"]["setuptools"]["data-files"].values()
     installed = {file for names in folders for name in names for file in ROOT.glob(name)}
@@ -35,7 +35,7 @@ def test_what_the_manual_links_to_is_installed_with_it() -> None:
             assert (page.parent / target).resolve() in installed, f"{page.name} links to {target}"
 
 
-def test_sections_of_the_protocol_that_comments_cite_exist() -> None:
+def test_protocol_sections_cited_in_comments_exist() -> None:
     protocol = (ROOT / "docs/gossip-protocol.md").read_text()
     sections = set(re.findall(r"^##+ ([\d.]*\d)", protocol, re.MULTILINE))
     for module in ROOT.glob("gossip/**/*.py"):
@@ -44,20 +44,20 @@ def test_sections_of_the_protocol_that_comments_cite_exist() -> None:
             assert set(numbers) <= sections, f"{module}: {cited}"
 
 
-def test_modules_that_docstrings_name_exist() -> None:
-    folders = ("cli", "dnsserver", "gossip", "svcmesh")
-    modules = {f"/{m.relative_to(ROOT)}" for f in folders for m in ROOT.glob(f"{f}/**/*.py")}
+def test_modules_mentioned_in_docstrings_exist() -> None:
+    packages = ("cli", "dnsserver", "gossip", "svcmesh")
+    modules = {f"/{m.relative_to(ROOT)}" for f in packages for m in ROOT.glob(f"{f}/**/*.py")}
     for module in modules:
         docstring = (ROOT / module[1:]).read_text().partition('"""')[2].partition('"""')[0]
         for name in re.findall(r"`([\w/]+\.py)`", docstring):
-            beside = f"{module.rpartition('/')[0]}/{name}"
-            is_found = beside in modules or any(
+            sibling = f"{module.rpartition('/')[0]}/{name}"
+            is_found = sibling in modules or any(
                 m.endswith(f"/{name}") for m in modules if "/" in name
             )
             assert is_found, f"{module} names {name}"
 
 
-def test_the_changelog_names_each_change_once() -> None:
+def test_changelog_has_no_duplicates_and_starts_with_unreleased() -> None:
     lines = [line for line in (ROOT / "CHANGELOG.md").read_text().splitlines() if line[:1] == "-"]
     assert len(lines) == len(set(lines))
     headings = re.findall(r"^## (.+)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)

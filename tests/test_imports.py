@@ -48,7 +48,7 @@ def test_packages_import_in_one_direction_only(package: str) -> None:
 
 
 @pytest.mark.parametrize("core", CORES)
-def test_cores_use_no_clock_no_socket_and_no_shared_randomness(core: str) -> None:
+def test_sans_io_packages_import_no_clock_socket_or_global_rng(core: str) -> None:
     wrong = [
         f"{path.relative_to(ROOT)} imports {name} of {module}"
         for path in (ROOT / core).rglob("*.py")
@@ -58,7 +58,7 @@ def test_cores_use_no_clock_no_socket_and_no_shared_randomness(core: str) -> Non
     assert wrong == []
 
 
-def test_the_catalog_knows_neither_the_api_nor_the_agent() -> None:
+def test_catalog_does_not_import_the_api_or_the_agent() -> None:
     wrong = [
         f"{path.relative_to(ROOT)} imports {module}"
         for path in (ROOT / "svcmesh/catalog").rglob("*.py")

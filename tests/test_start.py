@@ -58,7 +58,7 @@ def loaded(program: str) -> set[str]:
     return set(run.stdout.split())
 
 
-def test_an_agent_starts_without_what_it_may_never_need() -> None:
+def test_agent_startup_does_not_import_optional_modules() -> None:
     found = loaded(SERVING)
     assert "svcmesh.agent.agent" in found
     assert found & NEEDED_LATER == set()

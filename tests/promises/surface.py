@@ -90,7 +90,7 @@ def surface() -> dict[str, object]:
     return {"python": python, "commands": commands(), "settings": settings}
 
 
-def lacking_parameters(where: str, old: list, new: list | None) -> Iterator[str]:
+def breaking_parameter_changes(where: str, old: list, new: list | None) -> Iterator[str]:
     if new is None:
         yield f"{where} can no longer be called as before"
         return
@@ -120,7 +120,7 @@ def lacking(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
                 continue
             for key in ("new", "call"):
                 if was.get(key) is not None:
-                    yield from lacking_parameters(where, was[key], now.get(key))
+                    yield from breaking_parameter_changes(where, was[key], now.get(key))
             if was.get("dataclass") and not now.get("dataclass"):
                 yield f"{where} is no longer a dataclass"
             for member, what in was.get("members", {}).items():
@@ -129,7 +129,7 @@ def lacking(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
                 elif isinstance(what, list):
                     is_now = now["members"][member]
                     called = is_now if isinstance(is_now, list) else None
-                    yield from lacking_parameters(f"{where}.{member}", what, called)
+                    yield from breaking_parameter_changes(f"{where}.{member}", what, called)
     for command, flags in old["commands"].items():
         now = new["commands"].get(command)
         if now is None:

@@ -56,7 +56,7 @@ def has_leader(agent: Svcmesh) -> bool:
     return bool(agent.http("/v1/status/leader"))
 
 
-def test_data_directories_of_a_release_open_whole(stored: Path) -> None:
+def test_data_directories_of_earlier_release_load_completely(stored: Path) -> None:
     promised = json.loads((stored / "answers.json").read_text())
     servers = [
         Svcmesh(name, address, stored, "-server", "-bootstrap-expect", "3", *JOINING)
@@ -72,7 +72,7 @@ def test_data_directories_of_a_release_open_whole(stored: Path) -> None:
             )
 
 
-def test_a_snapshot_of_a_release_is_restored_and_every_route_is_there(stored: Path) -> None:
+def test_snapshot_of_earlier_release_restores_and_its_routes_exist(stored: Path) -> None:
     promised = json.loads((stored / "answers.json").read_text())["kv"]
     (stored / "new").mkdir()
     server = Svcmesh("s9", "127.0.0.2", stored / "new", "-server", "-bootstrap-expect", "1")

@@ -18,16 +18,16 @@ def promised(release: str) -> dict[str, dict]:
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_every_name_command_flag_and_setting_of_a_release_is_still_there(release: str) -> None:
+def test_no_public_name_command_flag_or_setting_was_removed(release: str) -> None:
     assert list(lacking(promised(release), surface())) == []
 
 
-def test_the_modules_of_a_package_are_its_attributes() -> None:
+def test_submodules_are_available_as_package_attributes() -> None:
     program = "import dnsserver, gossip; gossip.config.lan(), gossip.serf.events, dnsserver.server"
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_what_is_gone_or_called_otherwise_is_named() -> None:
+def test_removals_and_signature_changes_are_reported() -> None:
     old = promised(RELEASES[0])
     new = copy.deepcopy(old)
     del new["commands"]["kv put"]
